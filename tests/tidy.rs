@@ -70,6 +70,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 3] = [
             "membership",
             "sessions",
             "notifications",
+            "session_cleanup",
             "plane",
             "peer_service",
             "node",

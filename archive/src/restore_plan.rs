@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 use model::catalog::{User, Vgroup};
+use model::counter::{Counter, CounterKey};
 use model::presets::SavedPresets;
 use model::recovery::{DatabaseMetadata, ReplayState, RestorePoint, TimelinePosition};
 use model::{Error, Result, SqlState, error};
@@ -213,11 +214,28 @@ impl RestorePlan {
                 slice.vgroups = last.stretches.iter().map(|stretch| stretch.vgroup.clone()).collect();
             }
             slice.numbers.suid = slice.numbers.suid.max(last.numbers.suid);
-            slice.numbers.serials.extend(&last.numbers.serials);
+            slice.numbers.serials =
+                self.counters().into_iter().flat_map(|(key, counter)| counter.entries(key)).collect();
         }
         let epoch = slice.vgroups.iter().chain(&self.base.slice.vgroups).map(|vgroup| vgroup.epoch).max();
         slice.vgroups.iter_mut().for_each(|vgroup| vgroup.epoch = epoch.unwrap_or(vgroup.epoch));
         slice
+    }
+
+    /// Returns the counters of the restored sequences. A segment that ends after the target time can only move them
+    /// forward, because a restart in it may have come after that time.
+    fn counters(&self) -> std::collections::BTreeMap<CounterKey, Counter> {
+        let mut counters = Counter::load_all(&self.base.slice.numbers.serials);
+        let whole = self.segments.iter().take_while(|cut| self.is_fully_replayed(cut)).count();
+        for cut in &self.segments[whole.saturating_sub(1)..] {
+            for (key, later) in Counter::load_all(&cut.numbers.serials) {
+                let known = counters.entry(key).or_insert(later);
+                if later.is_newer_than(*known) {
+                    *known = if self.is_fully_replayed(cut) { later } else { later.skip_past(*known) };
+                }
+            }
+        }
+        counters
     }
 
     /// Returns the position from which a standby continues after it has restored this plan.

@@ -99,6 +99,11 @@ impl DnodeContext {
         self.dnode
     }
 
+    /// Returns the id that distinguishes this process from all others of the cluster.
+    pub(crate) fn writer_id(&self) -> u64 {
+        self.writer.load(Ordering::Acquire)
+    }
+
     /// Returns the writer id of this process and its next sequence number, which together identify a write.
     pub(crate) fn next_write_id(&self) -> (u128, u64) {
         let cluster = u128::from(self.catalog().cluster_id) << 64;

@@ -32,6 +32,7 @@ mod replication;
 mod restore;
 mod retention;
 mod routing;
+mod session_cleanup;
 mod sessions;
 pub mod settings;
 mod standby;

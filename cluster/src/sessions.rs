@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::join_all;
 use model::connection::{CancelScope, Connection, Connections};
+use model::property::Owner;
 use model::{DnodeId, Error, Result, error};
 
 use crate::context::DnodeContext;
@@ -32,6 +33,12 @@ impl SessionRegistry {
         let mut own = self.local.get().map(|sessions| sessions.connections()).unwrap_or_default();
         own.iter_mut().for_each(|connection| connection.dnode = self.context.dnode());
         own
+    }
+
+    /// Returns the identity of a session of this process among all clusters.
+    pub(crate) fn owner(&self, backend: i32) -> Owner {
+        let writer = self.context.writer_id();
+        Owner { cluster: self.context.catalog().cluster_id, dnode: self.context.dnode(), writer, session: backend }
     }
 
     /// Cancels a query or session on this dnode. Returns whether it was found.

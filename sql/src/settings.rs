@@ -146,6 +146,12 @@ impl Settings {
         all
     }
 
+    /// Returns the parsed `search_path`, without the temporary schema.
+    #[must_use]
+    pub fn search_path(&self) -> &model::namespace::SearchPath {
+        &self.derived.search_path
+    }
+
     /// Returns the session's time zone.
     #[must_use]
     pub fn zone(&self) -> TimeZone {
@@ -356,6 +362,9 @@ impl Settings {
     /// value is not validated. `name` must be in lowercase.
     pub(super) fn set_internal(&mut self, name: &str, value: &str) {
         self.startup.insert(name.to_owned(), value.to_owned());
+        if name == "session_authorization" {
+            self.refresh_derived();
+        }
     }
 
     /// Resets `name` to its value at the start of the session.

@@ -51,6 +51,7 @@ mod restore;
 mod returning;
 mod s3;
 mod schema_changes;
+mod schemas;
 mod series_queries;
 mod session;
 mod session_termination;

@@ -112,3 +112,15 @@ async fn second_release_backup_is_restored() {
 async fn second_release_wal_archive_is_restored() {
     check_restore("RESTORE DATABASE b FROM 'URL/log'", ANSWERS, &["b"]).await;
 }
+
+#[tokio::test]
+async fn released_serial_column_has_a_sequence() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    unpack(&root().join("tests/data/released/7503629/clean.tar.zst"), folder.path());
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let client = server.connect("b").await;
+    assert_eq!(tests::column(&client, "SELECT nextval('sites_id_seq') > max(id) FROM sites").await, ["t"]);
+    let changes = "CREATE SCHEMA s; ALTER TABLE sites SET SCHEMA s; SELECT setval('s.sites_id_seq', 900000)";
+    crate::restore::run(&client, changes).await;
+    assert_eq!(tests::column(&client, "INSERT INTO s.sites DEFAULT VALUES RETURNING id").await, ["900001"]);
+}

@@ -82,6 +82,7 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
         CatalogChange::TakeSerials { suid, column, floor, count } => {
             serial::allocate(&mut next, *suid, *column, *floor, *count)?
         }
+        CatalogChange::ChangeCounter { suid, column, change } => serial::change(&mut next, (*suid, *column), change)?,
         CatalogChange::Redistribute { vgroup, dnodes } => moves::redistribute(&mut next, *vgroup, dnodes, stamp_ms)?,
         CatalogChange::Balance => moves::balance(&mut next, stamp_ms),
         CatalogChange::MoveDone { vgroup, transaction } => moves::finish_move(&mut next, *vgroup, *transaction),

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
+use model::namespace::split_name;
+use model::property::Property;
 use model::recovery::RecoveryChange;
 use model::relations::RelationEdit;
 use model::schema::Relation;
@@ -86,7 +88,7 @@ pub(super) fn apply(
         after.relations.insert(relation.name.clone(), Arc::new(relation));
     }
     for view in &edit.views {
-        limits::check_name("view", &view.name, limits::TABLE_NAME_BYTES)?;
+        check_stored_name("view", &view.name)?;
         check_name_available(after, &view.name)?;
         let view = match view.suid {
             Suid::NEW => View { suid: allocate_suid(), created_ms: stamp_ms, ..view.clone() },
@@ -96,6 +98,7 @@ pub(super) fn apply(
         after.views.insert(view.name.clone(), Arc::new(view));
     }
     check_foreign_keys(&before, after, edit, &removed)?;
+    check_schemas(&before, after, edit, &removed)?;
     catalog.next.suid = next;
     Ok(if next == first { CatalogOutcome::Done } else { CatalogOutcome::Relation(first) })
 }
@@ -103,7 +106,10 @@ pub(super) fn apply(
 /// Checks that `relation` is valid and that its name is free.
 fn check_relation(database: &Database, relation: &Relation) -> Result<()> {
     if !relation.is_hidden() {
-        super::check_table_name(&relation.name)?;
+        check_stored_name(
+            "table",
+            if relation.properties.contains(&Property::Schema) { relation.schema_name() } else { &relation.name },
+        )?;
     }
     check_name_available(database, &relation.name)?;
     limits::check_comment_length(relation.comment.as_ref())?;
@@ -125,4 +131,30 @@ fn check_foreign_keys(
         Some(key) => fail!(DependentObjectsStillExist, "constraint {} depends on a key that is dropped", key.name),
         None => Ok(()),
     }
+}
+
+/// Checks both parts of the name of a table or view.
+fn check_stored_name(what: &str, stored: &str) -> Result<()> {
+    let (schema, name) = split_name(stored);
+    limits::check_name("schema", schema, limits::TABLE_NAME_BYTES)?;
+    limits::check_name(what, name, limits::TABLE_NAME_BYTES)
+}
+
+/// Checks that the edit leaves no object without its schema, as a race between CREATE TABLE and DROP SCHEMA could.
+fn check_schemas(before: &Database, after: &Database, edit: &RelationEdit, removed: &BTreeSet<Suid>) -> Result<()> {
+    let visible = edit.relations.iter().filter(|relation| !relation.is_hidden()).map(Relation::schema_name);
+    if let Some(schema) =
+        visible.chain(edit.views.iter().map(|view| split_name(&view.name).0)).find(|of| !after.has_schema(of))
+    {
+        fail!(InvalidSchemaName, "schema \"{schema}\" does not exist");
+    }
+    let records = removed.iter().filter_map(|suid| before.relations.get_by_suid(*suid));
+    for schema in records.filter(|of| of.is_schema() && !of.is_hidden()).map(|record| record.schema_name()) {
+        if !after.has_schema(schema)
+            && (after.relations_in(schema).next().is_some() || after.views_in(schema).next().is_some())
+        {
+            fail!(SerializationFailure, "another session has created an object in schema \"{schema}\"");
+        }
+    }
+    Ok(())
 }

@@ -34,6 +34,7 @@ use crate::moves::ReplicaMover;
 use crate::peer_service::PeerService;
 use crate::plane::Plane;
 use crate::routing::Router;
+use crate::session_cleanup::SessionCleaner;
 use crate::sessions::SessionRegistry;
 use crate::status::StatusReporter;
 use crate::status::gauges::Gauges;
@@ -88,6 +89,7 @@ pub struct Node {
     pub(crate) peer_service: Arc<PeerService>,
     pub(crate) plane: Arc<Plane>,
     pub(crate) sessions: Arc<SessionRegistry>,
+    session_cleaner: Arc<SessionCleaner>,
     pub(crate) membership: Arc<MembershipService>,
     pub(crate) maintenance: Arc<MaintenanceService>,
     pub(crate) status: Arc<StatusReporter>,

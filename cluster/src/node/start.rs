@@ -290,5 +290,6 @@ impl Node {
         self.context.spawn(self.vnodes.clone().rebuild_lost_replicas());
         self.context.spawn(self.clock.clone().run());
         self.context.spawn(self.status.clone().update_alerts());
+        self.context.spawn(self.session_cleaner.clone().run());
     }
 }

@@ -35,6 +35,7 @@ use crate::restore::RestoreService;
 use crate::retention::RetentionService;
 use crate::routing::Router;
 use crate::routing::read_index::ReadIndexCache;
+use crate::session_cleanup::SessionCleaner;
 use crate::sessions::SessionRegistry;
 use crate::standby::StandbyFollower;
 use crate::status::StatusReporter;
@@ -157,6 +158,7 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
         changes: core.changes.clone(),
         peer_service: create_peer_service(core, &plane, &mover),
         takeover: create_takeover(core),
+        session_cleaner: SessionCleaner::new(&core.context, &core.router, &core.changes, &sessions),
         jobs,
         mover,
         status,

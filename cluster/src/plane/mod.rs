@@ -133,6 +133,7 @@ impl DataPlane for Plane {
             Command::VerifyReplica(request) => {
                 Box::pin(self.replication.verify_replica(request)).await.map(Reply::Findings)
             }
+            Command::IdentifySession(backend) => Ok(Reply::Owner(self.sessions.owner(backend))),
             Command::Connections => Ok(Reply::Connections(self.sessions.cluster_connections().await)),
             Command::Stop { dnode, backend, what } => {
                 self.sessions.stop_session(dnode, backend, what).await.map(|()| Reply::Done)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use model::catalog::Database;
+use model::namespace::is_temporary_schema;
 use model::partner::{Ownership, OwnershipTransfer, PartnerChange, TableRole};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, error, fail, feature_level};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -47,8 +48,13 @@ fn select_databases(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Datab
     Ok(pairs.keys().filter_map(|id| catalog.database_by_id(*id).cloned()).collect())
 }
 
+/// Returns the plain tables that a takeover moves to this cluster. Temporary tables stay with their sessions.
 fn unowned_tables(catalog: &Catalog, database: DatabaseId) -> Vec<(Suid, Ownership)> {
-    catalog.ownerships(database).filter(|(_, record)| record.role != TableRole::Original).collect()
+    let is_temporary = |suid| catalog.relation(suid).is_some_and(|(_, table)| is_temporary_schema(table.schema_name()));
+    catalog
+        .ownerships(database)
+        .filter(|(suid, record)| record.role != TableRole::Original && !is_temporary(*suid))
+        .collect()
 }
 
 impl LinkManager {

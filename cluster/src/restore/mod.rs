@@ -59,8 +59,9 @@ pub(crate) fn restore_change(
 fn rename_restored_database(slice: &mut DatabaseMetadata, new: &str, rewriter: Option<ViewRewriter>) -> Vec<String> {
     let old = std::mem::replace(&mut slice.database.name, new.to_owned());
     let mut notes = Vec::new();
+    let is_also_schema = slice.database.schema(&old).is_some();
     for view in slice.database.views.values_mut().filter(|_| old != new) {
-        match rewriter.and_then(|rewriter| rewriter.0(&view.query, &old, new).ok()) {
+        match rewriter.and_then(|rewriter| rewriter.0(&view.query, &old, new, is_also_schema).ok()) {
             Some(query) => Arc::make_mut(view).query = query,
             None => notes.push(format!("view \"{}\" may still read database \"{old}\": define it again", view.name)),
         }

@@ -13,12 +13,14 @@ use arrow::datatypes::{DataType as Arrow, Int64Type};
 use futures::future::BoxFuture;
 use model::backup::{RestoreOptions, TableRestore};
 use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, Vgroup};
+use model::counter::{Counter, CounterChange};
 use model::options::CacheModel;
 use model::property::Property;
 use model::recovery::{DatabaseMetadata, Restore};
 use model::relations::RelationEdit;
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::schema::{ChildTable, Column, Relation, RelationKind};
+use model::sequence::{Sequence, sequence_reference, serial_default};
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{ColumnId, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
 use storage::vnode::{Batches, SeriesInfo, Vnode};
@@ -194,7 +196,7 @@ impl TableRestorer<'_> {
         let relations = &self.slice.database.relations;
         let child = vnode.lookup(std::slice::from_ref(name)).pop().flatten();
         let parent = || relations.get_by_suid(child.as_ref()?.suid).filter(|of| of.kind == RelationKind::Super);
-        let Some(source) = relations.get(name).or_else(parent).cloned() else {
+        let Some(source) = relations.get(name).filter(|of| of.is_table()).or_else(parent).cloned() else {
             let (database, then) = (&self.slice.database.name, format_time_ms(self.reached_ms));
             return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
                 .with_hint("Use SHOW ARCHIVED DDL to find a time before the DROP, and pass it to TO TIMESTAMP"));
@@ -233,7 +235,7 @@ impl TableRestorer<'_> {
     /// Creates a relation with the definition of `source`. Its SERIAL columns continue from the values in the backup.
     async fn create_relation(&mut self, source: &Relation, name: &str) -> Result<Arc<Relation>> {
         let position = |id: &ColumnId| u16::try_from(source.columns.iter().position(|column| column.id == *id)?).ok();
-        let change = if source.properties.is_empty() {
+        let change = if source.properties.is_empty() && (source.is_time_series() || !name.contains('.')) {
             CatalogChange::CreateRelation {
                 database: self.database.id,
                 name: name.to_owned(),
@@ -245,7 +247,13 @@ impl TableRestorer<'_> {
                 if_not_exists: false,
             }
         } else {
-            let edit = RelationEdit { relations: vec![self.copy_definition(source, name)], ..RelationEdit::default() };
+            let mut table = self.copy_definition(source, name);
+            for (sequence, column) in
+                self.column_sequences(source).iter().filter(|(sequence, _)| sequence.is_standalone())
+            {
+                table.adopt_sequence(column, sequence);
+            }
+            let edit = RelationEdit { relations: vec![table], ..RelationEdit::default() };
             CatalogChange::PutRelations { database: self.database.id, edit }
         };
         let CatalogOutcome::Relation(suid) = self.service.changes.define(change).await? else {
@@ -257,16 +265,33 @@ impl TableRestorer<'_> {
         else {
             fail!(UndefinedTable, "table \"{name}\" was dropped during the restore");
         };
-        for (of, id, next) in &self.slice.numbers.serials {
-            if let Some(at) = position(id).filter(|_| *of == source.suid) {
-                let column = target.columns[usize::from(at)].id;
-                self.service
-                    .changes
-                    .define(CatalogChange::TakeSerials { suid, column, floor: *next, count: 0 })
-                    .await?;
-            }
+        let counters = Counter::load_all(&self.slice.numbers.serials);
+        for (sequence, name) in self.column_sequences(source) {
+            let Some((counter, column)) = counters.get(&sequence.key()).zip(target.column(&name).map(|of| of.id))
+            else {
+                continue;
+            };
+            let change = match counter.epoch {
+                0 if !counter.is_descending => {
+                    CatalogChange::TakeSerials { suid, column, floor: counter.last.saturating_add(1), count: 0 }
+                }
+                _ => CatalogChange::ChangeCounter { suid, column, change: CounterChange::Set(*counter) },
+            };
+            self.service.changes.define(change).await?;
         }
         Ok(target)
+    }
+
+    /// Returns the sequences that are restored as part of `source`, each with the name of its column: those of SERIAL and
+    /// identity columns, and standalone ones that a column owns and has as its whole default.
+    fn column_sequences(&self, source: &Relation) -> Vec<(Sequence, String)> {
+        let database = &self.slice.database;
+        let with_column = |sequence: &Sequence| {
+            let (_, column) = database.sequence_owner(sequence)?;
+            let is_default = column.default == Some(serial_default(&sequence_reference(&sequence.name)));
+            (is_default || !sequence.is_standalone()).then(|| (sequence.clone(), column.name.clone()))
+        };
+        database.sequences_owned_by(source).filter_map(with_column).collect()
     }
 
     /// Returns the definition of a new plain table with the columns, indexes and checks of `source`. Foreign keys are

@@ -44,7 +44,8 @@ impl Router {
         let mut answer = vec![None; names.len()];
         let mut open: BTreeMap<VgroupId, Vec<usize>> = BTreeMap::new();
         for (at, name) in names.iter().enumerate() {
-            match own.relations.get(name) {
+            // The name of a child table may contain a dot, which then does not stand for a schema.
+            match own.relations.get(name).filter(|_| !name.contains('.')) {
                 Some(relation) => answer[at] = Some(Table::Relation(relation.clone())),
                 None => open.entry(catalog.vgroup_of(own, name).id).or_default().push(at),
             }

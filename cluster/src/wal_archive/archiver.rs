@@ -275,6 +275,7 @@ pub(super) fn has_new_metadata(
     let own = &catalog.recovery.archives[&database];
     (last.edited, last.interval_s) != (own.edited, own.interval_s)
         || last.linger_ms.as_ref() != catalog.remote_wals.get(&database)
+        || catalog.database_by_id(database).is_some_and(|own| last.numbers.serials != catalog.id_counters(own).serials)
         || last.users != archived_users(archive, catalog)
         || last.presets != catalog.presets.for_backup(database, archive.is_encrypted())
 }

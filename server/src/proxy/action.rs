@@ -53,6 +53,8 @@ pub(super) enum Action {
     Execute(String),
     /// Deallocates the named prepared statement, or all of them for `None`.
     Deallocate(Option<String>),
+    /// Creates a temporary table, view or sequence.
+    CreateTemporary,
     /// Declares a cursor WITH HOLD.
     HoldCursor(String),
     /// Closes the named cursor, or all of them for `None`.
@@ -120,6 +122,7 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
     let setting = |name, values| Setting { name, values, joined: false };
     match statement {
         Statement::Empty => Action::Empty,
+        _ if statement.creates_temporary_object() => Action::CreateTemporary,
         Statement::Query(query) => match side_effects(&query) {
             effects if effects.locks_session => Action::LockSession,
             effects if effects.writes => Action::Immediate,
@@ -154,7 +157,7 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         | Statement::Merge(_)
         | Statement::Insert(_)
         | Statement::Modify(_)
-        | Statement::Truncate(_) => Action::WriteRows,
+        | Statement::Truncate { .. } => Action::WriteRows,
         Statement::Begin { .. } => Action::Begin,
         Statement::Commit { chain } => Action::Commit { chain },
         Statement::Rollback { chain } => Action::Rollback { chain },

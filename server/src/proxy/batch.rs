@@ -196,9 +196,12 @@ impl Batch {
         let transaction = &mut self.transaction;
         match action {
             Action::WriteRows | Action::CopyIn if transaction.in_block => transaction.holds_writes = true,
-            Action::WriteRows | Action::CopyIn | Action::Immediate | Action::LockSession | Action::Execute(_) => {
-                self.may_have_written = true
-            }
+            Action::WriteRows
+            | Action::CopyIn
+            | Action::Immediate
+            | Action::LockSession
+            | Action::Execute(_)
+            | Action::CreateTemporary => self.may_have_written = true,
             Action::Begin => transaction.in_block = true,
             Action::Commit { chain } => {
                 self.may_have_written |= std::mem::take(&mut transaction.holds_writes);

@@ -30,6 +30,8 @@ pub(super) struct SessionState {
     held_cursors: BTreeSet<String>,
     /// Whether the session has taken advisory locks. It must then end with its server, as these locks do.
     pub(super) may_hold_locks: bool,
+    /// Whether the session has created temporary objects, which cannot be restored either.
+    has_temporary_objects: bool,
 }
 
 /// The session settings that the client has changed since its login, which the proxy replays after a failover.
@@ -70,6 +72,7 @@ impl SessionState {
             statements: BTreeMap::new(),
             held_cursors: BTreeSet::new(),
             may_hold_locks: false,
+            has_temporary_objects: false,
         }
     }
 
@@ -105,7 +108,9 @@ impl SessionState {
             Action::Unlisten(Some(name)) => _ = Arc::make_mut(&mut self.settings.channels).remove(&name),
             Action::Unlisten(None) => self.settings.channels = Arc::default(),
             Action::ResetAll => (self.settings.changes, self.settings.incomplete, self.database) = Default::default(),
+            Action::CreateTemporary => self.has_temporary_objects = true,
             Action::DiscardAll => {
+                self.has_temporary_objects = false;
                 self.may_hold_locks = false;
                 for action in
                     [Action::ResetAll, Action::Unlisten(None), Action::Deallocate(None), Action::CloseCursor(None)]
@@ -193,6 +198,7 @@ impl SessionState {
             && self.held_cursors.is_empty()
             && !self.committed.incomplete
             && !self.may_hold_locks
+            && !self.has_temporary_objects
             && !self.is_listening()
     }
 
@@ -205,6 +211,9 @@ impl SessionState {
     pub(super) fn take_losses(&mut self) -> Vec<String> {
         let cursor = |name| format!("cursor \"{name}\" was lost when the proxy reconnected to a server");
         let mut losses: Vec<String> = std::mem::take(&mut self.held_cursors).into_iter().map(cursor).collect();
+        if std::mem::take(&mut self.has_temporary_objects) {
+            losses.push("temporary tables were lost when the proxy reconnected to a server".to_owned());
+        }
         self.settings.incomplete = false;
         if std::mem::take(&mut self.committed.incomplete) {
             losses.push("a setting changed by set_config was lost when the proxy reconnected to a server".to_owned());

@@ -181,8 +181,9 @@ fn error_fields(severity: &str, error: &Error) -> Vec<(u8, String)> {
     optional(b'P', parts.position.map(|position| position.to_string()));
     optional(b'W', parts.context.clone());
     let subject = &parts.subject;
-    optional(b's', subject.table.is_some().then(|| "public".to_owned()));
-    optional(b't', subject.table.clone());
+    let (schema, table) = subject.table.as_deref().map(model::namespace::split_name).unzip();
+    optional(b's', schema.map(str::to_owned));
+    optional(b't', table.map(str::to_owned));
     optional(b'c', subject.column.clone());
     optional(b'n', subject.constraint.clone());
     optional(b'R', subject.routine.map(str::to_owned));

@@ -13,6 +13,7 @@ pub mod describe;
 pub mod information_schema;
 mod monitoring;
 pub mod names;
+pub mod namespaces;
 pub mod pg;
 mod provider;
 pub(crate) mod recovery;
@@ -40,6 +41,7 @@ use datafusion::catalog::TableProvider;
 use datafusion::common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
 use model::catalog::Database;
 use model::connection::Connections;
+use model::namespace::SearchPath;
 use model::{Catalog, DataPlane, Suid};
 
 use crate::settings::SharedSettings;
@@ -65,7 +67,7 @@ pub struct CatalogContext {
     /// The name of the session's user, as `current_user` returns it.
     pub user: String,
     /// The current `search_path`. `pg_catalog` is always searched, whether or not it is listed.
-    pub search_path: Vec<String>,
+    pub search_path: SearchPath,
     /// The session's settings, which `current_setting()` reads and `set_config()` changes.
     pub settings: SharedSettings,
     /// The number that identifies the session, as `pg_backend_pid()` returns it.
@@ -87,6 +89,8 @@ pub struct CatalogContext {
     pub views: Arc<ViewColumns>,
     /// The cursors and prepared statements of the session.
     pub objects: Option<Arc<session_objects::SessionObjects>>,
+    /// The values of sequences.
+    pub sequences: Option<Arc<dyn namespaces::SequenceValues>>,
 }
 
 /// Gives system tables access to the list of client sessions, which the server maintains outside this crate. An
@@ -114,7 +118,7 @@ impl CatalogContext {
             plane,
             database,
             user,
-            search_path: vec!["public".into()],
+            search_path: SearchPath::default(),
             settings: SharedSettings::default(),
             backend: 0,
             address: String::new(),
@@ -125,6 +129,7 @@ impl CatalogContext {
             locks: std::sync::Weak::new(),
             views: Arc::default(),
             objects: None,
+            sequences: None,
         }
     }
 

@@ -299,7 +299,11 @@ pub fn relation_name_by_oid(context: &CatalogContext, oid: u32) -> Option<String
     let view = || database.views.values().find(|of| relation_oid(of.suid) == oid).map(|of| of.name.clone());
     let index = || database.relations.values().find(|of| index_oid(of.suid) == oid).and_then(|of| index_name(of));
     let name = quote_ident(&relation.or_else(view).or_else(index)?);
-    Some(if context.search_path.iter().any(|schema| schema == "public") { name } else { format!("public.{name}") })
+    Some(if context.search_path.visible_schemas().any(|schema| schema == "public") {
+        name
+    } else {
+        format!("public.{name}")
+    })
 }
 
 /// Returns the name of the schema with this oid.

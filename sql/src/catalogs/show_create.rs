@@ -11,6 +11,7 @@ use arrow::datatypes::{DataType as Arrow, Field, Schema};
 use model::catalog::{Database, View};
 use model::presets::Lifetime;
 use model::schema::{Column, Relation, RelationKind, Table};
+use model::sequence::{Identity, SequenceOptions};
 use model::{DataType, Error, Result, Value};
 
 use super::describe::quote_literal;
@@ -124,7 +125,7 @@ impl DefinitionWriter {
             &view.name,
             format!(
                 "CREATE VIEW {} AS {}",
-                self.quote_name(&view.name),
+                self.quote_stored_name(&view.name),
                 from_stored_text(&view.query, self.parser_options)?
             ),
         )
@@ -135,7 +136,7 @@ impl DefinitionWriter {
         let mut columns: Vec<_> =
             relation.columns.iter().map(|column| self.create_column(relation, column)).collect::<Result<_>>()?;
         columns.extend(self.format_constraints(database, relation)?);
-        let mut text = format!("CREATE {word} {} ({})", self.quote_name(&relation.name), columns.join(", "));
+        let mut text = format!("CREATE {word} {} ({})", self.quote_stored_name(&relation.name), columns.join(", "));
         if !relation.tags.is_empty() {
             let tags: Vec<_> =
                 relation.tags.iter().map(|tag| self.create_column(relation, tag)).collect::<Result<_>>()?;
@@ -180,10 +181,29 @@ impl DefinitionWriter {
                 from_stored_text(&generated.expression, self.parser_options)?
             );
         }
-        if let Some(default) = &column.default {
+        if let Some((kind, options)) = relation.sequence_of(column).and_then(|own| Some((own.identity?, own.options))) {
+            let _ = write!(
+                text,
+                " GENERATED {} AS IDENTITY",
+                if kind == Identity::Always { "ALWAYS" } else { "BY DEFAULT" }
+            );
+            if options != SequenceOptions::ascending(column.data_type) {
+                let SequenceOptions { start, increment, min, max, cache, cycle, .. } = options;
+                let cycle = if cycle { " CYCLE" } else { "" };
+                let _ = write!(
+                    text,
+                    " (START {start} INCREMENT {increment} MINVALUE {min} MAXVALUE {max} CACHE {cache}{cycle})"
+                );
+            }
+        } else if let Some(default) = &column.default {
             let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);
         }
         Ok(text)
+    }
+
+    /// Quotes the name of a table or view, with its schema unless that is `public`.
+    fn quote_stored_name(self, stored: &str) -> String {
+        stored.split('.').map(|part| self.quote_name(part)).collect::<Vec<_>>().join(".")
     }
 
     fn quote_name(self, name: &str) -> String {

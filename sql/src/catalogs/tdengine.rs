@@ -134,7 +134,10 @@ fn count_tables(status: &Status, vgroup: VgroupId) -> u64 {
 pub(super) fn all_relations(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
     let databases = context.catalog.databases.values();
     databases.flat_map(|database| {
-        database.relations.values().filter(|of| !of.is_hidden()).map(move |relation| (database, relation))
+        database
+            .tables()
+            .filter(|of| !context.search_path.is_foreign_temporary(of.schema_name()))
+            .map(move |relation| (database, relation))
     })
 }
 

@@ -34,7 +34,7 @@ impl Lowering<'_> {
             MemTable::try_new(Arc::clone(&rows.schema), vec![rows.batches.clone()]).map_err(from_datafusion)?;
         let name = self.unique_name("changed");
         self.tables.insert(name.clone(), Arc::new(provider));
-        let (database, relation) = rows.target.clone().unzip();
+        let relation = rows.target.as_ref().map(|(_, relation)| relation);
         let is_time_series = relation.as_ref().is_some_and(|relation| relation.is_time_series());
         let column = |(index, field): (usize, &FieldRef)| {
             let name = field.name();
@@ -51,6 +51,6 @@ impl Lowering<'_> {
         let columns = rows.schema.fields().iter().enumerate().map(column).collect();
         let qualifier = rows.qualifier.clone();
         let table = build::table(vec![build::ident(&name)].into(), Some(build::alias(&qualifier)));
-        Ok((table, FromItem { qualifier, database, columns, relation: None, oid: None, nullable: false }))
+        Ok((table, FromItem { qualifier, columns, relation: None, oid: None, nullable: false }))
     }
 }

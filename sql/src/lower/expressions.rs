@@ -99,13 +99,6 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
                 scope.check_qualified(table, name, expr)?;
             }
             match names.as_slice() {
-                // Shorten `db.t.c` and `db.public.t.c` to `t.c` if `t` is that table.
-                [.., database, table, name] if parts.len() <= 4 => {
-                    let known = scope.item(table).is_some_and(|item| {
-                        database == "public" || item.database.as_deref() == Some(database.as_str())
-                    });
-                    Ok(known.then(|| build::qualified(table, name)))
-                }
                 [table, name]
                     if matches!(name.as_str(), "tableoid" | "xmin" | "xmax") && scope.resolve(expr).is_none() =>
                 {

@@ -30,6 +30,7 @@ mod results;
 mod row_functions;
 mod row_windows;
 mod sample;
+mod schemas;
 mod scope;
 mod select;
 pub(crate) mod sets;
@@ -53,7 +54,7 @@ use crate::catalogs::CatalogContext;
 use crate::exec::fill::FillSpec;
 use crate::exec::materialized_cte::MATERIALIZE_MARKER;
 use crate::tables::PlanContext;
-use crate::tables::names::ResolvedNames;
+use crate::tables::names::{ResolvedNames, SESSION_SCOPE};
 use crate::tables::table::RelationTable;
 use syntax::build::{self, fold_ident, fold_name_parts};
 
@@ -90,6 +91,7 @@ pub fn lower(
 ) -> Result<LoweredQuery> {
     let mut query = query.clone();
     let plane = &catalogs.plane;
+    schemas::shorten_references(&mut query, SESSION_SCOPE, names, context)?;
     prepare_query(&mut query, context)?;
     let mut lowering = Lowering {
         names,
@@ -104,7 +106,7 @@ pub fn lower(
         time_series: 0,
         has_today_column: false,
     };
-    let env = Env { database: context.database.clone(), ctes: Vec::new() };
+    let env = Env { name_scope: SESSION_SCOPE.to_owned(), ctes: Vec::new() };
     lowering.lower_query(&mut query, &env)?;
     let mut tables = lowering.tables;
     for (name, table) in lowering.stored_tables {
@@ -149,8 +151,8 @@ struct QueryColumn {
 /// The context in which a query resolves table names.
 #[derive(Clone, Debug)]
 struct Env {
-    /// The database of unqualified table names.
-    database: String,
+    /// The database of the enclosing view, or [`SESSION_SCOPE`].
+    name_scope: String,
     /// The visible CTEs, with the innermost last.
     ctes: Vec<CteBinding>,
 }
@@ -311,8 +313,9 @@ impl Lowering<'_> {
         }
         self.view_depth += 1;
         let mut query = query.clone();
+        schemas::shorten_references(&mut query, database, self.names, self.context)?;
         prepare_query(&mut query, self.context)?;
-        let outs = self.lower_derived_table(&mut query, &Env { database: database.to_owned(), ctes: Vec::new() });
+        let outs = self.lower_derived_table(&mut query, &Env { name_scope: database.to_owned(), ctes: Vec::new() });
         self.view_depth -= 1;
         Ok((query, outs?))
     }
@@ -329,8 +332,18 @@ fn is_recursive(query: &Query) -> bool {
 
 /// Returns whether a query may return different rows when it runs again.
 fn is_volatile(query: &Query) -> bool {
-    const NAMES: [&str; 8] =
-        ["random", "rand", "sample", "uuid", "gen_random_uuid", "clock_timestamp", "timeofday", "pg_sleep"];
+    const NAMES: [&str; 10] = [
+        "nextval",
+        "setval",
+        "random",
+        "rand",
+        "sample",
+        "uuid",
+        "gen_random_uuid",
+        "clock_timestamp",
+        "timeofday",
+        "pg_sleep",
+    ];
     let volatile = visit_expressions(query, |expr: &Expr| match expr {
         Expr::Function(call) if expressions::function_name(call).is_some_and(|name| NAMES.contains(&name.as_str())) => {
             ControlFlow::Break(())
@@ -399,7 +412,7 @@ fn derived_item(qualifier: String, outs: &[QueryColumn]) -> FromItem {
         in_star: out.sort_key.is_none_or(|sorted| !sorted.hidden),
         sort_key: out.sort_key,
     });
-    FromItem { qualifier, database: None, columns: columns.collect(), relation: None, oid: None, nullable: false }
+    FromItem { qualifier, columns: columns.collect(), relation: None, oid: None, nullable: false }
 }
 
 /// Returns whether a SELECT has a GROUP BY clause.

@@ -57,8 +57,7 @@ pub(super) struct ScopeColumn {
 pub(super) struct FromItem {
     /// The name or alias by which the query refers to the table.
     pub(super) qualifier: String,
-    /// The table's database, if column references may be qualified with it.
-    pub(super) database: Option<String>,
+
     pub(super) columns: Vec<ScopeColumn>,
     /// The user table that this FROM item reads, if any. For a child table, this is its super table.
     pub(super) relation: Option<StoredRelation>,
@@ -488,7 +487,7 @@ impl Lowering<'_> {
         if let Some(rows) = self.context.find_step_result(&parts).filter(|_| self.view_depth == 0) {
             return self.lower_step_result(rows, alias.unwrap_or_else(|| build::alias(&qualifier)), env);
         }
-        let resolved = self.names.get(&env.database, &parts).cloned().or_else(|| {
+        let resolved = self.names.get(&env.name_scope, &parts).cloned().or_else(|| {
             // A function in FROM may have been rewritten to a system table, which name resolution has not seen.
             let [schema, table] = parts.as_slice() else { return None };
             let known = crate::tables::system::exists(schema, table);
@@ -537,8 +536,7 @@ impl Lowering<'_> {
             sort_key: None,
         });
         let oid = relations::find(schema_name, table).map(|of| of.oid);
-        let mut item =
-            FromItem { qualifier, database: None, columns: columns.collect(), relation: None, oid, nullable: false };
+        let mut item = FromItem { qualifier, columns: columns.collect(), relation: None, oid, nullable: false };
         alias_columns(&mut item, &mut alias)?;
         let unique = self.unique_name(table);
         self.tables.insert(unique.clone(), provider);
@@ -587,9 +585,9 @@ impl Lowering<'_> {
             sort_key: None,
         });
         let source = StoredRelation { kind: relation.kind, table: unique.clone(), child: child.is_some() };
-        let database = Some(database.name.clone());
+
         let (relation, oid) = (Some(source), Some(oid));
-        let mut item = FromItem { qualifier, database, columns, relation, oid, nullable: false };
+        let mut item = FromItem { qualifier, columns, relation, oid, nullable: false };
         alias_columns(&mut item, &mut alias)?;
         Ok((named_table(&unique, alias), item))
     }
@@ -668,7 +666,7 @@ fn table_function_item(function: &str, alias: &mut Option<TableAlias>) -> FromIt
     };
     FromItem {
         qualifier: fold_ident(&alias.name),
-        database: None,
+
         columns: alias.columns.iter().map(column).collect(),
         relation: None,
         oid: None,

@@ -54,6 +54,7 @@ const FIXED_ARGUMENT_TYPES: &[ArgumentTypes] = &[
     (&["date_bin"], &[(0, PgType::INTERVAL), (1, PgType::TIMESTAMPTZ), (2, PgType::TIMESTAMPTZ)]),
     (&["date_trunc", "date_part"], &[(1, PgType::TIMESTAMPTZ)]),
     (&["current_setting"], &[(1, PgType::BOOL)]),
+    (&["setval"], &[(1, PgType::INT8), (2, PgType::BOOL)]),
     (&["set_config"], &[(2, PgType::BOOL)]),
 ];
 

@@ -27,6 +27,8 @@ pub(super) struct ViewColumnCache(Mutex<Option<CachedViewColumns>>);
 struct CachedViewColumns {
     catalog: Weak<Catalog>,
     database: String,
+    /// The temporary schema, whose views only one session can plan.
+    temporary: Option<Arc<str>>,
     /// The settings that affect result types: `division`, `functions` and `results`.
     dialect: (bool, bool, bool),
     columns: Arc<ViewColumns>,
@@ -38,6 +40,7 @@ impl ViewColumnCache {
         let known = known.as_ref().filter(|known| {
             std::ptr::eq(known.catalog.as_ptr(), Arc::as_ptr(catalog))
                 && known.database == context.database
+                && known.temporary == context.search_path.temporary
                 && known.dialect == (context.double_division, context.tdengine_functions, context.tdengine_results)
         })?;
         Some(Arc::clone(&known.columns))
@@ -61,7 +64,9 @@ impl Planner {
         }
         let (database, meaning) =
             (context.database.clone(), (context.double_division, context.tdengine_functions, context.tdengine_results));
-        let own = PlanContext { catalog: Arc::clone(catalog), text: Arc::from(""), ..context.as_ref().clone() };
+        let search_path = context.search_path.for_views();
+        let own =
+            PlanContext { catalog: Arc::clone(catalog), search_path, text: Arc::from(""), ..context.as_ref().clone() };
         let own = Arc::new(own);
         let found = futures::future::join_all(views.values().map(|view| self.resolve_view(view, &own))).await;
         let all = found.iter().all(Option::is_some);
@@ -76,6 +81,7 @@ impl Planner {
         let known = CachedViewColumns {
             catalog: Arc::downgrade(catalog),
             database,
+            temporary: context.search_path.temporary.clone(),
             dialect: meaning,
             columns: Arc::clone(&columns),
         };

@@ -9,7 +9,6 @@ pub(super) mod plain;
 mod rename;
 mod tags;
 pub(super) mod transactional;
-mod views;
 
 use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
@@ -17,6 +16,8 @@ use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
 use model::{Result, SqlState, error, fail};
 
+use super::objects::dependents::DropSet;
+use super::objects::{self, SchemaObject};
 use super::resolve::{self, ResolvedObject, TableOrView};
 use super::{Notice, Session};
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
@@ -128,16 +129,13 @@ impl Session {
     }
 
     /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
-    pub(super) async fn create_table(&mut self, create: CreateTable) -> Result<String> {
+    pub(super) async fn create_table(&mut self, mut create: CreateTable) -> Result<String> {
+        objects::place_table(self, &mut create).await?;
         self.create_table_in(create, None).await
     }
 
     /// Creates a table. `series` is the series name of a plain table whose rows are already staged.
     async fn create_table_in(&mut self, mut create: CreateTable, series: Option<String>) -> Result<String> {
-        if create.temporary {
-            return Err(error!(FeatureNotSupported, "temporary tables are not supported")
-                .with_hint("CREATE TABLE … WITH (kind = 'plain') makes an ordinary relational table"));
-        }
         let tag = if create.stable { "CREATE STABLE" } else { "CREATE TABLE" };
         let kind = self.relation_kind(&create)?;
         self.reject_composite_key(&create)?;
@@ -153,7 +151,7 @@ impl Session {
             )
             .at(create.table.position));
         }
-        let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
+        let database = resolve::database_of(self.plane(), &self.name_scope(), &create.table).await?;
         if self.skip_if_exists(&create.table, create.if_not_exists).await? {
             return Ok(tag.to_owned());
         }
@@ -163,11 +161,13 @@ impl Session {
         }
         self.resolve_column_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()))?;
         let (name, expiries) = (create.table.name.clone(), std::mem::take(&mut create.expiries));
+        let on_commit = create.on_commit;
         let defined = match series.or_else(|| plain::create::choose_series(self, database.id, &create, kind)) {
             Some(series) => Box::pin(plain::create::create_table(self, &database, create, series)).await?,
             None => self.create_relation(&database, kind, create).await?,
         };
         if let CatalogOutcome::Relation(suid) = defined {
+            self.temporary.register(suid, on_commit);
             for expiry in expiries {
                 self.set_lifetime(&database, suid, kind, expiry).await?;
             }
@@ -232,7 +232,8 @@ impl Session {
     /// Returns whether CREATE should be skipped because the table exists and IF NOT EXISTS was given. Fails if the
     /// table exists and IF NOT EXISTS was not given.
     pub(super) async fn skip_if_exists(&mut self, table: &TableName, if_not_exists: bool) -> Result<bool> {
-        let found = resolve::tables(self.plane(), &self.database, std::slice::from_ref(table)).await?.pop().flatten();
+        let found =
+            resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table)).await?.pop().flatten();
         match found {
             None => Ok(false),
             Some(_) if if_not_exists => {
@@ -248,7 +249,8 @@ impl Session {
     pub(super) async fn create_children(&mut self, children: Vec<CreateChild>) -> Result<String> {
         let mut batches: Vec<WriteBatch> = Vec::new();
         for child in children {
-            let database = resolve::database_of(self.plane(), &self.database, &child.table).await?;
+            let database = resolve::database_of(self.plane(), &self.name_scope(), &child.table).await?;
+            objects::check_child_name(self, &child.table)?;
             let stable = self.resolve_stable(&child.using.stable).await?;
             if database.relations.contains_key(&child.table.name) {
                 if child.if_not_exists {
@@ -307,7 +309,7 @@ impl Session {
     ///
     /// `UndefinedTable`, or `WrongObjectType` if it is not a super table.
     pub(super) async fn resolve_stable(&self, name: &TableName) -> Result<ResolvedObject> {
-        let found = resolve::table(self.plane(), &self.database, name).await?;
+        let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
         match &found.object {
             TableOrView::Table(Table::Relation(relation)) if relation.kind == RelationKind::Super => Ok(found),
             TableOrView::Table(Table::Child(_)) => {
@@ -326,7 +328,7 @@ impl Session {
         behavior: Option<DropBehavior>,
     ) -> Result<String> {
         let tag = if stable { "DROP STABLE" } else { "DROP TABLE" };
-        let found = resolve::tables(self.plane(), &self.database, names).await?;
+        let found = resolve::tables(self.plane(), &self.name_scope(), names).await?;
         // Check all names before dropping the first table.
         for (name, found) in names.iter().zip(&found) {
             match found {
@@ -343,9 +345,17 @@ impl Session {
         let upgraded = found.iter().flatten().filter(|found| self.has_properties(found.database.id));
         let plain: Vec<_> =
             upgraded.filter_map(|found| found.relation().ok()).filter(|of| !of.is_time_series()).cloned().collect();
-        for (database, edit) in plain::drop::plan_drops(self, &plain, behavior == Some(DropBehavior::Cascade)).await? {
-            self.put_relations(database, edit).await?;
+        let mut dropped = DropSet::default();
+        for (name, found) in names.iter().zip(&found) {
+            let Some(found) = found else { continue };
+            match found.relation()? {
+                table if plain.iter().any(|of| of.suid == table.suid) => {
+                    dropped.add(&found.database, &SchemaObject::Table(table.clone()))
+                }
+                _ => dropped.add_name(&found.database, &name.name),
+            }
         }
+        dropped.execute(self, behavior).await?;
         for (name, found) in names.iter().zip(found) {
             let Some(found) = found else {
                 self.await_remote_wal(name).await?;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::dml::insert::{BoundParameters, column_type};
 use super::dml::{compound, merge};
-use super::{Outcome, Parameter, PreparedStatement, Rows, Session};
+use super::{Outcome, Parameter, PreparedStatement, Rows, Session, objects};
 use crate::copy::CopyIn;
 use crate::plan::{ExplainOptions, PlannedQuery};
 use crate::session::plan_cache::reuse::PlanCell;
@@ -24,7 +24,7 @@ use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::{
-    CopyStatement, Insert, InsertSource, Modification, ParsedStatement, Statement, UnimplementedStatement,
+    CopyStatement, Insert, InsertSource, Modification, ParsedStatement, Statement, TableName, UnimplementedStatement,
 };
 use syntax::visit::visit_expressions;
 
@@ -219,6 +219,9 @@ impl Session {
             },
             None => running.await,
         };
+        if outcome.is_ok() {
+            self.after_commit().await?;
+        }
         outcome.map_err(|error| shift_position(error, prepared.parsed.offset))
     }
 
@@ -299,13 +302,13 @@ impl Session {
             Statement::Set { name, values, local } => self.set(&name, values.as_deref(), local),
             Statement::Reset(name) => self.reset(&name),
             Statement::Channel(command) => self.catalog_context().queue_channel_command(command).map(str::to_owned),
-            Statement::Discard(what) => self.discard(&what),
+            Statement::Discard(what) => Box::pin(self.discard(&what)).await,
             Statement::Accepted(tag) | Statement::Other(UnimplementedStatement::Accept(tag)) => Ok(tag.to_owned()),
             Statement::Other(UnimplementedStatement::Refuse(reason)) => {
                 Err(super::unsupported::unsupported_statement(&reason))
             }
             // TRUNCATE runs as a DELETE, which ROLLBACK does undo.
-            other if self.transaction.is_block() && !matches!(other, Statement::Truncate(_)) => {
+            other if self.transaction.is_block() && !matches!(other, Statement::Truncate { .. }) => {
                 Box::pin(self.run_ddl_in_block(other)).await
             }
             other => Box::pin(self.run_ddl(other)).await,
@@ -334,15 +337,9 @@ impl Session {
             }
             Statement::Index(statement) => super::ddl::plain::index::run(self, statement).await,
             Statement::Comment(target, text) => super::ddl::plain::comment::run(self, target, text).await,
-            Statement::Truncate(tables) => {
-                for name in tables {
-                    let bound = BoundParameters { values: &[], types: &[] };
-                    Box::pin(self.modify(&Modification::delete_all(name), &bound, &PlanCell::default())).await?;
-                }
-                Ok("TRUNCATE TABLE".to_owned())
-            }
+            Statement::Truncate { tables, restart_identity } => self.truncate(tables, restart_identity).await,
             Statement::CreateView { view, columns, query, or_replace } => {
-                self.create_view(&view, &columns, query, or_replace).await
+                objects::views::create(self, view, &columns, query, or_replace).await.map(|()| "CREATE VIEW".to_owned())
             }
             Statement::CreateDnode { endpoint } => {
                 let support_vnodes = SUPPORT_VNODES;
@@ -353,7 +350,7 @@ impl Session {
                 self.engine.plane.change_catalog(CatalogChange::CreateMnode { dnode: model::DnodeId(dnode) }).await?;
                 Ok("CREATE MNODE".to_owned())
             }
-            Statement::DropView { view, if_exists } => self.drop_view(&view, if_exists).await,
+            Statement::Object(statement) => Box::pin(objects::run(self, *statement)).await,
             Statement::CreateUser { name, options, if_not_exists } => {
                 self.create_user(&name, &options, if_not_exists).await
             }
@@ -379,6 +376,18 @@ impl Session {
             }
             other => fail!(InternalError, "no handler for statement {other:?}"),
         }
+    }
+
+    /// Runs TRUNCATE.
+    pub(super) async fn truncate(&mut self, tables: Vec<TableName>, restart_identity: bool) -> Result<String> {
+        if restart_identity {
+            objects::sequences::restart_owned(self, &tables).await?;
+        }
+        for name in tables {
+            let bound = BoundParameters { values: &[], types: &[] };
+            Box::pin(self.modify(&Modification::delete_all(name), &bound, &PlanCell::default())).await?;
+        }
+        Ok("TRUNCATE TABLE".to_owned())
     }
 
     async fn run_database_command(
@@ -471,6 +480,8 @@ impl Session {
         let rows = whole.rows();
         self.write_staged(whole, false).await?;
         self.finish_statement().await?;
+        self.temporary.has_written = true;
+        self.after_commit().await?;
         Ok(format!("COPY {rows}"))
     }
 
@@ -533,7 +544,8 @@ impl Session {
         let mut types: Vec<Option<PgType>> = given.to_vec();
         for target in &insert.targets {
             let stable = target.using.as_ref().map(|using| &using.stable);
-            let found = super::resolve::table(self.plane(), &self.database, stable.unwrap_or(&target.table)).await?;
+            let found =
+                super::resolve::table(self.plane(), &self.name_scope(), stable.unwrap_or(&target.table)).await?;
             let relation = found.relation()?.clone();
             if let InsertSource::Query(query) = &target.source {
                 let place = |at: usize| match &target.columns {

@@ -83,7 +83,7 @@ impl Session {
         table: &TableName,
         columns: Option<&[ColumnName]>,
     ) -> Result<Box<ast::Query>> {
-        let found = super::resolve::table(self.plane(), &self.database, table).await;
+        let found = super::resolve::table(self.plane(), &self.name_scope(), table).await;
         let list = match columns {
             None => match found.as_ref().map(|found| &found.object) {
                 Ok(TableOrView::Table(Table::Relation(of))) if of.kind == RelationKind::Super => "tbname, *".to_owned(),
@@ -172,9 +172,10 @@ fn sql_type(pg_type: PgType) -> ast::DataType {
     }
 }
 
-/// Formats a quoted, qualified table name: `"db"."table"`.
-pub(super) fn quote_table_name(database: &str, table: &str) -> String {
-    format!("\"{}\".\"{}\"", database.replace('"', "\"\""), table.replace('"', "\"\""))
+/// Formats the stored name of a table as `"db"."schema"."table"`.
+pub(super) fn quote_table_name(database: &str, stored: &str) -> String {
+    let (schema, table) = model::namespace::split_name(stored);
+    [database, schema, table].map(|part| syntax::parser::quote_with(part, "\"")).join(".")
 }
 
 /// Casts an array of timestamps or row ids to 64-bit integers.

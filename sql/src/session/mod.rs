@@ -11,10 +11,12 @@ mod dml;
 mod execute;
 mod follower_read;
 mod internal_queries;
+mod objects;
 mod plan_cache;
 mod resolve;
 mod role;
 mod row_query;
+mod sequences;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -27,6 +29,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use datafusion::arrow::datatypes::SchemaRef;
 use model::catalog::ScramVerifier;
+use model::namespace::SearchPath;
+use model::plane::{Command, Reply};
 use model::scan::RowStream;
 use model::{DataPlane, Result, SqlState};
 use tokio::sync::Semaphore;
@@ -66,8 +70,7 @@ pub struct Engine {
     scram: ScramHasher,
     /// The engine's start time, in milliseconds since the epoch.
     started_ms: i64,
-    /// The next values of SERIAL columns.
-    serials: dml::serial::SerialCache,
+    sequences: Arc<sequences::SequenceAllocator>,
     /// Locks on the rows of time series that sessions are about to change.
     row_locks: txn::row_locks::LockTable<i64>,
     /// Lists the server's client sessions for system tables such as `pg_stat_activity`.
@@ -87,7 +90,7 @@ impl Engine {
     /// Creates an engine that runs statements over `plane`.
     #[must_use]
     pub fn new(plane: Arc<dyn DataPlane>, planner: Planner, scram: ScramHasher) -> Arc<Self> {
-        let (started_ms, serials) = (wall_clock_us() / 1000, dml::serial::SerialCache::default());
+        let (started_ms, sequences) = (wall_clock_us() / 1000, sequences::SequenceAllocator::new(&plane, &planner));
         let (rows, plans) = (txn::row_locks::LockTable::default(), plan_cache::PlanCache::default());
         let (observer, stated) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
@@ -95,7 +98,7 @@ impl Engine {
             planner,
             scram,
             started_ms,
-            serials,
+            sequences,
             row_locks: rows,
             observer,
             plans,
@@ -193,6 +196,8 @@ impl Engine {
             ),
             pending_rows: None,
             pending_ddl: None,
+            sequences: sequences::SessionSequences::new(&self.sequences),
+            temporary: Default::default(),
             cursors: HashMap::new(),
             prepared: HashMap::new(),
             objects: Arc::default(),
@@ -258,6 +263,8 @@ pub struct Session {
     /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
     pending_rows: Option<syntax::insert::template::InsertBuffer>,
     pending_ddl: Option<ddl::transactional::PendingDdl>,
+    sequences: Arc<sequences::SessionSequences>,
+    temporary: objects::temporary::TemporarySchema,
     cursors: HashMap<String, cursor::Cursor>,
     prepared: HashMap<String, NamedStatement>,
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
@@ -416,6 +423,22 @@ impl Session {
         }
     }
 
+    fn search_path(&self) -> SearchPath {
+        SearchPath { temporary: self.temporary.name.clone(), ..self.settings.snapshot().search_path().clone() }
+    }
+
+    fn name_scope(&self) -> resolve::NameScope<'_> {
+        resolve::NameScope { database: &self.database, path: self.search_path() }
+    }
+
+    /// Returns the identity under which the session owns its temporary and uncommitted tables.
+    async fn owner(&self) -> Result<model::property::Owner> {
+        match self.engine.plane.admin(Command::IdentifySession(self.login.backend)).await? {
+            Reply::Owner(owner) => Ok(owner),
+            other => Err(model::Error::internal(format!("unexpected identity of a session: {other:?}"))),
+        }
+    }
+
     fn parser_options(&self) -> ParserOptions {
         self.settings.snapshot().parser_options()
     }
@@ -457,6 +480,7 @@ impl Session {
         let settings = self.settings.snapshot();
         let mut context = PlanContext::new(catalog, &self.database, self.now_us());
         context.timezone = settings.zone();
+        context.search_path = self.search_path();
         context.date_order = settings.values().date_order;
         context.interval_style = settings.values().interval_style;
         context.user = self.login.user.clone();

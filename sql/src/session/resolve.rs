@@ -3,13 +3,21 @@
 use std::sync::Arc;
 
 use model::catalog::{Database, View};
+use model::namespace::{SearchPath, TEMPORARY_ALIAS};
 use model::schema::{Relation, Table};
-use model::{DataPlane, Result, error, fail};
+use model::{Catalog, DataPlane, Result, SqlState, error, fail};
 
 use syntax::statement::TableName;
 
 /// The system schemas, which hold no user tables.
 const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "performance_schema"];
+
+/// The session state that determines what a name refers to.
+pub(crate) struct NameScope<'a> {
+    /// The current database.
+    pub(crate) database: &'a str,
+    pub(crate) path: SearchPath,
+}
 
 /// The table or view that a name refers to.
 #[derive(Clone, Debug)]
@@ -42,29 +50,73 @@ impl ResolvedObject {
     }
 }
 
-/// Returns the database that contains `name`, which is `current` if the name is unqualified.
+/// Returns the database that contains `name`.
 ///
 /// # Errors
 ///
-/// `InvalidCatalogName` if there is no such database; `InsufficientPrivilege` for a system schema.
-pub(crate) async fn database_of(plane: &dyn DataPlane, current: &str, name: &TableName) -> Result<Arc<Database>> {
-    let wanted = match name.qualifier.as_slice() {
-        [] if SYSTEM_SCHEMAS.contains(&current) => {
+/// As [`locate`].
+pub(crate) async fn database_of(
+    plane: &dyn DataPlane,
+    scope: &NameScope<'_>,
+    name: &TableName,
+) -> Result<Arc<Database>> {
+    Ok(locate(plane, scope, name).await?.0)
+}
+
+/// Returns the database that contains `name`, and its schema if the name is qualified. If either is unknown, refreshes
+/// the catalog once and tries again.
+///
+/// # Errors
+///
+/// `InvalidCatalogName` or `InvalidSchemaName` if they do not exist; `InsufficientPrivilege` for a system schema.
+pub(crate) async fn locate<'a>(
+    plane: &dyn DataPlane,
+    scope: &'a NameScope<'_>,
+    name: &'a TableName,
+) -> Result<(Arc<Database>, Option<&'a str>)> {
+    let current = scope.database;
+    match name.qualifier.last() {
+        None if SYSTEM_SCHEMAS.contains(&current) => {
             return Err(error!(InsufficientPrivilege, "\"{current}\" contains only read-only system tables")
                 .with_hint("USE another database, or qualify the table name with a database name")
                 .at(name.position));
         }
-        [] => current,
-        [schema] if schema == "public" => current,
-        [system] | [_, system] if SYSTEM_SCHEMAS.contains(&system.as_str()) => {
+        Some(system) if SYSTEM_SCHEMAS.contains(&system.as_str()) => {
             fail!(InsufficientPrivilege, "\"{system}\" is a system schema: it cannot be changed")
         }
-        [database] => database,
-        [database, schema] if schema == "public" => database,
-        [_, schema] => return Err(error!(InvalidSchemaName, "schema \"{schema}\" does not exist").at(name.position)),
-        _ => return Err(error!(SyntaxError, "too many parts in the name of table \"{}\"", name.name).at(name.position)),
+        _ => {}
+    }
+    let locate_in = |catalog: Arc<Catalog>| {
+        let (wanted, schema) = scope.path.split_qualifier(&catalog, current, &name.qualifier)?;
+        match (catalog.database(wanted), schema) {
+            (Some(own), Some(schema))
+                if schema != TEMPORARY_ALIAS
+                    && Some(schema) != scope.path.temporary.as_deref()
+                    && !own.has_schema(schema) =>
+            {
+                Err(undefined_schema(schema))
+            }
+            (Some(own), _) => Ok((Arc::clone(own), schema)),
+            // With `postgres_tables`, an unknown qualifier is reported as a schema.
+            (None, _) if !scope.path.implies_public && name.qualifier == [wanted] => Err(undefined_schema(wanted)),
+            (None, _) => Err(undefined_database(wanted)),
+        }
     };
-    database(plane, wanted).await.map_err(|error| if name.position > 0 { error.at(name.position) } else { error })
+    match locate_in(plane.catalog()) {
+        Ok(found) => Ok(found),
+        Err(_) => locate_in(plane.refresh().await?)
+            .map_err(|error| if name.position > 0 { error.at(name.position) } else { error }),
+    }
+}
+
+/// Returns the error for a schema that does not exist.
+pub(crate) fn undefined_schema(name: &str) -> model::Error {
+    error!(InvalidSchemaName, "schema \"{name}\" does not exist")
+}
+
+fn undefined_database(name: &str) -> model::Error {
+    error!(InvalidCatalogName, "database \"{name}\" does not exist")
+        .with_hint("SHOW DATABASES lists the databases; CREATE DATABASE creates one")
 }
 
 /// Looks up a database by name. If it is unknown, refreshes the catalog once and tries again.
@@ -77,10 +129,7 @@ pub(crate) async fn database(plane: &dyn DataPlane, name: &str) -> Result<Arc<Da
         return Ok(database.clone());
     }
     let newest = plane.refresh().await?;
-    newest.database(name).cloned().ok_or_else(|| {
-        error!(InvalidCatalogName, "database \"{name}\" does not exist")
-            .with_hint("SHOW DATABASES lists the databases; CREATE DATABASE creates one")
-    })
+    newest.database(name).cloned().ok_or_else(|| undefined_database(name))
 }
 
 /// Resolves `names` in order, with `None` for a name that does not exist. If any is unknown, refreshes the catalog once
@@ -91,7 +140,7 @@ pub(crate) async fn database(plane: &dyn DataPlane, name: &str) -> Result<Arc<Da
 /// As [`database_of`].
 pub(crate) async fn tables(
     plane: &dyn DataPlane,
-    current: &str,
+    scope: &NameScope<'_>,
     names: &[TableName],
 ) -> Result<Vec<Option<ResolvedObject>>> {
     let mut resolved: Vec<Option<ResolvedObject>> = vec![None; names.len()];
@@ -102,41 +151,61 @@ pub(crate) async fn tables(
             }
             plane.refresh().await?;
         }
-        look_up(plane, current, names, &mut resolved).await?;
+        look_up(plane, scope, names, &mut resolved).await?;
     }
     Ok(resolved)
 }
 
 async fn look_up(
     plane: &dyn DataPlane,
-    current: &str,
+    scope: &NameScope<'_>,
     names: &[TableName],
     resolved: &mut [Option<ResolvedObject>],
 ) -> Result<()> {
     let mut databases: Vec<(Arc<Database>, Vec<usize>)> = Vec::new();
-    for (i, name) in names.iter().enumerate().filter(|(i, _)| resolved[*i].is_none()) {
-        let database =
-            match databases.iter().find(|(database, _)| name.qualifier.is_empty() && database.name == current) {
-                Some((database, _)) => database.clone(),
-                None => database_of(plane, current, name).await?,
+    let mut previous: Option<(&TableName, Arc<Database>, Option<&str>)> = None;
+    for (i, name) in names.iter().enumerate() {
+        if resolved[i].is_some() {
+            continue;
+        }
+        if previous.as_ref().is_none_or(|(other, ..)| other.qualifier != name.qualifier) {
+            previous = match locate(plane, scope, name).await {
+                Ok((database, schema)) => Some((name, database, schema)),
+                Err(error) if error.state() == SqlState::InvalidSchemaName && !scope.path.implies_public => None,
+                Err(error) => return Err(error),
             };
+        }
+        let Some((_, database, schema)) = &previous else { continue };
+        if let Some(object) = scope.path.find(*schema, &name.name, |stored| find_in_catalog(database, stored)) {
+            if matches!(&object, TableOrView::Table(Table::Relation(relation)) if relation.is_sequence()) {
+                fail!(WrongObjectType, "\"{}\" is a sequence, not a table", name.name);
+            }
+            resolved[i] = Some(ResolvedObject { database: Arc::clone(database), object });
+            continue;
+        }
+        if !scope.path.may_be_child(*schema) {
+            continue;
+        }
         match databases.iter_mut().find(|(known, _)| known.id == database.id) {
             Some((_, members)) => members.push(i),
-            None => databases.push((database, vec![i])),
+            None => databases.push((Arc::clone(database), vec![i])),
         }
     }
     for (database, members) in databases {
         let wanted: Vec<String> = members.iter().map(|i| names[*i].name.clone()).collect();
         let found = plane.lookup(database.id, &wanted).await?;
         for (i, table) in members.into_iter().zip(found) {
-            let object = match table {
-                Some(table) => Some(TableOrView::Table(table)),
-                None => database.views.get(&names[i].name).cloned().map(TableOrView::View),
-            };
-            resolved[i] = object.map(|object| ResolvedObject { database: database.clone(), object });
+            resolved[i] =
+                table.map(TableOrView::Table).map(|object| ResolvedObject { database: database.clone(), object });
         }
     }
     Ok(())
+}
+
+fn find_in_catalog(database: &Database, stored: &str) -> Option<TableOrView> {
+    let table =
+        database.relations.get(stored).map(|relation| TableOrView::Table(Table::Relation(Arc::clone(relation))));
+    table.or_else(|| database.views.get(stored).cloned().map(TableOrView::View))
 }
 
 /// Resolves one name to a table or view.
@@ -144,8 +213,8 @@ async fn look_up(
 /// # Errors
 ///
 /// `UndefinedTable` if it does not exist.
-pub(crate) async fn table(plane: &dyn DataPlane, current: &str, name: &TableName) -> Result<ResolvedObject> {
-    let found = tables(plane, current, std::slice::from_ref(name)).await?.pop().flatten();
+pub(crate) async fn table(plane: &dyn DataPlane, scope: &NameScope<'_>, name: &TableName) -> Result<ResolvedObject> {
+    let found = tables(plane, scope, std::slice::from_ref(name)).await?.pop().flatten();
     found.ok_or_else(|| undefined_table(name))
 }
 
@@ -158,4 +227,10 @@ pub(crate) fn undefined_table(name: &TableName) -> model::Error {
 /// Formats a table name with the qualifiers that the statement used.
 pub(crate) fn format_table_name(name: &TableName) -> String {
     name.qualifier.iter().chain([&name.name]).map(String::as_str).collect::<Vec<_>>().join(".")
+}
+
+/// Returns the three-part name of the object that `database` has under a stored name.
+pub(crate) fn full_name(database: &Database, stored: &str) -> TableName {
+    let (schema, name) = model::namespace::split_name(stored);
+    TableName { qualifier: vec![database.name.clone(), schema.to_owned()], name: name.to_owned(), position: 0 }
 }

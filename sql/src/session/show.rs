@@ -11,6 +11,7 @@ use model::{Result, fail};
 use sqlparser::ast;
 
 use super::execute::{text_columns, text_rows};
+use super::objects::temporary;
 use super::resolve::{self, TableOrView};
 use super::{Rows, Session};
 use crate::catalogs::backups;
@@ -48,8 +49,8 @@ impl Session {
         Ok("RESET".to_owned())
     }
 
-    /// Runs DISCARD. Only DISCARD ALL has an effect.
-    pub(super) fn discard(&mut self, what: &str) -> Result<String> {
+    /// Runs DISCARD. DISCARD PLANS has no effect.
+    pub(super) async fn discard(&mut self, what: &str) -> Result<String> {
         match what.to_ascii_uppercase().as_str() {
             "ALL" => {
                 if self.transaction.is_open() {
@@ -59,12 +60,17 @@ impl Session {
                 self.cursors.clear();
                 self.prepared.clear();
                 drop(self.locks.unlock_all_advisory());
+                self.sequences.discard();
+                temporary::discard(self).await?;
                 self.reset("all")?;
                 Ok("DISCARD ALL".to_owned())
             }
             "PLANS" => Ok("DISCARD PLANS".to_owned()),
-            "SEQUENCES" => Ok("DISCARD SEQUENCES".to_owned()),
-            _ => Ok("DISCARD TEMP".to_owned()),
+            "SEQUENCES" => {
+                self.sequences.discard();
+                Ok("DISCARD SEQUENCES".to_owned())
+            }
+            _ => temporary::discard(self).await.map(|()| "DISCARD TEMP".to_owned()),
         }
     }
 
@@ -131,7 +137,7 @@ impl Session {
         };
         Ok(ShowSource::Rows(match show {
             Show::CreateTable(name) => {
-                let found = resolve::table(self.plane(), &self.database, name).await?;
+                let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
                 match &found.object {
                     TableOrView::Table(table) => {
                         let lifetime =
@@ -164,7 +170,7 @@ impl Session {
                 writer.show_database(&database, &self.plane().catalog())?
             }
             Show::CreateView(name) => {
-                let found = resolve::table(self.plane(), &self.database, name).await?;
+                let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
                 let TableOrView::View(view) = &found.object else {
                     fail!(WrongObjectType, "\"{}\" is not a view", name.name);
                 };
@@ -176,7 +182,7 @@ impl Session {
 
     async fn show_as_query(&self, show: &Show) -> Result<ShowSource> {
         if let Show::Indexes(table) = show {
-            resolve::table(self.plane(), &self.database, table).await?;
+            resolve::table(self.plane(), &self.name_scope(), table).await?;
         }
         if let Some(database) = target_database(show).filter(|name| !catalogs::is_system_schema(name)) {
             resolve::database(self.plane(), database).await?;
@@ -193,6 +199,8 @@ impl Session {
         let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, &self.login.user);
         context.settings = self.settings.clone();
         context.objects = Some(Arc::clone(&self.objects));
+        context.search_path = self.search_path();
+        context.sequences = Some(self.sequences.clone());
         context.backend = self.login.backend;
         context.locks = Arc::downgrade(&self.locks);
         context.address.clone_from(&self.login.address);

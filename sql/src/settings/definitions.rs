@@ -99,7 +99,7 @@ settings! {
          with PARTITION BY, aggregates of no rows, and DIFF's first row.";
     "role" = "none", Check::Role, false, "Always none: a session cannot switch to another role.";
     "row_security" = "on", Check::Bool, false, "Accepted, without effect.";
-    "search_path" = "\"$user\", public", Check::Names, false, "Schemas of unqualified names; every database has public.";
+    "search_path" = "\"$user\", public", Check::Names, false, "The schemas that are searched for unqualified names.";
     "server_encoding" = "UTF8", Check::ReadOnly, true, "Always UTF8.";
     "server_version" = SERVER_VERSION, Check::ReadOnly, true, "Version of PostgreSQL that clients should expect.";
     "server_version_num" = SERVER_VERSION_NUM, Check::ReadOnly, false, "The value of server_version as a number.";

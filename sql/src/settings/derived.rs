@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use model::namespace::SearchPath;
+
 use super::{Pushdown, Settings};
 use syntax::pgvalue::{IntervalStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
@@ -12,6 +14,7 @@ pub(super) struct DerivedSettings {
     pub(super) values: ValueSettings,
     pub(super) parser_options: ParserOptions,
     pub(super) pushdown: Pushdown,
+    pub(super) search_path: SearchPath,
     pub(super) double_division: bool,
     pub(super) tdengine_functions: bool,
     pub(super) tdengine_results: bool,
@@ -31,6 +34,12 @@ impl DerivedSettings {
         let distributed = optimizer && is("distributed", "on");
         Self {
             values: value_settings(settings),
+            search_path: SearchPath {
+                listed: listed_schemas(settings).into(),
+                implies_public: !settings.postgres_tables(),
+                implies_temporary: true,
+                temporary: None,
+            },
             parser_options: ParserOptions {
                 double_quotes_are_strings: is("double_quotes", "string"),
                 backslash_escapes: is("backslashes", "escape"),
@@ -69,4 +78,20 @@ fn value_settings(settings: &Settings) -> ValueSettings {
     of.extra_float_digits = settings.value("extra_float_digits").parse().unwrap_or(1);
     of.bytea_escape = settings.value("bytea_output") == "escape";
     of
+}
+
+/// Splits `search_path` at the commas outside quotes, and replaces `$user`.
+fn listed_schemas(settings: &Settings) -> Vec<String> {
+    let mut is_quoted = false;
+    let entries = settings.value("search_path").split(|letter| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    });
+    let names = entries.map(str::trim).map(|entry| match entry.strip_prefix('"').and_then(|of| of.strip_suffix('"')) {
+        Some(quoted) => quoted.replace("\"\"", "\""),
+        None => entry.to_ascii_lowercase(),
+    });
+    let names =
+        names.map(|name| if name == "$user" { settings.value("session_authorization").to_owned() } else { name });
+    names.filter(|name| !name.is_empty()).collect()
 }

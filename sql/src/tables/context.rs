@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use model::catalog::Database;
+use model::namespace::SearchPath;
 use model::schema::{Column, Relation};
 use model::write::Overlay;
 use model::{Catalog, DataPlane, Precision, Suid};
@@ -89,8 +90,8 @@ pub struct PlanContext {
     /// The indexes of the query's outputs that will be written to integer columns, as by `INSERT … SELECT`. An average
     /// in such an output is rounded by the rules for `numeric`, as in PostgreSQL.
     pub(crate) integer_outputs: Vec<usize>,
-    /// The value of `search_path`. `public` and `pg_catalog` are always searched.
-    pub search_path: Vec<String>,
+    /// The value of `search_path`. `pg_catalog` is always searched.
+    pub search_path: SearchPath,
     /// The value of `TimeZone`, used for calendar windows and for times without a zone.
     pub timezone: TimeZone,
     /// The field order of `DateStyle`, used to parse dates such as 05/06/2024.
@@ -144,7 +145,7 @@ impl PlanContext {
             database: database.into(),
             table_precision: TablePrecision::default(),
             integer_outputs: Vec::new(),
-            search_path: vec!["public".into()],
+            search_path: SearchPath::default(),
             timezone: TimeZone::UTC,
             date_order: DateOrder::Mdy,
             interval_style: IntervalStyle::Postgres,
@@ -221,7 +222,7 @@ impl PlanContext {
     pub(crate) fn detached(&self) -> Self {
         let catalogs = self.catalogs.as_ref().map(|own| {
             let settings = own.settings.detached_copy();
-            Arc::new(CatalogContext { settings, observer: None, ..own.as_ref().clone() })
+            Arc::new(CatalogContext { settings, observer: None, sequences: None, ..own.as_ref().clone() })
         });
         Self { catalogs, deadline: None, text: Arc::from(""), embeds_now: Arc::default(), ..self.clone() }
     }

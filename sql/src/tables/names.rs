@@ -10,13 +10,18 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use model::catalog::{Catalog, Database, View};
+use model::namespace::{PUBLIC, SearchPath, split_name};
 use model::schema::{ChildTable, Relation, Table};
+use model::sequence::Sequence;
 use model::{DataPlane, DatabaseId, Result};
 use sqlparser::ast::{ObjectName, Query};
 
 use super::PlanContext;
 use super::context::TablePrecision;
 use super::query_size::{QuerySize, ReferenceCounts, TableReferences, collect_references};
+use crate::catalogs::is_system_schema;
+use crate::catalogs::names::quote_ident;
+use crate::catalogs::namespaces::qualified_name;
 use syntax::build::fold_name_parts;
 
 /// The object that a table name refers to.
@@ -32,8 +37,24 @@ pub enum ResolvedTable {
     System(String, String),
 }
 
-/// A table name with the context needed to resolve it: `(default database, dot-separated parts of the name)`. Inside a
-/// view's definition, the default database is the view's own.
+impl ResolvedTable {
+    /// Returns the names of the object's database and schema. The database of a system table is empty.
+    pub(crate) fn location(&self) -> (String, String) {
+        let (database, stored) = match self {
+            Self::Relation(database, relation) => (database, relation.name.as_str()),
+            Self::Child(database, child) => (database, child.parent.name.as_str()),
+            Self::View(database, view, _) => (database, view.name.as_str()),
+            Self::System(schema, _) => return (String::new(), schema.clone()),
+        };
+        (database.name.clone(), split_name(stored).0.to_owned())
+    }
+}
+
+/// The scope of the names in the statement itself, which are resolved with the session's database and search path.
+pub(crate) const SESSION_SCOPE: &str = "";
+
+/// A table name with the context needed to resolve it: `(scope, dot-separated parts of the name)`. Inside a view's
+/// definition, the scope is the name of the view's database. Elsewhere it is [`SESSION_SCOPE`].
 pub(crate) type ScopedName = (String, Vec<String>);
 
 /// The resolved table names of a statement.
@@ -95,10 +116,10 @@ impl ResolvedNames {
         precisions.reduce(TablePrecision::merge).unwrap_or_default()
     }
 
-    /// Returns the object that the name `parts` refers to when `database` is the current database.
+    /// Returns the object that the name `parts` refers to in a scope; see [`ScopedName`].
     #[must_use]
-    pub fn get(&self, database: &str, parts: &[String]) -> Option<&ResolvedTable> {
-        self.tables.get(&(database.to_owned(), parts.to_vec()))
+    pub fn get(&self, scope: &str, parts: &[String]) -> Option<&ResolvedTable> {
+        self.tables.get(&(scope.to_owned(), parts.to_vec()))
     }
 
     /// Returns the plain tables that the statement reads, also through views.
@@ -145,7 +166,7 @@ pub(crate) async fn resolve_table(
     name: &ObjectName,
     context: &PlanContext,
 ) -> Result<Option<(Arc<Database>, Table)>> {
-    match lookup_in_catalog(&context.catalog, &context.database, &fold_name_parts(name), &context.search_path) {
+    match lookup_in_catalog(&context.catalog, &context.database, &fold_name_parts(name), &context.search_path)? {
         CatalogMatch::Table(ResolvedTable::Relation(database, relation)) => {
             Ok(Some((database, Table::Relation(relation))))
         }
@@ -177,15 +198,18 @@ async fn try_resolve(
     root.tables.retain(|parts| context.find_step_result(parts).is_none());
     let mut views: HashMap<ScopedName, (String, ReferenceCounts)> = HashMap::new();
     let counts = root.counts.clone();
-    let mut open = vec![(context.database.clone(), root)];
-    while let Some((database, collected)) = open.pop() {
+    let mut open = vec![(SESSION_SCOPE.to_owned(), root)];
+    let view_path = context.search_path.for_views();
+    while let Some((scope, collected)) = open.pop() {
+        let (database, path) =
+            if scope == SESSION_SCOPE { (&context.database, &context.search_path) } else { (&scope, &view_path) };
         let mut unknown: HashMap<String, Vec<(ScopedName, String)>> = HashMap::new();
         for parts in &collected.tables {
-            let written = (database.clone(), parts.clone());
+            let written = (scope.clone(), parts.clone());
             if names.tables.contains_key(&written) || context.find_changed_rows(parts).is_some() {
                 continue;
             }
-            match lookup_in_catalog(&names.catalog, &database, parts, &context.search_path) {
+            match lookup_in_catalog(&names.catalog, database, parts, path)? {
                 CatalogMatch::View(owner, view) => {
                     let parsed = parse_view(&view)?;
                     let collected = collect_references(&parsed);
@@ -197,6 +221,7 @@ async fn try_resolve(
                     names.tables.insert(written, resolved);
                 }
                 CatalogMatch::MayBeChild(owner, name) => unknown.entry(owner).or_default().push((written, name)),
+                CatalogMatch::NotFound if parts.len() == 1 && collected.ctes.contains(&parts[0]) => {}
                 CatalogMatch::NotFound => {
                     missing.insert(written);
                 }
@@ -207,7 +232,7 @@ async fn try_resolve(
                 .await?;
         }
     }
-    names.size = QuerySize::measure(&context.database, &counts, &views)?;
+    names.size = QuerySize::measure(SESSION_SCOPE, &counts, &views)?;
     Ok((names, missing))
 }
 
@@ -245,55 +270,67 @@ async fn resolve_child_tables(
 }
 
 /// The result of looking up a table name in the catalog alone, without asking a vgroup.
-enum CatalogMatch {
+pub(crate) enum CatalogMatch {
     Table(ResolvedTable),
     View(Arc<Database>, Arc<View>),
     MayBeChild(String, String),
     NotFound,
 }
 
-const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "performance_schema"];
-
 /// Looks up a table name in the catalog alone. Child tables are not listed there.
-fn lookup_in_catalog(catalog: &Catalog, current: &str, parts: &[String], search_path: &[String]) -> CatalogMatch {
-    let system = |schema: &str, name: &str| {
-        crate::tables::system::exists(schema, name)
+pub(crate) fn lookup_in_catalog(
+    catalog: &Catalog,
+    current: &str,
+    parts: &[String],
+    path: &SearchPath,
+) -> Result<CatalogMatch> {
+    let Some((name, qualifier)) = parts.split_last().filter(|_| parts.len() <= 3) else {
+        return Ok(CatalogMatch::NotFound);
+    };
+    let system = |schema: &str| {
+        (is_system_schema(schema) && crate::tables::system::exists(schema, name))
             .then(|| CatalogMatch::Table(ResolvedTable::System(schema.to_owned(), name.to_owned())))
     };
-    let is_system = |schema: &String| SYSTEM_SCHEMAS.contains(&schema.as_str());
-    match parts {
-        [name] => match lookup_in_database(catalog, current, name) {
-            found @ (CatalogMatch::Table(_) | CatalogMatch::View(..)) => found,
-            other => {
-                let path = search_path.iter().filter(|schema| is_system(schema)).map(String::as_str);
-                let mut schemas = ["pg_catalog", current].into_iter().chain(path);
-                schemas.find_map(|schema| system(schema, name)).unwrap_or(other)
-            }
-        },
-        [schema, name] if is_system(schema) => system(schema, name).unwrap_or(CatalogMatch::NotFound),
-        [schema, name] if schema == "public" && !catalog.databases.contains_key("public") => {
-            lookup_in_database(catalog, current, name)
-        }
-        [schema, name] if schema == "public" => match lookup_in_database(catalog, current, name) {
-            found @ (CatalogMatch::Table(_) | CatalogMatch::View(..)) => found,
-            _ => lookup_in_database(catalog, "public", name),
-        },
-        [database, name] => lookup_in_database(catalog, database, name),
-        [_, schema, name] if is_system(schema) => system(schema, name).unwrap_or(CatalogMatch::NotFound),
-        [database, schema, name] if schema == "public" => lookup_in_database(catalog, database, name),
-        _ => CatalogMatch::NotFound,
+    if let Some(schema) = qualifier.last().filter(|schema| is_system_schema(schema)) {
+        return Ok(system(schema).unwrap_or(CatalogMatch::NotFound));
     }
+    let (database, schema) = path.split_qualifier(catalog, current, qualifier)?;
+    let look_in = |database: &str| {
+        let Some(database) = catalog.database(database) else { return CatalogMatch::NotFound };
+        match path.find(schema, name, |stored| lookup_in_database(database, stored)) {
+            Some(found) => found,
+            None if path.may_be_child(schema) => CatalogMatch::MayBeChild(database.name.clone(), name.clone()),
+            None => CatalogMatch::NotFound,
+        }
+    };
+    Ok(match look_in(database) {
+        found @ (CatalogMatch::Table(_) | CatalogMatch::View(..)) => found,
+        other if qualifier.is_empty() => {
+            ["pg_catalog", current].into_iter().chain(path.visible_schemas()).find_map(system).unwrap_or(other)
+        }
+        _ if qualifier == [PUBLIC] && catalog.databases.contains_key(PUBLIC) => look_in(PUBLIC),
+        other => other,
+    })
 }
 
-fn lookup_in_database(catalog: &Catalog, database: &str, name: &str) -> CatalogMatch {
-    let Some(database) = catalog.database(database) else { return CatalogMatch::NotFound };
-    if let Some(relation) = database.relations.get(name) {
-        return CatalogMatch::Table(ResolvedTable::Relation(Arc::clone(database), Arc::clone(relation)));
+fn lookup_in_database(database: &Arc<Database>, stored: &str) -> Option<CatalogMatch> {
+    if let Some(relation) = database.relations.get(stored).filter(|relation| relation.is_table()) {
+        return Some(CatalogMatch::Table(ResolvedTable::Relation(Arc::clone(database), Arc::clone(relation))));
     }
-    if let Some(view) = database.views.get(name) {
-        return CatalogMatch::View(Arc::clone(database), Arc::clone(view));
-    }
-    CatalogMatch::MayBeChild(database.name.clone(), name.to_owned())
+    let view =
+        database.views.get(stored).cloned().or_else(|| Some(sequence_view(database, database.sequence(stored)?)));
+    view.map(|view| CatalogMatch::View(Arc::clone(database), view))
+}
+
+/// Returns a view of the single row that a query reads from a sequence.
+fn sequence_view(database: &Database, sequence: &Sequence) -> Arc<View> {
+    let name =
+        syntax::parser::quote_with(&format!("{}.{}", quote_ident(&database.name), qualified_name(&sequence.name)), "'");
+    let query = format!(
+        "SELECT pg_sequence_value({name}) AS last_value, 0::bigint AS log_cnt, \
+         pg_sequence_last_value({name}) IS NOT NULL AS is_called"
+    );
+    Arc::new(View { suid: sequence.relation.suid, name: sequence.name.clone(), query, created_ms: 0 })
 }
 
 /// Parses the stored SQL text of a view.

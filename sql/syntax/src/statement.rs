@@ -8,6 +8,7 @@ mod compound;
 mod database;
 mod insert;
 mod modify;
+mod objects;
 mod options;
 mod recovery;
 mod table;
@@ -23,6 +24,7 @@ pub use compound::{CommonTable, CompoundStatement, LockTables};
 pub use database::DatabaseOption;
 pub use insert::{ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, Using};
 pub use modify::{Merge, MergeAction, MergeClause, Modification, RowAction, TargetTable};
+pub use objects::{ColumnSequence, ObjectAction, ObjectKind, ObjectStatement, OnCommit, Overriding, SequenceClauses};
 pub use options::ParserOptions;
 pub use recovery::{BackupSchedule, ShowArchivedDdl};
 pub use table::{
@@ -43,7 +45,7 @@ pub struct ParsedStatement {
 
 /// A table name of the form `t`, `db.t`, `public.t` or `db.public.t`. The session decides whether a single qualifier is
 /// a database or a schema.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TableName {
     /// The names before the table name, such as `db` and `public` in `db.public.t`. Empty for a bare name.
     pub qualifier: Vec<String>,
@@ -157,7 +159,12 @@ pub enum Statement {
         behavior: Option<DropBehavior>,
     },
     /// TRUNCATE.
-    Truncate(Vec<TableName>),
+    Truncate {
+        /// The tables to empty.
+        tables: Vec<TableName>,
+        /// RESTART IDENTITY: the sequences that their columns own start over.
+        restart_identity: bool,
+    },
     /// CREATE VIEW.
     CreateView {
         /// The view's name.
@@ -180,14 +187,9 @@ pub enum Statement {
         /// The ID of the dnode that will host the mnode.
         dnode: u32,
     },
-    /// DROP VIEW.
-    DropView {
-        /// The view to drop.
-        view: TableName,
-        /// IF EXISTS.
-        if_exists: bool,
-    },
-    /// A statement that is recognized but not implemented, such as CREATE SCHEMA, CREATE INDEX, CREATE EXTENSION,
+    /// A statement about schemas or sequences, ALTER VIEW or DROP VIEW.
+    Object(Box<ObjectStatement>),
+    /// A statement that is recognized but not implemented, such as CREATE TYPE, CREATE INDEX, CREATE EXTENSION,
     /// COMMENT ON, ANALYZE, VACUUM or GRANT. It is either rejected or ignored.
     Other(UnimplementedStatement),
     /// DESCRIBE.
@@ -472,7 +474,7 @@ pub struct CreateChild {
 }
 
 /// A CREATE STABLE statement, or a CREATE TABLE statement for a normal or plain table.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct CreateTable {
     /// The table's name.
     pub table: TableName,
@@ -488,16 +490,16 @@ pub struct CreateTable {
     pub likes: Vec<LikeClause>,
     /// `WITH (placement = 'spread')`: whether a plain table may be stored in any vgroup, rather than the first.
     pub spread: bool,
-    /// Whether any column was declared as `SERIAL`.
-    pub serial: bool,
+    /// The SERIAL and identity columns, by name.
+    pub sequences: Vec<(String, ColumnSequence)>,
     /// Whether the first column is declared as just `TIMESTAMP`, without a precision or a time zone clause, and the
     /// name is not spelled `"public"."t"`. Only then can a table without tags be a time series by default.
     pub starts_with_timestamp: bool,
     /// The table kind requested by `WITH (kind = …)`: `plain` for a relational table, or `series` for a time series.
     /// With `None`, it is inferred from the definition.
     pub kind: Option<String>,
-    /// Whether the table was declared TEMP or TEMPORARY.
-    pub temporary: bool,
+    /// The ON COMMIT clause of a temporary table. The name of such a table has the qualifier `pg_temp`.
+    pub on_commit: Option<OnCommit>,
     /// The text of the table's COMMENT option, if given.
     pub comment: Option<String>,
     /// IF NOT EXISTS.

@@ -115,10 +115,10 @@ pub struct TableRestore {
     pub child_prefix: Option<String>,
 }
 
-/// A function that takes the text of a view and the old and new name of its database, and returns the new text. The
-/// session supplies it, because the `cluster` crate has no SQL parser.
+/// A function that takes the text of a view, the old and new name of its database, and whether a schema also has the
+/// old name, and returns the new text. The session supplies it, because the `cluster` crate has no SQL parser.
 #[derive(Clone, Copy, Debug)]
-pub struct ViewRewriter(pub fn(&str, &str, &str) -> crate::Result<String>);
+pub struct ViewRewriter(pub fn(&str, &str, &str, bool) -> crate::Result<String>);
 
 impl PartialEq for ViewRewriter {
     fn eq(&self, other: &Self) -> bool {

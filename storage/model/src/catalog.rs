@@ -46,7 +46,7 @@ pub struct Catalog {
     /// The dnodes that have joined, each with the UUID that its data directory had then. A dnode that returns with a
     /// different UUID has lost its data. The dnode that created the cluster is not listed.
     pub joined: BTreeMap<DnodeId, u128>,
-    /// The next value of each SERIAL column that has been used.
+    /// The counters of the sequences that have been used; see [`crate::counter`].
     pub serials: BTreeMap<(Suid, ColumnId), i64>,
     /// The cluster operations in progress, and the records of dropped dnodes.
     pub work: ClusterOperations,
@@ -560,6 +560,15 @@ pub enum CatalogChange {
         /// The changes.
         edit: RelationEdit,
     },
+    /// Reserves values of a sequence, or sets its counter.
+    ChangeCounter {
+        /// The standalone sequence, or the table of a SERIAL or identity column.
+        suid: Suid,
+        /// The column in which the sequence counts.
+        column: ColumnId,
+        /// The change.
+        change: crate::counter::CounterChange,
+    },
 }
 
 impl CatalogChange {
@@ -632,4 +641,6 @@ pub enum CatalogOutcome {
     /// The database was created, but one of its vgroups has no leader yet. The string explains why. This outcome is
     /// never sent between dnodes.
     NotReady(String),
+    /// The first reserved value of a sequence, and its counter after the change.
+    Counter(i64, crate::counter::Counter),
 }

@@ -170,6 +170,8 @@ pub enum Command {
     Subscribe(Vec<u8>),
     /// VERIFY REPLICA: compares replicated databases with those of the source cluster.
     VerifyReplica(Verification),
+    /// Returns the identity under which the session with this process id owns temporary and uncommitted tables.
+    IdentifySession(i32),
 }
 
 /// The answer to a [`Command`].
@@ -199,6 +201,8 @@ pub enum Reply {
     Findings(Vec<Finding>),
     /// The reply to [`BackupCommand::ListDdl`], oldest first.
     ArchivedDdl(Vec<crate::ddl_log::ArchivedDdl>),
+    /// The reply to [`Command::IdentifySession`].
+    Owner(crate::property::Owner),
 }
 
 /// The state of the cluster, as one dnode sees it.

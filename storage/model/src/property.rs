@@ -33,13 +33,20 @@ pub enum Property {
     HiddenColumn(Column),
     /// The session that the relation belongs to. The relation is dropped when that session has ended.
     Owner(Owner),
+    /// Marks the record of a schema; see [`crate::namespace`].
+    Schema,
+    /// A standalone sequence, or the sequence of a SERIAL or identity column.
+    Sequence(crate::sequence::SequenceDefinition),
 }
 
 impl Property {
     /// Returns the feature level that a cluster needs to store this property.
     #[must_use]
     pub const fn level(&self) -> u32 {
-        feature_level::TABLE_PROPERTIES
+        match self {
+            Self::Schema | Self::Sequence(_) => feature_level::SCHEMAS,
+            _ => feature_level::TABLE_PROPERTIES,
+        }
     }
 
     /// Returns the column ids in this property, for renumbering.
@@ -55,7 +62,8 @@ impl Property {
             Self::ForeignKey(key) => key.columns.iter_mut().collect(),
             Self::Generated(generated) => vec![&mut generated.column],
             Self::HiddenColumn(column) => vec![&mut column.id],
-            Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Owner(_) => Vec::new(),
+            Self::Sequence(sequence) => vec![&mut sequence.column],
+            Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::catalog::View;
 use crate::id::Suid;
 use crate::property::ForeignKey;
 use crate::schema::Relation;
+use crate::sequence::SequenceIndex;
 
 /// A database's relations, which can be looked up by name or by id. Only the map by name is serialized.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -30,6 +31,7 @@ struct LookupMaps {
     by_series: BTreeMap<String, Arc<Relation>>,
     /// The foreign keys with their tables, by the series that they reference.
     references: BTreeMap<String, Vec<(Arc<Relation>, ForeignKey)>>,
+    sequences: OnceLock<SequenceIndex>,
 }
 
 impl Relations {
@@ -54,6 +56,10 @@ impl Relations {
     #[must_use]
     pub fn get_by_suid(&self, suid: Suid) -> Option<&Arc<Relation>> {
         self.lookups().by_suid.get(&suid)
+    }
+
+    pub(crate) fn sequence_index(&self) -> &SequenceIndex {
+        self.lookups().sequences.get_or_init(|| SequenceIndex::build(self.values()))
     }
 
     /// Returns the relation with this series name.

@@ -64,6 +64,8 @@ sql_states! {
     SubstringError = "22011", Never;
     /// A SIMILAR TO pattern has an escaped double quote in an invalid position.
     InvalidUseOfEscapeCharacter = "2200C", Never;
+    /// A sequence has reached its last value.
+    SequenceGeneratorLimitExceeded = "2200H", Never;
     /// A regular expression is invalid.
     InvalidRegularExpression = "2201B", Never;
     /// The argument of a logarithm is zero or negative.
@@ -177,6 +179,10 @@ sql_states! {
     CannotCoerce = "42846", Never;
     /// A function or operator does not exist for these types.
     UndefinedFunction = "42883", Never;
+    /// A value was given for a column that is GENERATED ALWAYS.
+    GeneratedAlways = "428C9", Never;
+    /// The name is reserved for the system.
+    ReservedName = "42939", Never;
     /// A table, super table or child table does not exist.
     UndefinedTable = "42P01", Never;
     /// A parameter `$n` has no value.
@@ -187,8 +193,12 @@ sql_states! {
     DuplicateDatabase = "42P04", Never;
     /// A prepared statement of this name already exists.
     DuplicatePreparedStatement = "42P05", Never;
+    /// A schema of this name already exists.
+    DuplicateSchema = "42P06", Never;
     /// A table of this name already exists.
     DuplicateTable = "42P07", Never;
+    /// A table name in a column reference matches several tables.
+    AmbiguousAlias = "42P09", Never;
     /// A column reference is not allowed in this part of the statement.
     InvalidColumnReference = "42P10", Never;
     /// A table definition is invalid.

@@ -64,9 +64,10 @@ impl AffectedArchives {
             | CreateView { database, .. }
             | CatalogChange::PutRelations { database, .. }
             | DropView { database, .. } => Some(*database),
-            AlterRelation { suid, .. } | DropRelation { suid } | Preset(PresetChange::Lifetime(suid, _)) => {
-                catalog.relation(*suid).map(|(database, _)| database.id)
-            }
+            AlterRelation { suid, .. }
+            | DropRelation { suid }
+            | CatalogChange::ChangeCounter { suid, .. }
+            | Preset(PresetChange::Lifetime(suid, _)) => catalog.relation(*suid).map(|(database, _)| database.id),
             Preset(
                 PresetChange::Set(PresetOwner::Database(name), ..)
                 | PresetChange::Reset(PresetOwner::Database(name), _),

@@ -206,7 +206,5 @@ fn publish_database(catalog: &mut Catalog, restore: &Restore) -> Result<Vec<Stri
 /// Advances the suid and SERIAL counters to at least `numbers`, so that lower values are never allocated again.
 pub(super) fn advance_counters(catalog: &mut Catalog, numbers: &IdCounters) {
     catalog.next.suid = catalog.next.suid.max(numbers.suid);
-    for (suid, column, next) in &numbers.serials {
-        catalog.serials.entry((*suid, *column)).and_modify(|known| *known = (*known).max(*next)).or_insert(*next);
-    }
+    model::counter::Counter::merge_all(&mut catalog.serials, &numbers.serials);
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::catalog::{CatalogChange, Database};
+use model::counter::Counter;
 use model::partner::{Ownership, OwnershipTransfer, RelationDates, SchemaChanges, TableRole};
 use model::replication::{RelationMapping, RemoteDatabase, SourceSchemaChange};
 use model::schema::Relation;
@@ -179,12 +180,15 @@ impl SourceDefinitions {
                 step.transfers.push(OwnershipTransfer { suid, from, to });
             }
         }
-        let counters = self.serials.iter().filter_map(|(suid, column, next)| {
-            let twin = twins.get(suid).filter(|twin| shared.contains(&twin.local))?;
-            let key = (twin.local, *twin.columns.get(column)?);
-            catalog.serials.get(&key).is_none_or(|own| own < next).then_some((key.0, key.1, *next))
+        let counters = Counter::load_all(&self.serials).into_iter().filter_map(|((suid, column), theirs)| {
+            let twin = twins.get(&suid).filter(|twin| shared.contains(&twin.local))?;
+            let key = (twin.local, *twin.columns.get(&column)?);
+            let Some(own) = Counter::load(&catalog.serials, key) else { return Some(theirs.entries(key)) };
+            // After a forced takeover, a restart on the former owner must not repeat the values taken here.
+            let is_owner = catalog.ownership(id, twin.local).role == TableRole::Original;
+            theirs.is_newer_than(own).then(|| if is_owner { theirs.skip_past(own) } else { theirs }.entries(key))
         });
-        step.serials = counters.collect();
+        step.serials = counters.flatten().collect();
         (!step.transfers.is_empty() || !step.serials.is_empty()).then_some(step)
     }
 }

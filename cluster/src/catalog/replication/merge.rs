@@ -58,10 +58,7 @@ pub(crate) fn apply(catalog: &mut Catalog, link: u64, changes: &SchemaChanges, s
     merger.add_views();
     let SchemaMerger { mappings: twins, conflicts, .. } = merger;
     inbound_mut(catalog, link)?.mappings = twins;
-    for (suid, column, next) in &changes.serials {
-        let counter = catalog.serials.entry((*suid, *column)).or_insert(*next);
-        *counter = (*counter).max(*next);
-    }
+    model::counter::Counter::merge_all(&mut catalog.serials, &changes.serials);
     ownership::apply(catalog, database, &changes.transfers)?;
     Ok(conflicts)
 }

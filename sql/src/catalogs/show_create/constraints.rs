@@ -41,7 +41,7 @@ impl DefinitionWriter {
         let mut text = String::new();
         for index in table.indexes().filter(|index| !index.is_constraint) {
             let (unique, name) = (if index.unique { "UNIQUE " } else { "" }, self.quote_name(&index.name));
-            text += &format!("; CREATE {unique}INDEX {name} ON {} ", self.format_table_name(table));
+            text += &format!("; CREATE {unique}INDEX {name} ON {} ", self.quote_stored_name(&table.name));
             text.extend(index.method.iter().map(|method| format!("USING {} ", self.quote_name(method))));
             text += &self.format_keys(table, index)?;
             if let Some(predicate) = &index.predicate {
@@ -49,10 +49,6 @@ impl DefinitionWriter {
             }
         }
         Ok(text)
-    }
-
-    fn format_table_name(self, table: &Relation) -> String {
-        table.name.split('.').map(|part| self.quote_name(part)).collect::<Vec<_>>().join(".")
     }
 
     fn format_columns(self, table: &Relation, ids: &[ColumnId]) -> String {
@@ -81,7 +77,8 @@ impl DefinitionWriter {
     fn format_foreign_key(self, database: &Database, table: &Relation, key: &ForeignKey) -> Option<String> {
         let (parent, referenced) = database.parent_of(key)?;
         let (own, referenced) = (self.format_columns(table, &key.columns), self.format_columns(&parent, &referenced));
-        let mut text = format!("FOREIGN KEY ({own}) REFERENCES {} ({referenced})", self.format_table_name(&parent));
+        let mut text =
+            format!("FOREIGN KEY ({own}) REFERENCES {} ({referenced})", self.quote_stored_name(&parent.name));
         text.extend(key.match_full.then_some(" MATCH FULL"));
         for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
             let action = match action {

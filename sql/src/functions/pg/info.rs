@@ -9,7 +9,7 @@ use model::schema::Relation;
 
 use super::scalar::{Call, Cell, RowFunction, bool, int, oid, text};
 use crate::catalogs::describe::quote_literal;
-use crate::catalogs::{names, pg, static_rows};
+use crate::catalogs::{names, namespaces, pg, static_rows};
 use crate::error::to_datafusion;
 use crate::settings::SERVER_VERSION;
 use syntax::pgtype::PgType;
@@ -36,13 +36,10 @@ fn session_functions() -> Vec<RowFunction> {
         RowFunction::new("current_user", "", PgType::NAME, |call, _| Ok(call.context()?.user.clone().into()))
             .aliased_as(&["session_user", "user", "current_role"]),
         RowFunction::new("current_schema", "", PgType::NAME, |call, _| {
-            let exists = |schema: &&String| names::schema_oid(schema).is_some();
-            Ok(call.context()?.search_path.iter().find(exists).cloned().into())
+            Ok(namespaces::current_schemas(call.context()?, false).into_iter().next().into())
         }),
         RowFunction::new("current_schemas", "b", array_type(PgType::NAME), |call, args| {
-            let path = call.context()?.search_path.iter().filter(|schema| names::schema_oid(schema).is_some());
-            let implied = bool(&args[0]).then(|| "pg_catalog".to_owned());
-            Ok(Cell::Texts(implied.into_iter().chain(path.cloned()).collect()))
+            Ok(Cell::Texts(namespaces::current_schemas(call.context()?, bool(&args[0]))))
         }),
         RowFunction::new("current_setting", "t?b", PgType::TEXT, current_setting),
         RowFunction::new("set_config", "ttb", PgType::TEXT, set_config).non_strict().volatile(),

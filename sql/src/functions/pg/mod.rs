@@ -32,6 +32,7 @@ mod precision;
 mod regex_translate;
 mod regexp;
 pub mod scalar;
+mod sequences;
 pub(crate) mod series;
 mod series_table;
 mod similar;
@@ -100,6 +101,7 @@ fn all() -> Vec<ScalarUDF> {
         sleep::functions(),
         advisory::functions(),
         notify::functions(),
+        sequences::functions(),
         precision::functions(),
         text_casts::functions(),
         regexp::functions(),

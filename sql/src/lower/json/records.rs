@@ -15,7 +15,7 @@ impl Lowering<'_> {
     /// listed in `AS (name type, …)`. Other FROM items are left unchanged.
     pub(in crate::lower) fn populate_record(&self, factor: &mut TableFactor, env: &Env) -> Result<()> {
         let Some(table) = compat::populated_table(factor).map(fold_name_parts) else { return Ok(()) };
-        let columns: Vec<&Column> = match self.names.get(&env.database, &table) {
+        let columns: Vec<&Column> = match self.names.get(&env.name_scope, &table) {
             Some(ResolvedTable::Relation(_, relation)) => relation.columns.iter().chain(&relation.tags).collect(),
             Some(ResolvedTable::Child(_, child)) => child.parent.columns.iter().collect(),
             Some(_) => fail!(

@@ -71,7 +71,7 @@ impl Session {
             return Ok(());
         }
         // If the database does not exist, there is no remote WAL to wait for.
-        match resolve::database_of(self.plane(), &self.database, table).await {
+        match resolve::database_of(self.plane(), &self.name_scope(), table).await {
             Ok(own) if catalog.remote_wals.contains_key(&own.id) => {
                 self.plane().write(WriteBatch { database: own.id, changes: Vec::new() }).await.map(drop)
             }

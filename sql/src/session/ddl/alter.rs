@@ -24,7 +24,11 @@ impl Session {
         if_exists: bool,
     ) -> Result<String> {
         let tag = if stable { "ALTER STABLE" } else { "ALTER TABLE" };
-        let found = resolve::tables(self.plane(), &self.database, std::slice::from_ref(table)).await?.pop().flatten();
+        if !stable && Box::pin(crate::session::objects::alter_as_table(self, table, &changes)).await? {
+            return Ok(tag.to_owned());
+        }
+        let found =
+            resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table)).await?.pop().flatten();
         let Some(found) = found else {
             if if_exists {
                 self.notice("00000", format!("relation \"{}\" does not exist, skipping", table.name));
@@ -46,13 +50,13 @@ impl Session {
         for change in changes {
             loop {
                 // Resolve the table again, so that each change sees the result of the previous one.
-                let found = resolve::table(self.plane(), &self.database, table).await.unwrap_or(found.clone());
+                let found = resolve::table(self.plane(), &self.name_scope(), table).await.unwrap_or(found.clone());
                 // Several collectors may add the same column at once.
                 let retries = matches!(change, AlterTable::AddColumn { if_not_exists: true, .. });
                 match self.alter_one(&found, table, change.clone(), stable).await {
                     Err(error) if retries && error.state() == model::SqlState::SerializationFailure => {
                         self.plane().refresh().await?;
-                        resolve::table(self.plane(), &self.database, table).await?;
+                        resolve::table(self.plane(), &self.name_scope(), table).await?;
                     }
                     done => break done?,
                 }

@@ -103,7 +103,7 @@ impl Session {
             None if create.starts_with_timestamp
                 && create.columns.len() > 1
                 && create.primary_key.is_empty()
-                && !create.serial
+                && create.sequences.is_empty()
                 && !self.settings.snapshot().postgres_tables() =>
             {
                 Ok(RelationKind::Normal)

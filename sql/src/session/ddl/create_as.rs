@@ -22,14 +22,11 @@ impl Session {
     pub(in crate::session) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
         let CreateTableAs { mut create, names, query, no_data: empty } = of;
         let done = "CREATE TABLE AS".to_owned();
+        crate::session::objects::place_table(self, &mut create).await?;
         if self.skip_if_exists(&create.table, create.if_not_exists).await? {
             return Ok(done);
         }
-        if std::mem::take(&mut create.temporary) {
-            let message =
-                format!("TEMPORARY is ignored: table \"{}\" will exist until it is dropped", create.table.name);
-            self.notice("00000", message);
-        }
+
         let planned = self.plan(&query, &[]).await?;
         let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
         create.columns = fields
@@ -48,11 +45,12 @@ impl Session {
         let table = create.table.clone();
         let (coming, series) = self.provisional_table(&create).await?;
         let source = InsertSource::Query(query.clone());
-        let target = InsertTarget { alias: None, table: table.clone(), using: None, columns: None, source };
+        let target =
+            InsertTarget { alias: None, table: table.clone(), using: None, columns: None, overriding: None, source };
         let mut whole = self.stage_query(&target, &coming, &query, Vec::new(), &[]).await?;
         let count = whole.rows();
         self.create_table_in(create, series).await?;
-        let found = resolve::table(self.plane(), &self.database, &table).await?;
+        let found = resolve::table(self.plane(), &self.name_scope(), &table).await?;
         let relation = found.relation()?;
         whole.assign_relation(relation.suid, relation.version)?;
         if self.has_created(relation.suid) {
@@ -76,7 +74,7 @@ impl Session {
     /// buffered before the table is created. Also returns the series name of a plain table.
     async fn provisional_table(&self, create: &CreateTable) -> Result<(InsertTables, Option<String>)> {
         let kind = self.relation_kind(create)?;
-        let database = resolve::database_of(self.plane(), &self.database, &create.table).await?;
+        let database = resolve::database_of(self.plane(), &self.name_scope(), &create.table).await?;
         // Number the columns as the catalog will.
         let mut id = if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
         let mut columns = create.columns.clone();

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
 use model::lock::{LockHolder, LockScope, WriteGuard};
 use model::plane::{Command, Reply};
-use model::property::Property;
+use model::property::{Owner, Property};
 use model::relations::RelationEdit;
 use model::scan::{RowStream, ScanRequest};
 use model::schema::{Relation, Table};
@@ -85,13 +85,15 @@ impl OverlayState {
 /// A data plane whose catalog includes the uncommitted DDL of one transaction.
 pub(in crate::session) struct SchemaOverlay {
     plane: Arc<dyn DataPlane>,
+    /// The session, at whose end the cluster drops the tables that are still hidden.
+    owner: Owner,
     state: Mutex<OverlayState>,
 }
 
 impl SchemaOverlay {
     /// Creates an overlay without changes.
-    pub(super) fn new(plane: Arc<dyn DataPlane>) -> Self {
-        Self { plane, state: Mutex::default() }
+    pub(super) fn new(plane: Arc<dyn DataPlane>, owner: Owner) -> Self {
+        Self { plane, owner, state: Mutex::default() }
     }
 
     /// Returns the number of uncommitted changes.
@@ -135,7 +137,7 @@ impl SchemaOverlay {
     async fn create_hidden(&self, database: DatabaseId, relation: &mut Relation) -> Result<()> {
         let now_us = crate::session::wall_clock_us();
         let mut hidden = Relation { name: format!(".{now_us:x}.{}", relation.name), ..relation.clone() };
-        hidden.properties.push(Property::Hidden);
+        hidden.properties.extend([Property::Hidden, Property::Owner(self.owner)]);
         let edit = RelationEdit { relations: vec![hidden], ..RelationEdit::default() };
         let CatalogOutcome::Relation(suid) =
             self.plane.change_catalog(CatalogChange::PutRelations { database, edit }).await?
@@ -246,7 +248,11 @@ impl DataPlane for SchemaOverlay {
         let relation =
             |name| catalog.database_by_id(database)?.relations.get::<String>(name).cloned().map(Table::Relation);
         let children = stored.into_iter().map(|table| table.filter(|table| matches!(table, Table::Child(_))));
-        Ok(names.iter().zip(children).map(|(name, child)| relation(name).or(child)).collect())
+        Ok(names
+            .iter()
+            .zip(children)
+            .map(|(name, child)| relation(name).filter(|_| !name.contains('.')).or(child))
+            .collect())
     }
 
     async fn refresh(&self) -> Result<Arc<Catalog>> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::backup::{BackupCommand, DatabaseRename};
+use model::catalog::Database;
 use model::connection::State;
 use model::plane::{Command, Reply};
 use model::{Catalog, Result, error};
@@ -18,7 +19,7 @@ impl Session {
         self.reject_open_transactions(old).await?;
         let mut views = BTreeMap::new();
         for view in database.views.values() {
-            views.insert(view.suid, requalify(&view.query, old, &new)?);
+            views.insert(view.suid, rename_in_view(&database, &view.query, old, &new)?);
         }
         let rename = DatabaseRename { database: database.id, name: new.clone(), views };
         let tag = self.send_backup_command(BackupCommand::Rename(rename), "ALTER DATABASE").await?;
@@ -47,7 +48,14 @@ impl Session {
 /// Returns the names of the views in other databases that refer to the database `old`.
 fn foreign_views(catalog: &Catalog, old: &str, new: &str) -> Vec<String> {
     let others = catalog.databases.values().filter(|database| database.name != old);
-    let views = others.flat_map(|database| database.views.values().map(move |view| (&database.name, view)));
-    let reading = views.filter(|(_, view)| requalify(&view.query, old, new).is_ok_and(|query| query != view.query));
-    reading.map(|(database, view)| format!("\"{database}\".\"{}\"", view.name)).collect()
+    let views = others.flat_map(|database| database.views.values().map(move |view| (database, view)));
+    let reading = views.filter(|(database, view)| {
+        rename_in_view(database, &view.query, old, new).is_ok_and(|query| query != view.query)
+    });
+    reading.map(|(database, view)| format!("\"{}\".\"{}\"", database.name, view.name)).collect()
+}
+
+/// Replaces the database name `old` in the query of a view of `database`. A schema of that name keeps it.
+fn rename_in_view(database: &Database, query: &str, old: &str, new: &str) -> Result<String> {
+    requalify(query, old, new, database.schema(old).is_some())
 }

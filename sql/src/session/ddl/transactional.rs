@@ -51,7 +51,7 @@ impl PendingDdl {
 
 impl Session {
     /// Returns whether plain tables in `database` can have properties.
-    pub(super) fn has_properties(&self, database: DatabaseId) -> bool {
+    pub(in crate::session) fn has_properties(&self, database: DatabaseId) -> bool {
         self.engine.plane.catalog().database_level(database) >= feature_level::TABLE_PROPERTIES
     }
 
@@ -69,12 +69,16 @@ impl Session {
     pub(in crate::session) async fn put_relations(
         &mut self,
         database: DatabaseId,
-        edit: RelationEdit,
+        mut edit: RelationEdit,
     ) -> Result<CatalogOutcome> {
+        if let Some(current) = self.plane().catalog().database_by_id(database) {
+            crate::session::objects::dependents::update_sequences(current, &mut edit)?;
+        }
         if !self.defers_ddl() || !self.has_properties(database) {
             return self.engine.plane.change_catalog(CatalogChange::PutRelations { database, edit }).await;
         }
-        let begin = || PendingDdl(Arc::new(SchemaOverlay::new(Arc::clone(&self.engine.plane))));
+        let owner = self.owner().await?;
+        let begin = || PendingDdl(Arc::new(SchemaOverlay::new(Arc::clone(&self.engine.plane), owner)));
         self.pending_ddl.get_or_insert_with(begin).0.stage(database, edit, self.transaction.savepoint_count()).await
     }
 

@@ -11,14 +11,16 @@ use datafusion::arrow::compute::{interleave, take};
 use datafusion::common::ScalarValue;
 use model::catalog::Database;
 use model::schema::{Column, Relation, RelationKind};
+use model::sequence::Sequence;
 use model::write::{Keys, WriteColumn};
 use model::{Result, Suid};
 use sqlparser::ast;
 
-use super::serial;
 use crate::session::Session;
+use crate::session::objects::{default_expression, referenced_sequence};
 use crate::staging::StagedRows;
 use syntax::insert::{self, InsertBatch};
+use syntax::parser::nextval_argument;
 
 impl Session {
     /// Returns the batches with all their defaults filled in. A second call changes nothing.
@@ -86,23 +88,37 @@ impl Session {
         plain.is_some_and(|(_, relation)| relation.columns.iter().any(|column| column.default.is_some()))
     }
 
+    /// Returns the sequence whose next value is the whole default of a column.
+    fn default_sequence(
+        &self,
+        database: &Database,
+        relation: &Arc<Relation>,
+        column: &Column,
+    ) -> Result<Option<Sequence>> {
+        if column.serial_name().is_some() {
+            return Ok(relation.sequence_of(column).map(|own| Sequence::new(relation, own)));
+        }
+        let Some(default) = column.default.as_deref().filter(|text| text.contains("regclass")) else { return Ok(None) };
+        let stored = nextval_argument(&syntax::parser::parse_expression(default)?).and_then(referenced_sequence);
+        Ok(stored.and_then(|stored| database.sequence(&stored)).cloned())
+    }
+
     /// Evaluates a column's default for `rows` rows. A constant is evaluated once, and any other expression once per
     /// row.
     pub(in crate::session) async fn evaluate_default(
         &self,
         database: &Database,
-        relation: &Relation,
+        relation: &Arc<Relation>,
         column: &Column,
         rows: usize,
     ) -> Result<ArrayRef> {
         let precision = database.options.precision;
-        if rows > 0 && serial::is_serial(column) {
-            let first = self.allocate_serials(&database.name, relation, column, rows).await?;
-            let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values((first..).take(rows)));
+        if let Some(sequence) = self.default_sequence(database, relation, column)? {
+            let numbers: ArrayRef =
+                Arc::new(Int64Array::from(self.sequences.take(&sequence, rows, &|| self.plan_context()).await?));
             return self.coerce_to_column(&numbers, column, precision);
         }
-        let (expr, reading) =
-            (syntax::parser::parse_expression(column.default.as_deref().unwrap_or("NULL"))?, self.literal_context());
+        let (expr, reading) = (default_expression(database, relation, column)?, self.literal_context());
         if let Some(constant) = insert::constant_array(&expr, column, precision, &reading)? {
             let all = UInt32Array::from(vec![0; rows]);
             return take(&constant, &all, None).map_err(model::Error::internal);

@@ -15,6 +15,7 @@ use super::upsert;
 use crate::compat;
 use crate::session::constraints::check_new_rows;
 use crate::session::resolve::{self, TableOrView};
+use crate::session::sequences::identity;
 use crate::session::{Outcome, Parameter, Session};
 use crate::staging::TimeOrderTracker;
 use syntax::insert::template::{self, BoundValue, InsertBuffer, InsertTemplate};
@@ -107,7 +108,7 @@ impl Session {
             tables = self.resolve_insert_tables(&straight.all_tables()?).await.ok()?;
             while straight.read_rows(&tables)? {}
         }
-        Some(straight.finish())
+        Some(straight.finish()).filter(|batches| identity::check_batches(&self.plane().catalog(), batches).is_ok())
     }
 
     /// Runs an INSERT … VALUES that the fastest parser gave up on. Uses a slower text parser that reports errors, or
@@ -117,6 +118,7 @@ impl Session {
             let tables = self.resolve_insert_tables(&names).await?;
             let reading = self.literal_context();
             if let Some(batches) = insert::read(text, &tables, &reading)? {
+                identity::check_batches(&self.plane().catalog(), &batches)?;
                 return self.write_rows(batches).await;
             }
         }
@@ -147,6 +149,7 @@ impl Session {
         // behind.
         let mut open = self.pending_rows.take().unwrap_or_else(|| InsertBuffer::new(catalog, reading));
         let resolved = table.as_ref().and_then(|tables| tables.resolve(&template.table));
+        identity::check_template(template, resolved)?;
         let Some(at) = known.or_else(|| open.add_template(template, resolved?)) else {
             self.pending_rows = Some(open);
             return Ok(None);
@@ -220,7 +223,7 @@ impl Session {
         }
         let names: Vec<TableName> = table_names(&insert);
         let tables = self.resolve_insert_tables(&names).await?;
-        self.resolve_nextval(&mut insert, &tables).await?;
+        identity::check_insert(&mut insert, &tables)?;
         let has_conflict_clause = upsert::is_needed(&insert, &tables);
         if let [target] = insert.targets.as_slice()
             && let InsertSource::Query(query) = &target.source
@@ -293,10 +296,16 @@ impl Session {
     /// Resolves the tables of an INSERT and locks the plain ones. A table that does not exist is left out, because USING
     /// may create it.
     pub(super) async fn resolve_insert_tables(&self, names: &[TableName]) -> Result<InsertTables> {
-        let found = resolve::tables(self.plane(), &self.database, names).await?;
+        let found = resolve::tables(self.plane(), &self.name_scope(), names).await?;
         let mut tables = InsertTables::default();
         for (name, found) in names.iter().zip(found) {
-            let Some(mut found) = found else { continue };
+            let Some(mut found) = found else {
+                // Only a statement that also names a super table can create a table.
+                if names.len() > 1 {
+                    crate::session::objects::check_child_name(self, name)?;
+                }
+                continue;
+            };
             if found.plain_table().is_some() {
                 found = Box::pin(self.lock_by_name(name, model::lock::LockMode::Intent, true)).await?;
             }

@@ -93,7 +93,7 @@ pub(super) async fn resolve_returning<'a>(
 ) -> Result<(ResolvedObject, Returning<'a>)> {
     let target = &insert.targets[0];
     let name = target.using.as_ref().map_or(&target.table, |using| &using.stable);
-    let table = resolve::table(session.plane(), &session.database, name).await?;
+    let table = resolve::table(session.plane(), &session.name_scope(), name).await?;
     let qualifier = target.alias.as_ref().unwrap_or(&target.table.name);
     let mut returning = Returning::new(session, &insert.returning, qualifier, &table)?;
     if target.using.is_some() {
@@ -172,7 +172,8 @@ fn covering_query(database: &str, relation: &Relation, batches: &[&RowBatch]) ->
         (keys().map(|(name, _)| name).collect(), TimeRange::covering(keys().map(|(_, key)| key)));
     let bound = |operator, key| build::binary(build::column(&relation.columns[0].name), operator, build::number(key));
     let list = names.into_iter().map(build::text).collect();
-    let mut select = build::select_star([database, "public", &relation.name].map(build::ident).to_vec());
+    let mut select =
+        build::select_star([database, relation.schema_name(), relation.local_name()].map(build::ident).to_vec());
     select.projection = stored_column_names(relation).map(build::column).map(SelectItem::UnnamedExpr).collect();
     select.selection = build::all_of(vec![
         Expr::InList { expr: Box::new(build::column("tbname")), list, negated: false },

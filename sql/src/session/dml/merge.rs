@@ -29,6 +29,7 @@ use crate::plan::PlannedQuery;
 use crate::session::internal_queries::to_ticks;
 use crate::session::resolve::{self, ResolvedObject};
 use crate::session::row_query::numbered_items;
+use crate::session::sequences::identity::is_default_keyword;
 use crate::session::{Outcome, Session};
 use crate::staging::StagingBuffer;
 use syntax::build;
@@ -48,7 +49,7 @@ pub(in crate::session) fn describe<'a>(
     mut types: Vec<Option<PgType>>,
 ) -> BoxFuture<'a, Result<Vec<PgType>>> {
     Box::pin(async move {
-        let found = resolve::table(session.plane(), &session.database, &statement.table.name).await?;
+        let found = resolve::table(session.plane(), &session.name_scope(), &statement.table.name).await?;
         let merge = ResolvedMerge::new(statement, &found)?;
         merge.assignments.iter().for_each(|assignments| infer_assigned_parameters(assignments, &mut types));
         Ok(merge.plan(session, &types).await?.parameters)
@@ -218,10 +219,6 @@ fn pair_with_columns(table: &PlainTable, names: &[String], values: &[Expr]) -> R
         fail!(SyntaxError, "INSERT has {} expressions for {} target columns", values.len(), names.len());
     }
     Ok(names.into_iter().zip(values.iter().cloned()).filter(|(_, value)| !is_default_keyword(value)).collect())
-}
-
-fn is_default_keyword(expr: &Expr) -> bool {
-    matches!(expr, Expr::Identifier(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default"))
 }
 
 /// Qualifies bare column names with the source, because WHEN NOT MATCHED does not see the table's columns.

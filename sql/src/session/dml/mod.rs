@@ -16,6 +16,5 @@ mod range_delete;
 mod returning;
 mod row_editor;
 mod row_locker;
-pub(super) mod serial;
 mod target_query;
 mod upsert;

@@ -9,10 +9,11 @@ use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, Precision, Result, Value, error, fail};
 
 use super::insert::InsertTables;
+use crate::session::sequences::identity;
 use crate::session::{Session, resolve};
 use syntax::insert::stage::not_null_violation;
 use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
-use syntax::statement::InsertTarget;
+use syntax::statement::{InsertTarget, Overriding};
 
 /// The place where INSERT … SELECT puts one output column of its query: in a column, in a tag, or in `tbname` to choose
 /// the child table.
@@ -52,7 +53,7 @@ impl Session {
             }
             all.push(InsertBatch {
                 database: resolved.database,
-                rows: self.convert_batch(&batch, &places, resolved, relation)?,
+                rows: self.convert_batch(&batch, &places, target.overriding, resolved, relation)?,
             });
         }
         Ok(all)
@@ -62,6 +63,7 @@ impl Session {
         &self,
         batch: &RecordBatch,
         places: &[Destination<'_>],
+        overriding: Option<Overriding>,
         resolved: &ResolvedTable,
         relation: &Relation,
     ) -> Result<RowBatch> {
@@ -75,6 +77,7 @@ impl Session {
                     let values = self.coerce_to_column(values, column, resolved.precision)?;
                     keys = Keys::Given(checked_keys(&values, column, resolved)?);
                 }
+                Destination::Column(column) if !identity::accepts_value(relation, column, overriding)? => {}
                 Destination::Column(column) => {
                     let values = self.coerce_to_column(values, column, resolved.precision)?;
                     columns.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None });

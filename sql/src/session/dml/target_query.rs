@@ -26,6 +26,7 @@ use crate::session::execute::{Description, infer_parameter_types};
 use crate::session::plan_cache::reuse::PlanCell;
 use crate::session::resolve::{self, ResolvedObject};
 use crate::session::row_query::{numbered_items, stored_column_names};
+use crate::session::sequences::identity::resolve_assignment;
 use crate::tables::PlanContext;
 use syntax::build;
 use syntax::pgtype::PgType;
@@ -107,7 +108,7 @@ impl Session {
         declared: &[u32],
         cell: &PlanCell,
     ) -> Result<Description> {
-        let table = resolve::table(self.plane(), &self.database, &statement.table.name).await?;
+        let table = resolve::table(self.plane(), &self.name_scope(), &statement.table.name).await?;
         let target = TargetQuery::build(self, statement, table)?;
         let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
         infer_assigned_parameters(&target.assignments, &mut types);
@@ -214,7 +215,7 @@ pub(super) fn resolve_assignments(written: &[(String, Expr)], table: &ResolvedOb
         if assignments.iter().any(|(assigned, _)| assigned.id == column.id) {
             fail!(SyntaxError, "multiple assignments to same column \"{name}\"");
         }
-        assignments.push((column.clone(), expand_default_keyword(value.clone(), column)?));
+        assignments.push((column.clone(), resolve_assignment(&table.database, relation, column, value)?));
     }
     Ok(assignments)
 }
@@ -254,15 +255,4 @@ fn resolve_set_column<'a>(relation: &'a Relation, name: &str) -> Result<&'a Colu
     };
     Err(error!(FeatureNotSupported, "cannot update \"{name}\" because it is {what} of \"{}\"", relation.name)
         .with_hint(way))
-}
-
-/// Replaces the keyword `DEFAULT` by the column's default expression, or by NULL if it has none. Returns other
-/// expressions unchanged.
-fn expand_default_keyword(expr: ast::Expr, column: &Column) -> Result<ast::Expr> {
-    let word = matches!(&expr, ast::Expr::Identifier(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("default"));
-    match &column.default {
-        _ if !word => Ok(expr),
-        None => Ok(ast::Expr::Value(ast::Value::Null.with_empty_span())),
-        Some(text) => syntax::parser::parse_expression(text),
-    }
 }

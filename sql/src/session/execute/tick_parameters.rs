@@ -9,6 +9,7 @@ use model::{Precision, Result, error};
 
 use crate::session::internal_queries::parse_internal_query;
 use crate::session::{Parameter, PreparedStatement, Session};
+use crate::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
 use syntax::pgtype::PgType;
 use syntax::statement::{InsertSource, Statement};
 
@@ -67,20 +68,23 @@ impl Session {
             _ => Vec::new(),
         };
         let catalog = self.plane().catalog();
-        let mut pending: Vec<_> = names.into_iter().map(|name| (self.database.as_str(), name)).collect();
+        let (own_path, view_path) = (self.search_path(), self.search_path().for_views());
+        let mut pending: Vec<_> = names.into_iter().map(|name| (self.database.clone(), &own_path, name)).collect();
         let (mut precisions, mut seen) = (Vec::new(), HashSet::new());
-        while let Some((current, parts)) = pending.pop() {
-            let Some((name, qualifier)) = parts.split_last() else { continue };
-            let named = qualifier.first().and_then(|first| catalog.database(first));
-            let Some(database) = named.or_else(|| catalog.database(current)) else { continue };
-            match database.views.get(name) {
-                Some(view) if seen.insert(view.suid) => {
-                    let names = table_names(&*parse_internal_query(&view.query)?);
-                    pending.extend(names.into_iter().map(|name| (database.name.as_str(), name)));
+        while let Some((current, path, parts)) = pending.pop() {
+            let database = match lookup_in_catalog(&catalog, &current, &parts, path)? {
+                CatalogMatch::View(database, view) => {
+                    if seen.insert(view.suid) {
+                        let names = table_names(&*parse_internal_query(&view.query)?);
+                        pending.extend(names.into_iter().map(|name| (database.name.clone(), &view_path, name)));
+                    }
+                    continue;
                 }
-                Some(_) => {}
-                None => precisions.push(database.options.precision),
-            }
+                CatalogMatch::Table(ResolvedTable::Relation(database, _)) => database.name.clone(),
+                CatalogMatch::MayBeChild(database, _) => database,
+                _ => current,
+            };
+            precisions.extend(catalog.database(&database).map(|database| database.options.precision));
         }
         Ok(precisions)
     }

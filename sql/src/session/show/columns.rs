@@ -22,7 +22,7 @@ impl Session {
         if relations::find(name.qualifier.last().unwrap_or(&self.database), &name.name).is_some() {
             return self.describe_query(&self.database, &format!("SELECT * FROM {}", self.quoted_name(name)), "").await;
         }
-        let found = resolve::table(self.plane(), &self.database, name).await?;
+        let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
         match &found.object {
             TableOrView::Table(table) => describe::describe(table),
             TableOrView::View(view) => self.describe_query(&found.database.name, &view.query, "VIEW COL").await,

@@ -9,6 +9,7 @@ use model::{Result, fail};
 
 use crate::locks::Release;
 use crate::session::constraints::CheckTime;
+use crate::session::objects::temporary;
 use crate::session::{Notice, Session, TransactionStatus};
 use syntax::statement::{ParsedStatement, Statement, TransactionModes, UnimplementedStatement};
 
@@ -66,7 +67,20 @@ impl Session {
         }
         self.end_transaction(committed.is_ok());
         self.locks.take_last_release().await;
-        committed
+        committed?;
+        self.after_commit().await
+    }
+
+    /// Publishes restarted sequences and applies the ON COMMIT clauses of temporary tables, unless a transaction is open.
+    pub(in crate::session) async fn after_commit(&mut self) -> Result<()> {
+        if self.transaction.is_open() {
+            return Ok(());
+        }
+        self.sequences.commit().await?;
+        if self.temporary.has_commit_actions() {
+            Box::pin(temporary::run_commit_actions(self)).await?;
+        }
+        Ok(())
     }
 
     /// Prepares the session for a statement, and starts a transaction for it if none is open.
@@ -96,6 +110,7 @@ impl Session {
         let first = self.first_cursor;
         self.cursors.retain(|_, cursor| cursor.hold && (kept || cursor.number < first));
         if !kept {
+            self.sequences.roll_back_to(0);
             self.settings.restore(self.rollback_settings.clone());
         }
         self.settings.end_transaction();
@@ -144,6 +159,7 @@ impl Session {
             Statement::Release(name) => {
                 self.require_block("RELEASE SAVEPOINT")?;
                 let before = self.transaction.release(&name)?;
+                self.sequences.release_to(self.transaction.savepoint_count());
                 self.pending_ddl.iter().for_each(|pending| pending.0.release_to(self.transaction.savepoint_count()));
                 self.settings.set_savepoint_state(self.transaction.has_savepoint(), Some(before.is_read_only()));
                 self.notifier().release_savepoint(&name);
@@ -152,6 +168,7 @@ impl Session {
             Statement::RollbackTo(name) => {
                 self.require_block("ROLLBACK TO SAVEPOINT")?;
                 let (settings, first) = self.transaction.rollback_to(&name)?;
+                self.sequences.roll_back_to(self.transaction.savepoint_count());
                 self.pending_ddl.iter().for_each(|pending| pending.0.roll_back_to(self.transaction.savepoint_count()));
                 self.settings.restore(settings);
                 self.settings.set_savepoint_state(true, None);
@@ -173,6 +190,7 @@ impl Session {
         let committed = self.commit_buffered_writes().await;
         self.end_transaction(committed.is_ok());
         committed?;
+        self.after_commit().await?;
         self.chain_transaction(chain, modes)?;
         Ok("COMMIT".to_owned())
     }
@@ -298,8 +316,10 @@ impl Session {
     }
 
     /// Rejects a write in a read-only transaction, and records that the transaction has accessed data.
-    pub(in crate::session) fn begin_data_access(&self, statement: &Statement) -> Result<()> {
+    pub(in crate::session) fn begin_data_access(&mut self, statement: &Statement) -> Result<()> {
         self.check_read_only(statement)?;
+        self.temporary.has_written |=
+            self.temporary.has_commit_actions() && super::read_only::write_command_name(statement).is_some();
         if self.transaction.is_open() && accesses_data(statement) {
             self.settings.mark_data_accessed();
         }

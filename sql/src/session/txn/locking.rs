@@ -34,7 +34,7 @@ impl Session {
         waits: bool,
     ) -> Result<ResolvedObject> {
         loop {
-            let found = resolve::table(self.plane(), &self.database, name).await?;
+            let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
             match found.plain_table() {
                 Some(table) if self.locks.lock_table(&table, mode, waits).await? => {}
                 _ => return Ok(found),
@@ -65,7 +65,7 @@ impl Session {
         for name in &statement.tables {
             match statement.mode {
                 Some(mode) => self.lock_by_name(name, mode, !statement.nowait).await?,
-                None => resolve::table(self.plane(), &self.database, name).await?,
+                None => resolve::table(self.plane(), &self.name_scope(), name).await?,
             };
         }
         Ok("LOCK TABLE".to_owned())

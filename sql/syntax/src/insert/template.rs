@@ -65,11 +65,17 @@ pub enum BoundValue<'a> {
 }
 
 impl InsertTemplate {
+    /// Returns whether the statement gives values for the column `name`, which is at position `at` of its table.
+    #[must_use]
+    pub fn assigns(&self, at: usize, name: &str) -> bool {
+        self.columns.as_ref().map_or(at < self.width, |listed| listed.iter().any(|column| column.name == name))
+    }
+
     /// Builds the template of an INSERT. Returns `None` if a value must be evaluated, or if the statement has clauses
     /// that only the general path supports.
     pub fn from_insert(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
-        let InsertSource::Values(values) = &target.source else { return None };
+        let (InsertSource::Values(values), None) = (&target.source, target.overriding) else { return None };
         if !insert.returning.is_empty() || insert.on_conflict.is_some() || target.using.is_some() {
             return None;
         }

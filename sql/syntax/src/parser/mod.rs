@@ -18,6 +18,7 @@ mod labels;
 mod lexer;
 mod locking;
 pub mod markers;
+mod object_names;
 mod preprocess;
 mod requalify;
 pub mod scan;
@@ -35,6 +36,7 @@ use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
 use dialect::MarigraphDialect;
 pub use lexer::excerpt;
+pub use object_names::{map_sequence_names, nextval_argument, qualify_tables};
 pub use requalify::requalify;
 pub use stored_text::{from_stored_text, name_view_columns, quote_with};
 

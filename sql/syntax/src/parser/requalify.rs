@@ -14,12 +14,13 @@ use super::{cursor, lexer, stored_text};
 use crate::statement::{ParserOptions, Statement};
 use crate::visit::visit_relations;
 
-/// Returns a stored query in which every reference to the database `old` is replaced with `new`.
+/// Returns a stored query in which every reference to the database `old` is replaced with `new`. If `old`
+/// `is_also_schema`, a name of the form `old.t` refers to that schema and stays.
 ///
 /// # Errors
 ///
 /// Fails if the text is not a query.
-pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
+pub fn requalify(query: &str, old: &str, new: &str, is_also_schema: bool) -> Result<String> {
     let options = ParserOptions::default();
     let Statement::Query(parsed) = super::parse_statement(query, &options)? else {
         fail!(InternalError, "the stored text of a view is not a query");
@@ -43,7 +44,8 @@ pub fn requalify(query: &str, old: &str, new: &str) -> Result<String> {
         let follows_table = matches!(before, Some(Token::Word(word)) if word.value.eq_ignore_ascii_case("table"));
         // `public.t` is a table in the view's own database, whatever that database is named.
         let is_table = old != "public" && (follows_table || tables.contains(&token.span.start.column));
-        if is_table || is_period(at + 3) {
+        let has_schema = is_period(at + 3) && (is_table || is_period(at + 5));
+        if has_schema || (!is_also_schema && (is_table || is_period(at + 3))) {
             edits.push((token.span.start.column - 1, token.span.end.column - 1, quote_if_needed(new)));
         }
     }

@@ -121,9 +121,9 @@ fn print_table(create: &crate::statement::CreateTable) -> String {
         create.table,
         create.stable,
         create.if_not_exists,
-        create.temporary,
+        create.table.qualifier == ["pg_temp"],
         create.kind,
-        create.serial,
+        !create.sequences.is_empty(),
         create.primary_key,
         create.comment,
         create.ignored

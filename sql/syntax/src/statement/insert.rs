@@ -49,6 +49,8 @@ pub struct InsertTarget {
     pub using: Option<Using>,
     /// Column list, if given.
     pub columns: Option<Vec<ColumnName>>,
+    /// The OVERRIDING clause, if any.
+    pub overriding: Option<super::Overriding>,
     /// The rows to insert.
     pub source: InsertSource,
 }

@@ -5,7 +5,7 @@ use model::property::{Deferral, ReferentialAction};
 use model::schema::Column;
 use sqlparser::ast;
 
-use super::{ColumnName, Expiry, TableName};
+use super::{ColumnName, ColumnSequence, Expiry, ObjectKind, TableName};
 
 /// One change in an ALTER TABLE statement. Columns are identified by name, and the session looks them up.
 #[derive(Clone, Debug)]
@@ -16,6 +16,8 @@ pub enum AlterTable {
         column: Column,
         /// The constraints in the column's definition.
         constraints: Vec<Constraint>,
+        /// The SERIAL type or the identity clause.
+        sequence: Option<ColumnSequence>,
         /// IF NOT EXISTS.
         if_not_exists: bool,
     },
@@ -68,6 +70,8 @@ pub enum AlterColumn {
     Default(Option<String>),
     /// DROP NOT NULL for true, and SET NOT NULL for false.
     Nullable(bool),
+    /// A change to the identity of the column.
+    Sequence(ColumnSequence),
     /// DROP EXPRESSION, which makes a generated column an ordinary one.
     DropExpression {
         /// IF EXISTS.
@@ -224,6 +228,8 @@ pub enum CommentTarget {
     Index(TableName),
     /// A database.
     Database(String),
+    /// A schema or sequence.
+    Object(ObjectKind, TableName),
     /// An object that cannot have a comment here, such as an extension.
     Other,
 }

@@ -16,8 +16,9 @@ use super::rows::quote;
 use super::{TableEditor, naming, with_explicit_properties};
 use crate::session::ddl::overlay::find_unchanged;
 use crate::session::dml::coerce::is_plain_text;
+use crate::session::objects::columns::SequenceBinder;
 use syntax::parser::table_expression;
-use syntax::statement::{AlterColumn, Constraint};
+use syntax::statement::{AlterColumn, ColumnSequence, Constraint};
 
 /// Returns whether `new` is the same string or binary type as `old`, but longer.
 fn is_longer(old: DataType, new: DataType) -> bool {
@@ -68,6 +69,13 @@ impl TableEditor<'_> {
         naming::check_length("column", name, COLUMN_NAME_BYTES)
     }
 
+    /// Returns the editor for the default and the sequence of a column.
+    pub(super) fn sequence_binder(&mut self, name: &str) -> Result<SequenceBinder<'_>> {
+        let at = self.table.columns.iter().position(|column| column.name == name);
+        let at = at.ok_or_else(|| super::undefined_column(&self.table, "column", name))?;
+        Ok(SequenceBinder { session: self.session, database: &self.database, table: &mut self.table, at })
+    }
+
     /// Appends a column to the definition, and returns its id.
     pub(super) fn push_column(&mut self, column: Column) -> Result<ColumnId> {
         self.check_column_name(&column.name)?;
@@ -83,9 +91,16 @@ impl TableEditor<'_> {
     }
 
     /// Runs ADD COLUMN.
-    pub(super) async fn add_column(&mut self, mut column: Column, constraints: Vec<Constraint>) -> Result<()> {
+    pub(super) async fn add_column(
+        &mut self,
+        mut column: Column,
+        constraints: Vec<Constraint>,
+        sequence: Option<ColumnSequence>,
+    ) -> Result<()> {
         self.session.resolve_column_types(RelationKind::Plain, [&mut column])?;
-        column.id = self.push_column(column.clone())?;
+        self.push_column(column.clone())?;
+        self.sequence_binder(&column.name)?.define(sequence.as_ref())?;
+        let column = self.column(&column.name)?.clone();
         self.check_default(&column)?;
         self.add_constraints(constraints).await?;
         self.unchecked_columns.insert(column.id);
@@ -163,11 +178,14 @@ impl TableEditor<'_> {
         let id = self.column(name)?.id;
         match change {
             AlterColumn::Type(data_type, using) => self.change_type(name, data_type, using).await?,
-            AlterColumn::Default(_) if self.is_generated(id) => {
+            AlterColumn::Default(_) | AlterColumn::Sequence(ColumnSequence::AddIdentity(..))
+                if self.is_generated(id) =>
+            {
                 fail!(SyntaxError, "column \"{name}\" is a generated column")
             }
+            AlterColumn::Sequence(change) => self.sequence_binder(name)?.change(&change)?,
             AlterColumn::Default(default) => {
-                self.column_mut(name)?.default = default;
+                self.sequence_binder(name)?.set_default(default)?;
                 self.check_default(self.column(name)?)?;
             }
             AlterColumn::Nullable(true) if self.table.primary_key.contains(&id) => {
@@ -216,9 +234,7 @@ impl TableEditor<'_> {
         let source =
             if self.before.column(name).is_some_and(|of| of.id == old.id) { &self.before } else { &self.table };
         self.fill_column(&new, &source.clone(), Some(&expression)).await?;
-        if let Some(next) = self.session.plane().catalog().serials.get(&(self.table.suid, old.id)) {
-            self.start_serial(new.id, *next).await?;
-        }
+        self.sequence_binder(name)?.pass_counter_to(new.id).await?;
         self.replace_column(&old, new).await
     }
 
@@ -246,11 +262,5 @@ impl TableEditor<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Makes `next` the next number of a SERIAL column.
-    pub(super) async fn start_serial(&self, column: ColumnId, next: i64) -> Result<()> {
-        let change = CatalogChange::TakeSerials { suid: self.table.suid, column, floor: next, count: 0 };
-        self.session.engine.plane.change_catalog(change).await.map(drop)
     }
 }

@@ -8,7 +8,7 @@ use model::schema::{Relation, Table};
 use super::{TableEditor, check_editable, index};
 use crate::session::ddl::undefined_column;
 use crate::session::resolve::TableOrView;
-use crate::session::{Session, resolve};
+use crate::session::{Session, objects, resolve};
 use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, Statement, TableName};
 
 /// Runs COMMENT ON and returns its command tag.
@@ -24,7 +24,7 @@ pub(in crate::session) async fn run(
         }
         CommentTarget::Column(table, column) => comment_on_column(session, &table, &column, text).await?,
         CommentTarget::Constraint(table, name) => {
-            let found = resolve::table(session.plane(), &session.database, &table).await?;
+            let found = resolve::table(session.plane(), &session.name_scope(), &table).await?;
             let mut editor = TableEditor::open(session, &found.database, found.relation()?).await?;
             editor.set_comment(editor.find_constraint(&name)?, text);
             editor.finish().await?;
@@ -41,6 +41,11 @@ pub(in crate::session) async fn run(
             session.check_privilege(&Statement::AlterDatabase { name: name.clone(), options: Vec::new() })?;
             session.alter_database(&name, &[DatabaseOption::Comment(text.unwrap_or_default())]).await?;
         }
+        CommentTarget::Object(kind, name) => {
+            if !objects::set_comment(session, kind, &name, text).await? {
+                skip_comment(session);
+            }
+        }
         CommentTarget::Other => skip_comment(session),
     }
     Ok("COMMENT".to_owned())
@@ -51,7 +56,7 @@ fn skip_comment(session: &mut Session) {
 }
 
 async fn comment_on_column(session: &mut Session, table: &TableName, name: &str, text: Option<String>) -> Result<()> {
-    let found = resolve::table(session.plane(), &session.database, table).await?;
+    let found = resolve::table(session.plane(), &session.name_scope(), table).await?;
     match &found.object {
         TableOrView::Table(Table::Relation(old)) if check_editable(session, &found.database, old).is_ok() => {
             let mut editor = TableEditor::open(session, &found.database, old).await?;

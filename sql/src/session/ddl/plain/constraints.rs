@@ -1,6 +1,7 @@
 //! Adds, changes and drops the constraints of a plain table.
 
 use datafusion::arrow::datatypes::DataType as Arrow;
+use model::namespace::is_temporary_schema;
 use model::property::{Check, Deferral, ForeignKey, Generated, Index, IndexKey, Property};
 use model::schema::Relation;
 use model::{ColumnId, Precision, Result, Suid, error, fail};
@@ -225,15 +226,23 @@ impl TableEditor<'_> {
     /// Resolves and locks the table that a new foreign key references, which may be the one that is being created.
     async fn lock_parent(&mut self, Reference { parent, .. }: &Reference) -> Result<Relation> {
         let session = &*self.session;
-        if resolve::database_of(session.plane(), &session.database, parent).await?.id != self.database.id {
+        let scope = session.name_scope();
+        let (database, schema) = resolve::locate(session.plane(), &scope, parent).await?;
+        if database.id != self.database.id {
             return Err(
                 error!(FeatureNotSupported, "a foreign key cannot reference another database").at(parent.position)
             );
         }
-        if parent.name == self.table.name {
+        let is_own = |stored: &str| {
+            (stored == self.table.name || database.has_object(stored)).then(|| stored == self.table.name)
+        };
+        if scope.path.find(schema, &parent.name, is_own) == Some(true) {
             return Ok(self.table.clone());
         }
-        let found = resolve::table(session.plane(), &session.database, parent).await?;
+        let found = resolve::table(session.plane(), &session.name_scope(), parent).await?;
+        if is_temporary_schema(found.relation()?.schema_name()) != is_temporary_schema(self.table.schema_name()) {
+            fail!(InvalidTableDefinition, "a foreign key cannot connect a temporary and a permanent table");
+        }
         self.include_table(found.relation()?).await.cloned()
     }
 

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::catalog::{CatalogOutcome, Database};
+use model::namespace::{PUBLIC, stored_name};
 use model::property::{Index, Property};
 use model::schema::{Relation, RelationKind};
 use model::{DatabaseId, Result, SqlState};
 
 use super::{TableEditor, with_explicit_properties};
 use crate::session::{Session, resolve};
-use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause};
+use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, TableName};
 
 /// Returns the series name for a new table, or `None` if the table cannot have properties.
 pub(in crate::session::ddl) fn choose_series(
@@ -23,7 +24,12 @@ pub(in crate::session::ddl) fn choose_series(
     let stored = session.engine.plane.catalog();
     let database =
         stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && session.has_properties(database))?;
-    Some(database.choose_series(&create.table.name, !create.spread))
+    Some(database.choose_series(&placed_name(&create.table), !create.spread))
+}
+
+/// Returns the stored name of a new table whose name is fully qualified.
+fn placed_name(table: &TableName) -> String {
+    stored_name(table.qualifier.last().map_or(PUBLIC, String::as_str), &table.name).into_owned()
 }
 
 /// Creates a plain table whose rows are stored under `series`.
@@ -33,14 +39,15 @@ pub(in crate::session::ddl) async fn create_table(
     create: CreateTable,
     series: String,
 ) -> Result<CatalogOutcome> {
-    let CreateTable { table: name, columns, mut constraints, likes, comment, if_not_exists, .. } = create;
+    let CreateTable { table: name, columns, mut constraints, likes, comment, sequences, if_not_exists, .. } = create;
     let table = Relation {
         comment,
         properties: vec![Property::Series(series)],
-        ..Relation::new(&name.name, RelationKind::Plain)
+        ..Relation::new(placed_name(&name), RelationKind::Plain)
     };
     let mut editor = TableEditor::new(session, Arc::clone(database), table);
     editor.check_table_name(&name.name)?;
+    let with_defaults: Vec<_> = columns.iter().filter(|of| of.default.is_some()).map(|of| of.name.clone()).collect();
     let (mut columns, mut done) = (columns.into_iter(), 0);
     for like in &likes {
         columns.by_ref().take(like.position - done).try_for_each(|column| editor.push_column(column).map(drop))?;
@@ -48,13 +55,17 @@ pub(in crate::session::ddl) async fn create_table(
         done = like.position;
     }
     columns.try_for_each(|column| editor.push_column(column).map(drop))?;
+    for column in with_defaults {
+        let declared = sequences.iter().find(|(name, _)| *name == column).map(|(_, sequence)| sequence);
+        editor.sequence_binder(&column)?.define(declared)?;
+    }
     if !editor.session.settings.snapshot().postgres_tables() {
         editor.relax_primary_key(&mut constraints);
     }
     editor.add_constraints(constraints).await?;
     match editor.finish().await {
         Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !session.defers_ddl() => {
-            resolve::table(session.plane(), &session.database, &name)
+            resolve::table(session.plane(), &session.name_scope(), &name)
                 .await
                 .map(|_| CatalogOutcome::Existed)
                 .or(Err(error))
@@ -82,13 +93,14 @@ impl TableEditor<'_> {
 
     /// Appends the columns of a LIKE clause, with the parts that it includes.
     async fn copy_table(&mut self, like: &LikeClause) -> Result<()> {
-        let found = resolve::table(self.session.plane(), &self.session.database, &like.source).await?;
+        let found = resolve::table(self.session.plane(), &self.session.name_scope(), &like.source).await?;
         let (mut source, mut ids) = (with_explicit_properties(found.relation()?), BTreeMap::new());
         let includes = |part: &str| like.including.contains(&part);
         for mut column in source.columns.iter().chain(&source.tags).cloned() {
             column.default.take_if(|_| !includes("DEFAULTS"));
             column.comment.take_if(|_| !includes("COMMENTS"));
-            ids.insert(column.id, self.push_column(column)?);
+            ids.insert(column.id, self.push_column(column.clone())?);
+            self.sequence_binder(&column.name)?.copy_from(&source, includes("IDENTITY"));
         }
         source.remap_columns(|id| ids.get(&id).copied().unwrap_or(id));
         for property in source.properties {

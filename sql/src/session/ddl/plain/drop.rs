@@ -12,13 +12,18 @@ use super::{check_editable, lock_table};
 use crate::session::Session;
 
 /// Fails with 2BP01 unless CASCADE was given. Otherwise returns the notice that `dependent` is dropped with `object`.
-pub(super) fn check_cascade(object: &str, dependent: &str, cascade: bool) -> Result<String> {
+pub(in crate::session) fn check_cascade(object: &str, dependent: &str, cascade: bool) -> Result<String> {
     if cascade {
         return Ok(format!("drop cascades to {dependent}"));
     }
-    Err(error!(DependentObjectsStillExist, "cannot drop {object} because other objects depend on it")
+    Err(dependency_error(object, dependent))
+}
+
+/// Returns the error for a DROP without CASCADE of an object that another depends on.
+pub(in crate::session) fn dependency_error(object: &str, dependent: &str) -> model::Error {
+    error!(DependentObjectsStillExist, "cannot drop {object} because other objects depend on it")
         .with_detail(format!("{dependent} depends on {object}"))
-        .with_hint("Add CASCADE to drop them too."))
+        .with_hint("Add CASCADE to drop them too.")
 }
 
 /// Removes a foreign key from `child` because `object` is dropped. The result is that of [`check_cascade`].
@@ -28,7 +33,7 @@ pub(super) fn drop_reference(child: &mut Relation, key: &ForeignKey, object: &st
 }
 
 /// Locks plain tables, and returns the edits that drop them and, with `cascade`, the foreign keys that reference them.
-pub(in crate::session::ddl) async fn plan_drops(
+pub(in crate::session) async fn plan_drops(
     session: &mut Session,
     tables: &[Arc<Relation>],
     cascade: bool,

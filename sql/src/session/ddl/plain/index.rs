@@ -39,8 +39,13 @@ pub(in crate::session) async fn run(session: &mut Session, statement: IndexState
 /// Returns the table that has the named index, and its database.
 pub(super) async fn find_table(session: &Session, index: &TableName) -> Result<Option<(Arc<Database>, Relation)>> {
     session.plane().refresh().await?;
-    let database = resolve::database_of(session.plane(), &session.database, index).await?;
-    Ok(find_indexed_table(&database, &index.name).cloned().map(|table| (database, table)))
+    let scope = session.name_scope();
+    let (database, schema) = resolve::locate(session.plane(), &scope, index).await?;
+    Ok(scope
+        .path
+        .find(schema, &index.name, |stored| find_indexed_table(&database, stored))
+        .cloned()
+        .map(|table| (database, table)))
 }
 
 /// Reports an unknown index. That is no error, because earlier releases and time series do not store their indexes.
@@ -50,7 +55,7 @@ pub(super) fn skip_missing(session: &mut Session, index: &TableName) {
 
 async fn create_index(session: &mut Session, create: CreateIndex) -> Result<()> {
     let CreateIndex { name, table, unique, if_not_exists, method, keys, included, predicate } = create;
-    let found = resolve::table(session.plane(), &session.database, &table).await?;
+    let found = resolve::table(session.plane(), &session.name_scope(), &table).await?;
     if !unique && check_editable(session, &found.database, found.relation()?).is_err() {
         session.notice("00000", format!("an index on \"{}\" would have no effect, skipping", table.name));
         return Ok(());

@@ -5,10 +5,10 @@ mod columns;
 pub(in crate::session) mod comment;
 mod constraints;
 pub(super) mod create;
-pub(super) mod drop;
+pub(in crate::session) mod drop;
 pub(super) mod expressions;
 pub(in crate::session) mod index;
-mod naming;
+pub(in crate::session) mod naming;
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,7 @@ async fn lock_table(session: &Session, table: &Relation) -> Result<(Arc<Database
 
 /// Returns a definition that can be edited: a table from an earlier release gets properties for its series and its
 /// key, and the hidden columns of ALTERs that were never committed are left out.
-fn with_explicit_properties(stored: &Relation) -> Relation {
+pub(in crate::session) fn with_explicit_properties(stored: &Relation) -> Relation {
     let mut table = stored.clone();
     table.properties.retain(|property| !matches!(property, Property::HiddenColumn(_)));
     if !table.properties.iter().any(|property| matches!(property, Property::Series(_))) {
@@ -110,9 +110,9 @@ impl<'a> TableEditor<'a> {
 
     async fn apply(&mut self, action: AlterTable, expiries: &mut Vec<Expiry>) -> Result<()> {
         match action {
-            AlterTable::AddColumn { column, constraints, if_not_exists } => {
+            AlterTable::AddColumn { column, constraints, sequence, if_not_exists } => {
                 if !self.session.skip_existing_column(&self.table, &column.name, if_not_exists) {
-                    self.add_column(column, constraints).await?;
+                    self.add_column(column, constraints, sequence).await?;
                 }
             }
             AlterTable::DropColumn(name, options) => {

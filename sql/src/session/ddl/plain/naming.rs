@@ -17,7 +17,7 @@ fn split_prefix(stored: &str) -> (&str, &str) {
 }
 
 /// Returns the table that has the index with this stored name.
-pub(super) fn find_indexed_table<'a>(database: &'a Database, stored: &str) -> Option<&'a Relation> {
+pub(in crate::session) fn find_indexed_table<'a>(database: &'a Database, stored: &str) -> Option<&'a Relation> {
     let (prefix, name) = split_prefix(stored);
     let mut tables = database.relations.values().map(|table| &**table).filter(|of| split_prefix(&of.name).0 == prefix);
     tables.find(|table| table.indexes().chain(&table.implicit_primary_key()).any(|index| index.name == name))
@@ -59,8 +59,8 @@ impl TableEditor<'_> {
     /// Returns whether a table, view or index in the table's schema has this name.
     pub(super) fn is_relation_name(&self, name: &str) -> bool {
         let stored = self.qualify(name);
-        self.database.relations.contains_key(&stored)
-            || self.database.views.contains_key(&stored)
+        self.database.has_object(&stored)
+            || self.database.sequence(&stored).is_some()
             || self.table.indexes().any(|index| index.name == name)
             || find_indexed_table(&self.database, &stored).is_some_and(|table| table.suid != self.table.suid)
     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, BooleanArray, Int64Array};
+use datafusion::arrow::array::{ArrayRef, BooleanArray};
 use datafusion::arrow::compute::filter;
 use futures::TryStreamExt;
 use model::catalog::Database;
@@ -187,24 +187,18 @@ impl TableEditor<'_> {
             format!("SELECT ({}){cast} AS v, _rowid FROM {}", expression.unwrap_or("NULL"), self.table_source());
         let planned = self.plan_over(&query, &[source], Some(column)).await?;
         self.update_stored_table(Some(column)).await?;
-        let own_sequence = format!("nextval('{}_{}_seq'::regclass)", self.local_name(), column.name);
-        let is_serial = expression.is_none() && column.default == Some(own_sequence);
-        let (precision, mut next) = (self.database.options.precision, 1);
+        let (precision, table) = (self.database.options.precision, Arc::new(self.table.clone()));
         let (_, mut batches) = self.session.engine.planner.execute(&planned, Vec::new()).await?;
         while let Some(batch) = batches.try_next().await? {
             let rows = batch.num_rows();
-            let values = if is_serial {
-                let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values((next..).take(rows)));
-                self.session.coerce_to_column(&numbers, column, precision)?
-            } else if expression.is_some() {
+            let values = if expression.is_some() {
                 self.session.coerce_to_column(batch.column(0), column, precision)?
             } else {
-                self.session.evaluate_default(&self.database, &self.table, column, rows).await?
+                self.session.evaluate_default(&self.database, &table, column, rows).await?
             };
             self.write_cells(column, to_ticks(batch.column(1))?.values(), &values).await?;
-            next += rows as i64;
         }
-        if is_serial { self.start_serial(column.id, next).await } else { Ok(()) }
+        Ok(())
     }
 
     /// Writes cells of a hidden column. Only those of uncommitted rows wait for COMMIT, so that the size of a transaction

@@ -6,9 +6,9 @@ use sqlparser::tokenizer::Token;
 use super::constraint::{deferral, expression, is_table_constraint, storage_parameters, table_constraint};
 use super::type_names::data_type;
 use super::types::{column_definition, compression};
-use super::{database, dnode, reject_cluster_ddl, reject_object, replica, user};
+use super::{database, dnode, objects, reject_cluster_ddl, reject_object, replica, user};
 use crate::parser::cursor::Cursor;
-use crate::statement::{AlterColumn, AlterTable, ColumnName, DropBehavior, DropOptions, Statement};
+use crate::statement::{AlterColumn, AlterTable, ColumnName, DropBehavior, DropOptions, ObjectKind, Statement};
 
 /// Parses an ALTER statement of any kind.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -16,6 +16,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     match cursor.word_ahead().as_deref() {
         Some("DATABASE") => database::alter(cursor),
         Some("STABLE" | "TABLE") => table(cursor),
+        Some("SCHEMA" | "SEQUENCE" | "VIEW") => objects::alter(cursor),
         Some("USER" | "ROLE") => user::alter(cursor),
         Some("INDEX") => super::index::alter(cursor),
         Some("REPLICA") => replica::alter(cursor),
@@ -36,6 +37,9 @@ fn table(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let if_exists = cursor.if_exists();
     cursor.eat("ONLY");
     let table = cursor.table()?;
+    if cursor.is(0, "SET") && cursor.is(1, "SCHEMA") {
+        return objects::alter_action(cursor, ObjectKind::Table, table, if_exists);
+    }
     let mut changes = Vec::new();
     loop {
         change(cursor, &table.name, &mut changes)?;
@@ -134,6 +138,8 @@ fn alter_column(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
         AlterColumn::Nullable(true)
     } else if cursor.eat_all(&["DROP", "EXPRESSION"]) {
         AlterColumn::DropExpression { if_exists: cursor.if_exists() }
+    } else if let Some(change) = objects::identity_action(cursor)? {
+        AlterColumn::Sequence(change)
     } else if skip_storage_option(cursor)? {
         return Ok(AlterTable::Ignored("the storage option".to_owned()));
     } else {
@@ -176,10 +182,11 @@ fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
         return Ok(AlterTable::AddColumn {
             column: definition.column,
             constraints: definition.constraints,
+            sequence: definition.sequence,
             if_not_exists,
         });
     }
-    if !definition.constraints.is_empty() || definition.serial {
+    if !definition.constraints.is_empty() || definition.sequence.is_some() {
         return Err(error!(FeatureNotSupported, "a tag cannot use constraints or SERIAL").at(position));
     }
     super::table::reject_tag_compression(&definition.column, position)?;
@@ -292,16 +299,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
             })?;
             Ok(Statement::DropTable { behavior: drop_behavior(cursor), tables, if_exists, stable: word == "STABLE" })
         }
-        "VIEW" => {
-            cursor.skip();
-            let if_exists = cursor.if_exists();
-            let view = cursor.table()?;
-            if cursor.is_token(&Token::Comma) {
-                return Err(cursor.unsupported("dropping several views at once"));
-            }
-            cursor.eat_any(&["CASCADE", "RESTRICT"]);
-            Ok(Statement::DropView { view, if_exists })
-        }
+        "SCHEMA" | "SEQUENCE" | "VIEW" => objects::drop(cursor),
         "USER" | "ROLE" => user::drop(cursor),
         "INDEX" => super::index::drop(cursor),
         "REPLICA" | "SUBSCRIBER" => replica::drop(cursor),
@@ -319,8 +317,8 @@ pub(super) fn truncate(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.eat("TABLE");
     cursor.eat("ONLY");
     let tables = cursor.list(Cursor::table)?;
-    cursor.eat_all(&["RESTART", "IDENTITY"]);
+    let restart_identity = cursor.eat_all(&["RESTART", "IDENTITY"]);
     cursor.eat_all(&["CONTINUE", "IDENTITY"]);
     cursor.eat_any(&["CASCADE", "RESTRICT"]);
-    Ok(Statement::Truncate(tables))
+    Ok(Statement::Truncate { tables, restart_identity })
 }

@@ -61,8 +61,8 @@ fn qualified_table(cursor: &mut Cursor<'_>) -> Result<(String, String)> {
     let database = match table.qualifier.as_slice() {
         [] => "",
         [schema] if schema == "public" => "",
-        [_, schema] if schema != "public" => {
-            return Err(error!(InvalidSchemaName, "schema \"{schema}\" does not exist").at(table.position));
+        [database, schema] => {
+            return Ok((database.clone(), model::namespace::stored_name(schema, &table.name).into_owned()));
         }
         [database, ..] => database.as_str(),
     };

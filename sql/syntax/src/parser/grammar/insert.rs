@@ -44,9 +44,7 @@ fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     let columns_before = columns(cursor)?;
     let using = if cursor.is(0, "USING") { Some(using(cursor)?) } else { None };
     let columns = if columns_before.is_some() { columns_before } else { columns(cursor)? };
-    if cursor.is(0, "OVERRIDING") {
-        return Err(cursor.unsupported("OVERRIDING"));
-    }
+    let overriding = super::objects::overriding(cursor);
     let source = if cursor.eat("VALUES") {
         InsertSource::Values(rows(cursor)?)
     } else if cursor.eat("FILE") {
@@ -56,7 +54,7 @@ fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
     } else {
         InsertSource::Query(query::select(cursor)?)
     };
-    Ok(InsertTarget { table, alias, using, columns, source })
+    Ok(InsertTarget { table, alias, using, columns, overriding, source })
 }
 
 /// Parses an optional column list. A parenthesis that opens a query is not a column list.

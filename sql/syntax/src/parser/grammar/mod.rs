@@ -12,6 +12,7 @@ mod dnode;
 mod index;
 mod insert;
 mod modify;
+mod objects;
 mod query;
 mod replica;
 mod schedule;
@@ -105,14 +106,16 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("CREATE")?;
     match cursor.word_ahead().as_deref() {
         Some("DATABASE") => database::create(cursor),
-        Some("STABLE" | "TABLE" | "TEMP" | "TEMPORARY" | "UNLOGGED" | "LOCAL" | "GLOBAL") => table::create(cursor),
+        Some("STABLE" | "TABLE" | "TEMP" | "TEMPORARY" | "UNLOGGED" | "LOCAL" | "GLOBAL" | "VIEW" | "SEQUENCE") => {
+            objects::create_relation(cursor, false)
+        }
         Some("USER" | "ROLE") => user::create(cursor),
-        Some("VIEW") => table::create_view(cursor, false),
+        Some("SCHEMA") => objects::create_schema(cursor),
         Some("OR") => {
             cursor.expect("OR")?;
             cursor.expect("REPLACE")?;
             match cursor.word_ahead() {
-                Some(view) if view == "VIEW" => table::create_view(cursor, true),
+                _ if cursor.is_any(&["VIEW", "TEMP", "TEMPORARY"]) => objects::create_relation(cursor, true),
                 Some(what) => reject_object(cursor, "CREATE", &what),
                 None => Err(cursor.unexpected()),
             }
@@ -153,8 +156,6 @@ const UNSUPPORTED_OBJECTS: &[&str] = &[
     "PUBLICATION",
     "RECURSIVE",
     "RULE",
-    "SCHEMA",
-    "SEQUENCE",
     "SERVER",
     "SMA",
     "STATISTICS",

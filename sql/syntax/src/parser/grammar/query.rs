@@ -5,11 +5,26 @@ use sqlparser::ast::{self, Query, SetExpr};
 use sqlparser::tokenizer::Token;
 
 use crate::parser::cursor::Cursor;
-use crate::statement::Statement;
+use crate::statement::{CreateTable, CreateTableAs, Statement, TableName};
 
-/// Parses a query as a statement. asyncpg's type introspection query is replaced with an equivalent.
+/// Parses a query or SELECT INTO. asyncpg's type introspection query is replaced with an equivalent.
 pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    let query = select(cursor)?;
+    let position = cursor.position();
+    let mut query = cursor.query()?;
+    let into = first_select(&mut query.body).and_then(|select| select.into.take());
+    let query = check_read_only(query, position)?;
+    if let Some(into) = into {
+        let mut qualifier = crate::build::fold_name_parts(&into.name);
+        let name = TableName { name: qualifier.pop().unwrap_or_default(), qualifier, position };
+        let create =
+            CreateTable { table: super::objects::qualify_temporary(name, into.temporary)?, ..CreateTable::default() };
+        return Ok(Statement::CreateTableAs(Box::new(CreateTableAs {
+            create,
+            names: Vec::new(),
+            query,
+            no_data: false,
+        })));
+    }
     if let Some(text) = crate::parser::asyncpg::replacement_for(&query) {
         return crate::parser::parse_statement(text, &Default::default());
     }
@@ -19,7 +34,21 @@ pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
 /// Parses a read-only query. SELECT INTO and WITH before a writing statement are rejected.
 pub(super) fn select(cursor: &mut Cursor<'_>) -> Result<Box<Query>> {
     let position = cursor.position();
-    let mut query = cursor.query()?;
+    check_read_only(cursor.query()?, position)
+}
+
+/// Returns the SELECT that can have an INTO clause.
+fn first_select(mut body: &mut SetExpr) -> Option<&mut ast::Select> {
+    loop {
+        match body {
+            SetExpr::SetOperation { left, .. } => body = left,
+            SetExpr::Select(select) => return Some(select),
+            _ => return None,
+        }
+    }
+}
+
+fn check_read_only(mut query: Box<Query>, position: u32) -> Result<Box<Query>> {
     rewrite_fetch_to_limit(&mut query);
     let refused = match &*query.body {
         SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {

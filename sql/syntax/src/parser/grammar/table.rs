@@ -6,17 +6,14 @@ use sqlparser::tokenizer::Token;
 
 use super::constraint::{is_table_constraint, storage_parameters, table_constraint};
 use super::types::{ColumnDefinition, column_definition};
-use super::{database, insert, query};
+use super::{database, insert, objects, query};
 use crate::parser::cursor::Cursor;
 use crate::statement::{
     Constraint, ConstraintKind, CreateChild, CreateTable, CreateTableAs, Expiry, LikeClause, Statement, TableName,
 };
 
-/// Parses CREATE STABLE or CREATE TABLE, starting after the keyword CREATE.
-pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    let mut temporary = cursor.eat_any(&["LOCAL", "GLOBAL"]).is_some();
-    temporary |= cursor.eat_any(&["TEMP", "TEMPORARY"]).is_some();
-    cursor.eat("UNLOGGED");
+/// Parses CREATE STABLE or CREATE TABLE, starting at the keyword STABLE or TABLE.
+pub(super) fn create(cursor: &mut Cursor<'_>, is_temporary: bool) -> Result<Statement> {
     let stable = cursor.eat("STABLE");
     if !stable {
         cursor.expect("TABLE")?;
@@ -28,33 +25,16 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         ));
     }
     let has_quoted_schema = has_quoted_schema(cursor);
-    let table = cursor.table()?;
+    let table = objects::qualify_temporary(cursor.table()?, is_temporary)?;
     if cursor.is(0, "USING") && !stable {
         return children(cursor, table, if_not_exists);
     }
     if cursor.is_any(&["PARTITION", "OF"]) {
         return Err(cursor.unsupported("CREATE TABLE with PARTITION OF or OF"));
     }
-    let mut create = CreateTable {
-        table,
-        columns: Vec::new(),
-        tags: None,
-        primary_key: Vec::new(),
-        constraints: Vec::new(),
-        likes: Vec::new(),
-        spread: false,
-        serial: false,
-        starts_with_timestamp: false,
-        kind: None,
-        temporary,
-        comment: None,
-        if_not_exists,
-        stable,
-        expiries: Vec::new(),
-        ignored: Vec::new(),
-    };
+    let mut create = CreateTable { table, if_not_exists, stable, ..CreateTable::default() };
     let names_alone = cursor.is_token(&Token::LParen) && matches!(cursor.peek(2).token, Token::Comma | Token::RParen);
-    if !stable && (names_alone || cursor.is_any(&["AS", "WITH"])) {
+    if !stable && (names_alone || cursor.is_any(&["AS", "WITH", "ON"])) {
         return create_as(cursor, create, names_alone);
     }
     elements(cursor, &mut create)?;
@@ -95,10 +75,10 @@ fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
                 let zoned = cursor.is(2, "WITH") || cursor.is(2, "WITHOUT") || cursor.peek(2).token == Token::LParen;
                 create.starts_with_timestamp = cursor.is(1, "TIMESTAMP") && !zoned;
             }
-            let ColumnDefinition { column, constraints, serial } = column_definition(cursor, &create.table.name)?;
+            let ColumnDefinition { column, constraints, sequence } = column_definition(cursor, &create.table.name)?;
             reject_duplicate_column(&create.columns, &column, position)?;
             create.constraints.extend(constraints);
-            create.serial |= serial;
+            create.sequences.extend(sequence.map(|sequence| (column.name.clone(), sequence)));
             create.columns.push(column);
         }
         if !cursor.eat_token(&Token::Comma) {
@@ -164,7 +144,7 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
     loop {
         let position = cursor.position();
         let definition = column_definition(cursor, &create.table.name)?;
-        if !definition.constraints.is_empty() || definition.serial || definition.column.default.is_some() {
+        if !definition.constraints.is_empty() || definition.column.default.is_some() {
             return Err(error!(InvalidTableDefinition, "a tag cannot use constraints, SERIAL or DEFAULT").at(position));
         }
         reject_tag_compression(&definition.column, position)?;
@@ -212,6 +192,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
             create.ignored.push(word);
         }
         "WITH" => with_options(cursor, create)?,
+        "ON" => create.on_commit = objects::on_commit(cursor)?,
         "WITHOUT" => {
             cursor.skip();
             cursor.expect("OIDS")?;
@@ -221,7 +202,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
             cursor.identifier()?;
             create.ignored.push(word);
         }
-        "ROLLUP" | "MAX_DELAY" | "WATERMARK" | "DELETE_MARK" | "INHERITS" | "PARTITION" | "ON" => {
+        "ROLLUP" | "MAX_DELAY" | "WATERMARK" | "DELETE_MARK" | "INHERITS" | "PARTITION" => {
             return Err(cursor.unsupported(&format!("the table option {word}")));
         }
         _ => return Ok(false),
@@ -291,6 +272,7 @@ fn create_as(cursor: &mut Cursor<'_>, mut create: CreateTable, named: bool) -> R
     if cursor.is(0, "WITH") {
         with_options(cursor, &mut create)?;
     }
+    create.on_commit = objects::on_commit(cursor)?;
     cursor.expect("AS")?;
     let query = query::select(cursor)?;
     let empty = cursor.eat_all(&["WITH", "NO", "DATA"]);
@@ -299,12 +281,12 @@ fn create_as(cursor: &mut Cursor<'_>, mut create: CreateTable, named: bool) -> R
 }
 
 /// Parses `VIEW v [(columns)] AS query` after CREATE or CREATE OR REPLACE.
-pub(super) fn create_view(cursor: &mut Cursor<'_>, or_replace: bool) -> Result<Statement> {
+pub(super) fn create_view(cursor: &mut Cursor<'_>, or_replace: bool, is_temporary: bool) -> Result<Statement> {
     cursor.expect("VIEW")?;
     if cursor.is(0, "IF") {
         return Err(cursor.unsupported("CREATE VIEW IF NOT EXISTS"));
     }
-    let view = cursor.table()?;
+    let view = objects::qualify_temporary(cursor.table()?, is_temporary)?;
     let columns = if cursor.is_token(&Token::LParen) { cursor.parenthesized(Cursor::column)? } else { Vec::new() };
     cursor.expect("AS")?;
     let start = cursor.position();

@@ -7,26 +7,29 @@ use sqlparser::tokenizer::Token;
 use super::constraint;
 use super::type_names::data_type;
 use crate::parser::cursor::Cursor;
-use crate::statement::{Constraint, ConstraintKind};
+use crate::statement::{ColumnSequence, Constraint, ConstraintKind};
 
-/// A parsed column definition, with its constraints and whether it was declared SERIAL.
+/// A parsed column definition, with its constraints and its SERIAL type or identity clause.
 pub(super) struct ColumnDefinition {
     pub(super) column: Column,
     pub(super) constraints: Vec<Constraint>,
-    pub(super) serial: bool,
+    pub(super) sequence: Option<ColumnSequence>,
 }
 
 /// Parses a column definition: `name type [modifiers]`.
 pub(super) fn column_definition(cursor: &mut Cursor<'_>, table: &str) -> Result<ColumnDefinition> {
     let name = cursor.identifier()?;
     let (data_type, serial) = data_type(cursor)?;
-    let mut definition =
-        ColumnDefinition { column: Column::new(ColumnId(0), name, data_type), constraints: Vec::new(), serial };
+    let mut definition = ColumnDefinition {
+        column: Column::new(ColumnId(0), name, data_type),
+        constraints: Vec::new(),
+        sequence: serial.then_some(ColumnSequence::Serial),
+    };
     while modifier(cursor, &mut definition)? {}
-    if definition.serial {
+    if definition.sequence.is_some() {
         let column = &mut definition.column;
         column.nullable = false;
-        column.default = Some(format!("nextval('{table}_{}_seq'::regclass)", column.name));
+        column.default = Some(model::sequence::serial_default(&format!("{table}_{}_seq", column.name)));
     }
     Ok(definition)
 }
@@ -66,17 +69,7 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Resul
             let position = compression(cursor, &word, &mut column.compression)?;
             column.compression.check(&column.name, column.data_type).map_err(|error| error.at(position))?;
         }
-        "GENERATED" => {
-            cursor.skip();
-            if !cursor.eat("ALWAYS") {
-                cursor.expect("BY")?;
-                cursor.expect("DEFAULT")?;
-            }
-            if !cursor.eat_all(&["AS", "IDENTITY"]) {
-                return Err(cursor.unexpected());
-            }
-            definition.serial = true;
-        }
+        "GENERATED" => definition.sequence = Some(super::objects::identity(cursor)?),
         _ => return Ok(false),
     }
     Ok(true)

@@ -1,0 +1,91 @@
+//! CREATE VIEW. The stored query names every table outside `public` with its schema, so that it does not depend on the
+//! search path of its readers.
+
+use std::collections::HashSet;
+
+use model::catalog::{CatalogChange, Database, View};
+use model::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name};
+use model::relations::RelationEdit;
+use model::{Result, Suid, error, fail};
+
+use super::columns::bind_sequences;
+use super::{apply_edit, check_name_free, is_supported, place_new};
+use crate::plan::PlannedQuery;
+use crate::session::internal_queries::parse_internal_query;
+use crate::session::{Session, resolve};
+use crate::tables::names::{CatalogMatch, lookup_in_catalog};
+use syntax::statement::{ColumnName, TableName};
+
+/// Runs CREATE VIEW. The query is planned first, to validate it.
+pub(in crate::session) async fn create(
+    session: &mut Session,
+    mut view: TableName,
+    columns: &[ColumnName],
+    mut query: String,
+    or_replace: bool,
+) -> Result<()> {
+    let planned = session.plan(&*parse_internal_query(&query)?, &[]).await?;
+    if !columns.is_empty() {
+        query = syntax::parser::name_view_columns(&view.name, &query, &column_names(columns, &planned)?);
+        session.plan(&*parse_internal_query(&query)?, &[]).await?;
+    }
+    let database = resolve::database_of(session.plane(), &session.name_scope(), &view).await?;
+    let (query, reads_temporary) = bind_tables(session, &database, &query)?;
+    if reads_temporary && view.qualifier.is_empty() {
+        session.notice("00000", format!("view \"{}\" will be a temporary view", view.name));
+        view.qualifier.push(TEMPORARY_ALIAS.to_owned());
+    }
+    let (database, name) = place_new(session, &view).await?;
+    if reads_temporary && !is_temporary_schema(split_name(&name).0) {
+        fail!(InvalidTableDefinition, "cannot create temporary relation in non-temporary schema");
+    }
+    if !is_supported(session, &database) {
+        let change = CatalogChange::CreateView { database: database.id, name, query, or_replace };
+        return session.engine.plane.change_catalog(change).await.map(drop);
+    }
+    let query = bind_sequences(session, &database, split_name(&name).0, &query)?;
+    let mut edit = RelationEdit::default();
+    match database.views.get(&name).filter(|_| or_replace) {
+        Some(old) => edit.dropped.push(old.suid),
+        None => check_name_free(&database, &name)?,
+    }
+    edit.views.push(View { suid: Suid::NEW, name, query, created_ms: 0 });
+    apply_edit(session, &database, edit).await
+}
+
+/// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.
+fn bind_tables(session: &Session, database: &Database, query: &str) -> Result<(String, bool)> {
+    let (catalog, path, mut reads_temporary) = (session.plane().catalog(), session.search_path(), false);
+    let bound = syntax::parser::qualify_tables(query, |parts| {
+        let schema = match lookup_in_catalog(&catalog, &database.name, parts, &path).ok()? {
+            CatalogMatch::Table(table) => table.location().1,
+            CatalogMatch::View(_, view) => split_name(&view.name).0.to_owned(),
+            CatalogMatch::MayBeChild(..) | CatalogMatch::NotFound => return None,
+        };
+        reads_temporary |= is_temporary_schema(&schema);
+        let depends_on_session = parts.len() == 1 || parts[0] == TEMPORARY_ALIAS;
+        (depends_on_session && schema != PUBLIC && schema != "pg_catalog").then(|| vec![schema])
+    })?;
+    Ok((bound, reads_temporary))
+}
+
+/// Gives a view a new name or query. It also gets a new id, because replication assumes that views never change.
+pub(super) fn replace(edit: &mut RelationEdit, old: &View, name: String, query: String) {
+    edit.dropped.push(old.suid);
+    edit.views.push(View { suid: Suid::NEW, name, query, created_ms: old.created_ms });
+}
+
+/// Returns the column names of `CREATE VIEW v (a, b) AS query`. The `listed` names rename the first columns, and any
+/// further columns keep their names from the query.
+fn column_names<'a>(listed: &'a [ColumnName], query: &'a PlannedQuery) -> Result<Vec<&'a str>> {
+    if let Some(extra) = listed.get(query.columns.len()) {
+        return Err(error!(SyntaxError, "CREATE VIEW specifies more column names than columns").at(extra.position));
+    }
+    let rest = query.columns[listed.len()..].iter().map(|column| column.name.as_str());
+    let names: Vec<&str> = listed.iter().map(|column| column.name.as_str()).chain(rest).collect();
+    let mut seen = HashSet::new();
+    if let Some(name) = names.iter().find(|name| !seen.insert(**name)) {
+        fail!(DuplicateColumn, "column \"{name}\" specified more than once");
+    }
+    Ok(names)
+}

@@ -1,0 +1,145 @@
+//! Finds and rewrites the names of tables and sequences in the stored text of views and defaults.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use model::{Result, fail};
+use sqlparser::ast::{ObjectNamePart, Query, TableFactor};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::preprocess::is_word;
+use super::requalify::quote_if_needed;
+use super::stored_text::{apply_edits, quote_with};
+use super::{cursor, lexer};
+use crate::build::{fold_ident, fold_name_parts};
+use crate::statement::{ParserOptions, Statement};
+use crate::visit::{Visit, Visitor};
+
+/// Calls `qualifier` with the parts of each table name in a stored query, and replaces the name's qualifier with the
+/// result, if there is one. References to WITH queries are skipped.
+///
+/// # Errors
+///
+/// Fails if the text is not a query.
+pub fn qualify_tables(query: &str, mut qualifier: impl FnMut(&[String]) -> Option<Vec<String>>) -> Result<String> {
+    let Statement::Query(parsed) = super::parse_statement(query, &ParserOptions::default())? else {
+        fail!(InternalError, "the stored text of a view is not a query");
+    };
+    let mut finder = TableFinder::default();
+    let _ = parsed.visit(&mut finder);
+    let tokens = lexer::lex(query, ParserOptions::default())?;
+    let mut edits = Vec::new();
+    for (at, token) in tokens.iter().enumerate() {
+        let follows_table = || tokens[..at].last().is_some_and(|before| is_word(before, "TABLE"));
+        if !finder.is_table.get(&token.span.start.column).copied().unwrap_or_else(follows_table) {
+            continue;
+        }
+        let parts = read_name(&tokens[at..]);
+        if let Some(new) = (!parts.is_empty()).then(|| qualifier(&parts)).flatten() {
+            let last = &tokens[at + 2 * (parts.len() - 1)];
+            let prefix: String = new.iter().map(|part| quote_qualifier(part) + ".").collect();
+            let touches = tokens[..at].last().is_some_and(|before| {
+                matches!(before.token, Token::Word(_)) && before.span.end.column == token.span.start.column
+            });
+            let prefix = if touches { format!(" {prefix}") } else { prefix };
+            edits.push((token.span.start.column - 1, last.span.start.column - 1, prefix));
+        }
+    }
+    Ok(apply_edits(query, edits))
+}
+
+/// Quotes a schema or database name in the way that PostgreSQL also reads.
+fn quote_qualifier(name: &str) -> String {
+    if name == model::namespace::PUBLIC || quote_if_needed(name) == name {
+        name.to_owned()
+    } else {
+        quote_with(name, "\"")
+    }
+}
+
+/// Returns the parts of the dotted name at the start of `tokens`.
+fn read_name(tokens: &[TokenWithSpan]) -> Vec<String> {
+    let mut parts = Vec::new();
+    for pair in tokens.chunks(2) {
+        let Token::Word(word) = &pair[0].token else { break };
+        parts.push(if word.quote_style.is_some() { word.value.clone() } else { cursor::fold_case(&word.value) });
+        if pair.get(1).is_none_or(|next| next.token != Token::Period) {
+            break;
+        }
+    }
+    parts
+}
+
+/// A visitor that tells the tables in FROM clauses from references to WITH queries.
+#[derive(Default)]
+struct TableFinder {
+    /// Whether the name at each character position refers to a table.
+    is_table: BTreeMap<u64, bool>,
+    /// For each enclosing query, the names of its WITH queries and the number of them that are in scope.
+    enclosing: Vec<(Vec<String>, usize)>,
+}
+
+impl Visitor for TableFinder {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        let ctes = query.with.iter().flat_map(|with| &with.cte_tables);
+        let names: Vec<String> = ctes.map(|cte| fold_ident(&cte.alias.name)).collect();
+        self.enclosing.push((names, usize::from(query.with.as_ref().is_some_and(|with| with.recursive))));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+        self.enclosing.pop();
+        // WITH queries are visited first and in order, and each is in scope once it has ended.
+        if let Some((_, in_scope)) = self.enclosing.last_mut() {
+            *in_scope += 1;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { name, args: None, .. } = factor
+            && let Some(first) = name.0.first().and_then(ObjectNamePart::as_ident)
+        {
+            let mut ctes = self.enclosing.iter().flat_map(|(names, in_scope)| names.iter().take(*in_scope));
+            let is_cte = matches!(fold_name_parts(name).as_slice(), [own] if ctes.any(|cte| cte == own));
+            self.is_table.insert(first.span.start.column, !is_cte);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Calls `rename` with each string constant that stored SQL passes to `nextval`, `currval` or `setval` as the sequence,
+/// and replaces it with the result, if there is one.
+///
+/// # Errors
+///
+/// Returns the first error of `rename`, and fails if the text is not valid SQL.
+pub fn map_sequence_names(text: &str, mut rename: impl FnMut(&str) -> Result<Option<String>>) -> Result<String> {
+    let mut edits = Vec::new();
+    for window in lexer::lex(text, ParserOptions::default())?.windows(4) {
+        if ["NEXTVAL", "CURRVAL", "SETVAL"].iter().any(|function| is_word(&window[0], function))
+            && let (Token::LParen, Token::SingleQuotedString(name)) = (&window[1].token, &window[2].token)
+            && matches!(window[3].token, Token::RParen | Token::Comma | Token::DoubleColon)
+            && let Some(new) = rename(name)?
+        {
+            let cast = if window[3].token == Token::DoubleColon { "" } else { "::regclass" };
+            edits.push((window[2].span.start.column - 1, window[2].span.end.column - 1, quote_with(&new, "'") + cast));
+        }
+    }
+    Ok(apply_edits(text, edits))
+}
+
+/// Returns the name of the sequence if an expression is just a call of `nextval` with a constant.
+#[must_use]
+pub fn nextval_argument(expression: &sqlparser::ast::Expr) -> Option<&str> {
+    use sqlparser::ast::Expr;
+    let Expr::Function(call) = expression else { return None };
+    let arguments = crate::build::arguments(call).filter(|_| fold_name_parts(&call.name) == ["nextval"])?;
+    match arguments.as_slice() {
+        [Expr::Cast { expr, .. }] => crate::build::as_string_literal(expr),
+        [name] => crate::build::as_string_literal(name),
+        _ => None,
+    }
+}
