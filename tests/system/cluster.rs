@@ -18,14 +18,14 @@ const START_MS: u64 = 1_700_000_000_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The servers of one cluster, each on its own ports.
-struct Cluster {
-    servers: Vec<Server>,
+pub(crate) struct Cluster {
+    pub(crate) servers: Vec<Server>,
     options: Vec<Options>,
     data: tempfile::TempDir,
 }
 
 impl Cluster {
-    async fn start(dnodes: usize) -> Self {
+    pub(crate) async fn start(dnodes: usize) -> Self {
         let data = tempfile::tempdir().expect("a directory");
         let ports: Vec<u16> = (0..dnodes).map(|_| free_port()).collect();
         let first = |at: usize| (at > 0).then_some(ports[0]);

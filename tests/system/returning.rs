@@ -56,24 +56,24 @@ const STATEMENTS: &[&str] = &[
 ];
 
 /// A session on Marigraph and one on PostgreSQL, with the same tables.
-struct Comparison {
-    clients: [Client; 2],
+pub(crate) struct Comparison {
+    pub(crate) clients: [Client; 2],
     _servers: (Server, Postgres, tempfile::TempDir),
 }
 
 impl Comparison {
-    async fn start() -> Self {
+    pub(crate) async fn start(schema: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
         let clients = [server.connect("postgres").await, postgres.connect().await];
         for client in &clients {
-            client.batch_execute(SCHEMA).await.expect("the tables are created");
+            client.batch_execute(schema).await.expect("the tables are created");
         }
         Self { clients, _servers: (server, postgres, folder) }
     }
 
     /// Runs a statement on both servers, and describes the difference between their results if there is one.
-    async fn difference(&self, sql: &str) -> Option<String> {
+    pub(crate) async fn difference(&self, sql: &str) -> Option<String> {
         let (actual, expected) = (run(&self.clients[0], sql).await, run(&self.clients[1], sql).await);
         let is_equal = match (&actual, &expected) {
             (Ok(actual), Ok(expected)) => actual == expected,
@@ -99,7 +99,7 @@ async fn run(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::
 
 #[tokio::test]
 async fn statements_match_postgres() {
-    let (comparison, mut differences) = (Comparison::start().await, Vec::new());
+    let (comparison, mut differences) = (Comparison::start(SCHEMA).await, Vec::new());
     for statement in STATEMENTS {
         differences.extend(comparison.difference(statement).await);
     }
@@ -128,7 +128,7 @@ fn random_statement(random: &mut Random) -> String {
 
 #[tokio::test]
 async fn seeded_history_matches_postgres() {
-    let (comparison, mut random) = (Comparison::start().await, Random(1));
+    let (comparison, mut random) = (Comparison::start(SCHEMA).await, Random(1));
     for step in 0..500 {
         assert_eq!(comparison.difference(&random_statement(&mut random)).await, None, "step {step}");
     }
@@ -136,7 +136,7 @@ async fn seeded_history_matches_postgres() {
 
 #[tokio::test]
 async fn prepared_statements_match_postgres_on_every_execution() {
-    let comparison = Comparison::start().await;
+    let comparison = Comparison::start(SCHEMA).await;
     for sql in [
         "INSERT INTO t (n) VALUES ($1) RETURNING n + $2, name, price",
         "UPDATE t SET n = n + $1 WHERE id = $2 RETURNING n, t.*",

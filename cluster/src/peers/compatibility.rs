@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use model::catalog::{CatalogChange, CatalogOutcome, RelationChange};
 use model::command::{ApplyOutcome, Rejection};
 use model::connection::{CancelScope, Connection, State};
+use model::lock::{LeaseId, Lock, LockMode, LockScope, LockTarget, WaitPolicy};
 use model::options::DatabaseOptions;
 use model::presets::{Lifetime, PresetChange, Ttl};
 use model::scan::{KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series};
@@ -17,6 +18,7 @@ use model::write::Effect;
 use model::{ColumnId, DataType, DatabaseId, DnodeId, Suid, TimeRange, Value, VgroupId, error};
 use serde::{Deserialize, Serialize};
 
+use super::locks::{LockAction, LockOutcome, LockOwner, LockReply, LockRequest};
 use super::{
     FoundTable, Heartbeat, Hello, Maintenance, PeerStatus, PeerVnode, RaftCall, Request, Response, SnapshotPart,
     WriteOutcome,
@@ -93,6 +95,17 @@ fn changes() -> Vec<CatalogChange> {
     ]
 }
 
+fn lock_request() -> LockRequest {
+    let lock = Lock::single(LockTarget::Keys(Suid(300), 2), LockMode::Exclusive, -5);
+    LockRequest {
+        owner: LockOwner { session: (4, 5), number: 6, scope: LockScope::Session },
+        lease: Some(LeaseId(300)),
+        released: vec![1..2, 4..7],
+        catalog_index: 9,
+        action: LockAction::Acquire { number: 8, lock, policy: WaitPolicy::Skip(3), yields: true },
+    }
+}
+
 fn requests() -> Vec<Request> {
     let (vgroup, bytes) = (VgroupId(5), || vec![1, 2, 200]);
     let range = TimeRange { min: -1, max: 1_700_000_000_000 };
@@ -131,6 +144,8 @@ fn requests() -> Vec<Request> {
         }]),
         Request::Recovery(super::recovery::RecoveryTask::Progress),
         Request::Mark(vgroup),
+        Request::Lock(vgroup, lock_request()),
+        Request::GuardedWrite { vgroup, share: bytes(), lease: LeaseId(300) },
         Request::LookupNear {
             vgroup,
             reached: super::FollowerReadTarget { replica: 9, index: 300 },
@@ -185,6 +200,12 @@ fn responses() -> Vec<Response> {
         Response::Moving(Vec::new()),
         Response::Connections(vec![connection]),
         Response::Stopped(true),
+        Response::Lock(Some(LockReply {
+            lease: LeaseId(300),
+            clock: 7,
+            catalog_index: 9,
+            outcome: LockOutcome::Deadlock,
+        })),
         Response::QuietHeartbeats(vec![true, false]),
         Response::Heartbeats(vec![Response::Raft(vec![1])]),
         Response::Recovery(super::recovery::TaskResponse::Progress(vec![Default::default()])),

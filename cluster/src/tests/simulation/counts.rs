@@ -40,11 +40,13 @@ pub(super) struct EventCounts {
     pub(super) wrong_clocks: u64,
     pub(super) rollbacks: u64,
     pub(super) acknowledged: u64,
+    /// The committed increments of the counter in the plain table.
+    pub(super) increments: u64,
     pub(super) compared_rows: u64,
 }
 
 impl EventCounts {
-    fn fields_mut(&mut self) -> [(&'static str, &mut u64); 19] {
+    fn fields_mut(&mut self) -> [(&'static str, &mut u64); 20] {
         [
             ("histories", &mut self.histories),
             ("simulated_ms", &mut self.simulated_ms),
@@ -64,6 +66,7 @@ impl EventCounts {
             ("wrong_clocks", &mut self.wrong_clocks),
             ("older_copies", &mut self.rollbacks),
             ("acknowledged", &mut self.acknowledged),
+            ("increments", &mut self.increments),
             ("compared_rows", &mut self.compared_rows),
         ]
     }
@@ -84,6 +87,7 @@ impl EventCounts {
         self.simulated_ms >= SIMULATED_MS_MIN
             && self.power_losses >= POWER_LOSSES_MIN
             && self.moves > 0
+            && self.increments > 0
             && self.quiescent_faults > 0
             && self.acknowledged >= WRITES_MIN
     }

@@ -125,6 +125,12 @@ impl Ledger {
         book.in_flight.is_empty()
     }
 
+    /// Returns whether sessions may start writes.
+    pub(super) fn is_active(&self) -> bool {
+        let state = self.0.lock();
+        !state.paused && !state.closed
+    }
+
     /// Pauses or resumes all sessions.
     pub(super) fn set_paused(&self, paused: bool) {
         self.0.lock().paused = paused;

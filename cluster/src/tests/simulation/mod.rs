@@ -31,6 +31,7 @@ mod sites;
 mod store;
 mod system;
 mod trace;
+mod transactions;
 
 use std::cell::RefCell;
 use std::ops::Range;

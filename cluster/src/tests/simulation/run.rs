@@ -31,6 +31,7 @@ use super::network::{SimulatedNetwork, endpoint};
 use super::store::SimulatedStore;
 use super::system;
 use super::trace::Trace;
+use super::transactions;
 use crate::Settings;
 use crate::tests::dnode::create;
 
@@ -175,6 +176,7 @@ impl Simulation {
             let plane = node.plane();
             let database = crate::tests::dnode::create_database(&*plane, DATABASE, options).await;
             create(&*plane, database, METERS, RelationKind::Super).await;
+            create(&*plane, database, transactions::BOOK, RelationKind::Plain).await;
         })?;
         (0..DNODES).for_each(|at| self.start_writer(at));
         self.run_for(1_000)
@@ -186,6 +188,7 @@ impl Simulation {
         let Some(node) = dnode.node() else { return };
         let (ledger, trace, number) = (self.ledger.clone(), self.trace.clone(), dnode.number);
         let failing = (node.clone(), ledger.clone());
+        dnode.spawn(transactions::keep_running(node.clone(), ledger.clone()));
         dnode.spawn(ledger.keep_writing(number, node, trace));
         dnode.spawn(async move {
             let why = failing.0.wait_until_failed().await;

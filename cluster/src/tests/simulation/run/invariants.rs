@@ -82,6 +82,10 @@ impl Simulation {
             let found = self.read_all(at, DATABASE)?;
             self.ledger.compare(&format!("whoever asks d{}", at + 1), &found)?;
         }
+        let ledger = self.ledger.clone();
+        let increments =
+            self.run_on(0, "the plain table is read", |node| super::transactions::count_increments(node, ledger))?;
+        self.counts.increments = increments.map_err(|error| error.to_string())? as u64;
         Ok(())
     }
 }
