@@ -31,7 +31,7 @@ pub(super) fn shorten_references(
 struct VisibleTable {
     /// The alias, or else the unqualified name.
     name: String,
-    /// The database and the schema, unless the item has an alias or is not a table or view.
+    /// The database and the schema, if the item is a table or view.
     location: Option<(String, String)>,
     /// The name of the item in the rewritten query.
     qualifier: String,
@@ -72,9 +72,11 @@ impl ReferenceShortener<'_> {
                     VisibleTable { name, location, qualifier }
                 }
                 TableFactor::Table { name, alias: Some(alias), .. } => {
-                    let written =
-                        self.context.find_changed_rows(&fold_name_parts(name)).and_then(|of| of.target.as_ref());
-                    let location = written.map(|(database, table)| (database.clone(), table.schema_name().to_owned()));
+                    let parts = fold_name_parts(name);
+                    let location = match self.context.find_changed_rows(&parts).and_then(|of| of.target.as_ref()) {
+                        Some((database, table)) => Some((database.clone(), table.schema_name().to_owned())),
+                        None => self.names.get(self.scope, &parts).map(ResolvedTable::location),
+                    };
                     VisibleTable { name: fold_ident(&alias.name), location, qualifier: fold_ident(&alias.name) }
                 }
                 TableFactor::Derived { alias: Some(alias), .. } | TableFactor::UNNEST { alias: Some(alias), .. } => {
@@ -103,7 +105,7 @@ impl ReferenceShortener<'_> {
             let mut named = level.iter().filter(|table| table.name == *name);
             let found: Vec<&str> = named.clone().filter(is_match).map(|table| table.qualifier.as_str()).collect();
             // An alias of the same name would capture a shortened reference to an outer table.
-            if !found.is_empty() || named.any(|table| table.location.is_none()) {
+            if !found.is_empty() || named.any(|table| table.qualifier == *name) {
                 return found;
             }
         }

@@ -56,7 +56,7 @@ impl Session {
     }
 
     /// Returns whether DDL of plain tables waits for COMMIT.
-    pub(super) fn defers_ddl(&self) -> bool {
+    pub(in crate::session) fn defers_ddl(&self) -> bool {
         self.pending_ddl.is_some() || (self.transaction.is_open() && self.settings.snapshot().postgres_tables())
     }
 

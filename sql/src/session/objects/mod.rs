@@ -92,7 +92,7 @@ pub(super) async fn run(session: &mut Session, statement: ObjectStatement) -> Re
 }
 
 /// Looks up a name in the catalog, which does not list child tables.
-pub(super) async fn find(session: &Session, name: &TableName) -> Result<Option<(Arc<Database>, SchemaObject)>> {
+async fn find(session: &Session, name: &TableName) -> Result<Option<(Arc<Database>, SchemaObject)>> {
     let scope = session.name_scope();
     match resolve::locate(session.plane(), &scope, name).await {
         Ok((database, schema)) => {

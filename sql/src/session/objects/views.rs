@@ -39,16 +39,18 @@ pub(in crate::session) async fn create(
     if reads_temporary && !is_temporary_schema(split_name(&name).0) {
         fail!(InvalidTableDefinition, "cannot create temporary relation in non-temporary schema");
     }
-    if !is_supported(session, &database) {
+    let query = bind_sequences(session, &database, split_name(&name).0, &query)?;
+    let replaced = database.views.get(&name).filter(|_| or_replace);
+    if replaced.is_none() {
+        check_name_free(&database, &name)?;
+    }
+    // Unlike an edit, this change succeeds if another session replaces the view at the same time.
+    if !is_supported(session, &database) || (!session.defers_ddl() && split_name(&name).0 == PUBLIC) {
         let change = CatalogChange::CreateView { database: database.id, name, query, or_replace };
         return session.engine.plane.change_catalog(change).await.map(drop);
     }
-    let query = bind_sequences(session, &database, split_name(&name).0, &query)?;
     let mut edit = RelationEdit::default();
-    match database.views.get(&name).filter(|_| or_replace) {
-        Some(old) => edit.dropped.push(old.suid),
-        None => check_name_free(&database, &name)?,
-    }
+    edit.dropped.extend(replaced.map(|old| old.suid));
     edit.views.push(View { suid: Suid::NEW, name, query, created_ms: 0 });
     apply_edit(session, &database, edit).await
 }
