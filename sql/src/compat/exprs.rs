@@ -290,7 +290,12 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
             function.name = ObjectName::from(vec![Ident::new(other)]);
             None
         }
-        "current_timestamp" | "localtimestamp" | "localtime" => {
+        "localtime" => {
+            let time =
+                cast(call("localtimestamp", Vec::new()), DataType::Time(None, sqlparser::ast::TimezoneInfo::None));
+            Some(args().into_iter().flatten().fold(time, |time, digits| call("pg_precision", vec![time, digits])))
+        }
+        "current_timestamp" | "localtimestamp" => {
             let [digits] = <[Expr; 1]>::try_from(args()?).ok()?;
             Some(call("pg_precision", vec![call(&name, Vec::new()), digits]))
         }

@@ -254,6 +254,12 @@ impl Coercer<'_> {
                     let finest = if *unit == TimeUnit::Nanosecond { TimeUnit::Microsecond } else { *unit };
                     return self.timestamp_literal(text, finest, zone);
                 }
+                if to.pg == PgType::TIMESTAMP
+                    && ["now", "today", "tomorrow", "yesterday"].contains(&text.trim().to_ascii_lowercase().as_str())
+                {
+                    let instant = self.timestamp_literal(text, TimeUnit::Microsecond, &Arc::from("UTC"))?;
+                    return Ok(cast_to(self.at_session_zone(instant), to.arrow.clone()));
+                }
                 if to.pg == PgType::NUMERIC
                     && let Some(number) = parse_literal(text)
                 {

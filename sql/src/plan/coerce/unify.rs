@@ -203,7 +203,9 @@ impl Coercer<'_> {
     /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric.
     pub(super) fn unify_join_keys(&self, keys: &mut [(Expr, Expr)]) -> Result<()> {
         for (left, right) in keys {
-            if [&*left, &*right].iter().any(|key| self.arrow_type(key).is_some_and(|of| of.is_decimal()))
+            if [&*left, &*right]
+                .iter()
+                .any(|key| self.arrow_type(key).is_some_and(|of| of.is_decimal() || matches!(of, DataType::Time64(_))))
                 && let Expr::BinaryExpr(equal) = self.coerce_binary(left.clone(), Operator::Eq, right.clone())?
             {
                 (*left, *right) = (*equal.left, *equal.right);

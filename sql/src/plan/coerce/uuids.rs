@@ -12,8 +12,8 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::{ValueSettings, decode};
 
 impl Coercer<'_> {
-    /// Normalizes the literals in a comparison, CASE, IN list or `= ANY` that has a `uuid` operand. Also removes
-    /// casts from literals and parameters, so that a scan can look up the values.
+    /// Normalizes the literals in a comparison, CASE, IN list or array function that has a `uuid` operand. Also
+    /// removes casts from literals and parameters, so that a scan can look up the values.
     pub(super) fn normalize_uuid_operands(&self, mut expr: Expr) -> Result<Expr> {
         if let Expr::Case(case) = &mut expr
             && case.expr.as_ref().is_some_and(|operand| self.is_uuid(operand))
@@ -22,17 +22,29 @@ impl Coercer<'_> {
                 **when = self.normalize_uuid(std::mem::take(when), PgType::UUID)?;
             }
         }
-        let function = if let Expr::ScalarFunction(call) = &expr { call.name() } else { "" };
-        let is_any = function == "pg_any";
-        let is_typed = |operand: &Expr| if is_any { self.holds_uuids(operand) } else { self.is_uuid(operand) };
-        if !(is_any || function == "nullif" || compares_operands(&expr)) || !any_operand(&expr, is_typed)? {
+        // For each operand in turn, whether it is an array.
+        let arrays: &[bool] = match &expr {
+            Expr::ScalarFunction(call) => match call.name() {
+                "pg_any" | "array_prepend" => &[false, true],
+                "array_append" | "array_position" | "array_positions" | "array_replace_all" | "pg_array_remove" => {
+                    &[true]
+                }
+                "nullif" => &[],
+                _ => return Ok(expr),
+            },
+            other if compares_operands(other) => &[],
+            _ => return Ok(expr),
+        };
+        if !any_operand(
+            &expr,
+            |operand| if arrays.is_empty() { self.is_uuid(operand) } else { self.holds_uuids(operand) },
+        )? {
             return Ok(expr);
         }
-        let mut types = [PgType::UUID].into_iter().chain(PgType::UUID.array_type().filter(|_| is_any));
-        expr.map_children(|operand| {
-            self.normalize_uuid(operand, types.next().unwrap_or(PgType::UUID)).map(Transformed::yes)
-        })
-        .data()
+        let mut arrays = arrays.iter();
+        let mut next_type =
+            || PgType::UUID.array_type().filter(|_| arrays.next() == Some(&true)).unwrap_or(PgType::UUID);
+        expr.map_children(|operand| self.normalize_uuid(operand, next_type()).map(Transformed::yes)).data()
     }
 
     fn normalize_uuid(&self, operand: Expr, pg_type: PgType) -> Result<Expr> {

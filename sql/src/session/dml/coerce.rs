@@ -230,6 +230,18 @@ pub(super) fn assignment_text(
     let prepare = |values: &ArrayRef, to: DataType| match values.data_type() {
         // The cast gives `true`, whereas clients receive `t`.
         Arrow::Boolean => datafusion::arrow::compute::cast(values, &Arrow::Utf8).map_err(model::Error::internal),
+        // A quotient is already inexact, so it is rounded to fit.
+        from if to == DataType::NUMERIC
+            && from.is_decimal()
+            && matches!(numeric::display_scale(from), DisplayScale::Quotient(_)) =>
+        {
+            cast_with_options(
+                values,
+                &to.arrow(Precision::Micro),
+                &CastOptions { safe: false, ..CastOptions::default() },
+            )
+            .map_err(|_| error!(NumericValueOutOfRange, "numeric field overflow"))
+        }
         _ => round_for_column(values, &to.arrow(Precision::Micro)),
     };
     let values: ArrayRef = match (values.as_list_opt::<i32>(), column.data_type) {

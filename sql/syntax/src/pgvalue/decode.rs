@@ -373,6 +373,7 @@ impl ArrayReader<'_> {
 
     fn value(&mut self) -> Result<ScalarValue, ArrayError> {
         let quoted = self.eat('"');
+        let mut has_escape = false;
         let mut text = String::new();
         // Trailing white space in an unquoted element is dropped, unless it is escaped with a backslash.
         let mut kept = 0;
@@ -388,6 +389,7 @@ impl ArrayReader<'_> {
                 ',' | '}' if !quoted => break,
                 '"' | '{' if !quoted => return Err(ArrayError::Malformed("Unexpected array element.")),
                 '\\' => {
+                    has_escape = true;
                     text.push(characters.next().ok_or(ArrayError::Malformed("Unexpected end of input."))?);
                     kept = text.len();
                 }
@@ -404,7 +406,7 @@ impl ArrayReader<'_> {
         if !quoted && text.is_empty() {
             return Err(ArrayError::Malformed("Unexpected \",\" or \"}\" character."));
         }
-        if !quoted && text.eq_ignore_ascii_case("null") {
+        if !quoted && !has_escape && text.eq_ignore_ascii_case("null") {
             return Ok(ScalarValue::Null);
         }
         from_text(self.element, &text, self.settings).map_err(ArrayError::Element)

@@ -6,6 +6,7 @@ use model::{DataType, Result, error};
 use sqlparser::tokenizer::Token;
 
 use crate::parser::cursor::Cursor;
+use crate::pgtype::PgType;
 
 /// The maximum length of an NCHAR column in characters, at four bytes each.
 const NCHAR_CHARACTERS_MAX: u32 = 16_379;
@@ -36,10 +37,7 @@ pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
 
 fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
     let position = cursor.position();
-    let Some(name) = cursor.word_ahead() else {
-        return quoted_type(cursor);
-    };
-    cursor.skip();
+    let name = type_name(cursor)?;
     let mut serial = false;
     let data_type = match name.as_str() {
         "TIMESTAMP" | "TIME" => match (name.as_str(), fractional_digits(cursor)?, has_time_zone(cursor)) {
@@ -97,10 +95,21 @@ fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
     Ok((data_type, serial))
 }
 
-fn quoted_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
-    let position = cursor.position();
-    let name = cursor.identifier()?;
-    Err(error!(UndefinedObject, "type \"{name}\" does not exist").at(position))
+/// Parses the first word of a type and returns it in upper case. Dumps may quote it, or qualify it with `pg_catalog`.
+fn type_name(cursor: &mut Cursor<'_>) -> Result<String> {
+    if cursor.is(0, "PG_CATALOG") && cursor.peek(1).token == Token::Period {
+        cursor.skip();
+        cursor.skip();
+    }
+    if let Some(word) = cursor.word_ahead() {
+        cursor.skip();
+        return Ok(word);
+    }
+    let (position, name) = (cursor.position(), cursor.identifier()?);
+    if !PgType::SCALARS.iter().any(|known| known.name == name && *known != PgType::CHAR) {
+        return Err(error!(UndefinedObject, "type \"{name}\" does not exist").at(position));
+    }
+    Ok(name.to_ascii_uppercase())
 }
 
 fn unsigned(cursor: &mut Cursor<'_>, signed: DataType, unsigned: DataType) -> DataType {
