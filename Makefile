@@ -6,7 +6,7 @@ ARGS  ?=
 # Its `c++` shortens the first build.
 export PATH := $(CURDIR)/scripts/path:$(PATH)
 
-.PHONY: package test-packages run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: package test-packages test-clients run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -27,6 +27,10 @@ test:                 ## Sets up, builds the server with failpoints and passes e
 	@scripts/setup test
 	$(FULL_TEST) $(ARGS) $(if $(filter --,$(ARGS)),,--) --skip latency::
 	$(if $(filter-out --no-fail-fast,$(ARGS)),,$(FULL_TEST) --test system latency:: -- --test-threads=1)
+
+test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchemy's dialect suite, each against PostgreSQL 15 too.
+	@scripts/setup clients
+	$(FULL_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
 
 # The development loop. Its targets share one incremental build, and the compiled dependencies of `make test`.
 QUICK_TEST = $(CARGO) --config .cargo/quick.toml test --features marigraph/failpoints

@@ -2,6 +2,7 @@
 //!
 //! Start reading at [`Server::start`].
 
+pub mod clients;
 pub mod grammar;
 mod memory_sampler;
 mod ports;

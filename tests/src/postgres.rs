@@ -16,12 +16,12 @@ pub struct Postgres {
     folder: PathBuf,
 }
 
-/// Finds `initdb` or `postgres`, which Debian does not put on the PATH.
-fn find_program(name: &str) -> PathBuf {
+/// Finds a program on the PATH, or among those of PostgreSQL 15 that Debian does not put there.
+pub(crate) fn find_program(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let debian = ["/usr/lib/postgresql/15/bin"].map(PathBuf::from);
     let found = std::env::split_paths(&path).chain(debian).map(|folder| folder.join(name)).find(|file| file.is_file());
-    found.unwrap_or_else(|| panic!("{name} of PostgreSQL 15 is not installed: `make test` installs it"))
+    found.unwrap_or_else(|| panic!("{name} is not installed: see scripts/setup"))
 }
 
 /// Creates a command that runs as the user `postgres` if we are root, because PostgreSQL refuses to run as root.

@@ -1,9 +1,14 @@
 //! Generates the rows of the SQL standard's `information_schema`, with PostgreSQL's type names.
 
-use super::names::{self, column_type};
-use super::pg::{SCHEMAS, current_relations, key_columns, system_relations, view_columns};
+use model::namespace::is_temporary_schema;
+use model::sequence::{Identity, SequenceOptions};
+
+use super::attributes::{Attribute, list_attributes, list_system_attributes};
+use super::definitions::format_view;
+use super::objects::{Class, ClassKind};
+use super::pg::system_relations;
 use super::rows::{Cell, RowsBuilder};
-use super::{CatalogContext, relations};
+use super::{CatalogContext, constraints, dependencies, names, sequences};
 use syntax::pgtype::PgType;
 
 /// Generates the contents of one `information_schema` view into `rows`. `rows.relation()` selects the view.
@@ -13,8 +18,14 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "tables" => tables(context, rows),
         "columns" => columns(context, rows),
         "views" => views(context, rows),
-        "table_constraints" => table_constraints(context, rows),
-        "key_column_usage" | "constraint_column_usage" => key_column_usage(context, rows),
+        "table_constraints"
+        | "key_column_usage"
+        | "constraint_column_usage"
+        | "constraint_table_usage"
+        | "check_constraints"
+        | "referential_constraints" => constraints::add_standard_rows(context, rows),
+        "sequences" => sequences::add_rows(context, rows),
+        "view_table_usage" => dependencies::add_view_table_usage(context, rows),
         "information_schema_catalog_name" => rows.add([("catalog_name", (&context.database).into())]),
         "enabled_roles" => context.catalog.users.keys().for_each(|name| rows.add([("role_name", name.into())])),
         "character_sets" => rows.add([
@@ -28,7 +39,7 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 fn schemata(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for (name, _) in SCHEMAS {
+    for (name, _) in names::list_schemas(context) {
         rows.add([
             ("catalog_name", (&context.database).into()),
             ("schema_name", name.into()),
@@ -37,21 +48,49 @@ fn schemata(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
 }
 
+/// Returns the three cells that name an object: its database, its schema and its own name.
+pub(super) fn name_cells(
+    context: &CatalogContext,
+    columns: [&'static str; 3],
+    schema: &str,
+    name: &str,
+) -> Vec<(&'static str, Cell)> {
+    columns.into_iter().zip([context.database.as_str(), schema, name].map(Cell::from)).collect()
+}
+
+/// Returns the cells that name a table.
+pub(super) fn table_cells(context: &CatalogContext, schema: &str, name: &str) -> Vec<(&'static str, Cell)> {
+    name_cells(context, ["table_catalog", "table_schema", "table_name"], schema, name)
+}
+
+/// Converts a boolean to the standard's text form.
+pub(super) fn yes_or_no(value: bool) -> Cell {
+    if value { "YES" } else { "NO" }.into()
+}
+
+/// Returns the `table_type` of a class, or `None` if `information_schema.tables` does not list it.
+fn table_type(context: &CatalogContext, class: &Class) -> Option<&'static str> {
+    match class.kind {
+        ClassKind::Sequence(_) | ClassKind::Index(..) => None,
+        _ if context.search_path.is_foreign_temporary(&class.schema) => None,
+        _ if is_temporary_schema(&class.schema) => Some("LOCAL TEMPORARY"),
+        ClassKind::Table(_) => Some("BASE TABLE"),
+        ClassKind::View(_) => Some("VIEW"),
+    }
+}
+
 fn tables(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let mut add = |schema: &str, name: &str, table: bool, own: bool| {
-        rows.add([
-            ("table_catalog", (&context.database).into()),
-            ("table_schema", schema.into()),
-            ("table_name", name.into()),
-            ("table_type", if table { "BASE TABLE" } else { "VIEW" }.into()),
-            ("is_insertable_into", if table && own { "YES" } else { "NO" }.into()),
-            ("is_typed", "NO".into()),
-        ]);
+    let mut add = |schema: &str, name: &str, kind: &str, is_writable: bool| {
+        let cells =
+            [("table_type", kind.into()), ("is_insertable_into", yes_or_no(is_writable)), ("is_typed", "NO".into())];
+        rows.add(table_cells(context, schema, name).into_iter().chain(cells));
     };
-    system_relations().for_each(|(of, _)| add(of.schema, of.name, of.kind == "r", false));
-    current_relations(context).for_each(|of| add("public", &of.name, true, true));
-    for view in context.current_database().into_iter().flat_map(|database| database.views.values()) {
-        add("public", &view.name, false, true);
+    for (system, _) in system_relations() {
+        add(system.schema, system.name, if system.kind == "r" { "BASE TABLE" } else { "VIEW" }, false);
+    }
+    for class in &context.database_objects().classes {
+        let Some(kind) = table_type(context, class) else { continue };
+        add(&class.schema, &class.name, kind, matches!(class.kind, ClassKind::Table(_)));
     }
 }
 
@@ -61,8 +100,8 @@ fn add_column(
     rows: &mut RowsBuilder,
     table: (&str, &str),
     number: i16,
-    name: &str,
-    of: ColumnAttributes,
+    of: Attribute,
+    is_writable: bool,
 ) {
     let typmod = (of.typmod >= 0).then_some(of.typmod);
     let text = matches!(of.pg_type, PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR);
@@ -80,16 +119,18 @@ fn add_column(
     let radix = numeric.map(|(_, radix, _)| radix).or((of.pg_type == PgType::NUMERIC).then_some(10));
     let array = of.pg_type.element != 0;
     let moment = matches!(of.pg_type, PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::INTERVAL);
-    let precision = if of.pg_type == PgType::DATE { Some(0) } else { moment.then_some(6) };
+    let precision = if of.pg_type == PgType::DATE { Some(0) } else { moment.then_some((of.typmod & 0xffff).min(6)) };
+    let generation = of.identity.map(|(kind, _)| if kind == Identity::Always { "ALWAYS" } else { "BY DEFAULT" });
+    let identity = |option: fn(SequenceOptions) -> i64| Cell::from(of.identity.map(|(_, all)| option(all).to_string()));
     rows.add([
         ("table_catalog", (&context.database).into()),
         ("table_schema", table.0.into()),
         ("table_name", table.1.into()),
-        ("column_name", name.into()),
+        ("column_name", of.name.into()),
         ("ordinal_position", number.into()),
-        ("column_default", of.default.map(str::to_owned).into()),
-        ("is_nullable", if of.nullable { "YES" } else { "NO" }.into()),
-        ("data_type", if array { "ARRAY".into() } else { names::format_type(of.pg_type.oid, Some(-1)).into() }),
+        ("column_default", of.default.into()),
+        ("is_nullable", yes_or_no(!of.not_null)),
+        ("data_type", if array { "ARRAY".into() } else { names::format_type(of.pg_type.oid, None).into() }),
         ("character_maximum_length", length.into()),
         (
             "character_octet_length",
@@ -104,59 +145,41 @@ fn add_column(
         ("udt_name", of.pg_type.name.into()),
         ("dtd_identifier", number.to_string().into()),
         ("is_self_referencing", "NO".into()),
-        ("is_identity", "NO".into()),
-        ("identity_cycle", "NO".into()),
-        ("is_generated", "NEVER".into()),
-        ("is_updatable", if of.updatable { "YES" } else { "NO" }.into()),
+        ("is_identity", yes_or_no(generation.is_some())),
+        ("identity_generation", generation.into()),
+        ("identity_start", identity(|options| options.start)),
+        ("identity_increment", identity(|options| options.increment)),
+        ("identity_maximum", identity(|options| options.max)),
+        ("identity_minimum", identity(|options| options.min)),
+        ("identity_cycle", yes_or_no(of.identity.is_some_and(|(_, options)| options.cycle))),
+        ("is_generated", if of.generated.is_some() { "ALWAYS" } else { "NEVER" }.into()),
+        ("generation_expression", of.generated.into()),
+        ("is_updatable", yes_or_no(is_writable)),
     ]);
 }
 
-/// The attributes of a column that `information_schema.columns` shows.
-struct ColumnAttributes<'a> {
-    pg_type: PgType,
-    typmod: i32,
-    nullable: bool,
-    default: Option<&'a str>,
-    updatable: bool,
-}
-
 fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for system in relations::all().iter().filter(|of| names::schema_oid(of.schema).is_some()) {
-        for (of, number) in system.columns.iter().zip(1..) {
-            let described = ColumnAttributes {
-                pg_type: of.pg_type,
-                typmod: -1,
-                nullable: !of.not_null,
-                default: None,
-                updatable: false,
-            };
-            add_column(context, rows, (system.schema, system.name), number, of.name, described);
+    for (system, _) in system_relations() {
+        for (attribute, number) in list_system_attributes(system).into_iter().zip(1..) {
+            add_column(context, rows, (system.schema, system.name), number, attribute, false);
         }
     }
-    for relation in current_relations(context) {
-        for (number, of) in names::numbered_columns(relation) {
-            let (pg_type, typmod) = column_type(of.data_type);
-            let (nullable, default) = (of.nullable, of.default.as_deref());
-            let described = ColumnAttributes { pg_type, typmod, nullable, default, updatable: true };
-            add_column(context, rows, ("public", &relation.name), number, &of.name, described);
-        }
-    }
-    for view in context.current_database().into_iter().flat_map(|database| database.views.values()) {
-        for (of, number) in view_columns(context, view).iter().zip(1..) {
-            let (pg_type, typmod) = (of.pg_type, of.typmod);
-            let described = ColumnAttributes { pg_type, typmod, nullable: true, default: None, updatable: false };
-            add_column(context, rows, ("public", &view.name), number, &of.name, described);
+    for class in context.database_objects().classes.iter().filter(|class| table_type(context, class).is_some()) {
+        let is_writable = matches!(class.kind, ClassKind::Table(_));
+        for (attribute, number) in list_attributes(context, class).into_iter().zip(1..) {
+            add_column(context, rows, (&class.schema, &class.name), number, attribute, is_writable);
         }
     }
 }
 
 fn views(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for view in context.current_database().into_iter().flat_map(|database| database.views.values()) {
+    for class in context.database_objects().classes.iter().filter(|class| table_type(context, class).is_some()) {
+        let ClassKind::View(view) = &class.kind else { continue };
         rows.add([
             ("table_catalog", (&context.database).into()),
-            ("table_schema", "public".into()),
-            ("table_name", (&view.name).into()),
-            ("view_definition", (&view.query).into()),
+            ("table_schema", (&class.schema).into()),
+            ("table_name", (&class.name).into()),
+            ("view_definition", format_view(context, view).into()),
             ("check_option", "NONE".into()),
             ("is_updatable", "NO".into()),
             ("is_insertable_into", "NO".into()),
@@ -164,45 +187,5 @@ fn views(context: &CatalogContext, rows: &mut RowsBuilder) {
             ("is_trigger_deletable", "NO".into()),
             ("is_trigger_insertable_into", "NO".into()),
         ]);
-    }
-}
-
-fn table_constraints(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for relation in current_relations(context) {
-        let Some(name) = names::index_name(relation) else { continue };
-        rows.add([
-            ("constraint_catalog", (&context.database).into()),
-            ("constraint_schema", "public".into()),
-            ("constraint_name", name.into()),
-            ("table_catalog", (&context.database).into()),
-            ("table_schema", "public".into()),
-            ("table_name", (&relation.name).into()),
-            ("constraint_type", "PRIMARY KEY".into()),
-            ("is_deferrable", "NO".into()),
-            ("initially_deferred", "NO".into()),
-            ("enforced", "YES".into()),
-        ]);
-    }
-}
-
-fn key_column_usage(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let ordinals = rows.relation().name == "key_column_usage";
-    for relation in current_relations(context) {
-        let Some(name) = names::index_name(relation) else { continue };
-        for ((_, of), ordinal) in key_columns(relation).zip(1..) {
-            let mut cells = vec![
-                ("constraint_catalog", Cell::from(&context.database)),
-                ("constraint_schema", "public".into()),
-                ("constraint_name", (&name).into()),
-                ("table_catalog", (&context.database).into()),
-                ("table_schema", "public".into()),
-                ("table_name", (&relation.name).into()),
-                ("column_name", (&of.name).into()),
-            ];
-            if ordinals {
-                cells.push(("ordinal_position", Cell::Int(ordinal)));
-            }
-            rows.add(cells);
-        }
     }
 }

@@ -5,15 +5,23 @@
 //! them. They appear in `ins_tables` and `ins_tags`, which read them from the vgroups.
 //!
 //! Start reading at [`table_provider`]. [`relations`] defines the columns, [`pg`] and its sibling modules generate the
-//! rows, and [`names`] assigns the oids.
+//! rows, and [`names`] and [`objects`] assign the oids.
 
+mod attributes;
 pub(crate) mod backups;
 mod children;
+mod classes;
+mod constraints;
+pub(crate) mod definitions;
+mod dependencies;
 pub mod describe;
+pub(crate) mod dump;
+pub(crate) mod expressions;
 pub mod information_schema;
 mod monitoring;
 pub mod names;
 pub mod namespaces;
+pub(crate) mod objects;
 pub mod pg;
 mod provider;
 pub(crate) mod recovery;
@@ -21,11 +29,13 @@ pub mod relations;
 mod replicas;
 mod role_settings;
 pub mod rows;
+mod sequences;
 pub mod session_objects;
 pub mod show;
 pub(crate) mod show_create;
 #[cfg(test)]
 mod show_tests;
+pub(crate) mod sizes;
 pub mod static_rows;
 mod sysinfo;
 pub mod tdengine;
@@ -87,10 +97,24 @@ pub struct CatalogContext {
     pub(crate) locks: std::sync::Weak<crate::locks::SessionLocks>,
     /// The columns of the current database's views. Filled in only if the statement reads them.
     pub views: Arc<ViewColumns>,
+    /// The facts that were fetched from the vgroups for this execution.
+    pub(crate) fetched: FetchedFacts,
+    /// The last result of [`Self::database_objects`].
+    pub(crate) listed: Arc<parking_lot::Mutex<Option<Arc<objects::DatabaseObjects>>>>,
     /// The cursors and prepared statements of the session.
     pub objects: Option<Arc<session_objects::SessionObjects>>,
     /// The values of sequences.
     pub sequences: Option<Arc<dyn namespaces::SequenceValues>>,
+}
+
+/// Facts that only the vgroups know. Each is fetched only for a query that reads it.
+#[derive(Clone, Default)]
+pub(crate) struct FetchedFacts {
+    pub(crate) tables: sizes::TableSizes,
+    /// The bytes of each database.
+    pub(crate) databases: HashMap<model::DatabaseId, i64>,
+    /// The result of [`dump::fetch_conditions`].
+    pub(crate) dump_conditions: HashMap<Suid, model::Result<String>>,
 }
 
 /// Gives system tables access to the list of client sessions, which the server maintains outside this crate. An
@@ -128,6 +152,8 @@ impl CatalogContext {
             variables: None,
             locks: std::sync::Weak::new(),
             views: Arc::default(),
+            fetched: FetchedFacts::default(),
+            listed: Arc::default(),
             objects: None,
             sequences: None,
         }
@@ -146,6 +172,14 @@ impl CatalogContext {
     #[must_use]
     pub fn current_database(&self) -> Option<&Arc<Database>> {
         self.catalog.database(&self.database)
+    }
+
+    /// Returns the classes and constraints of the current database. They are listed once per statement.
+    pub(crate) fn database_objects(&self) -> Arc<objects::DatabaseObjects> {
+        let (database, is_dump) = (self.current_database(), dump::is_dumping(self));
+        let mut listed = self.listed.lock();
+        listed.take_if(|objects| !objects.describes(database, is_dump));
+        Arc::clone(listed.get_or_insert_with(|| Arc::new(objects::DatabaseObjects::new(database, is_dump))))
     }
 
     /// Returns the session's value of a setting, or else its default, without a unit suffix: a timeout of `1s` is

@@ -2,12 +2,12 @@
 //!
 //! Oids are derived from catalog ids, so they are the same on every dnode and after every restart.
 
-use model::catalog::{Database, User};
+use model::catalog::User;
 use model::schema::{Column, Relation};
 use model::types::IntervalFields;
-use model::{DataType, DatabaseId, Result, Suid, error};
+use model::{ColumnId, DataType, DatabaseId, Result, Suid, error};
 
-use super::{CatalogContext, relations, static_rows};
+use super::{CatalogContext, namespaces, relations, static_rows};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames;
 
@@ -19,8 +19,16 @@ pub const PUBLIC: u32 = 2200;
 pub const INFORMATION_SCHEMA: u32 = 13_000;
 /// Oid of the access method `heap`.
 pub const HEAP: u32 = 2;
-/// Oid of the access method `btree`.
-pub const BTREE: u32 = 403;
+/// Oid of the system table `pg_class`.
+pub const PG_CLASS: u32 = 1259;
+/// Oid of the system table `pg_attrdef`.
+pub const PG_ATTRDEF: u32 = 2604;
+/// Oid of the system table `pg_constraint`.
+pub const PG_CONSTRAINT: u32 = 2606;
+/// Oid of the system table `pg_namespace`.
+pub const PG_NAMESPACE: u32 = 2615;
+/// Oid of the system table `pg_rewrite`.
+pub const PG_REWRITE: u32 = 2618;
 /// Oid of the role `pg_database_owner`, which owns the schema `public`.
 pub const DATABASE_OWNER: u32 = 6171;
 /// The offset added to a relation's oid to get the oid of its primary key index and constraint.
@@ -64,6 +72,18 @@ pub fn user_name_by_oid(context: &CatalogContext, oid: u32) -> Option<String> {
 /// at 1.
 pub fn numbered_columns(relation: &Relation) -> impl Iterator<Item = (i16, &Column)> {
     relation.columns.iter().chain(&relation.tags).zip(1..).map(|(column, number)| (number, column))
+}
+
+/// Returns the column or tag with this id, and its attribute number.
+#[must_use]
+pub fn find_column(relation: &Relation, id: ColumnId) -> Option<(i16, &Column)> {
+    numbered_columns(relation).find(|(_, column)| column.id == id)
+}
+
+/// Returns the attribute number of a column or tag, or 0 if there is none with this id.
+#[must_use]
+pub fn column_number(relation: &Relation, id: ColumnId) -> i64 {
+    find_column(relation, id).map_or(0, |(number, _)| number.into())
 }
 
 /// Returns the PostgreSQL type and type modifier for a column type.
@@ -258,33 +278,20 @@ pub fn parse_ident(text: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Resolves a name in this session to the oid of a relation, view, index or system relation.
+/// Resolves a name in this session to the oid of a table, view, sequence, index or system relation.
 #[must_use]
 pub fn resolve_relation_oid(context: &CatalogContext, text: &str) -> Option<u32> {
     let mut parts = parse_ident(text)?;
     let name = parts.pop()?;
-    let schema = parts.pop();
-    let system = |schema: &str| relations::find(schema, &name).map(|of| of.oid);
-    let own = |database: &Database| {
-        let relation = database.relations.get(&name).map(|of| relation_oid(of.suid));
-        let index = || {
-            let table = database.relations.values().find(|of| index_name(of).as_deref() == Some(&name))?;
-            Some(index_oid(table.suid))
-        };
-        relation.or_else(|| database.views.get(&name).map(|of| relation_oid(of.suid))).or_else(index)
-    };
-    let current = || context.current_database().and_then(|database| own(database));
-    match schema.as_deref() {
-        None => system("pg_catalog").or_else(current),
-        Some("public") => current(),
-        Some(schema) => system(schema).or_else(|| context.catalog.database(schema).and_then(|of| own(of))),
+    if let Some(system) = relations::find(parts.last().map_or("pg_catalog", String::as_str), &name) {
+        return Some(system.oid);
     }
-}
-
-/// Returns the name that PostgreSQL would give to a relation's primary key index, or `None` if it has no such index.
-#[must_use]
-pub fn index_name(relation: &Relation) -> Option<String> {
-    (!relation.primary_key.is_empty() && !relation.is_time_series()).then(|| format!("{}_pkey", relation.name))
+    namespaces::find_named(context, text, |database, stored| {
+        let table = database.relations.get(stored).filter(|of| of.is_table() && !of.is_hidden()).map(|of| of.suid);
+        let suid = table.or_else(|| database.views.get(stored).map(|view| view.suid));
+        let member = || context.database_objects().class_named(stored).map(|class| class.oid);
+        suid.map(relation_oid).or_else(|| (database.name == context.database).then(member)?)
+    })
 }
 
 /// Returns the name of the relation with this oid, qualified by its schema if the search path would not find it.
@@ -294,33 +301,51 @@ pub fn relation_name_by_oid(context: &CatalogContext, oid: u32) -> Option<String
         let hidden = system.schema != "pg_catalog";
         return Some(if hidden { format!("{}.{}", system.schema, system.name) } else { system.name.to_owned() });
     }
-    let database = context.current_database()?;
-    let relation = database.relations.values().find(|of| relation_oid(of.suid) == oid).map(|of| of.name.clone());
-    let view = || database.views.values().find(|of| relation_oid(of.suid) == oid).map(|of| of.name.clone());
-    let index = || database.relations.values().find(|of| index_oid(of.suid) == oid).and_then(|of| index_name(of));
-    let name = quote_ident(&relation.or_else(view).or_else(index)?);
-    Some(if context.search_path.visible_schemas().any(|schema| schema == "public") {
-        name
-    } else {
-        format!("public.{name}")
-    })
+    Some(namespaces::display_name(context, &context.database_objects().class(oid)?.stored_name()))
+}
+
+/// The schemas that every database has, with their oids.
+const BUILTIN_SCHEMAS: [(&str, u32); 3] =
+    [("information_schema", INFORMATION_SCHEMA), ("pg_catalog", static_rows::PG_CATALOG), ("public", PUBLIC)];
+
+/// Returns the names and oids of the current database's schemas.
+pub fn list_schemas(context: &CatalogContext) -> impl Iterator<Item = (&str, u32)> {
+    let created = context.current_database().into_iter().flat_map(|of| of.schemas()).filter(|of| !of.is_hidden());
+    created.map(|schema| (schema.schema_name(), relation_oid(schema.suid))).chain(BUILTIN_SCHEMAS)
+}
+
+/// Returns the record of the table, schema or standalone sequence whose suid gives this oid.
+#[must_use]
+pub fn relation_by_oid(context: &CatalogContext, oid: u32) -> Option<&Relation> {
+    Some(context.current_database()?.relations.get_by_suid(Suid(oid.checked_sub(FIRST_OID)?))?)
 }
 
 /// Returns the name of the schema with this oid.
 #[must_use]
-pub fn schema_name(oid: u32) -> Option<&'static str> {
-    match oid {
-        static_rows::PG_CATALOG => Some("pg_catalog"),
-        PUBLIC => Some("public"),
-        INFORMATION_SCHEMA => Some("information_schema"),
-        _ => None,
+pub fn schema_name(context: &CatalogContext, oid: u32) -> Option<&str> {
+    let created = relation_by_oid(context, oid).filter(|of| of.is_schema()).map(Relation::schema_name);
+    created.or_else(|| Some(BUILTIN_SCHEMAS.iter().find(|(_, own)| *own == oid)?.0))
+}
+
+/// Returns the comment of the schema with this oid.
+#[must_use]
+pub fn schema_comment(context: &CatalogContext, oid: u32) -> Option<String> {
+    if oid == PUBLIC {
+        return Some("standard public schema".to_owned());
     }
+    relation_by_oid(context, oid).filter(|of| of.is_schema())?.comment.clone()
+}
+
+/// Returns the oid of a schema that every database has.
+#[must_use]
+pub fn builtin_schema_oid(name: &str) -> Option<u32> {
+    Some(BUILTIN_SCHEMAS.iter().find(|(own, _)| *own == name)?.1)
 }
 
 /// Returns the oid of the schema with this name.
 #[must_use]
-pub fn schema_oid(name: &str) -> Option<u32> {
-    [static_rows::PG_CATALOG, PUBLIC, INFORMATION_SCHEMA].into_iter().find(|oid| schema_name(*oid) == Some(name))
+pub fn schema_oid(context: &CatalogContext, name: &str) -> Option<u32> {
+    builtin_schema_oid(name).or_else(|| Some(relation_oid(context.current_database()?.schema(name)?.suid)))
 }
 
 impl OidNames for CatalogContext {
@@ -332,7 +357,7 @@ impl OidNames for CatalogContext {
             PgType::REGCLASS => relation_name_by_oid(self, oid),
             PgType::REGTYPE => PgType::from_oid(oid).map(|of| format_type(of.oid, Some(-1))),
             PgType::REGPROC => static_rows::function(oid).map(|of| of.name.to_owned()),
-            PgType::REGNAMESPACE => schema_name(oid).map(str::to_owned),
+            PgType::REGNAMESPACE => schema_name(self, oid).map(quote_ident),
             _ => None,
         }
     }
@@ -344,7 +369,10 @@ impl OidNames for CatalogContext {
                 (resolve_relation_oid(self, name), error!(UndefinedTable, "relation \"{name}\" does not exist"))
             }
             PgType::REGTYPE => (type_oid(name), error!(UndefinedObject, "type \"{name}\" does not exist")),
-            PgType::REGNAMESPACE => (schema_oid(name), error!(InvalidSchemaName, "schema \"{name}\" does not exist")),
+            PgType::REGNAMESPACE => {
+                let found = parse_ident(name).and_then(|parts| schema_oid(self, &parts.join(".")));
+                (found, error!(InvalidSchemaName, "schema \"{name}\" does not exist"))
+            }
             _ => {
                 // A `regprocedure` name is followed by the argument types.
                 let bare = name.strip_prefix("pg_catalog.").unwrap_or(name);

@@ -77,11 +77,14 @@ impl SystemTable {
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         super::sysinfo::check_access(&self.context, self.relation, projection).map_err(to_datafusion)?;
-        let source = SystemScan {
-            relation: self.relation,
-            context: Arc::clone(&self.context),
-            filters: EqualityFilters::from_exprs(filters),
-        };
+        let mut context = Arc::clone(&self.context);
+        let mut read =
+            self.relation.columns.iter().enumerate().filter(|(at, _)| projection.is_none_or(|of| of.contains(at)));
+        let reads_sizes = read.any(|(_, column)| matches!(column.name, "reltuples" | "relpages" | "n_live_tup"));
+        if reads_sizes {
+            Arc::make_mut(&mut context).fetched.tables = super::sizes::fetch_table_sizes(&self.context, |_| true).await;
+        }
+        let source = SystemScan { relation: self.relation, context, filters: EqualityFilters::from_exprs(filters) };
         let schema = Arc::clone(&self.relation.arrow);
         Ok(Arc::new(StreamingTableExec::try_new(schema, vec![Arc::new(source)], projection, None, false, None)?))
     }

@@ -57,11 +57,8 @@ impl DefinitionWriter {
                 (&child.name, text)
             }
         };
-        let text = match if let Table::Child(child) = table { child.ttl.map(Lifetime::Ttl) } else { lifetime } {
-            Some(Lifetime::Ttl(ttl)) => format!("{text} TTL {}", ttl.days),
-            Some(Lifetime::KeepMinutes(minutes)) => format!("{text} KEEP {minutes}m"),
-            None => text,
-        };
+        let lifetime = if let Table::Child(child) = table { child.ttl.map(Lifetime::Ttl) } else { lifetime };
+        let text = append_lifetime(text, lifetime);
         let text = match table {
             Table::Relation(relation) => text + &self.format_indexes(relation)?,
             Table::Child(_) => text,
@@ -131,7 +128,7 @@ impl DefinitionWriter {
         )
     }
 
-    fn create_relation(self, database: &Database, relation: &Relation) -> Result<String> {
+    pub(super) fn create_relation(self, database: &Database, relation: &Relation) -> Result<String> {
         let word = if relation.kind == RelationKind::Super { "STABLE" } else { "TABLE" };
         let mut columns: Vec<_> =
             relation.columns.iter().map(|column| self.create_column(relation, column)).collect::<Result<_>>()?;
@@ -219,6 +216,15 @@ impl DefinitionWriter {
             Value::Text(text) if self.tdengine_results && !text.contains(['"', '\\']) => quote_with(text, "\""),
             _ => format_literal(data_type, value),
         }
+    }
+}
+
+/// Appends the TTL or KEEP option to a CREATE statement.
+pub(super) fn append_lifetime(create: String, lifetime: Option<Lifetime>) -> String {
+    match lifetime {
+        Some(Lifetime::Ttl(ttl)) => format!("{create} TTL {}", ttl.days),
+        Some(Lifetime::KeepMinutes(minutes)) => format!("{create} KEEP {minutes}m"),
+        None => create,
     }
 }
 

@@ -10,6 +10,7 @@ use super::CatalogContext;
 use super::names::format_type;
 use super::relations::SystemRelation;
 use super::rows::{Cell, RowsBuilder};
+use syntax::pgtype::PgType;
 
 const LISTS: &[(&str, &str)] = &[
     ("pg_am", include_str!("data/pg_am.tsv")),
@@ -193,4 +194,22 @@ pub fn function(oid: u32) -> Option<&'static Function> {
 #[must_use]
 pub fn function_oid(name: &str) -> Option<u32> {
     functions().iter().find(|of| of.name == name).map(|of| of.oid)
+}
+
+/// Returns the oid in the first row of a list in `data/` whose fields satisfy `matches`.
+fn find_oid(list: &str, matches: impl Fn(&[&str]) -> bool) -> Option<u32> {
+    list.lines().map(|line| line.split('\t').collect::<Vec<_>>()).find(|fields| matches(fields))?[0].parse().ok()
+}
+
+/// Returns the oid of an index method, or 0 if it is unknown.
+pub(super) fn access_method_oid(name: &str) -> u32 {
+    find_oid(include_str!("data/pg_am.tsv"), |fields| fields[1] == name).unwrap_or(0)
+}
+
+/// Returns the oid of the operator class that the options of an index key name, or else of its type's default.
+pub(super) fn operator_class_oid(options: &[&str], key: PgType) -> u32 {
+    let list = include_str!("data/pg_opclass.tsv");
+    let default = format!("{}_ops", if key == PgType::VARCHAR { "text" } else { key.name });
+    let named = find_oid(list, |fields| options.contains(&fields[2]));
+    named.or_else(|| find_oid(list, |fields| fields[2] == default)).unwrap_or(0)
 }

@@ -1,6 +1,6 @@
 //! Simplifies queries over system catalogs that are always empty.
 //!
-//! This server has no triggers, enums, foreign keys and similar objects. Client tools query for them anyway, and these
+//! This server has no triggers, enums, partitions and similar objects. Client tools query for them anyway, and these
 //! queries need not be planned in full. The result columns keep their types.
 //!
 //! Start reading at [`simplify_if_empty`].
@@ -8,13 +8,13 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, Query, Select, SelectItem, SetExpr,
-    SetOperator, SetQuantifier, TableFactor, TableWithJoins,
+    DataType, Expr, Function, FunctionArg, FunctionArgExpr, Query, Select, SelectItem, SetExpr, SetOperator,
+    SetQuantifier, TableFactor, TableWithJoins,
 };
 
 use super::subqueries::is_scalar_aggregate;
 use super::system_name;
-use syntax::build::{arguments, as_string_literal, boolean, call, cast, conjuncts, empty_query, null, number};
+use syntax::build::{arguments, boolean, call, cast, empty_query, null, number};
 use syntax::visit::{Visit, Visitor};
 
 /// System catalogs that are always empty, because this server has no such objects.
@@ -25,7 +25,7 @@ const EMPTY_CATALOGS: [&str; 15] = [
     "pg_publication_rel",
     "pg_publication_namespace",
     "pg_inherits",
-    "pg_sequence",
+    "pg_foreign_data_wrapper",
     "pg_trigger",
     "pg_enum",
     "pg_range",
@@ -102,7 +102,7 @@ pub(super) fn is_always_empty(query: &Query) -> bool {
 }
 
 fn is_empty_select(select: &Select) -> bool {
-    !is_scalar_aggregate(select) && select.from.iter().any(joins_empty_catalog) || selects_absent_constraints(select)
+    !is_scalar_aggregate(select) && select.from.iter().any(joins_empty_catalog)
 }
 
 /// Simplifies a recursive CTE `first UNION ALL recursive_part` to `first` if the recursive part can return no rows, for
@@ -137,25 +137,6 @@ pub(super) fn remove_empty_recursion(query: &mut Query) {
 /// Returns a NULL that is cast to `data_type`.
 pub(super) fn typed_null(data_type: DataType) -> Expr {
     cast(null(), data_type)
-}
-
-/// Returns whether the WHERE clause selects only constraints other than primary keys, as `contype = 'f'` does. This
-/// server has no such constraints, so the query returns no rows.
-fn selects_absent_constraints(select: &Select) -> bool {
-    let absent = |expr: &&Expr| {
-        let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = expr else { return false };
-        let column = match left.as_ref() {
-            Expr::Identifier(ident) => &ident.value,
-            Expr::CompoundIdentifier(parts) => match parts.last() {
-                Some(ident) => &ident.value,
-                None => return false,
-            },
-            _ => return false,
-        };
-        column.eq_ignore_ascii_case("contype") && as_string_literal(right).is_some_and(|kind| kind != "p")
-    };
-    let Some(condition) = &select.selection else { return false };
-    !is_scalar_aggregate(select) && conjuncts(condition).iter().any(absent)
 }
 
 /// Returns whether an expression contains a subquery or an array function, which DataFusion may be unable to plan.

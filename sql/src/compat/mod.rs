@@ -20,6 +20,7 @@ mod subqueries;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod ties;
 mod windows;
 
 use std::ops::ControlFlow;
@@ -58,7 +59,7 @@ impl VisitorMut for CompatRewriter {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
         empty_catalogs::remove_empty_recursion(query);
-        stop_on_error(windows::expand_named_windows(query))
+        stop_on_error(windows::expand_named_windows(query).and_then(|()| ties::rewrite(query)))
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {

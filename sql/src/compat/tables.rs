@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use model::{Result, fail};
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Query, Select, TableAlias,
-    TableAliasColumnDef, TableFactor,
+    ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Query, Select,
+    TableAlias, TableAliasColumnDef, TableFactor,
 };
 
 use super::{json, system_name};
@@ -151,6 +151,22 @@ fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static st
             return Some(PRIVILEGE_COLUMNS.map(|(name, list)| (Some(name), call(list, args.to_vec()))).into());
         }
         "pg_listening_channels" => "pg_channel_array",
+        "pg_options_to_table" => {
+            let columns = [("option_name", "pg_option_names"), ("option_value", "pg_option_values")];
+            return Some(columns.map(|(name, list)| (Some(name), call(list, args.to_vec()))).into());
+        }
+        // No table is partitioned, so these return no rows.
+        "pg_partition_ancestors" => return Some(vec![(Some("relid"), null_array(DataType::BigInt(None)))]),
+        "pg_partition_tree" => {
+            let oid = || DataType::BigInt(None);
+            let columns = [
+                ("relid", oid()),
+                ("parentrelid", oid()),
+                ("isleaf", DataType::Boolean),
+                ("level", DataType::Int(None)),
+            ];
+            return Some(columns.map(|(name, element)| (Some(name), null_array(element))).into());
+        }
         "generate_subscripts" => "pg_subscripts",
         "string_to_table" => "string_to_array",
         "regexp_split_to_table" => "regexp_split_to_array",
@@ -228,4 +244,8 @@ fn argument_expr(arg: &FunctionArg) -> Option<Expr> {
 
 fn unnest(list: &Expr) -> Expr {
     call("unnest", vec![list.clone()])
+}
+
+fn null_array(element: DataType) -> Expr {
+    build::cast(build::null(), DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(element), None)))
 }

@@ -87,7 +87,7 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
         Expr::Identifier(ident) if ident.quote_style.is_none() => match fold_ident(ident).as_str() {
             "_c0" | "_rowts" => scope.key().map(Some).ok_or_else(|| no_time_column_error(expr)),
             "now" => Ok(Some(build::call("now", Vec::new()))),
-            name @ ("tableoid" | "xmin" | "xmax") => {
+            name @ ("ctid" | "tableoid" | "xmin" | "xmax") => {
                 let mut known = scope.items.iter().filter_map(|item| system_column(item, name));
                 Ok(known.next().filter(|_| known.next().is_none()))
             }
@@ -100,7 +100,8 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
             }
             match names.as_slice() {
                 [table, name]
-                    if matches!(name.as_str(), "tableoid" | "xmin" | "xmax") && scope.resolve(expr).is_none() =>
+                    if matches!(name.as_str(), "ctid" | "tableoid" | "xmin" | "xmax")
+                        && scope.resolve(expr).is_none() =>
                 {
                     Ok(scope.item(table).and_then(|item| system_column(item, name)))
                 }
@@ -113,6 +114,12 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
             }
         }
         Expr::Function(function) => rewrite_call(function, expr, scope),
+        // Comparing row ids lets the scan read only that row.
+        Expr::BinaryOp { left, op: op @ sqlparser::ast::BinaryOperator::Eq, right }
+            if let Some(row_id) = ctid_row_id(left) =>
+        {
+            Ok(Some(build::binary(row_id.clone(), op.clone(), build::call("pg_row_id", vec![(**right).clone()]))))
+        }
         _ => Ok(super::json::lower_json_access(expr)),
     }
 }
@@ -125,11 +132,22 @@ fn find_selected(name: &str, scope: &Scope) -> Option<Expr> {
     found.next().filter(|_| found.next().is_none())
 }
 
-/// Returns the value of a system column: `tableoid` for any table, and `xmin` and `xmax` for system tables.
+/// Returns the row id column if `expr` is a lowered `ctid`.
+fn ctid_row_id(expr: &Expr) -> Option<&Expr> {
+    let Expr::Function(call) = expr else { return None };
+    build::arguments(call)?.pop().filter(|_| function_name(call).as_deref() == Some("pg_ctid"))
+}
+
+/// Returns the value of a system column: `tableoid` for any table, `ctid` for plain tables, and `xmin` and `xmax` for
+/// system tables.
 fn system_column(item: &FromItem, name: &str) -> Option<Expr> {
     let oid = item.oid?;
     match name {
         "tableoid" => Some(build::call("pg_oid", vec![build::number(oid.into())])),
+        "ctid" => {
+            let is_plain = item.columns.iter().any(|column| column.name == "_rowid");
+            is_plain.then(|| build::call("pg_ctid", vec![build::qualified(&item.qualifier, "_rowid")]))
+        }
         _ if item.relation.is_some() => None,
         "xmin" => Some(build::call("pg_xmin", Vec::new())),
         _ => Some(build::call("pg_xmax", Vec::new())),

@@ -13,6 +13,7 @@ use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
 use futures::StreamExt;
 use model::scan::RowStream;
 use model::{DnodeId, Result, VgroupId};
+use syntax::statement::ExplainFormat;
 
 use super::{PlannedQuery, Planner};
 use crate::catalogs::tdengine::fetch_status;
@@ -29,13 +30,13 @@ pub struct ExplainOptions {
     pub analyze: bool,
     /// Whether to show the logical plan too.
     pub verbose: bool,
-    /// Whether to return a single JSON document instead of text lines.
-    pub json: bool,
+    /// The output format.
+    pub format: ExplainFormat,
 }
 
 impl Planner {
     /// Explains a planned query. The result has one text column, `QUERY PLAN`, with one row per line, or a single row
-    /// for JSON.
+    /// for JSON and XML.
     ///
     /// # Errors
     ///
@@ -66,7 +67,10 @@ impl Planner {
         }
         let near = planned.context.lookup_plane(self.plane.as_ref()).follower_read_dnodes();
         let leaders = if options.analyze { Some(self.read_sources(&near).await?) } else { None };
-        let lines = if options.json {
+        let lines = if options.format == ExplainFormat::Xml {
+            let plan = format_xml("Plan", &plan_to_json(&plan, leaders.as_ref()));
+            vec![format!("<explain xmlns=\"http://www.postgresql.org/2009/explain\"><Query>{plan}</Query></explain>")]
+        } else if options.format == ExplainFormat::Json {
             let tree = serde_json::json!([{ "Plan": plan_to_json(&plan, leaders.as_ref()) }]);
             vec![serde_json::to_string_pretty(&tree).map_err(model::Error::internal)?]
         } else {
@@ -231,4 +235,17 @@ fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> ser
         node["Plans"] = children.into();
     }
     node
+}
+
+/// Formats a part of the JSON plan as an XML element. The items of a list are named by its singular.
+fn format_xml(name: &str, value: &serde_json::Value) -> String {
+    use serde_json::Value;
+    let content: String = match value {
+        Value::Null => return String::new(),
+        Value::Object(fields) => fields.iter().map(|(key, field)| format_xml(&key.replace(' ', "-"), field)).collect(),
+        Value::Array(items) => items.iter().map(|item| format_xml(name.trim_end_matches('s'), item)).collect(),
+        Value::String(text) => text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+        other => other.to_string(),
+    };
+    format!("<{name}>{content}</{name}>")
 }

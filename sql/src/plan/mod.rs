@@ -14,6 +14,7 @@ mod error_position;
 mod explain;
 pub(crate) mod fast_path;
 pub mod fill;
+mod frame_offsets;
 mod lateral;
 mod latest;
 pub(crate) mod literal_type;
@@ -23,6 +24,7 @@ mod outer_aggregates;
 mod output;
 mod parameters;
 mod planned_query;
+mod prefetch;
 mod provider;
 pub mod pushdown;
 mod query_state;
@@ -180,16 +182,18 @@ impl Planner {
             Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);
         }
         let mut types = collect_parameter_types(query, parameter_types)?;
-        let lowered = lower(query, &names, &context, &catalogs)?;
+        let described = if types.known().is_empty() { None } else { frame_offsets::bind(query, &[])? };
+        let unbound_frames = described.is_some().then(|| Arc::new(query.clone()));
+        let lowered = lower(described.as_ref().unwrap_or(query), &names, &context, &catalogs)?;
         let state = self.states.for_planning(&context, &catalogs);
         let place = |error: model::Error| error_position::add_position(error, query);
         self.infer_parameters(&state, &lowered, &context, &mut types, query).map_err(place)?;
         let parameters = types.finish();
         let fields = parameters.iter().enumerate().map(|(n, pg)| Some(parameter_field(n, *pg))).collect();
         let plan = self.build_logical(&state, &lowered, &context, fields, query).map_err(place)?;
-        let columns = output::describe_columns(plan.schema().fields());
+        let columns = output::describe_plan(&plan);
         let (large, lookups) = (names.size.is_large(), names.lookups.into());
-        Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups })
+        Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups, unbound_frames })
     }
 
     /// Builds the logical plan of a lowered query.
@@ -335,6 +339,15 @@ impl Planner {
         hash_joins: bool,
     ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
         let deadline = planned.context.deadline;
+        let replanned;
+        let planned = match &planned.unbound_frames {
+            Some(query) if let Some(bound) = frame_offsets::bind(query, &values)? => {
+                let types: Vec<_> = planned.parameters.iter().copied().map(Some).collect();
+                replanned = Box::pin(self.plan_query(&bound, Arc::clone(&planned.context), &types)).await?;
+                &replanned
+            }
+            _ => planned,
+        };
         if !planned.large {
             return with_deadline(deadline, self.build_physical_inline(planned, values, hash_joins)).await;
         }
@@ -351,7 +364,8 @@ impl Planner {
     ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
         let hash_joins = hash_joins && planned.context.pushdown.hash_joins;
         let plan = self.bind_parameters(planned, values)?;
-        let mut state = self.states.for_execution(&plan, &planned.context, &planned.catalogs);
+        let catalogs = prefetch::complete_context(&plan, &planned.catalogs).await?;
+        let mut state = self.states.for_execution(&plan, &planned.context, &catalogs);
         if !hash_joins {
             state.prefer_merge_joins();
         }
@@ -371,6 +385,9 @@ impl Planner {
         let (given, wanted) = (values.len(), planned.parameters.len());
         if given != wanted {
             fail!(ProtocolViolation, "bind message supplies {given} parameters, but the statement requires {wanted}");
+        }
+        if planned.unbound_frames.is_some() {
+            fail!(FeatureNotSupported, "a parameter in a window frame is not supported in this statement");
         }
         if values.is_empty() {
             return Ok(planned.plan.clone());

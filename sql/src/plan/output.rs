@@ -5,6 +5,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, Fields};
+use datafusion::common::ExprSchema as _;
+use datafusion::logical_expr::{self, LogicalPlan};
 use model::{Error, Result, error};
 use sqlparser::ast::{Expr, Query, Value};
 
@@ -17,6 +19,36 @@ use syntax::visit::{Visit, Visitor};
 #[must_use]
 pub(super) fn describe_columns(fields: &Fields) -> Arc<[OutputColumn]> {
     fields.iter().map(|field| describe_column(field)).collect()
+}
+
+/// Returns the descriptions of a plan's result columns.
+pub(super) fn describe_plan(plan: &LogicalPlan) -> Arc<[OutputColumn]> {
+    let describe = |(at, field): (usize, &Arc<Field>)| {
+        let column = describe_column(field);
+        let is_names = column.pg_type.element == PgType::TEXT.oid && collected_type(plan, at) == Some(PgType::NAME);
+        OutputColumn { pg_type: PgType::NAME.array_type().filter(|_| is_names).unwrap_or(column.pg_type), ..column }
+    };
+    plan.schema().fields().iter().enumerate().map(describe).collect()
+}
+
+/// Returns the type of the argument if the output column `at` is an `array_agg`, whose own field does not record it.
+fn collected_type(plan: &LogicalPlan, at: usize) -> Option<PgType> {
+    let input = plan.inputs().pop()?;
+    let expr = match plan {
+        LogicalPlan::Projection(node) => node.expr.get(at)?,
+        LogicalPlan::Aggregate(node) => node.aggr_expr.get(at.checked_sub(node.group_expr_len().ok()?)?)?,
+        LogicalPlan::Sort(_) | LogicalPlan::Limit(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
+            return collected_type(input, at);
+        }
+        _ => return None,
+    };
+    match expr.clone().unalias_nested().data {
+        logical_expr::Expr::Column(column) => collected_type(input, input.schema().maybe_index_of_column(&column)?),
+        logical_expr::Expr::AggregateFunction(call) if call.func.name() == "array_agg" => {
+            PgType::from_metadata(input.schema().field_from_column(call.params.args.first()?.try_as_col()?).ok()?)
+        }
+        _ => None,
+    }
 }
 
 fn describe_column(field: &Field) -> OutputColumn {

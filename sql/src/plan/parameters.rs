@@ -100,7 +100,7 @@ pub(super) fn infer_from_syntax(query: &ast::Query, types: &mut ParameterTypes) 
 struct SyntaxInference<'t>(&'t mut ParameterTypes);
 
 /// Returns the index of the parameter if `expr` is one, possibly in parentheses.
-fn parameter_index(expr: &ast::Expr) -> Option<usize> {
+pub(super) fn parameter_index(expr: &ast::Expr) -> Option<usize> {
     match expr {
         ast::Expr::Nested(inner) => parameter_index(inner),
         ast::Expr::Value(value) => match &value.value {
@@ -122,8 +122,7 @@ impl Visitor for SyntaxInference<'_> {
             Some(ast::LimitClause::OffsetCommaLimit { offset, limit }) => vec![offset, limit],
             None => Vec::new(),
         };
-        let fetched = query.fetch.as_ref().and_then(|fetch| fetch.quantity.as_ref());
-        for count in counts.into_iter().chain(fetched) {
+        for count in counts {
             self.0.record(parameter_index(count), PgType::INT8);
         }
         ControlFlow::Continue(())

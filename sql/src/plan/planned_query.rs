@@ -28,6 +28,8 @@ pub struct PlannedQuery {
     pub(crate) large: bool,
     /// The table names that were looked up in vgroups, with the results.
     pub(crate) lookups: Arc<[TableLookup]>,
+    /// The query, if its window frames have parameters. `plan` then only describes the result.
+    pub(crate) unbound_frames: Option<Arc<sqlparser::ast::Query>>,
 }
 
 impl PlannedQuery {
@@ -35,7 +37,7 @@ impl PlannedQuery {
     /// on the state that [`PlanContext::is_plan_compatible`] compares.
     #[must_use]
     pub fn is_cacheable(&self) -> bool {
-        let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog);
+        let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog) && self.unbound_frames.is_none();
         known && !self.context.embeds_now() && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
     }
 

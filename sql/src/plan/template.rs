@@ -230,7 +230,16 @@ impl Planner {
         let plan = self.build_logical(&state, &lowered, &context, fields, query)?;
         let columns = super::output::describe_columns(plan.schema().fields());
         let (large, lookups) = (names.size.is_large(), names.lookups.into());
-        Ok(PlannedQuery { plan, columns, parameters: Vec::new(), context, catalogs, large, lookups })
+        Ok(PlannedQuery {
+            plan,
+            columns,
+            parameters: Vec::new(),
+            context,
+            catalogs,
+            large,
+            lookups,
+            unbound_frames: None,
+        })
     }
 
     /// Builds a template from the parameterized query `planned`, or returns `None` if the query is not suitable.

@@ -73,7 +73,7 @@ pub fn category(pg: PgType) -> char {
         PgType::BOOL => 'B',
         PgType::INT2 | PgType::INT4 | PgType::INT8 | PgType::FLOAT4 | PgType::FLOAT8 | PgType::NUMERIC => 'N',
         PgType::OID | PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => 'N',
-        PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR | PgType::NAME => 'S',
+        PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR | PgType::NAME | PgType::CHAR => 'S',
         PgType::DATE | PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ => 'D',
         PgType::INTERVAL => 'T',
         PgType::UNKNOWN => 'X',

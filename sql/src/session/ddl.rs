@@ -3,6 +3,7 @@
 mod alter;
 mod column_types;
 pub(super) mod create_as;
+pub(super) mod dump;
 mod lifetime;
 mod overlay;
 pub(super) mod plain;

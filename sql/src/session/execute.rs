@@ -24,7 +24,8 @@ use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::{
-    CopyStatement, Insert, InsertSource, Modification, ParsedStatement, Statement, TableName, UnimplementedStatement,
+    CopyStatement, ExplainFormat, Insert, InsertSource, Modification, ParsedStatement, Statement, TableName,
+    UnimplementedStatement,
 };
 use syntax::visit::visit_expressions;
 
@@ -132,12 +133,12 @@ impl Session {
     async fn describe_statement(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<Description> {
         let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
         match &parsed.statement {
-            Statement::Explain { statement, json, .. } => {
+            Statement::Explain { statement, format, .. } => {
                 let parameters = match statement.as_ref() {
                     Statement::Query(query) => self.plan_client_query(query, &given).await?.parameters,
                     _ => declared_or_text(&given),
                 };
-                Ok((parameters, Some(explain_columns(*json))))
+                Ok((parameters, Some(explain_columns(*format))))
             }
             Statement::Declare { query, .. } => Ok((self.plan_client_query(query, &given).await?.parameters, None)),
             Statement::Insert(insert) => {
@@ -260,8 +261,8 @@ impl Session {
         let text = &prepared.parsed.text;
         let command = match statement {
             Statement::Empty => return Ok(Outcome::Empty),
-            Statement::Explain { analyze, verbose, json, statement } => {
-                let options = ExplainOptions { analyze, verbose, json };
+            Statement::Explain { analyze, verbose, format, statement } => {
+                let options = ExplainOptions { analyze, verbose, format };
                 return self.explain(*statement, options, &bound).await.map(Outcome::Rows);
             }
             Statement::InsertValues => return self.insert_text(text).await,
@@ -328,6 +329,7 @@ impl Session {
             Statement::Use(name) => self.use_database(&name).await,
             Statement::CreateTable(create) => self.create_table(*create).await,
             Statement::CreateChildren(children) => self.create_children(children).await,
+            Statement::RestoreTimeSeries(dumped) => super::ddl::dump::restore_time_series(self, &dumped).await,
             Statement::CreateTableAs(create) => self.create_table_as(*create).await,
             Statement::AlterTable { table, changes, stable, if_exists } => {
                 self.alter_table(&table, changes, stable, if_exists).await
@@ -434,7 +436,7 @@ impl Session {
         let values = self.parameter_values(bound)?;
         let planned = self.plan_client_query(&query, &types).await?;
         let (schema, stream) = self.engine.planner.explain(&planned, values, options).await?;
-        Ok(Rows { columns: explain_columns(options.json), schema, stream, tag: "EXPLAIN", binary: false })
+        Ok(Rows { columns: explain_columns(options.format), schema, stream, tag: "EXPLAIN", binary: false })
     }
 
     async fn copy(&mut self, copy: CopyStatement) -> Result<Outcome> {
@@ -658,8 +660,8 @@ pub(super) fn text_columns(name: &str) -> Arc<[OutputColumn]> {
 }
 
 /// Returns the result columns of EXPLAIN.
-fn explain_columns(json: bool) -> Arc<[OutputColumn]> {
-    let pg_type = if json { PgType::JSON } else { PgType::TEXT };
+fn explain_columns(format: ExplainFormat) -> Arc<[OutputColumn]> {
+    let pg_type = if format == ExplainFormat::Json { PgType::JSON } else { PgType::TEXT };
     text_columns("QUERY PLAN").iter().map(|column| OutputColumn { pg_type, ..column.clone() }).collect()
 }
 

@@ -6,6 +6,8 @@
 mod channel;
 mod compound;
 mod database;
+mod dump;
+mod explain;
 mod insert;
 mod modify;
 mod objects;
@@ -22,6 +24,8 @@ use crate::pgvalue::CopyFormat;
 pub use channel::ChannelCommand;
 pub use compound::{CommonTable, CompoundStatement, LockTables};
 pub use database::DatabaseOption;
+pub use dump::DumpedTimeSeries;
+pub use explain::ExplainFormat;
 pub use insert::{ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, Using};
 pub use modify::{Merge, MergeAction, MergeClause, Modification, RowAction, TargetTable};
 pub use objects::{ColumnSequence, ObjectAction, ObjectKind, ObjectStatement, OnCommit, Overriding, SequenceClauses};
@@ -74,8 +78,8 @@ pub enum Statement {
         analyze: bool,
         /// VERBOSE: show more detail.
         verbose: bool,
-        /// Whether EXPLAIN returns the plan as JSON (`FORMAT JSON`) instead of text.
-        json: bool,
+        /// The output format.
+        format: ExplainFormat,
         /// The query or other statement to explain.
         statement: Box<Statement>,
     },
@@ -130,6 +134,8 @@ pub enum Statement {
     CreateTable(Box<CreateTable>),
     /// CREATE TABLE … USING … TAGS, for one or more child tables.
     CreateChildren(Vec<CreateChild>),
+    /// The CREATE TABLE that pg_dump wrote for a time series.
+    RestoreTimeSeries(Box<DumpedTimeSeries>),
     /// CREATE TABLE … AS SELECT.
     CreateTableAs(Box<CreateTableAs>),
     /// ALTER STABLE, ALTER TABLE.

@@ -1,15 +1,12 @@
 //! System information functions, such as `current_user`, `version()`, `pg_get_userbyid` and `format_type`.
 
-use std::sync::Arc;
-
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::connection::CancelScope;
-use model::schema::Relation;
 
-use super::scalar::{Call, Cell, RowFunction, bool, int, oid, text};
+use super::scalar::{Call, Cell, RowFunction, bool, float, int, oid, text};
 use crate::catalogs::describe::quote_literal;
-use crate::catalogs::{names, namespaces, pg, static_rows};
+use crate::catalogs::{names, namespaces, static_rows};
 use crate::error::to_datafusion;
 use crate::settings::SERVER_VERSION;
 use syntax::pgtype::PgType;
@@ -55,8 +52,6 @@ fn session_functions() -> Vec<RowFunction> {
         RowFunction::new("inet_client_port", "", PgType::INT4, |_, _| Ok(Cell::Null)),
         RowFunction::new("inet_server_addr", "", PgType::TEXT, |_, _| Ok(Cell::Null)),
         RowFunction::new("inet_server_port", "", PgType::INT4, |call, _| setting_number(call, "port")),
-        RowFunction::new("pg_my_temp_schema", "", PgType::OID, |_, _| Ok(0.into())),
-        RowFunction::new("pg_is_other_temp_schema", "i", PgType::BOOL, |_, _| Ok(false.into())),
     ]
 }
 
@@ -117,7 +112,7 @@ pub(crate) fn version() -> String {
 }
 
 fn server_functions() -> Vec<RowFunction> {
-    let pretty = |_: &Call<'_>, args: &[Cell]| Ok(pretty_size(int(&args[0])?).into());
+    let pretty = |_: &Call<'_>, args: &[Cell]| Ok(pretty_size(float(&args[0])? as i64).into());
     let zero = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Int(0));
 
     vec![
@@ -136,15 +131,10 @@ fn server_functions() -> Vec<RowFunction> {
             Ok((call.context()?.started_ms.saturating_mul(1000)).into())
         })
         .aliased_as(&["pg_conf_load_time"]),
-        RowFunction::new("pg_size_pretty", "i", PgType::TEXT, pretty),
-        RowFunction::new("pg_table_size", "a?a", PgType::INT8, zero).aliased_as(&[
-            "pg_relation_size",
-            "pg_total_relation_size",
-            "pg_indexes_size",
-            "pg_database_size",
-            "pg_tablespace_size",
-            "pg_stat_get_numscans",
-        ]),
+        RowFunction::new("pg_size_pretty", "f", PgType::TEXT, pretty),
+        // Indexes exist only in memory.
+        RowFunction::new("pg_indexes_size", "a", PgType::INT8, zero)
+            .aliased_as(&["pg_tablespace_size", "pg_stat_get_numscans"]),
         RowFunction::new("pg_tablespace_location", "i", PgType::TEXT, |_, _| Ok("".into())),
         RowFunction::new("getdatabaseencoding", "", PgType::NAME, |_, _| Ok("UTF8".into())),
         // No session ever waits for a lock held by another session.
@@ -191,10 +181,6 @@ fn object_functions() -> Vec<RowFunction> {
             let name = names::user_name_by_oid(call.context()?, oid);
             Ok(name.unwrap_or_else(|| format!("unknown (OID={oid})")).into())
         }),
-        RowFunction::new("pg_table_is_visible", "i", PgType::BOOL, |call, args| {
-            let name = names::relation_name_by_oid(call.context()?, oid(&args[0])?);
-            Ok(name.map(|name| !name.contains('.') || name.starts_with('"')).into())
-        }),
         RowFunction::new("pg_type_is_visible", "i", PgType::BOOL, |_, args| {
             Ok(PgType::from_oid(oid(&args[0])?).map(|_| true).into())
         }),
@@ -220,19 +206,6 @@ fn object_functions() -> Vec<RowFunction> {
             Ok(names::format_type(oid(&args[0])?, typmod).into())
         })
         .non_strict(),
-        RowFunction::new("obj_description", "i?t", PgType::TEXT, |call, args| {
-            let class = args.get(1).map(text).transpose()?;
-            if class.is_some_and(|class| class != "pg_class") {
-                return Ok(Cell::Null);
-            }
-            Ok(relation_by_oid(call, oid(&args[0])?)?.and_then(|of| of.comment.clone()).into())
-        }),
-        RowFunction::new("col_description", "ii", PgType::TEXT, |call, args| {
-            let Some(relation) = relation_by_oid(call, oid(&args[0])?)? else { return Ok(Cell::Null) };
-            let number = int(&args[1])?;
-            let column = names::numbered_columns(&relation).find(|(at, _)| i64::from(*at) == number);
-            Ok(column.and_then(|(_, column)| column.comment.clone()).into())
-        }),
         RowFunction::new("shobj_description", "it", PgType::TEXT, |call, args| {
             let oid = oid(&args[0])?;
             let all = call.context()?.catalog.databases.values();
@@ -242,36 +215,9 @@ fn object_functions() -> Vec<RowFunction> {
     ]
 }
 
-/// Returns the relation with this OID in the current database.
-fn relation_by_oid(call: &Call<'_>, oid: u32) -> Result<Option<Arc<Relation>>> {
-    let database = call.context()?.current_database();
-    Ok(database.and_then(|of| of.relations.values().find(|of| names::relation_oid(of.suid) == oid).cloned()))
-}
-
-/// Returns the relation whose primary key index has this OID.
-fn relation_by_index_oid(call: &Call<'_>, oid: u32) -> Result<Option<Arc<Relation>>> {
-    let database = call.context()?.current_database();
-    let of = |of: &&Arc<Relation>| names::index_oid(of.suid) == oid && names::index_name(of).is_some();
-    Ok(database.and_then(|database| database.relations.values().find(of).cloned()))
-}
-
 fn definition_functions() -> Vec<RowFunction> {
     let nothing = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Null);
     vec![
-        RowFunction::new("pg_get_expr", "ti?b", PgType::TEXT, |_, args| Ok(args[0].clone())),
-        RowFunction::new("pg_get_indexdef", "i?ib", PgType::TEXT, index_definition),
-        RowFunction::new("pg_get_constraintdef", "i?b", PgType::TEXT, |call, args| {
-            let Some(relation) = relation_by_index_oid(call, oid(&args[0])?)? else { return Ok(Cell::Null) };
-            let keys: Vec<_> = pg::key_columns(&relation).map(|(_, of)| names::quote_ident(&of.name)).collect();
-            Ok(format!("PRIMARY KEY ({})", keys.join(", ")).into())
-        }),
-        RowFunction::new("pg_get_viewdef", "a?a", PgType::TEXT, |call, args| {
-            let context = call.context()?;
-            let named = text(&args[0])?;
-            let oid = named.parse().ok().or_else(|| names::resolve_relation_oid(context, named));
-            let mut views = context.current_database().into_iter().flat_map(|of| of.views.values());
-            Ok(views.find(|of| Some(names::relation_oid(of.suid)) == oid).map(|of| of.query.clone()).into())
-        }),
         RowFunction::new("pg_get_function_result", "i", PgType::TEXT, |_, args| {
             Ok(static_rows::function(oid(&args[0])?).map(static_rows::Function::format_result).into())
         }),
@@ -290,27 +236,7 @@ fn definition_functions() -> Vec<RowFunction> {
             "pg_get_statisticsobjdef_columns",
         ]),
         RowFunction::new("pg_get_triggerdef", "i?b", PgType::TEXT, nothing).aliased_as(&["pg_get_ruledef"]),
-        RowFunction::new("pg_get_serial_sequence", "tt", PgType::TEXT, nothing),
-        RowFunction::new("pg_relation_is_publishable", "i", PgType::BOOL, |call, args| {
-            Ok(relation_by_oid(call, oid(&args[0])?)?.is_some().into())
-        }),
-        RowFunction::new("pg_relation_is_updatable", "ib", PgType::INT4, |call, args| {
-            Ok(if relation_by_oid(call, oid(&args[0])?)?.is_some() { 28 } else { 0 }.into())
-        }),
     ]
-}
-
-fn index_definition(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
-    let Some(relation) = relation_by_index_oid(call, oid(&args[0])?)? else { return Ok(Cell::Null) };
-    let column = args.get(1).map(int).transpose()?.unwrap_or(0);
-    if column == 0 {
-        // The pretty form omits the schema if it is in the search path.
-        let definition = pg::index_definition(&relation);
-        let pretty = args.get(2).is_some_and(bool);
-        return Ok(definition.map(|of| if pretty { of.replace(" ON public.", " ON ") } else { of }).into());
-    }
-    let at = usize::try_from(column - 1).unwrap_or(usize::MAX);
-    Ok(pg::key_columns(&relation).nth(at).map(|(_, of)| names::quote_ident(&of.name)).into())
 }
 
 fn privilege_functions() -> Vec<RowFunction> {
@@ -436,8 +362,8 @@ fn oid_cast_functions() -> Vec<RowFunction> {
         RowFunction::new("to_regtype", "t", PgType::REGTYPE, |_, args| {
             Ok(names::type_by_sql_name(text(&args[0])?).map(|of| of.oid).into())
         }),
-        RowFunction::new("to_regnamespace", "t", PgType::REGNAMESPACE, |_, args| {
-            Ok(names::schema_oid(text(&args[0])?).into())
+        RowFunction::new("to_regnamespace", "t", PgType::REGNAMESPACE, |call, args| {
+            Ok(call.context()?.oid(PgType::REGNAMESPACE, text(&args[0])?).ok().into())
         }),
     ]
 }

@@ -27,6 +27,7 @@ pub(crate) mod math;
 mod notify;
 mod number_pattern;
 pub(crate) mod numeric;
+mod objects;
 mod percentile;
 mod precision;
 mod regex_translate;
@@ -37,6 +38,7 @@ pub(crate) mod series;
 mod series_table;
 mod similar;
 mod sleep;
+mod system_values;
 mod tdengine;
 #[cfg(test)]
 mod tests;
@@ -88,6 +90,7 @@ fn all() -> Vec<ScalarUDF> {
     let lists = [
         acl::functions(),
         info::functions(),
+        objects::functions(),
         json::functions(),
         arrays::functions(),
         time::functions(),
@@ -103,6 +106,7 @@ fn all() -> Vec<ScalarUDF> {
         notify::functions(),
         sequences::functions(),
         precision::functions(),
+        system_values::functions(),
         text_casts::functions(),
         regexp::functions(),
         percentile::functions(),

@@ -60,7 +60,7 @@ pub(super) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::AlterDatabase { .. } | Statement::RenameDatabase(..) => "ALTER DATABASE",
         Statement::DropDatabase { .. } => "DROP DATABASE",
         Statement::CreateTable(create) if create.stable => "CREATE STABLE",
-        Statement::CreateTable(_) | Statement::CreateChildren(_) => "CREATE TABLE",
+        Statement::CreateTable(_) | Statement::CreateChildren(_) | Statement::RestoreTimeSeries(_) => "CREATE TABLE",
         Statement::CreateTableAs(_) => "CREATE TABLE AS",
         Statement::AlterTable { stable: true, .. } => "ALTER STABLE",
         Statement::AlterTable { .. } => "ALTER TABLE",

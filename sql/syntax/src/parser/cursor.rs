@@ -70,6 +70,11 @@ impl<'a> Cursor<'a> {
         self.parser.peek_nth_token_ref(n)
     }
 
+    /// Returns the remaining tokens without consuming them.
+    pub(crate) fn upcoming_tokens(&self) -> impl Iterator<Item = &TokenWithSpan> {
+        (self.parser.index()..).map(|at| self.parser.token_at(at)).take_while(|next| next.token != Token::EOF)
+    }
+
     /// Returns the character position of the next token.
     pub(crate) fn position(&self) -> u32 {
         position(self.text, self.peek(0))

@@ -152,9 +152,16 @@ impl Dialect for MarigraphDialect {
             && word.quote_style.is_none()
             && CLAUSE_WORDS.iter().any(|clause| word.value.eq_ignore_ascii_case(clause))
         {
-            return false;
+            // These are common names, and their clauses always have parentheses.
+            return matches!(keyword, Keyword::SESSION | Keyword::RANGE)
+                && parser.peek_token_ref().token != Token::LParen;
         }
-        POSTGRES.is_table_factor_alias(explicit, keyword, parser)
+        *keyword == Keyword::TOP || POSTGRES.is_table_factor_alias(explicit, keyword, parser)
+    }
+
+    fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
+        matches!(keyword, Keyword::TOP | Keyword::VIEW | Keyword::SORT | Keyword::CLUSTER)
+            || POSTGRES.is_column_alias(keyword, parser)
     }
 
     fn supports_limit_comma(&self) -> bool {

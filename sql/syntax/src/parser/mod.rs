@@ -24,6 +24,7 @@ mod requalify;
 pub mod scan;
 mod select_clauses;
 pub mod split;
+mod standard_clauses;
 mod stored_text;
 pub mod table_expression;
 #[cfg(test)]
@@ -38,7 +39,8 @@ use dialect::MarigraphDialect;
 pub use lexer::excerpt;
 pub use object_names::{map_sequence_names, nextval_argument, qualify_tables};
 pub use requalify::requalify;
-pub use stored_text::{from_stored_text, name_view_columns, quote_with};
+pub use standard_clauses::WITH_TIES;
+pub use stored_text::{from_stored_text, name_view_columns, quote_with, to_standard_quotes};
 
 /// Returns a message without its trailing semicolon and the white space around it.
 pub fn trim_terminator(sql: &str) -> &str {
@@ -91,6 +93,7 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     locking::simplify_locking_clauses(&mut tokens);
     preprocess::strip_user_parentheses(&mut tokens);
     preprocess::unwrap_quantified_operators(&mut tokens);
+    let tokens = standard_clauses::rewrite(tokens);
     let tokens = select_clauses::rewrite(text, in_lists::rewrite_in_lists(tokens))?;
     let dialect = MarigraphDialect::new(tokens.len());
     let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));

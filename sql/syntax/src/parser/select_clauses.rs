@@ -148,7 +148,7 @@ fn add_missing_from(tokens: &mut Vec<TokenWithSpan>) {
 }
 
 /// Returns, for each opening parenthesis, the index of its closing parenthesis, or the number of tokens if it has none.
-fn match_parentheses(tokens: &[TokenWithSpan]) -> Vec<usize> {
+pub(super) fn match_parentheses(tokens: &[TokenWithSpan]) -> Vec<usize> {
     let mut closes = vec![tokens.len(); tokens.len()];
     let mut open = Vec::new();
     for (at, token) in tokens.iter().enumerate() {

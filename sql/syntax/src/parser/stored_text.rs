@@ -45,6 +45,28 @@ pub fn from_stored_text(stored: &str, reader: ParserOptions) -> Result<String> {
     Ok(apply_edits(stored, edits))
 }
 
+/// Replaces the backticks in stored text with double quotes, so that PostgreSQL can read it. Backticks stay where double
+/// quotes would make a string.
+#[must_use]
+pub fn to_standard_quotes(stored: &str) -> String {
+    let mut tokens = lexer::lex(stored, ParserOptions::default()).unwrap_or_default();
+    for token in &mut tokens {
+        if let Token::Word(word) = &mut token.token {
+            word.quote_style = word.quote_style.and(Some('"'));
+        }
+    }
+    if preprocess::resolve_quotes(&mut tokens, false).is_err() {
+        return stored.to_owned();
+    }
+    let edits = tokens.iter().filter_map(|token| match &token.token {
+        Token::Word(word) if word.quote_style.is_some() => {
+            Some((token.span.start.column - 1, token.span.end.column - 1, quote_with(&word.value, "\"")))
+        }
+        _ => None,
+    });
+    apply_edits(stored, edits.collect())
+}
+
 /// Wraps the stored query of a view so that its columns get the given names.
 #[must_use]
 pub fn name_view_columns(view: &str, query: &str, names: &[&str]) -> String {

@@ -64,7 +64,8 @@ fn describe(error: &model::Error) -> String {
 fn print(statement: &Statement) -> String {
     match statement {
         Statement::Query(query) => format!("query: {query}"),
-        Statement::Explain { analyze, verbose, json, statement } => {
+        Statement::Explain { analyze, verbose, format, statement } => {
+            let json = *format == crate::statement::ExplainFormat::Json;
             format!("explain(analyze={analyze}, verbose={verbose}, json={json}) {}", print(statement))
         }
         Statement::Insert(insert) => print_insert(insert),

@@ -9,6 +9,7 @@ mod constraint;
 mod copy;
 mod database;
 mod dnode;
+mod dump;
 mod index;
 mod insert;
 mod modify;

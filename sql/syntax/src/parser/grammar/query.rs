@@ -5,7 +5,7 @@ use sqlparser::ast::{self, Query, SetExpr};
 use sqlparser::tokenizer::Token;
 
 use crate::parser::cursor::Cursor;
-use crate::statement::{CreateTable, CreateTableAs, Statement, TableName};
+use crate::statement::{CreateTable, CreateTableAs, ExplainFormat, Statement, TableName};
 
 /// Parses a query or SELECT INTO. asyncpg's type introspection query is replaced with an equivalent.
 pub(super) fn query(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -48,8 +48,7 @@ fn first_select(mut body: &mut SetExpr) -> Option<&mut ast::Select> {
     }
 }
 
-fn check_read_only(mut query: Box<Query>, position: u32) -> Result<Box<Query>> {
-    rewrite_fetch_to_limit(&mut query);
+fn check_read_only(query: Box<Query>, position: u32) -> Result<Box<Query>> {
     let refused = match &*query.body {
         SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
             Some("WITH before a data-modifying statement")
@@ -66,7 +65,7 @@ fn check_read_only(mut query: Box<Query>, position: u32) -> Result<Box<Query>> {
 /// Parses `EXPLAIN [ANALYZE] [VERBOSE [TRUE|FALSE]] [RATIO f] statement` or `EXPLAIN (option, …) statement`.
 pub(super) fn explain(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("EXPLAIN")?;
-    let (mut analyze, mut verbose, mut json) = (false, false, false);
+    let (mut analyze, mut verbose, mut format) = (false, false, ExplainFormat::Text);
     let options =
         ["ANALYZE", "ANALYSE", "VERBOSE", "FORMAT", "COSTS", "BUFFERS", "TIMING", "SUMMARY", "SETTINGS", "WAL"];
     if cursor.is_token(&Token::LParen) && options.iter().any(|option| cursor.is(1, option)) {
@@ -76,9 +75,10 @@ pub(super) fn explain(cursor: &mut Cursor<'_>) -> Result<Statement> {
                 "ANALYZE" | "ANALYSE" => analyze = on()?,
                 "VERBOSE" => verbose = on()?,
                 "FORMAT" => {
-                    json = match value.to_ascii_lowercase().as_str() {
-                        "json" => true,
-                        "text" => false,
+                    format = match value.to_ascii_lowercase().as_str() {
+                        "json" => ExplainFormat::Json,
+                        "text" => ExplainFormat::Text,
+                        "xml" => ExplainFormat::Xml,
                         _ => return Err(bad_option(&name, &value, position)),
                     }
                 }
@@ -97,7 +97,7 @@ pub(super) fn explain(cursor: &mut Cursor<'_>) -> Result<Statement> {
         }
     }
     let statement = Box::new(super::dispatch_statement(cursor)?);
-    Ok(Statement::Explain { analyze, verbose, json, statement })
+    Ok(Statement::Explain { analyze, verbose, format, statement })
 }
 
 /// Parses one `NAME [value]` option of EXPLAIN. The value defaults to `on`.
@@ -128,20 +128,5 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
         "true" | "on" | "1" | "yes" => Some(true),
         "false" | "off" | "0" | "no" => Some(false),
         _ => None,
-    }
-}
-
-/// Rewrites `FETCH FIRST n ROWS ONLY` to `LIMIT n`.
-fn rewrite_fetch_to_limit(query: &mut Query) {
-    let plain = |fetch: &ast::Fetch| !fetch.percent && !fetch.with_ties;
-    let Some(fetch) = query.fetch.take_if(|fetch| plain(fetch)) else { return };
-    let one = || ast::Expr::Value(ast::Value::Number("1".to_owned(), false).with_empty_span());
-    let rows = fetch.quantity.unwrap_or_else(one);
-    match &mut query.limit_clause {
-        Some(ast::LimitClause::LimitOffset { limit, .. }) => *limit = Some(rows),
-        _ => {
-            query.limit_clause =
-                Some(ast::LimitClause::LimitOffset { limit: Some(rows), offset: None, limit_by: Vec::new() });
-        }
     }
 }

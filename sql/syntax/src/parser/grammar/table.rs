@@ -29,6 +29,9 @@ pub(super) fn create(cursor: &mut Cursor<'_>, is_temporary: bool) -> Result<Stat
     if cursor.is(0, "USING") && !stable {
         return children(cursor, table, if_not_exists);
     }
+    if super::dump::is_time_series(cursor) {
+        return super::dump::time_series(cursor, table);
+    }
     if cursor.is_any(&["PARTITION", "OF"]) {
         return Err(cursor.unsupported("CREATE TABLE with PARTITION OF or OF"));
     }

@@ -1,0 +1,58 @@
+//! Generates `pg_sequence`, `pg_sequences` and `information_schema.sequences`.
+
+use super::information_schema::{name_cells, yes_or_no};
+use super::objects::ClassKind;
+use super::rows::RowsBuilder;
+use super::{CatalogContext, names};
+
+/// Generates the relation that `rows.relation()` selects.
+pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for class in &context.database_objects().classes {
+        let ClassKind::Sequence(sequence) = &class.kind else { continue };
+        let (options, (pg_type, _)) = (sequence.options, names::column_type(sequence.options.data_type));
+        match rows.relation().name {
+            "pg_sequence" => rows.add([
+                ("seqrelid", class.oid.into()),
+                ("seqtypid", pg_type.oid.into()),
+                ("seqstart", options.start.into()),
+                ("seqincrement", options.increment.into()),
+                ("seqmax", options.max.into()),
+                ("seqmin", options.min.into()),
+                ("seqcache", options.cache.into()),
+                ("seqcycle", options.cycle.into()),
+            ]),
+            _ if context.search_path.is_foreign_temporary(&class.schema) => {}
+            "pg_sequences" => {
+                let state = context.sequences.as_ref().map(|values| values.state(sequence));
+                rows.add([
+                    ("schemaname", (&class.schema).into()),
+                    ("sequencename", (&class.name).into()),
+                    ("sequenceowner", "root".into()),
+                    ("data_type", pg_type.oid.into()),
+                    ("start_value", options.start.into()),
+                    ("min_value", options.min.into()),
+                    ("max_value", options.max.into()),
+                    ("increment_by", options.increment.into()),
+                    ("cycle", options.cycle.into()),
+                    ("cache_size", options.cache.into()),
+                    ("last_value", state.filter(|state| state.is_called).map(|state| state.last).into()),
+                ]);
+            }
+            _ if sequence.identity.is_some() => {}
+            _ => {
+                let columns = ["sequence_catalog", "sequence_schema", "sequence_name"];
+                rows.add(name_cells(context, columns, &class.schema, &class.name).into_iter().chain([
+                    ("data_type", names::format_type(pg_type.oid, None).into()),
+                    ("numeric_precision", (pg_type.len * 8).into()),
+                    ("numeric_precision_radix", 2.into()),
+                    ("numeric_scale", 0.into()),
+                    ("start_value", options.start.to_string().into()),
+                    ("minimum_value", options.min.to_string().into()),
+                    ("maximum_value", options.max.to_string().into()),
+                    ("increment", options.increment.to_string().into()),
+                    ("cycle_option", yes_or_no(options.cycle)),
+                ]));
+            }
+        }
+    }
+}

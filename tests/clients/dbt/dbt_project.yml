@@ -1,0 +1,4 @@
+name: plant
+profile: plant
+flags:
+  send_anonymous_usage_stats: false

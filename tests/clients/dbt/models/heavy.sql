@@ -1,0 +1,2 @@
+{{ config(materialized='view') }}
+select device from {{ ref('totals') }} where watts > 15

@@ -1,0 +1,88 @@
+//! Tests pg_dump and pg_restore within Marigraph, and between Marigraph and PostgreSQL.
+
+use tests::clients::{ClientDatabase, assert_same_lines, client_file};
+
+const NANOSECONDS: &str = "PRECISION 'ns' KEEP 36500";
+
+/// Dumps a database and returns the path of the dump.
+fn dump(database: &ClientDatabase, options: &[&str]) -> String {
+    let path = database.folder.path().join("dump").display().to_string();
+    database.run("pg_dump", &[options, &["--file", &path]].concat());
+    path
+}
+
+#[tokio::test]
+async fn plain_tables_travel_in_both_directions() {
+    let original = ClientDatabase::postgres().await;
+    original.run_script(&client_file("schema.sql"));
+    let imported = ClientDatabase::marigraph("").await;
+    imported.run("pg_restore", &["-d", "app", &dump(&original, &["-Fc"])]);
+    let exported = ClientDatabase::postgres().await;
+    exported.run("pg_restore", &["-d", "app", &dump(&imported, &["-Fc"])]);
+
+    let expected = original.run_script(&client_file("describe.sql"));
+    assert_same_lines(&imported.run_script(&client_file("describe.sql")), &expected);
+    assert_same_lines(&exported.run_script(&client_file("describe.sql")), &expected);
+}
+
+#[tokio::test]
+async fn a_dump_replaces_the_objects_that_it_was_made_from() {
+    let database = ClientDatabase::marigraph("").await;
+    database.run_script(&client_file("schema.sql"));
+    let expected = database.run_script(&client_file("describe.sql"));
+    database.run_script(&dump(&database, &["--clean", "--if-exists", "--inserts"]));
+    assert_same_lines(&database.run_script(&client_file("describe.sql")), &expected);
+    database.run("pg_restore", &["-d", "app", "--clean", "--single-transaction", &dump(&database, &["-Fc"])]);
+    assert_same_lines(&database.run_script(&client_file("describe.sql")), &expected);
+}
+
+fn describe_time_series(database: &ClientDatabase) -> String {
+    database.query(
+        r#"SHOW CREATE TABLE meters; SHOW CREATE TABLE events; SHOW CREATE TABLE weather;
+        SHOW CREATE TABLE "Odd 'one'"; SHOW CREATE TABLE unused;
+        SELECT tbname, * FROM meters ORDER BY ts; SELECT tbname, * FROM events; SELECT tbname, * FROM weather;
+        SELECT tbname, * FROM fleet ORDER BY n"#,
+    )
+}
+
+#[tokio::test]
+async fn time_series_are_restored_whole() {
+    let original = ClientDatabase::marigraph(NANOSECONDS).await;
+    original.run_script(&client_file("time_series.sql"));
+    for options in [&[][..], &["--column-inserts", "--rows-per-insert=1000", "--quote-all-identifiers"]] {
+        let restored = ClientDatabase::marigraph(NANOSECONDS).await;
+        restored.run_script(&dump(&original, options));
+        assert_same_lines(&describe_time_series(&restored), &describe_time_series(&original));
+        assert_eq!(restored.query("SELECT * FROM daily"), "1\n");
+    }
+
+    let coarser = ClientDatabase::marigraph("").await;
+    let refused = coarser.try_run("pg_restore", &["-d", "app", &dump(&original, &["-Fc", "-t", "weather"])]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("created with PRECISION 'ns'"), "{refused:?}");
+    assert_eq!(coarser.query("SHOW TABLES"), "");
+}
+
+#[tokio::test]
+async fn a_super_table_travels_through_postgres() {
+    let database = ClientDatabase::marigraph("").await;
+    database
+        .query("CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g INT); INSERT INTO c USING s TAGS (1) VALUES (now, 2)");
+    let postgres = ClientDatabase::postgres().await;
+    postgres.run_script(&dump(&database, &[]));
+    assert_eq!(postgres.query("SELECT tbname, g, v FROM s"), "c|1|2\n");
+    database.run_script(&dump(&postgres, &["--clean"]));
+    assert_eq!(database.query("SELECT g, v FROM c"), "1|2\n");
+}
+
+#[tokio::test]
+async fn a_super_table_that_is_too_large_fails_the_dump() {
+    let database = ClientDatabase::marigraph("").await;
+    database.query(
+        "CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g VARCHAR(16000)); CREATE TABLE other (ts TIMESTAMP, v INT); \
+         INSERT INTO s (tbname, ts, g) SELECT 'c' || n, now(), repeat(chr(39), 16000) FROM generate_series(1, 1100) n",
+    );
+    let failed = database.try_run("pg_dump", &["app"]);
+    assert!(!failed.status.success() && failed.stdout.is_empty());
+    assert!(String::from_utf8_lossy(&failed.stderr).contains("BACKUP DATABASE"), "{failed:?}");
+    assert!(database.run("pg_dump", &["--exclude-table=s"]).contains("CREATE TABLE public.other"));
+}
