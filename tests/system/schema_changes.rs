@@ -154,3 +154,19 @@ async fn a_table_of_a_release_is_renamed_and_altered_in_place() {
     let same = "SELECT count(*) > 0 AND count(*) = (SELECT count(id) FROM shop) FROM store WHERE id IS NULL";
     assert_eq!(column(&server.connect("postgres").await, same).await, ["t"]);
 }
+
+#[tokio::test]
+async fn plain_tables_are_flushed_into_separate_buckets_that_do_not_expire() {
+    let site = Site::new();
+    let mut server = site.start("one", &[]).await;
+    let client = create_database(&server, "DURATION 1d KEEP 3d").await;
+    let before = dump(&client).await;
+    run(&client, "FLUSH DATABASE d; TRIM DATABASE d; COMPACT DATABASE d").await;
+    assert_eq!(dump(&client).await, before);
+    let home = column(&client, "SHOW VGROUPS").await.remove(0);
+    server.stop().await;
+    let mut inspect = std::process::Command::new(tests::binary());
+    let output = inspect.args(["inspect", "vnode"]).arg(site.path("one/vnode").join(home)).output().expect("it runs");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(report.matches("of plain tables").count(), 2, "{report}");
+}

@@ -12,7 +12,7 @@ use model::{Suid, TimeRange};
 use crate::halt::Halt;
 use crate::kv::{BlockStore, LinkedFile, LogTail, MetaBatch};
 use crate::vnode::aliases::Aliases;
-use crate::vnode::keys::{self, PLAIN_BUCKET};
+use crate::vnode::keys::{self, is_plain_bucket};
 use crate::vnode::runs::run::Run;
 use crate::vnode::{Bookmarks, StorageEnv, Vnode, VnodeOptions, meta, options};
 use crate::wal::Position;
@@ -70,7 +70,7 @@ impl Vnode {
         let run_of = |key: &[u8]| held.get(&keys::parse_run(key)?);
         let exported = |file: LinkedFile| {
             let run = run_of(&file.key)?;
-            let times = (run.bucket != PLAIN_BUCKET).then_some(run.header.key_range);
+            let times = (!is_plain_bucket(run.bucket)).then_some(run.header.key_range);
             Some(ExportedRun { file, rows: run.header.rows, times })
         };
         let runs: Vec<_> =

@@ -12,7 +12,7 @@ use model::{Precision, TimeRange};
 
 use crate::halt::Halt;
 use crate::kv::{BlockStore, RocksShared, RocksStore};
-use crate::vnode::keys::{self, PLAIN_BUCKET};
+use crate::vnode::keys::{self, is_plain_bucket};
 use crate::vnode::meta::{self, Identity};
 use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::runs::run::Run;
@@ -142,13 +142,13 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
 }
 
 fn bucket_name(bucket: i32) -> String {
-    if bucket == PLAIN_BUCKET { "of plain tables".to_owned() } else { bucket.to_string() }
+    if is_plain_bucket(bucket) { "of plain tables".to_owned() } else { bucket.to_string() }
 }
 
 fn format_run(run: &Run, precision: Precision) -> String {
     let of = &run.header;
     let bytes: u64 = of.relations.iter().map(|(.., bytes)| bytes).sum();
-    let times = if run.bucket == PLAIN_BUCKET { "rows".to_owned() } else { format!("times in {}", precision.name()) };
+    let times = if is_plain_bucket(run.bucket) { "rows".to_owned() } else { format!("times in {}", precision.name()) };
     let TimeRange { min, max } = of.key_range;
     let up_to = of.position.map_or("nothing".to_owned(), |at| at.to_string());
     let mut text = format!(

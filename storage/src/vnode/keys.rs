@@ -15,9 +15,16 @@
 
 use model::{Suid, TimeRange};
 
-/// The special time bucket number for the rows of plain (relational) tables, which are not keyed by time. It sorts
-/// before all real time buckets, and retention (KEEP) never drops it.
+/// The bucket of plain tables that are stored under their own name, as earlier releases did. Plain tables are not keyed
+/// by time, so their buckets sort before all time buckets, and retention (KEEP) never drops them.
 pub(crate) const PLAIN_BUCKET: i32 = i32::MIN;
+
+/// The number of buckets for all other plain tables. A compaction rewrites a whole bucket, and a flush writes one file
+/// for each.
+const TABLE_BUCKETS: i32 = 64;
+
+/// The earliest time bucket. It lies further back than the longest KEEP reaches.
+const FIRST_TIME_BUCKET: i32 = PLAIN_BUCKET + TABLE_BUCKETS + 1;
 
 pub(crate) const KIND_CHUNK: u8 = 0;
 pub(crate) const KIND_HEADER: u8 = 1;
@@ -59,10 +66,21 @@ impl BlockId {
     }
 }
 
+/// Returns the bucket of the plain table with this series name and sid.
+pub(crate) fn plain_bucket_of(series: &str, sid: u32) -> i32 {
+    let is_table_name = !series.starts_with([model::hash::HOME_PREFIX, '.']);
+    if is_table_name { PLAIN_BUCKET } else { PLAIN_BUCKET + 1 + sid.cast_signed().rem_euclid(TABLE_BUCKETS) }
+}
+
+/// Returns whether a bucket holds plain tables.
+pub(crate) const fn is_plain_bucket(bucket: i32) -> bool {
+    bucket < FIRST_TIME_BUCKET
+}
+
 /// Returns the bucket that contains the timestamp `tick`.
 pub(crate) fn bucket_of(tick: i64, duration_ticks: i64) -> i32 {
     let bucket = tick.div_euclid(duration_ticks);
-    bucket.clamp(i64::from(PLAIN_BUCKET) + 1, i64::from(i32::MAX)) as i32
+    bucket.clamp(i64::from(FIRST_TIME_BUCKET), i64::from(i32::MAX)) as i32
 }
 
 /// Returns the time range that a bucket covers.
@@ -71,8 +89,8 @@ pub(crate) fn bucket_range(bucket: i32, duration_ticks: i64) -> TimeRange {
     let end = start + i128::from(duration_ticks) - 1;
     let tick = |tick: i128| tick.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64;
     TimeRange {
-        min: if bucket <= PLAIN_BUCKET + 1 { i64::MIN } else { tick(start) },
-        max: if bucket == PLAIN_BUCKET || bucket == i32::MAX { i64::MAX } else { tick(end) },
+        min: if bucket <= FIRST_TIME_BUCKET { i64::MIN } else { tick(start) },
+        max: if is_plain_bucket(bucket) || bucket == i32::MAX { i64::MAX } else { tick(end) },
     }
 }
 

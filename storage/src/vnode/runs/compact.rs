@@ -14,7 +14,7 @@ use model::command::Operation;
 use model::{ColumnId, DataType, Suid, TimeRange};
 
 use crate::halt::Halt;
-use crate::vnode::keys::{PLAIN_BUCKET, bucket_range};
+use crate::vnode::keys::{bucket_range, is_plain_bucket};
 use crate::vnode::read::layers::VersionGaps;
 use crate::vnode::read::merge::{SeriesMerge, Source};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
@@ -396,7 +396,7 @@ impl Vnode {
         let inner = self.inner.read();
         let duration = self.options.duration_ticks;
         let mut last: BTreeMap<Suid, i64> = BTreeMap::new();
-        for (bucket, runs) in inner.runs.iter().filter(|(bucket, _)| **bucket != PLAIN_BUCKET) {
+        for (bucket, runs) in inner.runs.iter().filter(|(bucket, _)| !is_plain_bucket(**bucket)) {
             let end = bucket_range(*bucket, duration).max;
             if end >= floor {
                 break;
@@ -534,8 +534,8 @@ impl Inner {
     /// Returns the buckets in `range` that are not yet a single, fully compressed run without deleted rows.
     fn compactable_buckets(&self, range: TimeRange, options: &VnodeOptions) -> Vec<i32> {
         let inside = |bucket: i32| {
-            bucket == PLAIN_BUCKET && range == TimeRange::ALL
-                || bucket != PLAIN_BUCKET && bucket_range(bucket, options.duration_ticks).overlaps(range)
+            is_plain_bucket(bucket) && range == TimeRange::ALL
+                || !is_plain_bucket(bucket) && bucket_range(bucket, options.duration_ticks).overlaps(range)
         };
         let loose = |run: &Arc<Run>| {
             let has_settled = run.header.layered && run.header.deletes_applied < self.durable_horizon;

@@ -16,7 +16,7 @@ use model::Suid;
 
 use crate::halt::Halt;
 use crate::kv::FinishedFile;
-use crate::vnode::keys::{PLAIN_BUCKET, bucket_of, bucket_range};
+use crate::vnode::keys::{PLAIN_BUCKET, bucket_of, bucket_range, plain_bucket_of};
 use crate::vnode::read::merge::{SeriesMerge, SingleSegment, Source};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::headers::preload_headers;
@@ -43,7 +43,8 @@ pub(crate) struct FrozenMemtable {
 /// The tables and tombstones of one relation when a flush began. The flush uses them to leave out deleted rows and rows
 /// of dropped tables.
 struct FrozenRelation {
-    plain: bool,
+    /// The bucket of a plain table, or `None` for a time series.
+    plain_bucket: Option<i32>,
     series: SeriesFilter,
     tombstones: Vec<Arc<Tombstones>>,
 }
@@ -138,7 +139,10 @@ impl Vnode {
         let relation = |suid: &Suid| {
             let sids = || state.relation(*suid).sids().into();
             let relation = FrozenRelation {
-                plain: state.row_ids.contains_key(suid),
+                plain_bucket: state.row_ids.contains_key(suid).then(|| {
+                    let series = state.relation(*suid).sids().first().and_then(|sid| state.by_sid(*sid));
+                    series.map_or(PLAIN_BUCKET, |series| plain_bucket_of(&series.name, series.sid))
+                }),
                 series: if state.has_dropped_tables(*suid) { SeriesFilter::Set(sids()) } else { SeriesFilter::All },
                 tombstones: state.tombstones(*suid).into_iter().collect(),
             };
@@ -171,8 +175,8 @@ impl Vnode {
                 }
             };
             for chunk in frozen.memtable.chunks(*suid) {
-                if relation.plain {
-                    add(PLAIN_BUCKET);
+                if let Some(bucket) = relation.plain_bucket {
+                    add(bucket);
                     continue;
                 }
                 let (first, last) =
