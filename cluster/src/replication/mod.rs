@@ -170,6 +170,7 @@ impl ReplicationService {
                 })
             }
             SourceRequest::Describe(name, sink) => {
+                partner::check_sink_level(&catalog, &name, sink)?;
                 let database = catalog.database(&name);
                 let database =
                     database.ok_or_else(|| error!(InvalidCatalogName, "the source has no database \"{name}\""))?;

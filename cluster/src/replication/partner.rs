@@ -19,6 +19,7 @@ use super::plain_rows::PlainTableReader;
 use super::protocol::SourceIdentity;
 use super::source::subscribed_database;
 use super::takeover::PlainTableOwnership;
+use crate::catalog::relation_edit::check_relation_levels;
 use crate::catalog::replication::definitions::SourceDefinitions;
 use crate::catalog::replication::lineage::Lineage;
 use crate::catalog::replication::users;
@@ -88,6 +89,14 @@ pub(super) fn upgrade_required_error(what: &str) -> Error {
         .with_hint("Upgrade the older dnodes first. SHOW VERSIONS lists them")
 }
 
+/// Rejects a new link to a sink that could not decode the definitions of the database `name`.
+pub(super) fn check_sink_level(catalog: &Catalog, name: &str, sink: RemoteDatabase) -> Result<()> {
+    // A standby records no levels.
+    let Some(database) = catalog.database(name).filter(|_| !catalog.is_standby()) else { return Ok(()) };
+    let level = catalog.sink_levels.get(&sink.cluster).copied().unwrap_or(feature_level::TABLE_PROPERTIES - 1);
+    check_relation_levels(level, database.relations.values().map(|relation| &**relation))
+}
+
 impl ReplicationService {
     /// Handles a request from a sink and returns the encoded response. `catalog` must be up to date.
     pub(super) async fn handle_partner_request(&self, catalog: &Catalog, question: PartnerRequest) -> Result<Bytes> {
@@ -101,7 +110,10 @@ impl ReplicationService {
         Ok(match question {
             PartnerRequest::Greet { users } => encode(&SourceDescription::from_catalog(catalog, users)),
             PartnerRequest::Describe(name, sink) => match catalog.database(&name) {
-                Some(database) => encode(&SourceDefinitions::for_sink(catalog, database, sink)),
+                Some(database) => {
+                    check_sink_level(catalog, &name, sink)?;
+                    encode(&SourceDefinitions::for_sink(catalog, database, sink))
+                }
                 None => return Err(error!(InvalidCatalogName, "the source has no database \"{name}\"")),
             },
             PartnerRequest::Definitions { link, known, mode } => {
