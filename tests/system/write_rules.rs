@@ -83,3 +83,23 @@ async fn parameters_match_postgres() {
         assert_eq!(results[0], results[1], "{sql}");
     }
 }
+
+/// A transaction joins its small changes when there are many.
+#[tokio::test]
+async fn long_transaction_matches_postgres() {
+    let (comparison, mut random) = (Comparison::start(SCHEMA).await, Random(3));
+    for step in 0..600 {
+        let id = random.below(12);
+        let sql = match (step % 300, random.below(4)) {
+            (0, _) => "BEGIN".to_owned(),
+            (100, _) => "SAVEPOINT s".to_owned(),
+            (200, _) => "ROLLBACK TO s".to_owned(),
+            (299, _) => "COMMIT; SELECT * FROM site".to_owned(),
+            (_, 0) => format!("DELETE FROM site WHERE id = {id} RETURNING *"),
+            _ => format!(
+                "INSERT INTO site VALUES ({id}, '{step}') ON CONFLICT (id) DO UPDATE SET code = site.code || '+'"
+            ),
+        };
+        assert_eq!(comparison.difference(&sql).await, None, "step {step}");
+    }
+}

@@ -138,7 +138,8 @@ impl CopyIn {
     pub(crate) fn needs_defaults(&self) -> bool {
         let relation = self.rows.stage.relation(&self.rows.target);
         let lacks = |at: usize| !self.rows.target.slots.contains(&Slot::Column(at));
-        relation.columns.iter().enumerate().any(|(at, column)| column.default.is_some() && lacks(at))
+        relation.generated_columns().count() > 0
+            || relation.columns.iter().enumerate().any(|(at, column)| column.default.is_some() && lacks(at))
     }
 
     /// Returns a warning if the header line suggests that values have gone into the wrong columns.

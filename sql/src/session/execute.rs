@@ -24,8 +24,7 @@ use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::{
-    CopyStatement, ExplainFormat, Insert, InsertSource, Modification, ParsedStatement, Statement, TableName,
-    UnimplementedStatement,
+    CopyStatement, ExplainFormat, Insert, InsertSource, ParsedStatement, Statement, UnimplementedStatement,
 };
 use syntax::visit::visit_expressions;
 
@@ -339,7 +338,9 @@ impl Session {
             }
             Statement::Index(statement) => super::ddl::plain::index::run(self, statement).await,
             Statement::Comment(target, text) => super::ddl::plain::comment::run(self, target, text).await,
-            Statement::Truncate { tables, restart_identity } => self.truncate(tables, restart_identity).await,
+            Statement::Truncate { tables, restart_identity, cascade } => {
+                Box::pin(self.truncate(tables, restart_identity, cascade)).await
+            }
             Statement::CreateView { view, columns, query, or_replace } => {
                 objects::views::create(self, view, &columns, query, or_replace).await.map(|()| "CREATE VIEW".to_owned())
             }
@@ -378,18 +379,6 @@ impl Session {
             }
             other => fail!(InternalError, "no handler for statement {other:?}"),
         }
-    }
-
-    /// Runs TRUNCATE.
-    pub(super) async fn truncate(&mut self, tables: Vec<TableName>, restart_identity: bool) -> Result<String> {
-        if restart_identity {
-            objects::sequences::restart_owned(self, &tables).await?;
-        }
-        for name in tables {
-            let bound = BoundParameters { values: &[], types: &[] };
-            Box::pin(self.modify(&Modification::delete_all(name), &bound, &PlanCell::default())).await?;
-        }
-        Ok("TRUNCATE TABLE".to_owned())
     }
 
     async fn run_database_command(
@@ -452,6 +441,7 @@ impl Session {
         }
         let Some(table) = table else { fail!(SyntaxError, "COPY FROM needs a table") };
         let found = self.lock_by_name(&table, model::lock::LockMode::Intent, true).await?;
+        let columns = columns.or_else(|| found.plain_table()?.copied_columns());
         let super::resolve::TableOrView::Table(what) = found.object else {
             return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
         };

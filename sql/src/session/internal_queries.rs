@@ -84,7 +84,8 @@ impl Session {
         columns: Option<&[ColumnName]>,
     ) -> Result<Box<ast::Query>> {
         let found = super::resolve::table(self.plane(), &self.name_scope(), table).await;
-        let list = match columns {
+        let implicit = found.as_ref().ok().and_then(|found| found.plain_table()?.copied_columns());
+        let list = match columns.or(implicit.as_deref()) {
             None => match found.as_ref().map(|found| &found.object) {
                 Ok(TableOrView::Table(Table::Relation(of))) if of.kind == RelationKind::Super => "tbname, *".to_owned(),
                 _ => "*".to_owned(),

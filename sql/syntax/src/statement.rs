@@ -170,6 +170,8 @@ pub enum Statement {
         tables: Vec<TableName>,
         /// RESTART IDENTITY: the sequences that their columns own start over.
         restart_identity: bool,
+        /// Whether tables with foreign keys to these tables are emptied too.
+        cascade: bool,
     },
     /// CREATE VIEW.
     CreateView {

@@ -9,16 +9,17 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch, new_null_a
 use datafusion::arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use model::schema::Column;
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
-use model::{ColumnId, Error, Precision, Result};
+use model::{ColumnId, Error, Precision, Result, fail};
 use sqlparser::ast::Expr;
 
 use super::violations::check_violation;
 use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::session::row_query::{RowQuery, collect_batch};
-use syntax::insert::InsertBatch;
 use syntax::insert::stage::not_null_violation;
+use syntax::insert::{InsertBatch, is_generated};
 use syntax::parser::parse_expression;
+use syntax::statement::ColumnName;
 
 impl PlainTable {
     pub(in crate::session) fn precision(&self) -> Precision {
@@ -123,6 +124,26 @@ impl PlainTable {
             columns.push(write_column(column, session.coerce_to_column(values, column, self.precision())?));
         }
         Ok(columns)
+    }
+
+    /// Adds the generated columns to new rows. Fails if the statement has given values for one.
+    pub(in crate::session) async fn add_generated_columns(&self, session: &Session, rows: &mut RowBatch) -> Result<()> {
+        for given in rows.columns.extract_if(.., |given| is_generated(&self.relation, given.id)) {
+            if given.absent.is_none_or(|absent| absent.count_set_bits() < absent.len()) {
+                let name = &self.relation.columns[self.position(given.id)?].name;
+                fail!(GeneratedAlways, "cannot insert a non-DEFAULT value into generated column \"{name}\"");
+            }
+        }
+        let generated = self.generate(session, &self.rows_from_write(rows)?).await?;
+        rows.columns.extend(generated);
+        Ok(())
+    }
+
+    /// Returns the columns of a COPY without a column list, or `None` if these are all columns.
+    pub(in crate::session) fn copied_columns(&self) -> Option<Vec<ColumnName>> {
+        self.relation.generated_columns().next()?;
+        let given = self.relation.columns.iter().filter(|column| !is_generated(&self.relation, column.id));
+        Some(given.map(|column| ColumnName { name: column.name.clone(), position: 0 }).collect())
     }
 
     /// Checks the CHECK constraints of whole rows, and NOT NULL for the `updated` columns, or for all.

@@ -53,7 +53,7 @@ pub(super) fn remaining_child(foreign: &KeyConstraint, parent: &KeyConstraint, k
 }
 
 fn table_name(table: &PlainTable) -> &str {
-    &table.relation.name
+    model::namespace::split_name(&table.relation.name).1
 }
 
 fn subject(table: &PlainTable, constraint: &str) -> Subject {

@@ -16,6 +16,7 @@ use model::write::{Keys, WriteColumn};
 use model::{Result, Suid};
 use sqlparser::ast;
 
+use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::session::objects::{default_expression, referenced_sequence};
 use crate::staging::StagedRows;
@@ -23,7 +24,7 @@ use syntax::insert::{self, InsertBatch};
 use syntax::parser::nextval_argument;
 
 impl Session {
-    /// Returns the batches with all their defaults filled in. A second call changes nothing.
+    /// Returns the batches with all their defaults filled in.
     pub(super) async fn fill_all_defaults(&self, batches: Vec<InsertBatch>) -> Result<Vec<InsertBatch>> {
         if !batches.iter().any(|batch| self.has_defaults(batch.rows.suid)) {
             return Ok(batches);
@@ -35,7 +36,7 @@ impl Session {
         Ok(filled)
     }
 
-    /// Returns the batch with all its defaults filled in.
+    /// Returns the batch with all its defaults and generated columns filled in.
     pub(super) async fn fill_defaults(&self, mut batch: InsertBatch) -> Result<InsertBatch> {
         let catalog = self.plane().catalog();
         let Some((database, relation)) = catalog.relation(batch.rows.suid) else { return Ok(batch) };
@@ -57,6 +58,9 @@ impl Session {
                     batch.rows.columns.push(WriteColumn { id, data_type, values, absent: None });
                 }
             }
+        }
+        if let Some(table) = PlainTable::new(database, relation).filter(|_| relation.generated_columns().count() > 0) {
+            Box::pin(table.add_generated_columns(self, &mut batch.rows)).await?;
         }
         Ok(batch)
     }
@@ -81,11 +85,13 @@ impl Session {
         staged.finish().await
     }
 
-    /// Returns whether the relation is a plain table with a DEFAULT on at least one column.
-    pub(super) fn has_defaults(&self, suid: Suid) -> bool {
+    /// Returns whether the relation is a plain table with a DEFAULT or a generated column.
+    fn has_defaults(&self, suid: Suid) -> bool {
         let catalog = self.plane().catalog();
         let plain = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Plain);
-        plain.is_some_and(|(_, relation)| relation.columns.iter().any(|column| column.default.is_some()))
+        plain.is_some_and(|(_, relation)| {
+            relation.generated_columns().count() > 0 || relation.columns.iter().any(|column| column.default.is_some())
+        })
     }
 
     /// Returns the sequence whose next value is the whole default of a column.

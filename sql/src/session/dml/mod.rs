@@ -17,4 +17,5 @@ mod returning;
 mod row_editor;
 mod row_locker;
 mod target_query;
+mod truncate;
 mod upsert;

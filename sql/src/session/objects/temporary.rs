@@ -84,7 +84,7 @@ pub(in crate::session) async fn run_commit_actions(session: &mut Session) -> Res
         }
     }
     dropped.execute(session, Some(DropBehavior::Cascade)).await?;
-    session.truncate(emptied, false).await?;
+    session.truncate(emptied, false, false).await?;
     session.temporary.has_written = false;
     session.finish_statement().await
 }

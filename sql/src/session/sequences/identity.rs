@@ -90,7 +90,7 @@ pub(in crate::session) fn resolve_assignment(
 ) -> Result<Expr> {
     match table.identity(column.id) {
         _ if is_default_keyword(value) => crate::session::objects::default_expression(database, table, column),
-        Some(Identity::Always) => {
+        identity if identity == Some(Identity::Always) || syntax::insert::is_generated(table, column.id) => {
             Err(error!(GeneratedAlways, "column \"{}\" can only be updated to DEFAULT", column.name))
         }
         _ => Ok(value.clone()),

@@ -198,6 +198,8 @@ impl Session {
         if self.locks.is_in_use() && self.transaction.is_open() && self.status() != TransactionStatus::Failed {
             crate::session::dml::cascade::update_references(self).await?;
             self.check_keys(CheckTime::Statement).await?;
+            let catalog = self.plane().catalog();
+            self.transaction.coalesce(&|suid| PlainTable::find(&catalog, suid).is_some())?;
         }
         if self.transaction.is_single_statement() {
             Box::pin(self.commit_buffered_writes()).await?;

@@ -1,5 +1,6 @@
 //! Transactions: their start and end, the writes that they buffer until COMMIT, row locks and read-only mode.
 
+mod coalesce;
 mod control;
 mod locking;
 pub(super) mod read_only;

@@ -21,10 +21,15 @@ use crate::settings::Settings;
 /// The most bytes of writes that one transaction may buffer. Beyond that it fails with 53200.
 pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
+/// The number of new changes at which small ones are joined.
+const COALESCE_INTERVAL: usize = 64;
+
 /// The transaction of a session: its state, buffered writes and savepoints.
 pub(crate) struct Transaction {
     state: TransactionState,
     buffered: Vec<BufferedChange>,
+    /// The number of leading changes that [`Self::coalesce`] has processed.
+    coalesced: usize,
     bytes: usize,
     /// The memory reserved for the buffered writes. Its size matches [`Self::bytes`].
     reserved: MemoryReservation,
@@ -69,7 +74,14 @@ struct Savepoint {
 impl Transaction {
     /// Creates the state of a session with no open transaction. `reserved` accounts for the writes that it will buffer.
     pub(crate) fn new(reserved: MemoryReservation) -> Self {
-        Self { state: TransactionState::None, buffered: Vec::new(), bytes: 0, reserved, savepoints: Vec::new() }
+        Self {
+            state: TransactionState::None,
+            buffered: Vec::new(),
+            coalesced: 0,
+            bytes: 0,
+            reserved,
+            savepoints: Vec::new(),
+        }
     }
 
     /// Returns the status that is reported to the client.
@@ -144,6 +156,7 @@ impl Transaction {
 
     fn discard(&mut self) {
         self.buffered.clear();
+        self.coalesced = 0;
         self.bytes = 0;
         self.reserved.free();
     }
@@ -187,6 +200,20 @@ impl Transaction {
             overlays.entry(suid).or_default().push(Arc::clone(&held.change));
         }
         overlays
+    }
+
+    /// Joins the small changes since the last savepoint if there are many. Call it between statements.
+    pub(crate) fn coalesce(&mut self, is_plain: &dyn Fn(Suid) -> bool) -> Result<()> {
+        let start = self.coalesced.max(self.savepoints.last().map_or(0, |savepoint| savepoint.change_count));
+        if self.buffered.len() >= start + COALESCE_INTERVAL {
+            let recent: Vec<_> =
+                self.buffered[start..].iter().map(|held| (held.database, Arc::clone(&held.change))).collect();
+            let joined = super::coalesce::coalesce(&recent, is_plain)?;
+            self.buffered
+                .splice(start.., joined.into_iter().map(|(database, change)| BufferedChange { database, change }));
+            self.coalesced = self.buffered.len();
+        }
+        Ok(())
     }
 
     /// Returns all buffered changes to one relation.
@@ -272,6 +299,7 @@ impl Transaction {
         self.savepoints.truncate(at + 1);
         let savepoint = &self.savepoints[at];
         self.buffered.truncate(savepoint.change_count);
+        self.coalesced = self.coalesced.min(savepoint.change_count);
         self.bytes = savepoint.bytes;
         self.reserved.resize(self.bytes);
         self.state = TransactionState::Block;

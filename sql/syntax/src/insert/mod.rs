@@ -201,3 +201,14 @@ fn too_few_values() -> Error {
     model::error!(SyntaxError, "INSERT has more target columns than expressions")
         .with_hint("list the target columns explicitly: INSERT INTO t (a, b) VALUES (…)")
 }
+
+/// Returns whether a column is GENERATED ALWAYS AS an expression.
+#[must_use]
+pub fn is_generated(relation: &model::schema::Relation, column: model::ColumnId) -> bool {
+    relation.generated_columns().any(|generated| generated.column == column)
+}
+
+/// Returns whether a column gets a value if an INSERT omits it.
+fn has_default(relation: &model::schema::Relation, column: &model::schema::Column) -> bool {
+    column.default.is_some() || is_generated(relation, column.id)
+}

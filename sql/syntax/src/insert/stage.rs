@@ -358,7 +358,7 @@ impl RowStage {
         };
         let required = |(index, column): (usize, &Column)| {
             let key = relation.is_time_series() && column.id == ColumnId::KEY;
-            (key || (!column.nullable && column.default.is_none())) && !given(index, column)
+            (key || (!column.nullable && !super::has_default(relation, column))) && !given(index, column)
         };
         let missing = relation.columns.iter().enumerate().find(|pair| required(*pair));
         let missing = missing.map(|(_, column)| column.name.clone());
@@ -507,7 +507,7 @@ impl RowStage {
             Slot::Column(index) => {
                 let column = &rows.relation.columns[index];
                 // An absent value is replaced with the column's default later.
-                let is_missing = null || absent && column.default.is_none();
+                let is_missing = null || absent && !super::has_default(&rows.relation, column);
                 if !column.nullable && (is_missing || rules.is_null_text(literal, column.data_type)) {
                     return Err(not_null_violation(&column.name, &rows.relation.name));
                 }

@@ -319,6 +319,6 @@ pub(super) fn truncate(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let tables = cursor.list(Cursor::table)?;
     let restart_identity = cursor.eat_all(&["RESTART", "IDENTITY"]);
     cursor.eat_all(&["CONTINUE", "IDENTITY"]);
-    cursor.eat_any(&["CASCADE", "RESTRICT"]);
-    Ok(Statement::Truncate { tables, restart_identity })
+    let cascade = cursor.eat_any(&["CASCADE", "RESTRICT"]) == Some("CASCADE");
+    Ok(Statement::Truncate { tables, restart_identity, cascade })
 }
