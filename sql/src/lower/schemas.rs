@@ -66,7 +66,8 @@ impl ReferenceShortener<'_> {
                     if let Some((database, schema)) = &location
                         && self.levels.iter().flatten().chain(&*level).any(is_namesake)
                     {
-                        qualifier = format!("{database}.{schema}.{name}");
+                        // DataFusion would split an alias at its dots.
+                        qualifier = format!("{name}#{schema}#{database}");
                         *alias = Some(build::alias(&qualifier));
                     }
                     VisibleTable { name, location, qualifier }
@@ -86,6 +87,14 @@ impl ReferenceShortener<'_> {
             };
             level.push(table);
         }
+    }
+
+    /// Returns whether a name that matches no item has the schema of another table, which DataFusion would ignore.
+    fn has_wrong_schema(&self, parts: &[String]) -> bool {
+        let [.., written, name] = parts else { return false };
+        let mut locations =
+            self.levels.iter().flatten().filter(|table| table.name == *name).flat_map(|table| &table.location);
+        locations.any(|(database, _)| self.names.catalog.database(database).is_some_and(|own| own.has_schema(written)))
     }
 
     /// Returns the qualifiers of the items that the table name `parts` matches, in the innermost SELECT that has any.
@@ -165,6 +174,11 @@ impl VisitorMut for ReferenceShortener<'_> {
             // A generated reference has no position. It means the target of UPDATE or DELETE, which comes first.
             [first, second, ..] if first != second && parts[0].span.start.column > 0 => {
                 let error = error!(AmbiguousAlias, "table reference \"{}\" is ambiguous", table.join("."));
+                return ControlFlow::Break(at_expr(error, expr));
+            }
+            [] if self.has_wrong_schema(&table) => {
+                let error =
+                    error!(UndefinedTable, "invalid reference to FROM-clause entry for table \"{}\"", table.join("."));
                 return ControlFlow::Break(at_expr(error, expr));
             }
             _ => {}

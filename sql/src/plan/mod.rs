@@ -32,6 +32,7 @@ mod range_delete;
 mod rules;
 mod runtime;
 mod scans;
+mod sequence_calls;
 mod shared_states;
 pub mod template;
 #[cfg(test)]
@@ -233,7 +234,7 @@ impl Planner {
             .and_then(decorrelate::expand_predicates)
             .map_err(place)?;
         let plan = coerce_with_references(plan, context).map_err(place)?;
-        fill::insert_nodes(plan, &lowered.fills).map_err(from_datafusion)
+        fill::insert_nodes(plan, &lowered.fills).and_then(sequence_calls::preserve_calls).map_err(from_datafusion)
     }
 
     /// Infers the parameter types that are still unknown. Builds a trial plan with those parameters untyped, and takes
@@ -375,6 +376,10 @@ impl Planner {
         }
         if hash_joins {
             shared_states::tune_for_plan(&mut state, &plan);
+            // Rows must get their numbers in order.
+            if sequence_calls::changes_sequences(&plan) {
+                state.use_single_partition();
+            }
         }
         let plan = state.query_planner().create_physical_plan(&plan, &state).await.map_err(planning_error)?;
         Ok((state, plan))

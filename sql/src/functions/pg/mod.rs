@@ -33,7 +33,7 @@ mod precision;
 mod regex_translate;
 mod regexp;
 pub mod scalar;
-mod sequences;
+pub(crate) mod sequences;
 pub(crate) mod series;
 mod series_table;
 mod similar;

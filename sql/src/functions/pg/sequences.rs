@@ -58,6 +58,11 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     functions.into_iter().map(|function| function.volatile().udf()).collect()
 }
 
+/// Returns a function that is always true, but whose arguments the optimizer cannot remove.
+pub(crate) fn evaluation_marker() -> ScalarUDF {
+    RowFunction::new("pg_evaluate", "ib*", PgType::BOOL, |_, _| Ok(true.into())).volatile().udf()
+}
+
 /// Calls `body` with the sequence that has the name or OID `given`.
 fn with_sequence<T: Into<Cell>>(
     call: &Call<'_>,

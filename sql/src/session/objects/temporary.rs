@@ -74,17 +74,19 @@ pub(in crate::session) async fn run_commit_actions(session: &mut Session) -> Res
         .temporary
         .on_commit
         .retain(|(suid, _)| catalog.relation(*suid).is_some_and(|(_, table)| !table.is_hidden()));
+    // A failure is reported once, rather than after every later statement.
+    let has_written = std::mem::take(&mut session.temporary.has_written);
     let (mut dropped, mut emptied) = (DropSet::default(), Vec::new());
     for (suid, action) in &session.temporary.on_commit {
         let Some((database, table)) = catalog.relation(*suid) else { continue };
         match action {
             OnCommit::Drop => dropped.add(database, &SchemaObject::Table(Arc::clone(table))),
-            _ if session.temporary.has_written => emptied.push(resolve::full_name(database, &table.name)),
+            _ if has_written => emptied.push(resolve::full_name(database, &table.name)),
             _ => {}
         }
     }
     dropped.execute(session, Some(DropBehavior::Cascade)).await?;
     session.truncate(emptied, false, false).await?;
-    session.temporary.has_written = false;
+
     session.finish_statement().await
 }

@@ -46,7 +46,7 @@ pub enum ObjectStatement {
         /// The sequence name.
         name: TableName,
         /// The options.
-        clauses: SequenceClauses,
+        clauses: Box<SequenceClauses>,
         /// IF NOT EXISTS.
         if_not_exists: bool,
     },

@@ -40,7 +40,10 @@ pub(in crate::session) async fn run(session: &mut Session, statement: IndexState
 pub(super) async fn find_table(session: &Session, index: &TableName) -> Result<Option<(Arc<Database>, Relation)>> {
     session.plane().refresh().await?;
     let scope = session.name_scope();
-    let (database, schema) = resolve::locate(session.plane(), &scope, index).await?;
+    let (database, schema) = match resolve::locate(session.plane(), &scope, index).await {
+        Err(error) if error.state() == model::SqlState::InvalidSchemaName => return Ok(None),
+        located => located?,
+    };
     Ok(scope
         .path
         .find(schema, &index.name, |stored| find_indexed_table(&database, stored))

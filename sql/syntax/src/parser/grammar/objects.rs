@@ -29,7 +29,7 @@ pub(super) fn create_relation(cursor: &mut Cursor<'_>, or_replace: bool) -> Resu
     }
     let if_not_exists = cursor.if_not_exists();
     let name = qualify_temporary(cursor.table()?, is_temporary)?;
-    let clauses = sequence_clauses(cursor)?;
+    let clauses = Box::new(sequence_clauses(cursor)?);
     Ok(Statement::Object(Box::new(ObjectStatement::CreateSequence { name, clauses, if_not_exists })))
 }
 
