@@ -156,7 +156,7 @@ fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static st
             return Some(columns.map(|(name, list)| (Some(name), call(list, args.to_vec()))).into());
         }
         // No table is partitioned, so these return no rows.
-        "pg_partition_ancestors" => return Some(vec![(Some("relid"), null_array(DataType::BigInt(None)))]),
+        "pg_partition_ancestors" => return Some(vec![(Some("relid"), empty_array("relid", DataType::BigInt(None)))]),
         "pg_partition_tree" => {
             let oid = || DataType::BigInt(None);
             let columns = [
@@ -165,7 +165,7 @@ fn column_lists(function: &str, args: &[Expr]) -> Option<Vec<(Option<&'static st
                 ("isleaf", DataType::Boolean),
                 ("level", DataType::Int(None)),
             ];
-            return Some(columns.map(|(name, element)| (Some(name), null_array(element))).into());
+            return Some(columns.map(|(name, element)| (Some(name), empty_array(name, element))).into());
         }
         "generate_subscripts" => "pg_subscripts",
         "string_to_table" => "string_to_array",
@@ -246,6 +246,8 @@ fn unnest(list: &Expr) -> Expr {
     call("unnest", vec![list.clone()])
 }
 
-fn null_array(element: DataType) -> Expr {
-    build::cast(build::null(), DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(element), None)))
+/// Returns an empty array. The expression includes `name`, because DataFusion confuses those that differ only in a cast.
+fn empty_array(name: &str, element: DataType) -> Expr {
+    let empty = call("string_to_array", vec![build::text(""), build::text(name)]);
+    build::cast(empty, DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(element), None)))
 }

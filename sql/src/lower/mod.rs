@@ -12,6 +12,7 @@
 mod asof_join;
 mod calls;
 mod changed_rows;
+mod dependent_columns;
 mod dialect;
 mod empty_groups;
 mod expand;

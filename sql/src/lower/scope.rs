@@ -75,6 +75,8 @@ pub(super) struct StoredRelation {
     pub(super) table: String,
     /// Whether only one child table of a super table is read.
     pub(super) child: bool,
+    /// The names of the primary key's columns, if this is a plain table.
+    pub(super) primary_key: Vec<String>,
 }
 
 impl FromItem {
@@ -584,7 +586,9 @@ impl Lowering<'_> {
             in_star: false,
             sort_key: None,
         });
-        let source = StoredRelation { kind: relation.kind, table: unique.clone(), child: child.is_some() };
+        let key = relation.primary_key.iter().filter(|_| !time_series);
+        let primary_key = key.filter_map(|id| Some(relation.column_by_id(*id)?.name.clone())).collect();
+        let source = StoredRelation { kind: relation.kind, table: unique.clone(), child: child.is_some(), primary_key };
 
         let (relation, oid) = (Some(source), Some(oid));
         let mut item = FromItem { qualifier, columns, relation, oid, nullable: false };

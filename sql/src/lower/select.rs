@@ -143,6 +143,7 @@ impl Lowering<'_> {
             return self.lower_row_windows(list, parts, &windowing, &scope);
         }
         super::subquery_order::inherit_order(&mut list, &mut parts, &windowing, &scope);
+        super::dependent_columns::add_to_group_by(&list, &mut parts, &scope);
         self.lower_grouping(&mut list, &mut parts, &windowing, &scope)?;
         self.lower_partition_limits(&list, &mut parts, &windowing, &scope)?;
         if self.context.tdengine_results {

@@ -8,9 +8,7 @@ use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
 use model::{Error, Result, error};
-use sqlparser::ast::{
-    Expr, Function, NamedWindowExpr, Query, Select, Value, WindowFrameBound, WindowFrameUnits, WindowSpec, WindowType,
-};
+use sqlparser::ast::{Expr, Function, NamedWindowExpr, Query, Select, Value, WindowFrameBound, WindowSpec, WindowType};
 use syntax::build;
 use syntax::visit::{VisitMut as _, VisitorMut};
 
@@ -41,7 +39,7 @@ impl OffsetBinder<'_> {
                     parameter_index(if let Expr::Cast { expr, .. } = &**offset { expr } else { offset })
             {
                 self.has_parameters = true;
-                match self.values.get(index).map_or(Ok(build::number(0)), |value| to_literal(value, frame.units)) {
+                match self.values.get(index).map_or(Ok(build::number(0)), to_literal) {
                     Ok(literal) => **offset = literal,
                     Err(error) => return ControlFlow::Break(error),
                 }
@@ -69,7 +67,7 @@ impl VisitorMut for OffsetBinder<'_> {
     }
 }
 
-fn to_literal(value: &ScalarValue, units: WindowFrameUnits) -> Result<Expr> {
+fn to_literal(value: &ScalarValue) -> Result<Expr> {
     let text = match value {
         ScalarValue::IntervalMonthDayNano(Some(length)) => {
             format!("{} months {} days {} nanoseconds", length.months, length.days, length.nanoseconds)
@@ -80,5 +78,5 @@ fn to_literal(value: &ScalarValue, units: WindowFrameUnits) -> Result<Expr> {
     if text.split(' ').any(|part| part.starts_with('-')) {
         return Err(error!(InvalidParameterValue, "frame offset must not be negative"));
     }
-    Ok(if units == WindowFrameUnits::Range { build::text(&text) } else { Expr::value(Value::Number(text, false)) })
+    Ok(if text.parse::<f64>().is_err() { build::text(&text) } else { Expr::value(Value::Number(text, false)) })
 }

@@ -182,6 +182,8 @@ impl Planner {
         if !names.views.is_empty() {
             Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);
         }
+        let without_void = parameters::remove_void_arguments(query, parameter_types);
+        let query = without_void.as_ref().unwrap_or(query);
         let mut types = collect_parameter_types(query, parameter_types)?;
         let described = if types.known().is_empty() { None } else { frame_offsets::bind(query, &[])? };
         let unbound_frames = described.is_some().then(|| Arc::new(query.clone()));

@@ -370,3 +370,18 @@ fn output_column(plan: &LogicalPlan, at: usize) -> Option<(&Expr, Option<PgType>
     let known = as_placeholder(expr).is_none() && *field.data_type() != DataType::Null;
     Some((expr, known.then(|| ExprType::from_field(field).pg)))
 }
+
+/// Returns `SELECT … FROM f(…)` without the arguments that are parameters of type void, or `None` if the query has no such
+/// parameters. JDBC sends one for the result of `{? = call f(?)}`.
+pub(super) fn remove_void_arguments(query: &ast::Query, types: &[Option<PgType>]) -> Option<ast::Query> {
+    let mut query = types.contains(&Some(PgType::VOID)).then(|| query.clone())?;
+    let ast::SetExpr::Select(select) = query.body.as_mut() else { return None };
+    let ast::TableFactor::Table { args: Some(call), .. } = &mut select.from.first_mut()?.relation else { return None };
+    call.args.retain(|arg| match arg {
+        ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(expr)) => {
+            parameter_index(expr).and_then(|at| *types.get(at)?) != Some(PgType::VOID)
+        }
+        _ => true,
+    });
+    Some(query)
+}
