@@ -26,11 +26,12 @@ pub(crate) enum Mode {
     Idle,
     Memory,
     Plain,
+    Keys,
     Archive,
     Walks,
 }
 
-const MODES: [(&str, Mode); 20] = [
+const MODES: [(&str, Mode); 21] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -49,6 +50,7 @@ const MODES: [(&str, Mode); 20] = [
     ("idle", Mode::Idle),
     ("memory", Mode::Memory),
     ("plain", Mode::Plain),
+    ("keys", Mode::Keys),
     ("archive", Mode::Archive),
     ("walks", Mode::Walks),
 ];
@@ -75,6 +77,7 @@ bench [MODE] [OPTIONS]
   dnodes        queries over three dnodes that share the data, next to one dnode with all of it: results and network bytes
   memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
+  keys          lookups by key and inserts in a small and a large plain table
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
   --shape S        cpu, devops, iot or meters (cpu)
@@ -89,7 +92,7 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain: rows per run (4000000)
+  --rows N         cardinality, plain, keys: rows per run (4000000)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      flat: hours of data; history and latest: days (1,12,168)
   --instances N    instances of each query, each with different hosts and times (10)

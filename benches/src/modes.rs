@@ -9,6 +9,7 @@ pub(crate) mod flat;
 pub(crate) mod history;
 pub(crate) mod idle;
 pub(crate) mod ingest;
+pub(crate) mod keys;
 pub(crate) mod latency;
 pub(crate) mod latest;
 pub(crate) mod memory;
