@@ -147,7 +147,8 @@ impl SessionLocks {
     pub(crate) async fn lock_advisory(&self, advisory: AdvisoryLock, scope: LockScope, waits: bool) -> Result<bool> {
         let AdvisoryLock { database, is_pair, key, mode } = advisory;
         let lock = Lock::single(LockTarget::Advisory { is_pair }, mode, key);
-        match self.holder(scope)?.acquire(LockAddress { database, hash: 0 }, lock, self.policy(waits)).await? {
+        let holder = self.holder(scope)?;
+        match holder.acquire(LockAddress { database, hash: 0 }, lock, self.policy(waits)).await? {
             None if waits => return Err(lock_timeout()),
             None => return Ok(false),
             Some(_) if scope == LockScope::Transaction => self.transaction.lock().excludes_writers = true,
@@ -202,7 +203,8 @@ impl SessionLocks {
     pub(crate) fn end_transaction(&self) {
         let mut advisory = self.advisory.lock();
         if advisory.numbers.is_empty() {
-            advisory.holder = None;
+            // A query that is about to get its first lock still refers to the holder.
+            advisory.holder.take_if(|holder| Arc::strong_count(holder) == 1);
         }
         if let Some(holder) = std::mem::take(&mut *self.transaction.lock()).holder {
             *self.last_release.lock() = Some(holder.close()).into();

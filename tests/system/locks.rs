@@ -189,3 +189,17 @@ async fn the_proxy_ends_a_session_whose_advisory_locks_are_lost() {
     run(&plain, "SELECT 1").await;
     assert_eq!(sqlstate(&locking, "SELECT 1").await, "08006");
 }
+
+#[tokio::test]
+async fn an_alert_names_the_holder_of_a_lock() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let (holder, waiter) = (server.connect("postgres").await, server.connect("postgres").await);
+    let pid = column(&holder, "SELECT pg_backend_pid(), pg_advisory_lock(1)").await.remove(0);
+    let watch = async {
+        let alerts = "SELECT count(*) FROM information_schema.ins_alerts";
+        wait_for(&holder, &format!("{alerts} WHERE message LIKE '%pid {pid} holds'"), 1).await;
+        run(&holder, "DISCARD ALL").await;
+    };
+    tokio::join!(run(&waiter, "SELECT pg_advisory_lock(1)"), watch);
+}

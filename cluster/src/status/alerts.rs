@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use model::DnodeId;
 use model::moves::Alert;
@@ -10,6 +11,9 @@ use parking_lot::Mutex;
 
 use super::StatusReporter;
 use crate::context::AlertCondition;
+
+/// The wait for a lock from which an alert is raised.
+const LOCK_WAIT_ALERT: Duration = Duration::from_secs(5);
 
 /// The alerts that are currently active on this dnode.
 #[derive(Default)]
@@ -64,6 +68,16 @@ impl StatusReporter {
         missed.into_iter().map(wrong).collect()
     }
 
+    /// Returns an alert for the longest wait for a lock in the vgroups that this dnode leads.
+    fn lock_alert(&self) -> Option<AlertCondition> {
+        let waits = self.vnodes.replicas().into_iter().filter_map(|replica| replica.current_locks()?.longest_wait());
+        let (waited, waiter, holder) = waits.max().filter(|(waited, ..)| *waited >= LOCK_WAIT_ALERT)?;
+        let (seconds, waiter, holder) = (waited.as_secs(), waiter.session.1, holder.session.1);
+        let message =
+            format!("the session with pid {waiter} has waited {seconds} s for a lock that pid {holder} holds");
+        Some((self.context.dnode(), "lock", message))
+    }
+
     /// Recomputes the alerts after each poll of the other dnodes, until shutdown.
     pub(crate) async fn update_alerts(self: Arc<Self>) {
         let mut stop = self.context.stop.subscribe();
@@ -77,6 +91,7 @@ impl StatusReporter {
             let mut problems = self.peers.feature_level_alerts(&catalog);
             problems.extend(self.clock.clock_alerts());
             problems.extend(self.unsynced_alerts());
+            problems.extend(self.lock_alert());
             problems.extend(self.recovery_alerts(&catalog));
             problems.extend(self.replication.replication_alerts(&catalog));
             self.alerts.set(self.context.wall_clock_ms(), problems);

@@ -51,6 +51,7 @@ struct OwnerLocks {
 }
 
 struct Waiter {
+    since: Instant,
     owner: LockOwner,
     number: u64,
     lock: Lock,
@@ -159,6 +160,16 @@ impl LockTable {
         is_deadlocked
     }
 
+    /// Returns the duration of the longest current wait, with the waiting owner and the holder of its lock.
+    pub(crate) fn longest_wait(&self) -> Option<(Duration, LockOwner, LockOwner)> {
+        let mut state = self.state.lock();
+        self.remove_ended_owners(&mut state);
+        let describe = |waiter: &Waiter| {
+            Some((waiter.since.elapsed(), waiter.owner, state.holders(waiter.owner, &waiter.lock).next()?))
+        };
+        state.queue.iter().find_map(describe)
+    }
+
     /// Keeps the locks of a lease until the pin is dropped. Returns `None` if the lease has ended.
     pub(crate) fn pin(self: &Arc<Self>, lease: LeaseId) -> Option<WritePin> {
         let mut state = self.state.lock();
@@ -214,7 +225,7 @@ impl LockState {
             self.owners.get_mut(&owner)?.insert(number, lock.clone());
         } else if may_wait {
             if !self.queue.iter().any(is_this_request) {
-                self.queue.push(Waiter { owner, number, lock: lock.clone() });
+                self.queue.push(Waiter { since: Instant::now(), owner, number, lock: lock.clone() });
             }
             return None;
         }

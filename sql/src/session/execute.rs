@@ -532,7 +532,7 @@ impl Session {
 
     /// Returns the types of an INSERT's parameters: the declared type if there is one, otherwise the type of the target
     /// column.
-    async fn infer_insert_parameters(&self, insert: &Insert, given: &[Option<PgType>]) -> Result<Vec<PgType>> {
+    async fn infer_insert_parameters(&self, insert: &Insert, given: &[Option<PgType>]) -> Result<Vec<Option<PgType>>> {
         let mut types: Vec<Option<PgType>> = given.to_vec();
         for target in &insert.targets {
             let stable = target.using.as_ref().map(|using| &using.stable);
@@ -549,7 +549,7 @@ impl Session {
                     &|at| place(at).map(|column| column_type(column.data_type)),
                     &mut types,
                 );
-                return Ok(self.plan(query, &types).await?.parameters);
+                return Ok(self.plan(query, &types).await?.parameters.into_iter().map(Some).collect());
             }
             if let Some(using) = &target.using {
                 for (i, expr) in using.values.iter().enumerate() {
@@ -573,7 +573,7 @@ impl Session {
                 }
             }
         }
-        Ok(types.into_iter().map(|known| known.unwrap_or(PgType::TEXT)).collect())
+        Ok(types)
     }
 }
 
@@ -640,7 +640,8 @@ fn infer_selected_parameters(
     }
 }
 
-fn declared_or_text(given: &[Option<PgType>]) -> Vec<PgType> {
+/// Returns the types of parameters, with text for the unknown ones.
+pub(super) fn declared_or_text(given: &[Option<PgType>]) -> Vec<PgType> {
     given.iter().map(|known| known.unwrap_or(PgType::TEXT)).collect()
 }
 

@@ -14,7 +14,7 @@ use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
 
 use super::insert::BoundParameters;
 use super::returning::{Returning, reserve};
-use crate::session::execute::Description;
+use crate::session::execute::{Description, declared_or_text};
 use crate::session::internal_queries::{to_strings, to_ticks};
 use crate::session::resolve::{self, ResolvedObject};
 use crate::session::row_query::stored_column_names;
@@ -33,11 +33,11 @@ impl Session {
     pub(in crate::session) async fn describe_insert(
         &self,
         insert: &Insert,
-        parameters: Vec<PgType>,
+        parameters: Vec<Option<PgType>>,
     ) -> Result<Description> {
         let parameters = match &insert.on_conflict {
             Some(clause) => Box::pin(super::upsert::describe(self, insert, clause, parameters)).await?,
-            None => parameters,
+            None => declared_or_text(&parameters),
         };
         if insert.returning.is_empty() {
             return Ok((parameters, None));

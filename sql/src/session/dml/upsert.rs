@@ -27,6 +27,7 @@ use crate::locks::PlainTable;
 use crate::plan::PlannedQuery;
 use crate::session::constraints::keys::{KeyConstraint, KeySet};
 use crate::session::constraints::rows::row_values;
+use crate::session::execute::declared_or_text;
 use crate::session::internal_queries::to_ticks;
 use crate::session::resolve::ResolvedObject;
 use crate::session::row_query::{RowQuery, collect_batch};
@@ -55,20 +56,20 @@ pub(super) async fn describe(
     session: &Session,
     insert: &Insert,
     clause: &OnConflict,
-    known: Vec<PgType>,
+    mut types: Vec<Option<PgType>>,
 ) -> Result<Vec<PgType>> {
     if insert.targets.len() > 1 {
         fail!(FeatureNotSupported, "ON CONFLICT is not supported in an INSERT into several tables");
     }
     let (found, _) = resolve_returning(session, insert).await?;
     let Some(upsert) = Upsert::new(insert, &found)? else {
-        return check_time_series_clause(insert, clause, found.relation()?).map(|()| known);
+        return check_time_series_clause(insert, clause, found.relation()?).map(|()| declared_or_text(&types));
     };
     let values = upsert.assignments.iter().map(|(_, value)| value).chain(&clause.condition);
     if !values.into_iter().any(has_parameter) {
-        return Ok(known);
+        return Ok(declared_or_text(&types));
     }
-    let mut types: Vec<_> = known.into_iter().map(Some).collect();
+
     infer_assigned_parameters(&upsert.assignments, &mut types);
     let no_rows = RecordBatch::new_empty(upsert.table.row_schema());
     Ok(upsert.plan_update(session, &no_rows, &no_rows, &types).await?.parameters)

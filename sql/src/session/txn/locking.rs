@@ -173,10 +173,15 @@ impl Session {
                 Statement::InsertUnparsed | Statement::Modify(_) | Statement::Merge(_) | Statement::Compound(_)
             ),
         };
+        self.locks.take_last_release().await;
         let mut retries = if is_repeatable && !self.transaction.is_open() { WRITE_ATTEMPTS_MAX } else { 0 };
         loop {
             let values = if retries > 0 { parameters.clone() } else { std::mem::take(&mut parameters) };
             let outcome = match self.run(prepared, values, described).await {
+                // A running query may still take locks. They are released when its rows have been sent.
+                Ok(Outcome::Rows(rows)) if rows.tag == "SELECT" && !self.transaction.is_open() => {
+                    Ok(Outcome::Rows(rows))
+                }
                 Ok(outcome) if !matches!(outcome, Outcome::CopyIn(_)) => {
                     self.finish_statement().await.map(|()| outcome)
                 }
