@@ -170,6 +170,15 @@ async fn a_failover_restores_the_database_the_settings_and_prepared_statements()
 }
 
 #[tokio::test]
+async fn loss_of_temporary_tables_is_reported() {
+    let mut sites = Sites::start(&[]).await;
+    let mut raw = RawClient::connect(sites.proxy.port, "d");
+    raw.query("CREATE TEMP TABLE scratch (v INT)");
+    sites.primary.kill();
+    assert_eq!(summarize(raw.query("SELECT * FROM scratch")), "warning 01000, error 42P01, ready I");
+}
+
+#[tokio::test]
 async fn inflight_reads_are_retried_and_writes_report_unknown_outcome() {
     let mut sites = Sites::start(&[]).await;
     let repeated = "row secondary, complete SELECT 1, ready I";

@@ -79,6 +79,16 @@ async fn temporary_tables_end_with_their_session_only() {
 }
 
 #[tokio::test]
+async fn drop_under_a_view_warns() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let mut raw = tests::raw::RawClient::connect(server.port, "postgres");
+    raw.query("CREATE TABLE t (k INT); CREATE VIEW v AS SELECT k FROM t");
+    let replies = raw.query("DROP TABLE t");
+    assert!(replies[0].starts_with("warning 01000"), "{replies:?}");
+}
+
+#[tokio::test]
 async fn copy_and_prepared_statements_follow_the_search_path() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
