@@ -72,6 +72,8 @@ async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split(
     assert_places(&client, "place").await;
     assert!(notices(&server, "BEGIN; CREATE TABLE t (a int)").contains("postgres_tables"));
     assert!(!notices(&server, "SET postgres_tables = on; BEGIN; DROP TABLE t").contains("notice"));
+    assert!(notices(&server, &format!("COMMENT ON TABLE t IS '{}'", "x".repeat(2000))).contains("too long"));
+    assert!(notices(&server, "CREATE VIEW v AS SELECT a FROM t; ALTER TABLE t RENAME a TO b").contains("view v names"));
 }
 
 #[tokio::test]
@@ -169,4 +171,22 @@ async fn plain_tables_are_flushed_into_separate_buckets_that_do_not_expire() {
     let output = inspect.args(["inspect", "vnode"]).arg(site.path("one/vnode").join(home)).output().expect("it runs");
     let report = String::from_utf8_lossy(&output.stdout);
     assert_eq!(report.matches("of plain tables").count(), 2, "{report}");
+}
+
+#[tokio::test]
+async fn concurrent_statements_wait_for_schema_changes() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let (first, second) = (create_database(&server, "").await, server.connect("d").await);
+    for round in 0..10 {
+        let wider = ["bigint", "int"][round % 2];
+        let alter = format!("ALTER TABLE site ALTER size TYPE {wider}, ADD c{round} int NOT NULL DEFAULT 1");
+        let writes = "INSERT INTO site (size) VALUES (1); UPDATE site SET size = size + 1 WHERE id = 1";
+        tokio::join!(run(&first, &alter), run(&second, writes));
+        let totals = format!("SELECT sum(size), sum(c{round}) FROM site");
+        assert_eq!(query_lines(&first, &totals).await, [format!("{}|{}", 32 + 2 * round, 3 + round)]);
+        for sql in ["CREATE TABLE IF NOT EXISTS t (a int PRIMARY KEY)", "DROP TABLE IF EXISTS t"] {
+            tokio::join!(run(&first, sql), run(&second, sql));
+        }
+    }
 }

@@ -356,7 +356,15 @@ impl Session {
                 _ => dropped.add_name(&found.database, &name.name),
             }
         }
-        dropped.execute(self, behavior).await?;
+        if let Err(error) = dropped.execute(self, behavior).await {
+            // Start again if another session has dropped or renamed a table while this one waited for its lock.
+            let catalog = self.plane().catalog();
+            let is_gone = |old: &Relation| catalog.relation(old.suid).is_none_or(|(_, now)| now.name != old.name);
+            if error.state() == SqlState::UndefinedTable && plain.iter().any(|old| is_gone(old)) {
+                return Box::pin(self.drop_tables(names, if_exists, stable, behavior)).await;
+            }
+            return Err(error);
+        }
         for (name, found) in names.iter().zip(found) {
             let Some(found) = found else {
                 self.await_remote_wal(name).await?;

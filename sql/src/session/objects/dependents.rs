@@ -161,7 +161,11 @@ impl DatabaseDrop {
 }
 
 /// Returns one of the stored `names` that a view reads.
-fn find_source(database: &Database, view: &View, names: &BTreeMap<String, &str>) -> Option<String> {
+pub(in crate::session) fn find_source(
+    database: &Database,
+    view: &View,
+    names: &BTreeMap<String, &str>,
+) -> Option<String> {
     // Parsing is slow, so skip a view whose text lacks the names. Quoting changes a name only at a quote.
     let text = view.query.to_ascii_lowercase();
     let occurs =

@@ -17,7 +17,11 @@ pub(in crate::session) async fn run(
     target: CommentTarget,
     text: Option<String>,
 ) -> Result<String> {
-    text.as_deref().map_or(Ok(()), model::schema::check_comment)?;
+    // PostgreSQL and earlier releases accept any length, so a long comment must not stop a migration.
+    if let Some(Err(error)) = text.as_deref().map(model::schema::check_comment) {
+        session.warn("01000", &format!("{}, skipping", error.fields().message));
+        return Ok("COMMENT".to_owned());
+    }
     match target {
         CommentTarget::Table(table) => {
             session.alter_table(&table, vec![AlterTable::Comment(text.unwrap_or_default())], false, false).await?;

@@ -61,6 +61,8 @@ pub(in crate::session::ddl) async fn create_table(
     }
     if !editor.session.settings.snapshot().postgres_tables() {
         editor.relax_primary_key(&mut constraints);
+    } else if super::naming::find_indexed_table(database, &editor.table.name).is_some() {
+        model::fail!(DuplicateTable, "relation \"{}\" already exists", name.name);
     }
     editor.add_constraints(constraints).await?;
     match editor.finish().await {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::catalog::Database;
 use model::property::{Index, IndexKey, Property};
 use model::schema::Relation;
-use model::{Result, error, fail};
+use model::{Result, SqlState, error, fail};
 use sqlparser::ast::Expr;
 
 use super::constraints::{column_names, resolve_columns};
@@ -21,7 +21,14 @@ use syntax::statement::{CreateIndex, DropOptions, IndexStatement, TableName};
 pub(in crate::session) async fn run(session: &mut Session, statement: IndexStatement) -> Result<String> {
     let tag = statement.command_tag();
     match statement {
-        IndexStatement::Create(create) => create_index(session, *create).await?,
+        IndexStatement::Create(create) if create.unique => create_index(session, *create).await?,
+        IndexStatement::Create(create) => match create_index(session, *create).await {
+            // No query could use an index on an expression that is not supported, such as full-text search.
+            Err(error) if matches!(error.state(), SqlState::UndefinedFunction | SqlState::FeatureNotSupported) => {
+                session.warn("01000", &format!("cannot create the index: {}, skipping", error.fields().message));
+            }
+            created => created?,
+        },
         IndexStatement::Drop(names, options) => drop_indexes(session, &names, options).await?,
         IndexStatement::Rename { index, to, if_exists } => match find_table(session, &index).await? {
             Some((database, table)) => {

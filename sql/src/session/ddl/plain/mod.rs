@@ -102,6 +102,7 @@ impl<'a> TableEditor<'a> {
             self.apply(action, &mut expiries).await?;
         }
         self.finish().await?;
+        self.warn_about_views();
         for expiry in expiries {
             self.session.set_lifetime(&self.database, self.table.suid, self.table.kind, expiry).await?;
         }

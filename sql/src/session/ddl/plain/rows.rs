@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, BooleanArray};
+use datafusion::arrow::array::{ArrayRef, BooleanArray, new_empty_array};
 use datafusion::arrow::compute::filter;
 use futures::TryStreamExt;
 use model::catalog::Database;
@@ -147,18 +147,18 @@ impl TableEditor<'_> {
             return Ok(());
         }
         let names = column_names(child, &key.columns);
-        let own: Vec<_> = names.iter().map(|name| format!("c.{}", quote(name))).collect();
+        let own: Vec<_> = names.iter().map(|name| format!("__child.{}", quote(name))).collect();
         let equal: Vec<_> = own
             .iter()
             .zip(column_names(&parent, &referenced))
-            .map(|(own, other)| format!("{own} = p.{}", quote(&other)))
+            .map(|(own, other)| format!("{own} = __parent.{}", quote(&other)))
             .collect();
         let query = format!(
             "SELECT {} FROM {} WHERE ({} IS NOT NULL) AND NOT EXISTS (SELECT 1 FROM {} WHERE {})",
             own.join(", "),
-            self.source(0, "c"),
+            self.source(0, "__child"),
             own.join(if key.match_full { " IS NOT NULL OR " } else { " IS NOT NULL AND " }),
-            self.source(1, "p"),
+            self.source(1, "__parent"),
             equal.join(" AND ")
         );
         let Some(row) = self.find_row(&query, &[child, &parent]).await? else { return Ok(()) };
@@ -186,8 +186,11 @@ impl TableEditor<'_> {
         let query =
             format!("SELECT ({}){cast} AS v, _rowid FROM {}", expression.unwrap_or("NULL"), self.table_source());
         let planned = self.plan_over(&query, &[source], Some(column)).await?;
-        self.update_stored_table(Some(column)).await?;
         let (precision, table) = (self.database.options.precision, Arc::new(self.table.clone()));
+        // Reject a type that cannot be assigned, even if the table is empty.
+        let no_values = new_empty_array(planned.plan.schema().field(0).data_type());
+        self.session.coerce_to_column(&no_values, column, precision)?;
+        self.update_stored_table(Some(column)).await?;
         let (_, mut batches) = self.session.engine.planner.execute(&planned, Vec::new()).await?;
         while let Some(batch) = batches.try_next().await? {
             let rows = batch.num_rows();
