@@ -88,14 +88,8 @@ impl Service for PeerService {
             Request::Write { vgroup, share } => self.write_forwarded(vgroup, &share, None).await,
             Request::GuardedWrite { vgroup, share, lease } => self.write_forwarded(vgroup, &share, Some(lease)).await,
             Request::Lock(vgroup, request) => self.answer_lock_request(vgroup, &request).await,
-            Request::Maintain { vgroup, work } => match self.maintenance.maintain(vgroup, work).await {
-                Ok(()) => Response::Maintained,
-                Err(error) => Response::Failed(error.into()),
-            },
-            Request::Compact { id, vgroup, range } => match self.vnodes.compact(id, vgroup, range).await {
-                Ok(()) => Response::Maintained,
-                Err(error) => Response::Failed(error.into()),
-            },
+            Request::Maintain { vgroup, work } => acknowledge(self.maintenance.maintain(vgroup, work).await),
+            Request::Compact { id, vgroup, range } => acknowledge(self.vnodes.compact(id, vgroup, range).await),
             Request::KillCompact(id) => {
                 self.vnodes.compactions.kill(id);
                 Response::Maintained
@@ -103,10 +97,7 @@ impl Service for PeerService {
             Request::Status => Response::Status(self.status.local_status().into()),
             Request::Hello => Response::Hello(self.peers.hello()),
             Request::Moving => Response::Moving(self.mover.move_statuses()),
-            Request::HandOver { vgroup, replica } => match self.mover.transfer_leadership(vgroup, replica).await {
-                Ok(()) => Response::Maintained,
-                Err(error) => Response::Failed(error.into()),
-            },
+            Request::HandOver { vgroup, replica } => acknowledge(self.mover.transfer_leadership(vgroup, replica).await),
             Request::Notify(batch) => {
                 self.notifications.receive(batch);
                 Response::Maintained
@@ -272,4 +263,9 @@ impl PeerService {
             }
         }
     }
+}
+
+/// Returns the response to a request that has no result.
+fn acknowledge(outcome: Result<()>) -> Response {
+    outcome.map_or_else(|error| Response::Failed(error.into()), |()| Response::Maintained)
 }

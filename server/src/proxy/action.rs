@@ -9,7 +9,7 @@ use std::sync::Arc;
 use syntax::insert::is_insert;
 use syntax::parser::{self, split::split};
 use syntax::pgtype::PgType;
-use syntax::side_effects::{Argument, SetConfig, side_effects};
+use syntax::side_effects::{Argument, SetConfig, SideEffects, side_effects};
 use syntax::statement::{ChannelCommand, ParserOptions, Statement};
 
 /// The effect of a statement. The proxy uses it to decide whether a retry is safe, and which session state to restore
@@ -123,12 +123,7 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
     match statement {
         Statement::Empty => Action::Empty,
         _ if statement.creates_temporary_object() => Action::CreateTemporary,
-        Statement::Query(query) => match side_effects(&query) {
-            effects if effects.locks_session => Action::LockSession,
-            effects if effects.writes => Action::Immediate,
-            effects if effects.settings.is_empty() => Action::Read,
-            effects => Action::SetConfig(effects.settings),
-        },
+        Statement::Query(query) => classify_query(side_effects(&query)),
         Statement::Explain { analyze: true, statement, .. } => {
             read_without_rows(classify_statement(*statement, escapes))
         }
@@ -189,6 +184,15 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         Statement::Deallocate(name) => Action::Deallocate(name),
         Statement::Close(name) => Action::CloseCursor(name),
         _ => Action::Immediate,
+    }
+}
+
+fn classify_query(effects: SideEffects) -> Action {
+    match effects {
+        _ if effects.locks_session => Action::LockSession,
+        _ if effects.writes => Action::Immediate,
+        _ if effects.settings.is_empty() => Action::Read,
+        _ => Action::SetConfig(effects.settings),
     }
 }
 
