@@ -29,12 +29,18 @@ async fn old_feature_level_downgrades_column_types() {
             encrypted: false,
         };
         let mut session = engine.open_session(login).await.expect("root may come in");
-        for parsed in session.parse("CREATE TABLE rooms (door char(5), things jsonb)").expect("it is right") {
+        for parsed in session
+            .parse("CREATE TABLE rooms (door char(5), things jsonb, at timestamptz, v varchar(3))")
+            .expect("it is right")
+        {
             session.run_once(parsed).await.expect("the table is made");
         }
         let catalog = plane.catalog();
         let rooms = &catalog.database("house").expect("it is there").relations["rooms"];
         let made: Vec<_> = rooms.columns.iter().map(|column| column.data_type).collect();
-        assert_eq!(made, types, "at level {level}");
+        assert_eq!(made, [types, [DataType::Timestamp, DataType::Varchar(3)]].concat(), "at level {level}");
+        let parsed = session.parse("CREATE TABLE badges (id uuid)").expect("valid syntax").remove(0);
+        let refusal = session.run_once(parsed).await.err().map(|error| error.state());
+        assert_eq!(refusal, Some(model::SqlState::FeatureNotSupported));
     }
 }

@@ -49,13 +49,15 @@ fn declared_type(database: &Database, output: &OutputColumn) -> Option<DataType>
     relation.columns.iter().chain(&relation.tags).nth(index).map(|column| column.data_type)
 }
 
-/// Returns the type that DESCRIBE shows for an output column computed by an expression, or `None` if tables have no
+/// Returns the type that DESCRIBE shows for an output column computed by an expression, or `None` if TDengine has no
 /// such column type.
 fn computed_type(output: &OutputColumn, arrow: &Arrow) -> Option<DataType> {
     // PostgreSQL's type modifier counts a header of four bytes.
     match (arrow, u32::try_from(output.typmod - 4)) {
         (_, Ok(length)) if output.pg_type == PgType::VARCHAR => Some(DataType::Varchar(length)),
         (Arrow::List(_), _) => None,
+        _ if matches!(output.pg_type, PgType::UUID | PgType::TIME | PgType::INTERVAL) => None,
+        _ if output.pg_type == PgType::BYTEA => Some(DataType::Varbinary(16_382)),
         (Arrow::Int8, _) => Some(DataType::TinyInt),
         (Arrow::UInt8, _) => Some(DataType::UTinyInt),
         (Arrow::UInt16, _) => Some(DataType::USmallInt),
