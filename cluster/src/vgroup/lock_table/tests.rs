@@ -26,7 +26,7 @@ fn row(mode: LockMode, id: i64) -> Lock {
     Lock::single(LockTarget::Rows(Suid(1)), mode, id)
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn waiters_are_served_in_order_but_a_holder_may_upgrade() {
     let (table, [a, b, c]) = table_with_owners();
     assert!(table.acquire(a, 0, &row(Shared, 7), WAIT).await);
@@ -38,7 +38,7 @@ async fn waiters_are_served_in_order_but_a_holder_may_upgrade() {
     assert!(table.acquire(b, 0, &row(Exclusive, 7), WAIT).await);
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_cycle_has_one_victim() {
     let (table, owners) = table_with_owners();
     for (number, is_granted) in [(0, true), (1, false)] {
@@ -51,7 +51,7 @@ async fn a_cycle_has_one_victim() {
     assert_eq!(owners.map(|owner| table.break_deadlock(owner)), [true, false, false]);
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_pending_write_keeps_the_locks_of_a_closed_owner() {
     let (table, [a, b, _]) = table_with_owners();
     assert!(table.acquire(a, 0, &row(Exclusive, 7), None).await);
@@ -63,17 +63,17 @@ async fn a_pending_write_keeps_the_locks_of_a_closed_owner() {
     assert!(table.pin(LeaseId(0)).is_none(), "a delayed write must be refused");
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn an_expired_lease_is_not_revived() {
     let (table, [a, ..]) = table_with_owners();
     table.set_catalog_index(5);
     assert!(table.acquire(a, 0, &Lock::single(LockTarget::Table(Suid(1)), Exclusive, 0), None).await);
-    tokio::time::advance(LEASE_DURATION).await;
+    table.state.lock().owners.entry(a).and_modify(|locks| locks.expires -= LEASE_DURATION);
     assert_eq!(table.renew(&LockRequest { lease: Some(LeaseId(0)), ..request(0) }, || LeaseId(9)), None);
     assert_eq!(table.catalog_index(), None, "the owner may have altered the table");
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_request_that_arrives_after_its_release_is_ignored() {
     let (table, [a, b, _]) = table_with_owners();
     table.renew(&LockRequest { released: std::iter::once(0..1).collect(), ..request(0) }, || LeaseId(9));

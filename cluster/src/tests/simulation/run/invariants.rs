@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::VgroupId;
 use storage::wal::Position;
 
-use super::{DNODES, SimResult, Simulation};
+use super::{DNODES, Driver, SimResult, Simulation};
 use crate::tests::dnode::read_vnode;
 use crate::tests::simulation::dnode::Dnode;
 use crate::tests::simulation::ledger::{DATABASE, METERS, Row};
