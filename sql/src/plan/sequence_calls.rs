@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Sort, Subquery, SubqueryAlias, lit};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Sort, Subquery, SubqueryAlias, lit, when};
 
-use crate::functions::pg::sequences::evaluation_marker;
+use crate::functions::pg::sequences::{evaluation_marker, row_marker};
 
 /// Returns whether a plan calls a function that changes a sequence, at any depth.
 pub(super) fn changes_sequences(plan: &LogicalPlan) -> bool {
@@ -17,10 +18,12 @@ pub(super) fn changes_sequences(plan: &LogicalPlan) -> bool {
     matches!(plan.apply_with_subqueries(|node| node.apply_expressions(visit)), Ok(TreeNodeRecursion::Stop))
 }
 
+fn is_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if matches!(call.name(), "nextval" | "setval"))
+}
+
 fn has_call(expr: &Expr) -> bool {
-    let is_call =
-        |part: &Expr| Ok(matches!(part, Expr::ScalarFunction(call) if matches!(call.name(), "nextval" | "setval")));
-    expr.exists(is_call).unwrap_or(false)
+    expr.exists(|part| Ok(is_call(part))).unwrap_or(false)
 }
 
 /// Rewrites a plan so that the optimizer neither reorders nor omits its calls.
@@ -31,6 +34,7 @@ pub(super) fn preserve_calls(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut subqueries = 0;
     let rewrite = |node: LogicalPlan| {
         Ok(Transformed::yes(match node {
+            LogicalPlan::Projection(list) if list.expr.iter().any(has_call) => mark_as_varying(list)?,
             LogicalPlan::Sort(sort) => sort_before_calls(sort)?,
             LogicalPlan::SubqueryAlias(derived) if changes_sequences(&derived.input) => {
                 LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(read_all_columns(derived.input, 0)?, derived.alias)?)
@@ -45,6 +49,17 @@ pub(super) fn preserve_calls(plan: LogicalPlan) -> Result<LogicalPlan> {
         }))
     };
     plan.transform_up_with_subqueries(rewrite).data()
+}
+
+/// Wraps each call in a CASE. DataFusion takes any function of constants for a constant, and would not sort by it.
+fn mark_as_varying(list: Projection) -> Result<LogicalPlan> {
+    let wrap = |part: Expr| match is_call(&part) {
+        true => when(row_marker().call(Vec::new()), part).end().map(Transformed::yes),
+        false => Ok(Transformed::no(part)),
+    };
+    let names = NamePreserver::new_for_projection();
+    let outputs = list.expr.into_iter().map(|expr| Ok(names.save(&expr).restore(expr.transform_up(wrap)?.data)));
+    Projection::try_new(outputs.collect::<Result<_>>()?, list.input).map(LogicalPlan::Projection)
 }
 
 /// Moves a sort below the select list that makes the calls, unless it sorts by a volatile value.

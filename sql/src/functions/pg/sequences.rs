@@ -63,6 +63,11 @@ pub(crate) fn evaluation_marker() -> ScalarUDF {
     RowFunction::new("pg_evaluate", "ib*", PgType::BOOL, |_, _| Ok(true.into())).volatile().udf()
 }
 
+/// Returns a function without arguments that is always true, but that the optimizer cannot take for a constant.
+pub(crate) fn row_marker() -> ScalarUDF {
+    RowFunction::new("pg_each_row", "", PgType::BOOL, |_, _| Ok(true.into())).volatile().udf()
+}
+
 /// Calls `body` with the sequence that has the name or OID `given`.
 fn with_sequence<T: Into<Cell>>(
     call: &Call<'_>,
