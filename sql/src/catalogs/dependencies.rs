@@ -1,4 +1,4 @@
-//! Generates `pg_depend`, by which pg_dump orders its output and clients find a column's sequence or a view's tables.
+//! Generates `pg_depend`, by which pg_dump orders its output and clients find a column's sequence.
 
 use std::collections::BTreeSet;
 
@@ -100,8 +100,12 @@ fn add_class_dependencies(context: &CatalogContext, objects: &DatabaseObjects, c
         ClassKind::View(view) => {
             let rule = [PG_REWRITE, names::index_oid(view.suid)];
             add_dependency(rows, rule, object, 0, "i");
-            for source in find_view_sources(context, objects, view) {
-                add_dependency(rows, rule, [PG_CLASS, source], 0, "n");
+            // A view follows names, not objects. From these rows, dbt would conclude that the view is dropped along with
+            // a table that it has renamed and replaced.
+            if objects.is_dump {
+                for source in find_view_sources(context, objects, view) {
+                    add_dependency(rows, rule, [PG_CLASS, source], 0, "n");
+                }
             }
         }
     }
