@@ -31,7 +31,7 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
     if !ranks_in_place {
         order.clone_from(&keys);
         let mut outer = build::select_star(Vec::new());
-        outer.from = build::from(build::derived(build::query_from_body((*query.body).clone()), build::ROWS_ALIAS));
+        outer.from = build::from(build::derived(build::query_from_body((*query.body).clone()), "ranked"));
         *query.body = SetExpr::Select(Box::new(outer));
     }
     if let SetExpr::Select(select) = &mut *query.body {
