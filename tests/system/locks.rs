@@ -36,6 +36,7 @@ async fn start() -> (Cluster, [Client; 3]) {
 async fn only_conflicting_statements_wait() {
     let (_cluster, [holder, other, _]) = start().await;
     run(&other, "SET lock_timeout = 20").await;
+    run(&other, "INSERT INTO child VALUES (3); CREATE VIEW parents AS SELECT * FROM parent").await;
     let (update, reference) = ("UPDATE parent SET id = id, n = 1 WHERE id = 1", "INSERT INTO child VALUES (1)");
     let (share, delete) = ("SELECT * FROM parent WHERE id = 1 FOR SHARE", "DELETE FROM parent WHERE id = 1");
     for (held, blocked, free) in [
@@ -43,6 +44,17 @@ async fn only_conflicting_statements_wait() {
         (update, "SELECT * FROM parent FOR UPDATE NOWAIT", reference),
         (update, "ALTER TABLE parent ADD CHECK (n < 1)", "SELECT * FROM parent"),
         (share, update, share),
+        ("SELECT * FROM parent ORDER BY id LIMIT 1 FOR UPDATE", share, "UPDATE parent SET n = 1 WHERE id = 2"),
+        (update, share, "SELECT 1 / (id - 1) FROM (SELECT id FROM parent LIMIT 2 FOR UPDATE SKIP LOCKED) free"),
+        (
+            delete,
+            "INSERT INTO parent VALUES (1) ON CONFLICT DO NOTHING",
+            "INSERT INTO parent VALUES (2) ON CONFLICT DO NOTHING",
+        ),
+        ("DELETE FROM child WHERE parent = 3", "DELETE FROM parent WHERE id = 3", delete),
+        ("LOCK parents", update, "SELECT * FROM parents"),
+        ("SELECT 1 FROM pg_advisory_xact_lock(8)", "SELECT count(*) FROM (SELECT pg_advisory_lock(8)) l", update),
+        ("WITH l AS (SELECT pg_advisory_xact_lock(9)) SELECT id FROM parent, l", "SELECT pg_advisory_lock(9)", update),
         (reference, delete, reference),
         (delete, reference, "INSERT INTO child VALUES (2)"),
         ("INSERT INTO parent VALUES (4)", "INSERT INTO parent VALUES (4)", "INSERT INTO parent VALUES (5)"),

@@ -47,7 +47,9 @@ async fn compare_with_postgres(scripts: Vec<Script>) {
                 assert!(made.iter().all(|answer| !answer.starts_with("error")), "{made:?}");
             }
             for (at, message) in messages.iter().enumerate() {
-                let (ours, theirs) = (ours.exchange(message), theirs.exchange(message));
+                let (mut ours, theirs) = (ours.exchange(message), theirs.exchange(message));
+                // PostgreSQL has all isolation levels. `locks` tests this warning.
+                ours.retain(|response| !response.starts_with("warning 01000 isolation level"));
                 if ours != theirs {
                     let sent = String::from_utf8_lossy(message).replace(|c: char| c.is_control(), " ");
                     wrong.push(format!(

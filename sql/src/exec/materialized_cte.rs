@@ -10,7 +10,7 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::Session;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::datasource::{TableProvider, TableType, provider_as_source};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -41,6 +41,8 @@ pub(crate) const MATERIALIZE_MARKER: &str = "\u{1}once";
 
 /// Makes each CTE with [`MATERIALIZE_MARKER`] in its name run only once, so that all its readers share the rows. A CTE
 /// that refers to an outer query is skipped: `runs_alone` must return false for it.
+///
+/// Subqueries with side effects are materialized too, so that the optimizer cannot remove their unread columns.
 pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -> Result<bool>) -> Result<LogicalPlan> {
     // Searching a plan is much cheaper than rewriting it.
     let found = plan.apply_with_subqueries(|node| {
@@ -56,7 +58,7 @@ pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -
             _ => return Ok(Transformed::no(node)),
         };
         let name = of.alias.table();
-        let rows = match known.get(name) {
+        let rows = match known.get(name).filter(|_| name.contains(MATERIALIZE_MARKER)) {
             Some(rows) => rows.clone(),
             None => {
                 let rows = materialize_plan(materialize_ctes(of.input.as_ref().clone(), runs_alone)?, name)?;
@@ -71,9 +73,31 @@ pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -
 
 fn as_marked_cte(node: &LogicalPlan) -> Option<&SubqueryAlias> {
     match node {
-        LogicalPlan::SubqueryAlias(of) if of.alias.table().contains(MATERIALIZE_MARKER) => Some(of),
+        LogicalPlan::SubqueryAlias(of)
+            if of.alias.table().contains(MATERIALIZE_MARKER) || has_side_effects(&of.input) =>
+        {
+            Some(of)
+        }
         _ => None,
     }
+}
+
+/// Returns whether the select list of a subquery has a call that must happen even if nothing reads its result.
+fn has_side_effects(plan: &LogicalPlan) -> bool {
+    let is_such_call =
+        |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_called_for_effect(call.name())));
+    match plan {
+        LogicalPlan::Projection(list) if list.expr.iter().any(|expr| expr.exists(is_such_call).unwrap_or(false)) => {
+            true
+        }
+        LogicalPlan::SubqueryAlias(_) => false,
+        _ => plan.inputs().into_iter().any(has_side_effects),
+    }
+}
+
+/// Returns whether programs call the function with this name for its effect rather than its result.
+pub(crate) fn is_called_for_effect(name: &str) -> bool {
+    name.contains("_advisory_") || matches!(name, "setval" | "pg_notify")
 }
 
 /// Rows that are computed once, on first use, together with their memory reservation.

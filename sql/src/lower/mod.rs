@@ -53,7 +53,7 @@ use sqlparser::ast::{
 
 use crate::catalogs::CatalogContext;
 use crate::exec::fill::FillSpec;
-use crate::exec::materialized_cte::MATERIALIZE_MARKER;
+use crate::exec::materialized_cte::{MATERIALIZE_MARKER, is_called_for_effect};
 use crate::tables::PlanContext;
 use crate::tables::names::{ResolvedNames, SESSION_SCOPE};
 use crate::tables::table::RelationTable;
@@ -333,20 +333,13 @@ fn is_recursive(query: &Query) -> bool {
 
 /// Returns whether a query may return different rows when it runs again.
 fn is_volatile(query: &Query) -> bool {
-    const NAMES: [&str; 10] = [
-        "nextval",
-        "setval",
-        "random",
-        "rand",
-        "sample",
-        "uuid",
-        "gen_random_uuid",
-        "clock_timestamp",
-        "timeofday",
-        "pg_sleep",
-    ];
+    const NAMES: [&str; 9] =
+        ["nextval", "random", "rand", "sample", "uuid", "gen_random_uuid", "clock_timestamp", "timeofday", "pg_sleep"];
     let volatile = visit_expressions(query, |expr: &Expr| match expr {
-        Expr::Function(call) if expressions::function_name(call).is_some_and(|name| NAMES.contains(&name.as_str())) => {
+        Expr::Function(call)
+            if expressions::function_name(call)
+                .is_some_and(|name| NAMES.contains(&name.as_str()) || is_called_for_effect(&name)) =>
+        {
             ControlFlow::Break(())
         }
         _ => ControlFlow::Continue(()),

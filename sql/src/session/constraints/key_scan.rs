@@ -5,12 +5,14 @@ use std::sync::Arc;
 use datafusion::arrow::array::{BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
 use futures::{StreamExt, TryStreamExt};
+use model::lock::{Lock, LockMode, LockTarget};
 use model::property::IndexKey;
 use model::scan::{ColumnFilter, KeyedRequest, Order, Output, RowStream, RowsRequest, ScanRequest, Series};
-use model::write::Overlay;
+use model::write::{Overlay, UNCOMMITTED_ROW_ID};
 use model::{ColumnId, Error, Result, SqlState, TimeRange, Value, feature_level};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};
+use super::rows::row_ids;
 use crate::catalogs::latest_catalog;
 use crate::session::Session;
 use crate::tables::keys::LookupKey;
@@ -33,6 +35,16 @@ impl KeyConstraint {
     ) -> Result<KeyScan<'a>> {
         let columns = self.table.relation.columns.iter().map(|column| column.id).collect();
         self.scan(session, keys, columns, session.transaction.overlay(self.table.relation.suid)).await
+    }
+
+    /// Waits for the transactions that are changing the first rows with one of `keys`.
+    pub(super) async fn wait_for_writers(&self, session: &Session, keys: &KeySet) -> Result<()> {
+        let Some((rows, _)) = self.find_rows(session, keys).await?.next().await? else { return Ok(()) };
+        let ids = Arc::new(row_ids(&rows).iter().copied().filter(|id| *id < UNCOMMITTED_ROW_ID).collect::<Vec<_>>());
+        let lock = Lock { target: LockTarget::Rows(self.table.relation.suid), mode: LockMode::Shared, ids, read_at: 0 };
+        let grant = session.locks.acquire(&self.table, lock, session.locks.policy(true)).await?;
+        session.locks.release_since(grant.number).await;
+        Ok(())
     }
 
     /// Searches the stored rows and `overlay` for `keys`, and reads only `columns`.

@@ -236,7 +236,12 @@ impl KeyTracker {
         if kind != CheckKind::Restricted {
             keys = self.select_keys(session, &parent, &keys, |rows| rows == 0).await?;
         }
-        match self.select_keys(session, &constraint, &keys, |rows| rows > 0).await? {
+        keys = self.select_keys(session, &constraint, &keys, |rows| rows > 0).await?;
+        if kind != CheckKind::AddedChild && !keys.is_empty() {
+            Box::pin(constraint.wait_for_writers(session, &keys)).await?;
+            keys = self.select_keys(session, &constraint, &keys, |rows| rows > 0).await?;
+        }
+        match keys {
             orphans if orphans.is_empty() => Ok(()),
             orphans if kind == CheckKind::AddedChild => Err(missing_parent(&constraint, &parent, &orphans)),
             orphans => Err(remaining_child(&constraint, &parent, &orphans)),

@@ -127,7 +127,7 @@ async fn lock_from_items(
 async fn find_plain_table(session: &Session, factor: &TableFactor, query: &Query) -> Result<Option<PlainTable>> {
     let TableFactor::Table { name, args: None, .. } = factor else { return Ok(None) };
     let names = names::resolve(session.plane(), query, &session.plan_context()).await?;
-    Ok(match names.get(&session.database, &build::fold_name_parts(name)) {
+    Ok(match names.get(names::SESSION_SCOPE, &build::fold_name_parts(name)) {
         Some(ResolvedTable::Relation(database, relation)) => PlainTable::new(database, relation),
         _ => None,
     })
@@ -142,15 +142,8 @@ fn list_factors(item: &TableWithJoins) -> Vec<&TableFactor> {
     nested.collect()
 }
 
-/// Locks all plain tables that a query reads.
 async fn lock_whole_tables(session: &Session, query: &Query, options: LockOptions) -> Result<()> {
-    let mut tables: Vec<_> =
-        names::resolve(session.plane(), query, &session.plan_context()).await?.plain_tables().collect();
-    tables.sort_by_key(|table| table.relation.suid);
-    for table in tables {
-        session.locks.lock_table(&table, options.mode, options.nonblock != Some(NonBlock::Nowait)).await?;
-    }
-    Ok(())
+    session.lock_tables_of(query, options.mode, options.nonblock != Some(NonBlock::Nowait)).await
 }
 
 /// A query whose last columns are the row ids of `tables`.

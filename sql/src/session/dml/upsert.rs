@@ -190,7 +190,12 @@ impl<'a> Upsert<'a> {
     ) -> Result<Decision> {
         let (mut taken, mut inserted) = (HashSet::new(), Vec::new());
         for (index, (arbiter, set)) in self.arbiters.iter().zip(sets).enumerate() {
-            taken.extend(find_existing(session, arbiter, set).await?.hashes.iter().map(|hash| (index, *hash)));
+            let (existing, first_lock) = (find_existing(session, arbiter, set).await?, session.locks.next_number());
+            // Wait for the transactions that are removing these keys.
+            session.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Shared, &existing.hashes).await?;
+            let remaining = find_existing(session, arbiter, &existing).await?;
+            session.locks.release_since(first_lock).await;
+            taken.extend(remaining.hashes.iter().map(|hash| (index, *hash)));
         }
         for row in 0..proposed.num_rows() {
             let keys = hashes.iter().enumerate().filter_map(|(index, hashes)| Some((index, hashes[row]?)));

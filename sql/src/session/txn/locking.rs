@@ -5,12 +5,14 @@ use model::lock::LockMode;
 use model::schema::Relation;
 use model::write::{Effect, WriteBatch};
 use model::{Result, SqlState, Suid, error, fail};
+use sqlparser::ast::Query;
 
 use crate::locks::PlainTable;
 use crate::session::constraints::CheckTime;
 use crate::session::constraints::keys::KeyConstraint;
 use crate::session::resolve::{self, ResolvedObject};
 use crate::session::{Outcome, Parameter, PreparedStatement, Session, TransactionStatus};
+use crate::tables::names;
 use syntax::statement::{LockTables, Statement, TableName};
 
 /// The most attempts at a write whose locks keep getting lost.
@@ -57,16 +59,32 @@ impl Session {
         Ok(())
     }
 
-    /// Runs LOCK TABLE. It has no effect on views and time series.
+    /// Locks all plain tables that a query reads.
+    pub(in crate::session) async fn lock_tables_of(&self, query: &Query, mode: LockMode, waits: bool) -> Result<()> {
+        let mut has_new_locks = true;
+        // A name may stand for another table after a wait.
+        while std::mem::take(&mut has_new_locks) {
+            let mut tables: Vec<_> =
+                names::resolve(self.plane(), query, &self.plan_context()).await?.plain_tables().collect();
+            tables.sort_by_key(|table| table.relation.suid);
+            for table in tables {
+                has_new_locks |= self.locks.lock_table(&table, mode, waits).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs LOCK TABLE. A view stands for its tables, and time series are not locked.
     pub(in crate::session) async fn lock_tables(&mut self, statement: &LockTables) -> Result<String> {
         if !self.transaction.is_open() {
             self.warn("25P01", "LOCK TABLE can only be used in transaction blocks");
         }
         for name in &statement.tables {
-            match statement.mode {
-                Some(mode) => self.lock_by_name(name, mode, !statement.nowait).await?,
-                None => resolve::table(self.plane(), &self.name_scope(), name).await?,
-            };
+            resolve::table(self.plane(), &self.name_scope(), name).await?;
+            if let Some(mode) = statement.mode {
+                let query = self.table_query(name, None).await?;
+                Box::pin(self.lock_tables_of(&query, mode, !statement.nowait)).await?;
+            }
         }
         Ok("LOCK TABLE".to_owned())
     }

@@ -69,6 +69,7 @@ fn print(statement: &Statement) -> String {
             format!("explain(analyze={analyze}, verbose={verbose}, json={json}) {}", print(statement))
         }
         Statement::Insert(insert) => print_insert(insert),
+        Statement::Compound(compound) if compound.common_tables.is_empty() => print(&compound.body),
         Statement::Modify(modification) => print_modification(modification),
         Statement::Copy(copy) => {
             let query = or_none(copy.query.as_ref());
