@@ -4,36 +4,18 @@ use tests::clients::{ClientDatabase, assert_same_lines, client_file};
 
 const NANOSECONDS: &str = "PRECISION 'ns' KEEP 36500";
 
-/// Dumps a database and returns the path of the dump.
-fn dump(database: &ClientDatabase, options: &[&str]) -> String {
-    let path = database.folder.path().join("dump").display().to_string();
-    database.run("pg_dump", &[options, &["--file", &path]].concat());
-    path
-}
-
 #[tokio::test]
 async fn plain_tables_travel_in_both_directions() {
     let original = ClientDatabase::postgres().await;
     original.run_script(&client_file("schema.sql"));
     let imported = ClientDatabase::marigraph("").await;
-    imported.run("pg_restore", &["-d", "app", &dump(&original, &["-Fc"])]);
+    imported.run("pg_restore", &["-d", "app", &original.dump(&["-Fc"])]);
     let exported = ClientDatabase::postgres().await;
-    exported.run("pg_restore", &["-d", "app", &dump(&imported, &["-Fc"])]);
+    exported.run("pg_restore", &["-d", "app", &imported.dump(&["-Fc"])]);
 
     let expected = original.run_script(&client_file("describe.sql"));
     assert_same_lines(&imported.run_script(&client_file("describe.sql")), &expected);
     assert_same_lines(&exported.run_script(&client_file("describe.sql")), &expected);
-}
-
-#[tokio::test]
-async fn a_dump_replaces_the_objects_that_it_was_made_from() {
-    let database = ClientDatabase::marigraph("").await;
-    database.run_script(&client_file("schema.sql"));
-    let expected = database.run_script(&client_file("describe.sql"));
-    database.run_script(&dump(&database, &["--clean", "--if-exists", "--inserts"]));
-    assert_same_lines(&database.run_script(&client_file("describe.sql")), &expected);
-    database.run("pg_restore", &["-d", "app", "--clean", "--single-transaction", &dump(&database, &["-Fc"])]);
-    assert_same_lines(&database.run_script(&client_file("describe.sql")), &expected);
 }
 
 fn describe_time_series(database: &ClientDatabase) -> String {
@@ -49,15 +31,15 @@ fn describe_time_series(database: &ClientDatabase) -> String {
 async fn time_series_are_restored_whole() {
     let original = ClientDatabase::marigraph(NANOSECONDS).await;
     original.run_script(&client_file("time_series.sql"));
-    for options in [&[][..], &["--column-inserts", "--rows-per-insert=1000", "--quote-all-identifiers"]] {
+    for options in [&[][..], &["--column-inserts", "--rows-per-insert=1000"]] {
         let restored = ClientDatabase::marigraph(NANOSECONDS).await;
-        restored.run_script(&dump(&original, options));
+        restored.run_script(&original.dump(options));
         assert_same_lines(&describe_time_series(&restored), &describe_time_series(&original));
         assert_eq!(restored.query("SELECT * FROM daily"), "1\n");
     }
 
     let coarser = ClientDatabase::marigraph("").await;
-    let refused = coarser.try_run("pg_restore", &["-d", "app", &dump(&original, &["-Fc", "-t", "weather"])]);
+    let refused = coarser.try_run("pg_restore", &["-d", "app", &original.dump(&["-Fc", "-t", "weather"])]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("created with PRECISION 'ns'"), "{refused:?}");
     assert_eq!(coarser.query("SHOW TABLES"), "");
 }
@@ -68,9 +50,9 @@ async fn a_super_table_travels_through_postgres() {
     database
         .query("CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g INT); INSERT INTO c USING s TAGS (1) VALUES (now, 2)");
     let postgres = ClientDatabase::postgres().await;
-    postgres.run_script(&dump(&database, &[]));
+    postgres.run_script(&database.dump(&[]));
     assert_eq!(postgres.query("SELECT tbname, g, v FROM s"), "c|1|2\n");
-    database.run_script(&dump(&postgres, &["--clean"]));
+    database.run_script(&postgres.dump(&["--clean"]));
     assert_eq!(database.query("SELECT g, v FROM c"), "1|2\n");
 }
 

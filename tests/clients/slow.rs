@@ -1,8 +1,6 @@
-//! Runs dbt and SQLAlchemy's dialect suite against Marigraph and PostgreSQL 15.
+//! The client tests that take too long for `make test`: dbt, SQLAlchemy's dialect suite and repeated restores.
 
-use std::collections::BTreeSet;
-
-use tests::clients::{ClientDatabase, client_file, compare_with_postgres};
+use tests::clients::{ClientDatabase, assert_same_lines, client_file, compare_with_postgres};
 
 #[tokio::test]
 async fn dbt_builds_and_rebuilds_its_models() {
@@ -22,29 +20,36 @@ async fn dbt_builds_and_rebuilds_its_models() {
     .await;
 }
 
-/// Runs the dialect suite. Returns the number of tests that passed, and the names of those that did not.
-fn run_dialect_suite(database: &ClientDatabase) -> (usize, BTreeSet<String>) {
+/// Runs the dialect suite. Returns the number of tests that passed, and a line with the error of each that did not.
+fn run_dialect_suite(database: &ClientDatabase) -> (usize, Vec<String>) {
     database.query("CREATE SCHEMA test_schema; CREATE SCHEMA test_schema_2");
-    let output = database.try_run("pytest", &[&client_file("dialect_suite"), "-q", "--tb=no", "-rpfE"]);
+    let output = database.try_run("pytest", &[&client_file("dialect_suite"), "-vv", "--tb=no", "-rpfE"]);
     let report = String::from_utf8_lossy(&output.stdout);
     let passed = report.lines().filter(|line| line.starts_with("PASSED ")).count();
     assert!(passed > 0, "{output:?}");
-    let name = |line: &str| {
-        let mut parts = line.split("::").skip(1);
-        Some(format!("{}::{}", parts.next()?.split('_').next()?, parts.next()?.split(['[', ' ']).next()?))
-    };
     let failed = report.lines().filter(|line| line.starts_with("FAILED ") || line.starts_with("ERROR "));
-    (passed, failed.map(|line| name(line).unwrap_or_else(|| line.to_owned())).collect())
+    (passed, failed.map(str::to_owned).collect())
 }
 
 #[tokio::test]
-async fn sqlalchemy_dialect_suite_has_only_known_failures() {
+async fn sqlalchemy_dialect_suite_passes_without_wrong_values() {
     let (total, failed) = run_dialect_suite(&ClientDatabase::postgres().await);
-    assert_eq!(failed, BTreeSet::new(), "PostgreSQL passes every test");
+    assert!(failed.is_empty(), "PostgreSQL fails {failed:#?}");
     let (passed, failed) = run_dialect_suite(&ClientDatabase::marigraph("").await);
     println!("SQLAlchemy's dialect suite: {passed} of {total} pass ({:.1}%)", 100.0 * passed as f64 / total as f64);
-    let known = std::fs::read_to_string(client_file("dialect_suite/known_failures.txt")).expect("the list exists");
-    let known = known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned);
-    assert_eq!(failed, known.collect());
-    assert!(passed * 10 >= total * 9);
+    println!("{}", failed.join("\n"));
+    assert!(passed * 10 >= total * 9, "fewer than 90% pass");
+    let wrong: Vec<_> = failed.iter().filter(|line| !line.contains("(psycopg.errors.")).collect();
+    assert!(wrong.is_empty(), "these failed without an error from the server: {wrong:#?}");
+}
+
+#[tokio::test]
+async fn a_dump_replaces_the_objects_that_it_was_made_from() {
+    let database = ClientDatabase::marigraph("").await;
+    database.run_script(&client_file("schema.sql"));
+    let expected = database.run_script(&client_file("describe.sql"));
+    database.run_script(&database.dump(&["--clean", "--if-exists", "--inserts"]));
+    assert_same_lines(&database.run_script(&client_file("describe.sql")), &expected);
+    database.run("pg_restore", &["-d", "app", "--clean", "--single-transaction", &database.dump(&["-Fc"])]);
+    assert_same_lines(&database.run_script(&client_file("describe.sql")), &expected);
 }

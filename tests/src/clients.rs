@@ -58,6 +58,13 @@ impl ClientDatabase {
         printed.into_owned()
     }
 
+    /// Dumps the database and returns the path of the dump.
+    pub fn dump(&self, options: &[&str]) -> String {
+        let path = self.folder.path().join("dump").display().to_string();
+        self.run("pg_dump", &[options, &["--file", &path]].concat());
+        path
+    }
+
     /// Runs statements with psql, and returns their rows.
     pub fn query(&self, sql: &str) -> String {
         self.run("psql", &["-XqAt", "-c", sql])
