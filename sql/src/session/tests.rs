@@ -42,5 +42,9 @@ async fn old_feature_level_downgrades_column_types() {
         let parsed = session.parse("CREATE TABLE badges (id uuid)").expect("valid syntax").remove(0);
         let refusal = session.run_once(parsed).await.err().map(|error| error.state());
         assert_eq!(refusal, Some(model::SqlState::FeatureNotSupported));
+        let parsed =
+            session.parse("CREATE TEMP TABLE scratch AS SELECT 1 AS n WITH NO DATA").expect("valid syntax").remove(0);
+        session.run_once(parsed).await.expect("version 0.2.0 accepts it");
+        assert!(session.take_notices().iter().any(|notice| notice.message.starts_with("TEMPORARY is ignored")));
     }
 }

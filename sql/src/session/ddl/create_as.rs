@@ -12,6 +12,7 @@ use model::{ColumnId, DataType, Result, error};
 
 use crate::session::dml::bulk_write::group_by_database;
 use crate::session::dml::insert::InsertTables;
+use crate::session::objects;
 use crate::session::{Session, resolve};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::DisplayScale;
@@ -22,7 +23,11 @@ impl Session {
     pub(in crate::session) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
         let CreateTableAs { mut create, names, query, no_data: empty } = of;
         let done = "CREATE TABLE AS".to_owned();
-        crate::session::objects::place_table(self, &mut create).await?;
+        if create.temporary && !objects::is_supported(self, &*resolve::database(self.plane(), &self.database).await?) {
+            create.temporary = false;
+            self.warn("01000", "TEMPORARY is ignored until all dnodes are upgraded: drop the table when you are done");
+        }
+        objects::place_table(self, &mut create).await?;
         if self.skip_if_exists(&create.table, create.if_not_exists).await? {
             return Ok(done);
         }

@@ -320,7 +320,7 @@ fn check_name_free(database: &Database, stored: &str) -> Result<()> {
 }
 
 /// Returns whether all dnodes, and those of a partner cluster, support schemas and sequences.
-fn is_supported(session: &Session, database: &Database) -> bool {
+pub(super) fn is_supported(session: &Session, database: &Database) -> bool {
     session.plane().catalog().database_level(database.id) >= feature_level::SCHEMAS
 }
 

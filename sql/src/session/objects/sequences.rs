@@ -91,9 +91,13 @@ pub(super) fn restart(session: &Session, database: &Database, sequence: &Sequenc
 }
 
 /// Restarts the sequences that the columns of these tables own.
-pub(in crate::session) async fn restart_owned(session: &Session, tables: &[TableName]) -> Result<()> {
+pub(in crate::session) async fn restart_owned(session: &mut Session, tables: &[TableName]) -> Result<()> {
     for name in tables {
         let found = resolve::table(session.plane(), &session.name_scope(), name).await?;
+        if !super::is_supported(session, &found.database) {
+            session.warn("01000", "RESTART IDENTITY is ignored until all dnodes are upgraded");
+            continue;
+        }
         let mut owned = found.database.sequences_owned_by(found.relation()?);
         owned.try_for_each(|sequence| restart(session, &found.database, sequence, sequence.options.start))?;
     }

@@ -34,6 +34,16 @@ impl TemporarySchema {
         self.on_commit.extend(action.filter(|action| *action != OnCommit::PreserveRows).map(|action| (table, action)));
     }
 
+    /// Returns whether COMMIT empties or drops a table.
+    pub(in crate::session) fn is_cleared_on_commit(&self, table: Suid) -> bool {
+        self.on_commit.iter().any(|(suid, _)| *suid == table)
+    }
+
+    /// Returns whether a table has ON COMMIT DELETE ROWS.
+    pub(in crate::session) fn is_emptied_on_commit(&self, table: Suid) -> bool {
+        self.on_commit.contains(&(table, OnCommit::DeleteRows))
+    }
+
     /// Returns whether any table has an ON COMMIT action.
     pub(in crate::session) fn has_commit_actions(&self) -> bool {
         !self.on_commit.is_empty()

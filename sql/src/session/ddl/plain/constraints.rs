@@ -186,6 +186,9 @@ impl TableEditor<'_> {
         validated: bool,
     ) -> Result<()> {
         let parent = self.lock_parent(&reference).await?;
+        if self.session.temporary.is_emptied_on_commit(parent.suid) && !self.is_cleared_on_commit {
+            fail!(FeatureNotSupported, "a table that keeps its rows cannot reference one with ON COMMIT DELETE ROWS");
+        }
         if let Some(away) = [&self.table, &parent].into_iter().find(|table| !table.is_at_home()) {
             return Err(error!(FeatureNotSupported, "table \"{}\" cannot be part of a foreign key", away.name)
                 .with_detail("It was created by an earlier release, or with placement = 'spread'.")

@@ -11,7 +11,7 @@ use model::{DatabaseId, Result, SqlState};
 
 use super::{TableEditor, with_explicit_properties};
 use crate::session::{Session, resolve};
-use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, TableName};
+use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, OnCommit, TableName};
 
 /// Returns the series name for a new table, or `None` if the table cannot have properties.
 pub(in crate::session::ddl) fn choose_series(
@@ -46,6 +46,7 @@ pub(in crate::session::ddl) async fn create_table(
         ..Relation::new(placed_name(&name), RelationKind::Plain)
     };
     let mut editor = TableEditor::new(session, Arc::clone(database), table);
+    editor.is_cleared_on_commit = create.on_commit.is_some_and(|action| action != OnCommit::PreserveRows);
     editor.check_table_name(&name.name)?;
     let with_defaults: Vec<_> = columns.iter().filter(|of| of.default.is_some()).map(|of| of.name.clone()).collect();
     let (mut columns, mut done) = (columns.into_iter(), 0);

@@ -38,6 +38,8 @@ pub(super) struct TableEditor<'a> {
     unchecked_constraints: BTreeSet<u32>,
     /// The columns that are new, have new values, or have become NOT NULL.
     unchecked_columns: BTreeSet<ColumnId>,
+    /// Whether COMMIT empties or drops the table.
+    is_cleared_on_commit: bool,
 }
 
 /// Locks a plain table exclusively, and returns its newest definition and database.
@@ -81,7 +83,17 @@ pub(super) fn check_editable(session: &Session, database: &Database, table: &Rel
 impl<'a> TableEditor<'a> {
     fn new(session: &'a mut Session, database: Arc<Database>, table: Relation) -> Self {
         let (related, unchecked_constraints, unchecked_columns) = Default::default();
-        Self { session, database, before: table.clone(), table, related, unchecked_constraints, unchecked_columns }
+        let is_cleared_on_commit = session.temporary.is_cleared_on_commit(table.suid);
+        Self {
+            is_cleared_on_commit,
+            session,
+            database,
+            before: table.clone(),
+            table,
+            related,
+            unchecked_constraints,
+            unchecked_columns,
+        }
     }
 
     /// Locks an existing table and starts to edit it.
