@@ -244,7 +244,6 @@ mod tests {
         }
         for text in [
             "SELECT 1 INTO t",
-            "WITH a AS (DELETE FROM t RETURNING 1) SELECT * FROM a",
             "SELECT (SELECT pg_catalog.PG_TERMINATE_BACKEND(7))",
             "COPY (SELECT pg_cancel_backend(7)) TO STDOUT",
             "EXECUTE p(pg_cancel_backend(7))",
@@ -253,6 +252,7 @@ mod tests {
         ] {
             assert_eq!(classify(text, false), [Action::Immediate], "{text}");
         }
+        assert_eq!(classify("WITH a AS (DELETE FROM t RETURNING 1) SELECT * FROM a", false), [Action::WriteRows]);
     }
 
     #[test]
