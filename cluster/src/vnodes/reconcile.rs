@@ -336,7 +336,9 @@ impl VnodeManager {
         let mut seen: BTreeMap<DatabaseId, Arc<Database>> = BTreeMap::new();
         loop {
             let now: (Vec<VgroupAssignment>, Vec<FsyncPolicy>) = {
-                let catalog = catalog.borrow_and_update();
+                // The borrow is a read lock and must end here: `update_caller` reads the catalog too, and would
+                // deadlock with a writer that arrives in between.
+                let catalog = Arc::clone(&catalog.borrow_and_update());
                 if level.replace(catalog.level) != Some(catalog.level) {
                     self.context.update_caller();
                 }
