@@ -18,6 +18,10 @@
 //! nearly caught up, the gate closes again. The next acknowledged write is then on both A and B, as are all entries
 //! before it.
 //!
+//! Whether the gate is open or closed, W receives no entry before A has stored it under the fsync policy. Raft lets a
+//! leader send an entry while it is still writing it. If A then lost power, only W would have the entry, and would
+//! never vote for A again.
+//!
 //! While the gate is closed, W periodically receives the entries that all replicas have. Otherwise it would be so far
 //! behind when it is needed that writes would wait for it, and the leader could not purge its log.
 
@@ -34,6 +38,9 @@ use super::types::Types;
 
 /// The interval between checks of whether entries may be sent to a witness.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The interval between checks while only the leader's own write is missing. A commit may be waiting, so it is short.
+const OWN_WRITE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The interval at which a witness (a voter without rows) is sent log entries while the data replicas form a quorum
 /// without it.
@@ -68,6 +75,12 @@ impl LeaderView {
             matched: matched.filter_map(|(replica, id)| Some((*replica, id.as_ref()?.index))).collect(),
             contact_ages: quiescence.contact_ages(metrics),
         })
+    }
+
+    /// Returns whether `replica` is a voter that has not yet stored the entry at `index`.
+    fn voter_lacks(&self, replica: u64, index: u64) -> bool {
+        self.configs.iter().any(|voters| voters.contains(&replica))
+            && self.matched.get(&replica).copied().unwrap_or(0) < index
     }
 }
 
@@ -146,8 +159,8 @@ impl WitnessGate {
         let _ = self.view_source.set(look);
     }
 
-    /// Waits until the log entries up to index `last` may be sent to the witness. That is allowed once the healthy data
-    /// replicas have them, or when a quorum needs the witness.
+    /// Waits until the log entries up to index `last` may be sent to the witness. That is allowed once the leader has
+    /// stored them, and either the healthy data replicas have them too or a quorum needs the witness.
     ///
     /// `told` is the time at which entries were last held back. Unless a quorum needs the witness, nothing is sent for
     /// [`CATCH_UP_INTERVAL`] after that time.
@@ -162,13 +175,17 @@ impl WitnessGate {
                 return;
             }
             let due = told.is_none_or(|told| told.elapsed() >= CATCH_UP_INTERVAL);
-            match self.view_source.get().and_then(|look| look()).map(|view| self.compute_limit(&view, Instant::now())) {
-                Some(SendLimit::Unlimited) => return,
-                Some(SendLimit::UpTo(limit)) if due && last <= limit => return,
+            let view = self.view_source.get().and_then(|look| look());
+            let stored = view.as_ref().is_some_and(|view| !view.voter_lacks(self.own_replica, last));
+            let mut pause = POLL_INTERVAL;
+            match view.map(|view| self.compute_limit(&view, Instant::now())) {
+                Some(SendLimit::Unlimited) if stored => return,
+                Some(SendLimit::Unlimited) => pause = OWN_WRITE_POLL_INTERVAL,
+                Some(SendLimit::UpTo(limit)) if due && stored && last <= limit => return,
                 Some(SendLimit::UpTo(_)) if due => *told = Some(Instant::now()),
                 _ => {}
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -217,6 +234,7 @@ impl ProgressWatch {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use model::catalog::Replica;
 
     use super::*;
@@ -266,6 +284,18 @@ mod tests {
         let next = |view: LeaderView| LeaderView { term: 2, ..view };
         assert_eq!(at(900_100, &next(view(7_003, &[(2, 0, 10_000)]))), SendLimit::UpTo(0));
         assert_eq!(at(900_300, &next(view(7_003, &[(2, 0, 10_000)]))), SendLimit::Unlimited);
+    }
+
+    #[tokio::test]
+    async fn witness_receives_no_entry_before_the_leader_has_stored_it() {
+        for follower in [(2, 10, 5), (2, 0, 10_000)] {
+            let gate = WitnessGate::new(1, GateTimeouts { first_response: Duration::ZERO, ..TIMEOUTS });
+            gate.set_view_source(Box::new(move || Some(view(10, &[(1, 9, 0), follower]))));
+            for (index, expected) in [(9, true), (10, false)] {
+                let sent = gate.wait_until_sendable(index, &mut None).now_or_never();
+                assert_eq!(sent.is_some(), expected, "entry {index}, follower {follower:?}");
+            }
+        }
     }
 
     #[test]
