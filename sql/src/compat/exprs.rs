@@ -43,7 +43,8 @@ pub(super) fn rewrite(expr: &mut Expr) {
         }
         Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => rewrite_any(left, right, false),
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => rewrite_any(left, right, true),
-        Expr::AnyOp { left, compare_op, right, .. } => expand_comparison(left, compare_op, right, BinaryOperator::Or),
+        Expr::AnyOp { left, compare_op, right, .. } => expand_comparison(left, compare_op, right, BinaryOperator::Or)
+            .or_else(|| rewrite_any_as_not_all(left, compare_op, right)),
         Expr::AllOp { left, compare_op, right } => expand_comparison(left, compare_op, right, BinaryOperator::And),
         Expr::Like { .. } | Expr::ILike { .. } if expand_like_patterns(expr).is_some() => expand_like_patterns(expr),
         Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
@@ -233,6 +234,21 @@ fn rewrite_any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr>
     }
     let any = call("pg_any", vec![*expr, right]);
     Some(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(any) } } else { any })
+}
+
+/// Rewrites `x < ANY(array)` to `NOT (x >= ALL(array))`, because DataFusion's ANY ignores NULL elements.
+fn rewrite_any_as_not_all(left: &mut Expr, op: &BinaryOperator, right: &mut Expr) -> Option<Expr> {
+    let compare_op = match op {
+        _ if matches!(right, Expr::Subquery(_)) => return None,
+        BinaryOperator::Lt => BinaryOperator::GtEq,
+        BinaryOperator::LtEq => BinaryOperator::Gt,
+        BinaryOperator::Gt => BinaryOperator::LtEq,
+        BinaryOperator::GtEq => BinaryOperator::Lt,
+        BinaryOperator::NotEq => BinaryOperator::Eq,
+        _ => return None,
+    };
+    let all = Expr::AllOp { left: Box::new(take(left)), compare_op, right: Box::new(take(right)) };
+    Some(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(all) })
 }
 
 /// Flattens a possibly nested `ARRAY[…]` expression into the list of its innermost elements.
