@@ -23,8 +23,9 @@ impl Session {
     pub(in crate::session) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
         let CreateTableAs { mut create, names, query, no_data: empty } = of;
         let done = "CREATE TABLE AS".to_owned();
-        if create.temporary && !objects::is_supported(self, &*resolve::database(self.plane(), &self.database).await?) {
-            create.temporary = false;
+        let is_temporary = create.table.qualifier == [model::namespace::TEMPORARY_ALIAS];
+        if is_temporary && !objects::is_supported(self, &*resolve::database(self.plane(), &self.database).await?) {
+            create.table.qualifier.clear();
             self.warn("01000", "TEMPORARY is ignored until all dnodes are upgraded: drop the table when you are done");
         }
         objects::place_table(self, &mut create).await?;
