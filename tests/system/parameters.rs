@@ -95,7 +95,7 @@ async fn parameter_types_are_inferred_from_casts() {
 /// The columns of the table `w`, with their types in Marigraph and in PostgreSQL.
 const COLUMNS: [(&str, &str, &str); 8] = [
     ("d", "DOUBLE", "FLOAT8"),
-    ("f", "FLOAT", "REAL"),
+    ("f", "REAL", "REAL"),
     ("n", "DECIMAL(10, 2)", "NUMERIC(10, 2)"),
     ("i", "INT", "INT4"),
     ("s", "SMALLINT", "INT2"),

@@ -169,17 +169,13 @@ async fn bulk_primary_key_check_uses_little_memory() {
 }
 
 #[tokio::test]
-async fn timestamp_rounding_is_reported() {
+async fn microseconds_are_kept_without_a_warning() {
     let (_folder, server, client) = start_server().await;
-    client.batch_execute("CREATE DATABASE fine PRECISION 'us'").await.expect("made");
-    let told = |database: &str| {
-        let answers =
-            RawClient::connect(server.port, database).query("CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMP)");
-        answers.into_iter().find(|answer| answer.starts_with("warning"))
-    };
-    let notice = told("postgres").expect("it is told");
-    assert!(notice.contains("\"at\" stores milliseconds"), "{notice}");
-    assert_eq!(told("fine"), None);
+    let answers =
+        RawClient::connect(server.port, "postgres").query("CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMP)");
+    assert!(!answers.iter().any(|answer| answer.starts_with("warning")), "{answers:?}");
+    client.batch_execute("INSERT INTO t VALUES (1, '2024-04-01 12:00:00.123456')").await.expect("a row is inserted");
+    assert_eq!(column(&client, "SELECT to_char(at, 'US') FROM t").await, ["123456"]);
 }
 
 #[tokio::test]

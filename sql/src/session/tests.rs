@@ -39,6 +39,7 @@ async fn old_feature_level_downgrades_column_types() {
         let rooms = &catalog.database("house").expect("it is there").relations["rooms"];
         let made: Vec<_> = rooms.columns.iter().map(|column| column.data_type).collect();
         assert_eq!(made, [types, [DataType::Timestamp, DataType::Varchar(3)]].concat(), "at level {level}");
+        assert!(session.take_notices().iter().any(|notice| notice.message.contains("\"at\" stores milliseconds")));
         let parsed = session.parse("CREATE TABLE badges (id uuid)").expect("valid syntax").remove(0);
         let refusal = session.run_once(parsed).await.err().map(|error| error.state());
         assert_eq!(refusal, Some(model::SqlState::FeatureNotSupported));
