@@ -327,9 +327,10 @@ impl GroupLog {
                 None => {
                     let serial = core.append(&records);
                     let group = Arc::clone(&self.group);
-                    let pushed = self.shared.push(Op::Append { group, serial, records, policy, permits, done });
+                    let pushed = self.shared.push_quietly(Op::Append { group, serial, records, policy, permits, done });
                     drop(core);
                     fail_if_rejected(pushed);
+                    self.shared.write_or_wake();
                     None
                 }
             }

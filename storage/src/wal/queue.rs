@@ -1,8 +1,8 @@
 //! The bounded queue between the log's callers and its writer, and the state that both share.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use model::VgroupId;
@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::group::Group;
 use super::segment::Segment;
 use super::types::{Completion, Position, Record, WalSettings};
+use super::writer::SharedWriter;
 use crate::halt::Halt;
 
 /// An operation queued for the writer: a change to one group, or a request to sync or stop.
@@ -113,6 +114,8 @@ pub(crate) struct SharedState {
     pub(crate) dropped: Mutex<BTreeMap<VgroupId, u64>>,
     /// The payload bytes that are already written but still cached in memory.
     pub(crate) cached: AtomicUsize,
+    /// The writer, while it has a thread.
+    pub(crate) writer: OnceLock<Weak<SharedWriter>>,
 }
 
 impl std::fmt::Debug for SharedState {
@@ -137,6 +140,7 @@ impl SharedState {
             serial_base: sequence << RUN_SHIFT,
             dropped: Mutex::default(),
             cached: AtomicUsize::new(0),
+            writer: OnceLock::new(),
         }
     }
 
@@ -161,16 +165,35 @@ impl SharedState {
 
     /// Queues `op` for the writer. If the log has halted, returns `op` with the error.
     pub(crate) fn push(&self, op: Op) -> Result<(), (Op, Halt)> {
-        {
-            let mut queue = self.queue.lock();
-            if let Some(halt) = &queue.halted {
-                return Err((op, halt.clone()));
-            }
-            queue.ops.push_back(op);
+        self.push_quietly(op).map(|()| self.wake_writer())
+    }
+
+    /// Like [`Self::push`], but the caller must then call [`Self::write_or_wake`].
+    pub(crate) fn push_quietly(&self, op: Op) -> Result<(), (Op, Halt)> {
+        let mut queue = self.queue.lock();
+        if let Some(halt) = &queue.halted {
+            return Err((op, halt.clone()));
         }
+        queue.ops.push_back(op);
+        Ok(())
+    }
+
+    /// Writes the queued operation on this thread if that is quick, and otherwise wakes the writer thread.
+    pub(crate) fn write_or_wake(&self) {
+        if !self.writer.get().and_then(Weak::upgrade).is_some_and(|writer| writer.try_write_inline()) {
+            self.wake_writer();
+        }
+    }
+
+    fn wake_writer(&self) {
         self.filled.notify_one();
         self.filled_async.notify_one();
-        Ok(())
+    }
+
+    /// Takes the queued operation if it is the only one and satisfies `condition`.
+    pub(crate) fn take_single(&self, condition: impl FnOnce(&Op) -> bool) -> Option<Op> {
+        let ops = &mut self.queue.lock().ops;
+        if ops.len() == 1 && condition(&ops[0]) { ops.pop_front() } else { None }
     }
 
     /// Takes all queued operations without waiting.
@@ -178,10 +201,10 @@ impl SharedState {
         std::mem::take(&mut self.queue.lock().ops)
     }
 
-    /// Blocks until an operation is queued or the time `until` is reached.
+    /// Blocks until an operation is queued, the log halts, or the time `until` is reached.
     pub(crate) fn wait(&self, until: Option<Instant>) {
         let mut queue = self.queue.lock();
-        while queue.ops.is_empty() {
+        while queue.ops.is_empty() && queue.halted.is_none() {
             match until {
                 None => self.filled.wait(&mut queue),
                 Some(until) => {
@@ -202,6 +225,7 @@ impl SharedState {
             std::mem::take(&mut queue.ops)
         };
         self.capacity.close();
+        self.filled.notify_one();
         ops
     }
 

@@ -87,6 +87,8 @@ pub struct WalSettings {
     pub batch_bytes_max: usize,
     /// Whether the machine has stayed up since the log was written. If so, only the last unsynced write can be torn.
     pub same_boot: bool,
+    /// The size up to which the caller writes an unsynced append itself while the writer thread is idle.
+    pub inline_bytes_max: u32,
 }
 
 impl Default for WalSettings {
@@ -98,6 +100,7 @@ impl Default for WalSettings {
             cache_bytes_max: 64 << 20,
             batch_bytes_max: 8 << 20,
             same_boot: false,
+            inline_bytes_max: 16 << 10,
         }
     }
 }

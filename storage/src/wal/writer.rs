@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use model::VgroupId;
 use model::options::FsyncPolicy;
+use parking_lot::Mutex;
 
 use super::format::{
     BATCH_GROUPS_MAX, BatchRecord, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, put_record,
@@ -58,6 +59,11 @@ struct PendingBatch {
 /// cheaper.
 const ZEROS_AHEAD: usize = 1 << 20;
 
+/// The duration from which a write counts as slow, in milliseconds.
+const SLOW_WRITE_MS: u64 = 10;
+/// The time after a slow write for which callers do not write themselves, in milliseconds.
+const SLOW_WRITE_PAUSE_MS: u64 = 1000;
+
 /// The segment being written.
 struct ActiveSegment {
     segment: Arc<Segment>,
@@ -96,6 +102,10 @@ pub(crate) struct Writer {
     /// The earliest time at which a periodic sync is due for unsynced records.
     sync_due_ms: Option<u64>,
     release_wanted: bool,
+    /// Whether an append was left to the thread only because its disk blocks were not allocated.
+    allocation_wanted: bool,
+    /// The time before which all writes are left to the thread, because one was slow.
+    inline_from_ms: u64,
     stopped: bool,
     cache: VecDeque<CachedPayload>,
     cache_bytes: usize,
@@ -128,6 +138,8 @@ impl Writer {
             sync_wanted: false,
             sync_due_ms: None,
             release_wanted: false,
+            allocation_wanted: false,
+            inline_from_ms: 0,
             stopped: false,
             cache: VecDeque::new(),
             cache_bytes: 0,
@@ -141,11 +153,32 @@ impl Writer {
     /// from a monotonic clock. On an error, the log halts and all waiting callbacks fail.
     pub(crate) fn step(&mut self, now_ms: u64) -> Option<u64> {
         self.ops.append(&mut self.shared.take());
-        if let Err(halt) = self.process_queue(now_ms) {
+        let outcome = self.process_queue(now_ms);
+        self.halt_on_error(outcome);
+        self.sync_due_ms
+    }
+
+    fn halt_on_error(&mut self, outcome: Result<(), Halt>) {
+        if let Err(halt) = outcome {
             tracing::error!(%halt, "write-ahead log halted: this dnode cannot write until the log is reopened");
             self.fail(&halt);
         }
-        self.sync_due_ms
+    }
+
+    /// Returns whether `op` is a small append that needs no sync, no new timer, no new segment and no free disk space.
+    fn can_write_inline(&mut self, op: &Op, now_ms: u64) -> bool {
+        let Op::Append { permits: bytes, policy, .. } = op else { return false };
+        let needs_thread = match policy {
+            FsyncPolicy::Never => false,
+            FsyncPolicy::Every { period_ms } => self.sync_due_ms.is_none_or(|due| due > now_ms + u64::from(*period_ms)),
+            FsyncPolicy::Always => true,
+        };
+        if needs_thread || *bytes > self.shared.settings.inline_bytes_max || now_ms < self.inline_from_ms {
+            return false;
+        }
+        let end = self.active.end + u64::from(*bytes) + BatchRecord::record_bytes(1) as u64;
+        self.allocation_wanted = end > self.active.allocated.min(self.active.segment.length);
+        !self.allocation_wanted
     }
 
     /// Returns whether the writer has stopped permanently.
@@ -160,6 +193,9 @@ impl Writer {
         self.flush()?;
         if self.sync_wanted || self.sync_due_ms.is_some_and(|due| due <= now_ms) {
             self.sync()?;
+        }
+        if std::mem::take(&mut self.allocation_wanted) && !self.stopped {
+            self.allocate_ahead()?;
         }
         if self.release_wanted {
             self.release_segments()?;
@@ -523,17 +559,46 @@ fn new_segment(
     Ok(ActiveSegment { segment: Arc::new(segment), end, synced: end, allocated: free.allocated })
 }
 
-/// Runs `writer` until it stops. This is the body of the writer thread.
-pub(crate) fn run(mut writer: Writer) {
-    let started = Instant::now();
-    let now_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+/// A writer that its thread shares with the log's callers.
+pub(crate) struct SharedWriter {
+    writer: Mutex<Writer>,
+    started: Instant,
+}
+
+impl SharedWriter {
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Writes a queued append on the calling thread, which saves two thread switches. Returns whether it did.
+    pub(crate) fn try_write_inline(&self) -> bool {
+        let Some(mut writer) = self.writer.try_lock() else { return false };
+        let (shared, now_ms) = (Arc::clone(&writer.shared), self.now_ms());
+        let Some(op) = shared.take_single(|op| writer.can_write_inline(op, now_ms)) else { return false };
+        let outcome = writer.encode(op, now_ms).and_then(|()| writer.flush());
+        writer.halt_on_error(outcome);
+        if let end_ms = self.now_ms()
+            && end_ms >= now_ms + SLOW_WRITE_MS
+        {
+            writer.inline_from_ms = end_ms + SLOW_WRITE_PAUSE_MS;
+        }
+        true
+    }
+}
+
+/// Runs the writer on the current thread until it stops.
+pub(crate) fn run(writer: Writer) {
+    let state = Arc::clone(&writer.shared);
+    let shared = Arc::new(SharedWriter { writer: Mutex::new(writer), started: Instant::now() });
+    state.writer.get_or_init(|| Arc::downgrade(&shared));
     loop {
-        let due = writer.step(now_ms());
+        let mut writer = shared.writer.lock();
+        let due = writer.step(shared.now_ms());
         if writer.is_stopped() {
             return;
         }
-        let shared = Arc::clone(&writer.shared);
-        shared.wait(due.map(|due| started + Duration::from_millis(due)));
+        drop(writer);
+        state.wait(due.map(|due| shared.started + Duration::from_millis(due)));
     }
 }
 

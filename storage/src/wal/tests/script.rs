@@ -112,6 +112,7 @@ impl Runner {
             queue_bytes_max: key(args, "queue", 1 << 20)?,
             batch_bytes_max: key(args, "batch", 1 << 20)?,
             same_boot: key(args, "same_boot", false)?,
+            ..WalSettings::default()
         };
         self.close();
         let (wal, recovery, stepper) = Wal::open_stepped(Arc::new(self.files.clone()), self.settings.clone())?;

@@ -114,3 +114,27 @@ async fn writer_panic_fails_waiting_callers() {
     assert!(refused.is_err() || append(&log, record(2, 1), FsyncPolicy::Never).await.is_err());
     assert!(matches!(wal.close().await, Err(Halt::Disk { .. })));
 }
+
+#[tokio::test]
+async fn callers_write_only_small_unsynced_appends_themselves() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = Arc::new(RealFiles::new(directory.path()).unwrap());
+    let (wal, _) = Wal::open(files.clone(), WalSettings::default()).unwrap();
+    let (log, mut count) = (wal.group(VgroupId(2)).unwrap(), 0);
+    let mut is_written_inline = async |bytes, policy| {
+        let (sender, receiver) = oneshot::channel();
+        count += 1;
+        assert!(count < 100_000, "the writer thread made every write");
+        let done = |result: Result<(), Halt>| sender.send(result.map(|()| std::thread::current().id())).unwrap();
+        log.append(vec![record(count, bytes)], policy, Box::new(done)).await;
+        receiver.await.unwrap().unwrap() == std::thread::current().id()
+    };
+    while !is_written_inline(100, FsyncPolicy::Never).await {}
+    assert!(!is_written_inline(100, FsyncPolicy::Always).await);
+    assert!(!is_written_inline(100_000, FsyncPolicy::Never).await);
+    // The thread must start the timer.
+    assert!(!is_written_inline(100, FsyncPolicy::Every { period_ms: 1000 }).await);
+    wal.close().await.unwrap();
+    let (wal, _) = Wal::open(files, WalSettings::default()).unwrap();
+    assert_eq!(wal.group(VgroupId(2)).unwrap().state().last.unwrap().index, count);
+}
