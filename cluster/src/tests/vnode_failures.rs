@@ -123,7 +123,8 @@ async fn scan_of_dropped_database_blocks_nothing() {
     let node = start(&settings).await;
     let plane = node.plane();
     let (database, vgroup, relation) = create_meters(&*plane, "d", 1).await;
-    write(&*plane, database, rows(&relation, &["a", "b"], 0, 20_000)).await.expect("written");
+    // More rows than a scan reads ahead.
+    write(&*plane, database, rows(&relation, &["a", "b"], 0, 100_000)).await.expect("written");
     let mut cursor = scan(&*plane, &relation, vgroup).await;
     let mut read_rows = cursor.next().await.expect("some").expect("reads").num_rows();
     plane.change_catalog(CatalogChange::DropDatabase { database }).await.expect("dropped");
@@ -162,8 +163,10 @@ async fn write_without_quorum_times_out_with_40003() {
     write(&*cluster.plane(0), database, rows(&relation, &["a"], 0, 10)).await.expect("written");
     let leader = cluster.leader(vgroup).await;
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-    others.iter().for_each(|at| network.partition(&cluster.settings[*at].endpoint));
     let plane = cluster.plane(leader);
+    // The table was created through dnode 0, so the leader's catalog replica may not have it yet.
+    plane.refresh().await.expect("the current catalog");
+    others.iter().for_each(|at| network.partition(&cluster.settings[*at].endpoint));
     let written = timeout(Duration::from_secs(20), write(&*plane, database, rows(&relation, &["a"], 10, 10))).await;
     let unknown = written.expect("answered in time").expect_err("nobody can know");
     assert_eq!(unknown.state(), SqlState::StatementCompletionUnknown, "{unknown}");

@@ -34,7 +34,9 @@ use crate::raft::types::ApplyResult;
 use crate::world::{Clock, run_blocking};
 
 /// The number of rows that one blocking task of a scan produces, so that the thread switch is worth its cost.
-const SCAN_TASK_ROWS: usize = 4096;
+const SCAN_TASK_ROWS: usize = 65_536;
+/// The same for the first task, which keeps the client waiting.
+const FIRST_TASK_ROWS: usize = 4096;
 /// The byte limit for one blocking task of a scan. Each scan holds this much in memory, and prefetches as much again.
 const SCAN_TASK_BYTES: usize = 1 << 20;
 /// A scan stops reading ahead if one read returns more than this many bytes, so that very wide rows do not use too much
@@ -499,7 +501,10 @@ impl Replica {
     /// Starts a scan of this replica's applied state, which may be stale.
     pub(crate) async fn scan_applied(&self, request: ScanRequest) -> Result<RowStream, ReplicaError> {
         let vnode = self.shard.vnode().map_err(ReplicaError::from)?;
-        let opened = run_blocking(move || vnode.scan(request).map(read_batches)).await;
+        if let Some(batches) = vnode.try_quick_scan(&request) {
+            return Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))));
+        }
+        let opened = run_blocking(move || vnode.scan(request).map(|scan| read_batches(scan, FIRST_TASK_ROWS))).await;
         let opened = opened.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))?;
         let made = opened.map_err(ReplicaError::from)?;
         Ok(Box::pin(stream::unfold(PrefetchingScan::new(made), PrefetchingScan::next)))
@@ -534,7 +539,7 @@ struct ScanOutput {
 }
 
 /// Reads batches until the row or byte limit of one blocking task is reached. A small scan completes in the first call.
-fn read_batches(mut rest: Batches) -> ScanOutput {
+fn read_batches(mut rest: Batches, rows_max: usize) -> ScanOutput {
     let mut batches = VecDeque::new();
     let (mut rows, mut bytes) = (0, 0);
     loop {
@@ -546,7 +551,7 @@ fn read_batches(mut rest: Batches) -> ScanOutput {
                 rows += batch.as_ref().map_or(0, RecordBatch::num_rows);
                 bytes += batch.as_ref().map_or(0, RecordBatch::get_array_memory_size);
                 batches.push_back(batch);
-                if enough || rows >= SCAN_TASK_ROWS || bytes >= SCAN_TASK_BYTES {
+                if enough || rows >= rows_max || bytes >= SCAN_TASK_BYTES {
                     return ScanOutput { batches, rest: Some(rest) };
                 }
             }
@@ -567,7 +572,11 @@ impl PrefetchingScan {
     fn new(made: ScanOutput) -> Self {
         let wide = made.batches.iter().flatten().map(cell_bytes).sum::<usize>() > PREFETCH_BYTES_MAX;
         let (ahead, rest) = if wide { (None, made.rest) } else { (made.rest, None) };
-        Self { buffered: made.batches, prefetch: ahead.map(|rest| run_blocking(move || read_batches(rest))), rest }
+        Self {
+            buffered: made.batches,
+            prefetch: ahead.map(|rest| run_blocking(move || read_batches(rest, SCAN_TASK_ROWS))),
+            rest,
+        }
     }
 
     async fn next(mut self) -> Option<(model::Result<RecordBatch>, Self)> {
@@ -578,8 +587,10 @@ impl PrefetchingScan {
                 }
                 return Some((batch.map_err(halt_to_error), self));
             }
-            let next =
-                self.prefetch.take().or_else(|| self.rest.take().map(|rest| run_blocking(move || read_batches(rest))));
+            let next = self
+                .prefetch
+                .take()
+                .or_else(|| self.rest.take().map(|rest| run_blocking(move || read_batches(rest, SCAN_TASK_ROWS))));
             match next?.await {
                 Ok(made) => self = Self::new(made),
                 Err(error) => return Some((Err(model::Error::internal(error)), self)),

@@ -23,6 +23,9 @@ pub type RowStream = Pin<Box<dyn Stream<Item = Result<RecordBatch>> + Send>>;
 /// Returns the memory size of a column's values. For a slice, the rest of its buffers is not counted.
 #[must_use]
 pub fn column_bytes(values: &ArrayRef) -> usize {
+    if let Some(width) = values.data_type().primitive_width().filter(|_| values.nulls().is_none()) {
+        return width * values.len();
+    }
     values.to_data().get_slice_memory_size().unwrap_or_else(|_| values.get_array_memory_size())
 }
 
@@ -64,6 +67,18 @@ pub enum Series {
     Sids(Arc<[Sid]>),
     /// The tables with these names. Names that do not exist are skipped.
     Named(Arc<[String]>),
+}
+
+impl Series {
+    /// Returns the number of listed tables, or `None` for all tables.
+    #[must_use]
+    pub fn count(&self) -> Option<usize> {
+        match self {
+            Self::All => None,
+            Self::Sids(sids) => Some(sids.len()),
+            Self::Named(names) => Some(names.len()),
+        }
+    }
 }
 
 /// A request to read rows of one relation.

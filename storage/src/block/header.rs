@@ -320,6 +320,16 @@ impl Header {
         codec::decode_numbers(column.location.slice(chunk)?, self.rows, rows, numbers)
     }
 
+    /// Decodes `rows` of a text column, without expanding its dictionaries.
+    pub(crate) fn decode_texts(
+        &self,
+        column: &ColumnMeta,
+        chunk: &[u8],
+        rows: Range<usize>,
+    ) -> Result<codec::CodedTexts, Corrupt> {
+        codec::CodedTexts::decode(column.location.slice(chunk)?, self.rows, rows)
+    }
+
     /// Decodes the versions of `rows` from the bytes of [`Header::versions_chunk`]. If the block has no such chunk,
     /// `chunk` may be empty.
     ///

@@ -22,6 +22,7 @@ use pco::standalone::{simple_compress, simple_decompress_into};
 use crate::codec::bytes::{Reader, put_varint, put_zigzag, unzigzag, zigzag};
 use crate::codec::coding::LightEncoding;
 use crate::codec::column::Width;
+use crate::codec::simd::vectorize;
 use crate::codec::{Coding, Corrupt, VECTOR_ROWS, packing};
 
 const CONSTANT: u8 = 0;
@@ -437,7 +438,10 @@ fn decode_packed(
     for _ in 0..patches {
         reader.varint()?;
     }
-    packing::unpack(reader, width, total, values)?;
+    vectorize(
+        #[inline(always)]
+        || packing::unpack(reader, width, total, values),
+    )?;
     for position in positions.as_chunks::<2>().0 {
         let high =
             highs.varint()?.checked_shl(width).ok_or_else(|| highs.damaged("a packed integer exceeds 64 bits"))?;
@@ -448,11 +452,16 @@ fn decode_packed(
             None => return Err(highs.damaged("the index of an outlier exceeds the number of values")),
         }
     }
-    if centred {
-        values.iter_mut().for_each(|value| *value = base.wrapping_add(unzigzag(*value as u64)));
-    } else {
-        values.iter_mut().for_each(|value| *value = base.wrapping_add(*value));
-    }
+    vectorize(
+        #[inline(always)]
+        move || {
+            if centred {
+                values.iter_mut().for_each(|value| *value = base.wrapping_add(unzigzag(*value as u64)));
+            } else if base != 0 {
+                values.iter_mut().for_each(|value| *value = base.wrapping_add(*value));
+            }
+        },
+    );
     Ok(())
 }
 

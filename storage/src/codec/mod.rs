@@ -17,6 +17,7 @@
 
 mod bitset;
 pub(crate) mod bytes;
+mod coded_texts;
 mod coding;
 mod column;
 mod corrupt;
@@ -25,12 +26,14 @@ pub(crate) mod int;
 mod keys;
 mod numbers;
 mod packing;
+pub(crate) mod simd;
 #[cfg(test)]
 pub(crate) mod tests;
 mod text;
 mod versions;
 mod wide;
 
+pub(crate) use coded_texts::CodedTexts;
 pub use coding::Coding;
 pub use column::{decode_column, decode_longs, describe_column, encode_column, encode_longs};
 pub(crate) use column::{encode_column_as, encode_longs_as};

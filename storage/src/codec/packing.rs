@@ -23,6 +23,7 @@ pub(super) fn pack(values: &[u64], width: u32, out: &mut Vec<u8>) {
 
 /// Unpacks the first `values.len()` of the `total` values that [`pack`] wrote, reinterpreting their bits as signed
 /// integers.
+#[inline(always)]
 pub(super) fn unpack(reader: &mut Reader<'_>, width: u32, total: usize, values: &mut [i64]) -> Result<(), Corrupt> {
     debug_assert!(values.len() <= total);
     if width > 64 || total > VECTOR_ROWS {
@@ -58,6 +59,7 @@ fn pack_lanes(values: &[u64; VECTOR_ROWS], width: usize, out: &mut Vec<u8>) {
     out.extend(words[..LANES * width].iter().flat_map(|word| word.to_le_bytes()));
 }
 
+#[inline(always)]
 fn unpack_lanes(packed: &[u8], width: usize, values: &mut [i64]) {
     let words = packed.as_chunks::<8>().0;
     let (steps, rest) = values.as_chunks_mut::<LANES>();
@@ -73,7 +75,7 @@ fn unpack_lanes(packed: &[u8], width: usize, values: &mut [i64]) {
 
 /// Unpacks the 16 values that start at index `16 * step` into `target`. `words` holds 16 interleaved bit streams
 /// (lanes), and each lane supplies one value.
-#[inline]
+#[inline(always)]
 fn unpack_step(words: &[[u8; 8]], width: usize, step: usize, target: &mut [i64; LANES]) {
     let mask = u64::MAX >> (64 - width);
     let (word, shift) = (step * width / 64, step * width % 64);
@@ -108,6 +110,7 @@ fn pack_stream(values: &[u64], width: u32, out: &mut Vec<u8>) {
 /// bits into a byte.
 const LOAD_WIDTH_MAX: u32 = 57;
 
+#[inline(always)]
 fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {
     if width > LOAD_WIDTH_MAX {
         return unpack_wide(packed, width, values);
@@ -132,6 +135,7 @@ fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {
 
 /// Unpacks values of at most eight bits in groups of eight, since each group is byte-aligned and fits in one load.
 /// Returns the number of values unpacked, which is all but the last few.
+#[inline(always)]
 fn unpack_eights(packed: &[u8], width: usize, values: &mut [i64]) -> usize {
     let mask = u64::MAX >> (64 - width);
     let mut done = 0;

@@ -58,6 +58,42 @@ impl Values {
         self.bytes.extend_from_slice(value);
         self.offsets.push(self.bytes.len() as i32);
     }
+
+    /// Returns the number of values.
+    pub(super) fn count(&self) -> usize {
+        self.offsets.len() - 1
+    }
+
+    /// Returns the position of a value in `bytes`.
+    #[inline]
+    pub(super) fn range(&self, index: usize) -> std::ops::Range<usize> {
+        self.offsets[index] as usize..self.offsets[index + 1] as usize
+    }
+
+    /// Appends the entries with these `codes`. Returns `None` if they are too large for that many `vectors`.
+    pub(super) fn push_entries(&mut self, mut entries: Self, codes: &[i64], vectors: usize) -> Option<()> {
+        /// Values up to this size are copied with one move of fixed size, whose excess the next value overwrites.
+        const SHORT_BYTES: usize = 32;
+        let total: usize = codes.iter().map(|code| entries.range(*code as usize).len()).sum();
+        if total > vectors * VECTOR_BYTES_MAX {
+            return None;
+        }
+        let mut end = self.bytes.len();
+        self.bytes.resize(end + total + SHORT_BYTES, 0);
+        entries.bytes.extend([0; SHORT_BYTES]);
+        let bytes = &mut self.bytes[..];
+        self.offsets.extend(codes.iter().map(|code| {
+            let entry = entries.range(*code as usize);
+            bytes[end..end + SHORT_BYTES].copy_from_slice(&entries.bytes[entry.start..entry.start + SHORT_BYTES]);
+            if entry.len() > SHORT_BYTES {
+                bytes[end..end + entry.len()].copy_from_slice(&entries.bytes[entry.clone()]);
+            }
+            end += entry.len();
+            end as i32
+        }));
+        self.bytes.truncate(end);
+        Some(())
+    }
 }
 
 /// Encodes at most [`VECTOR_ROWS`] text or binary values and appends them to `out`.
@@ -93,35 +129,38 @@ pub(super) fn encode(values: &[&[u8]], coding: Coding, out: &mut Vec<u8>) {
 
 /// Decodes `count` values that [`encode`] wrote, and appends them to `values`.
 pub(super) fn decode(reader: &mut Reader<'_>, count: usize, values: &mut Values) -> Result<(), Corrupt> {
+    if reader.rest().first() == Some(&PLAIN) {
+        reader.u8()?;
+        return decode_list(reader, count, values);
+    }
+    let (mut entries, mut codes) = (Values::with_capacity(1), [0; VECTOR_ROWS]);
+    let codes = codes.get_mut(..count).ok_or_else(|| reader.damaged("a vector is too long"))?;
+    decode_codes(reader, &mut entries, codes)?;
+    values.push_entries(entries, codes, 1).ok_or_else(|| reader.damaged("a vector of text is too large"))
+}
+
+/// Appends the dictionary of a vector to `entries`, and fills `codes` with the index of each value in `entries`.
+pub(super) fn decode_codes(reader: &mut Reader<'_>, entries: &mut Values, codes: &mut [i64]) -> Result<(), Corrupt> {
+    let first = entries.count() as i64;
     match reader.u8()? {
         CONSTANT => {
             let length = reader.varint_up_to(VECTOR_BYTES_MAX)?;
-            let value = reader.take(length)?;
-            if value.len().saturating_mul(count) > VECTOR_BYTES_MAX {
-                return Err(reader.damaged("a vector of text is too large"));
-            }
-            (0..count).for_each(|_| values.push(value));
+            entries.push(reader.take(length)?);
+            codes.fill(first);
         }
         DICTIONARY => {
-            let entries = reader.varint_up_to(DICTIONARY_MAX)?;
-            let mut list = Values::with_capacity(entries);
-            decode_list(reader, entries, &mut list)?;
-            let mut codes = [0; VECTOR_ROWS];
-            let codes = codes.get_mut(..count).ok_or_else(|| reader.damaged("a vector is too long"))?;
+            let count = reader.varint_up_to(DICTIONARY_MAX)?;
+            decode_list(reader, count, entries)?;
             int::decode(reader, codes)?;
-            let limit = values.bytes.len() + VECTOR_BYTES_MAX;
-            for code in codes {
-                let range = usize::try_from(*code).ok().and_then(|code| list.offsets.get(code..=code.checked_add(1)?));
-                let Some(&[start, end]) = range else {
-                    return Err(reader.damaged("a dictionary code is out of range"));
-                };
-                values.push(&list.bytes[start as usize..end as usize]);
-                if values.bytes.len() > limit {
-                    return Err(reader.damaged("a vector of text is too large"));
-                }
+            if codes.iter().fold(0, |signs, code| signs | code | (count as i64 - 1).wrapping_sub(*code)) < 0 {
+                return Err(reader.damaged("a dictionary code is out of range"));
             }
+            codes.iter_mut().for_each(|code| *code += first);
         }
-        PLAIN => decode_list(reader, count, values)?,
+        PLAIN => {
+            decode_list(reader, codes.len(), entries)?;
+            codes.iter_mut().zip(first..).for_each(|(code, index)| *code = index);
+        }
         found => return Err(Corrupt::Encoding { place: "text vector", found }),
     }
     Ok(())

@@ -4,6 +4,7 @@
 //! removed only file by file. *Meta* is written in atomic, durable batches. There is one implementation on RocksDB and
 //! one in memory, and a contract test runs on both.
 
+pub(crate) mod cache_only;
 #[cfg(test)]
 mod contract;
 mod memory;

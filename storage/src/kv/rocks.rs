@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -19,6 +20,7 @@ use rocksdb::{
 use rustix::process::{Resource, getrlimit};
 
 use crate::halt::Halt;
+use crate::kv::cache_only;
 use crate::kv::{BlockStore, FileWriter, FinishedFile, LinkedFile, LogTail, MetaBatch, StoredValue, Visit, records};
 
 const META: &str = "meta";
@@ -341,6 +343,13 @@ impl FileWriter for RocksWriter<'_> {
     }
 }
 
+/// The options of a read that fails unless the block cache has its data.
+static CACHE_ONLY: LazyLock<ReadOptions> = LazyLock::new(|| {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(rocksdb::ReadTier::BlockCache);
+    options
+});
+
 impl BlockStore for RocksStore {
     fn create(&self, name: &str) -> Result<Box<dyn FileWriter + '_>, Halt> {
         let path = self.incoming.join(name);
@@ -385,11 +394,15 @@ impl BlockStore for RocksStore {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt> {
-        let value = self.db.get_pinned_opt(key, &self.read_options).map_err(|error| self.to_halt("read", &error))?;
+        let value = match cache_only::count_read()? {
+            true => self.db.get_pinned_opt(key, &CACHE_ONLY).map_err(|_| cache_only::would_block())?,
+            false => self.db.get_pinned_opt(key, &self.read_options).map_err(|error| self.to_halt("read", &error))?,
+        };
         Ok(value.map(StoredValue::Pinned))
     }
 
     fn visit(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Halt> {
+        cache_only::check_may_block()?;
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(to);
         let mut iterator = self.db.raw_iterator_opt(options);

@@ -321,6 +321,12 @@ impl StorageEnv {
         }
     }
 
+    /// Returns the tables in which lookups by key scan, because an index does not fit in memory.
+    #[must_use]
+    pub fn unindexed_tables(&self) -> std::collections::BTreeSet<model::Suid> {
+        self.headers.unindexed_tables()
+    }
+
     /// Returns the bytes in use in the block header cache.
     #[must_use]
     pub fn header_bytes(&self) -> u64 {

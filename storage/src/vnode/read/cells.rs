@@ -127,6 +127,16 @@ impl<'a> ColumnView<'a> {
         }
     }
 
+    /// Replaces the validity bitmap of numbers. It does not apply to an [`ColumnView::Array`].
+    pub(crate) fn with_valid(self, valid: &'a BooleanBuffer) -> Self {
+        match self {
+            Self::Longs(values, _) => Self::Longs(values, Some(valid)),
+            Self::Singles(values, _) => Self::Singles(values, Some(valid)),
+            Self::Doubles(values, _) => Self::Doubles(values, Some(valid)),
+            Self::AllNull | Self::Array(_) => self,
+        }
+    }
+
     /// Returns whether the cell in `row` has a value.
     pub(crate) fn is_valid(self, row: usize) -> bool {
         !matches!(self, Self::AllNull) && self.valid().is_none_or(|valid| valid.value(row))

@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
-use arrow::array::{Array, ArrayRef};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
 use model::scan::ColumnFilter;
 use model::{DataType, Value};
 
 use crate::block::Statistics;
 use crate::codec::native_values;
+use crate::vnode::read::kernels::test_values;
 use crate::vnode::read::view::is_less;
 
 /// Whether none, some or all rows of a block satisfy a condition. `Some` means that the rows must be checked
@@ -45,7 +46,8 @@ pub(crate) fn match_statistics(filter: &ColumnFilter, statistics: Option<&Statis
 }
 
 fn same_kind(a: &Value, b: &Value) -> bool {
-    std::mem::discriminant(a) == std::mem::discriminant(b)
+    // A decimal does not tell its scale.
+    std::mem::discriminant(a) == std::mem::discriminant(b) && !matches!(a, Value::Decimal(_))
 }
 
 /// Returns a bitmap of the cells that satisfy a condition. NULL never does, and NaN is greater than every number.
@@ -53,13 +55,19 @@ pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType)
     let found = match data_type {
         DataType::TinyInt => mask_signed(filter, &native_values::<i8>(cells)),
         DataType::SmallInt => mask_signed(filter, &native_values::<i16>(cells)),
-        DataType::Int => mask_signed(filter, &native_values::<i32>(cells)),
+        DataType::Int | DataType::Date => mask_signed(filter, &native_values::<i32>(cells)),
         DataType::UTinyInt => mask_signed(filter, &native_values::<u8>(cells)),
         DataType::USmallInt => mask_signed(filter, &native_values::<u16>(cells)),
         DataType::UInt => mask_signed(filter, &native_values::<u32>(cells)),
         DataType::UBigInt => mask_unsigned(filter, &native_values::<u64>(cells)),
         DataType::Float => mask_floats(filter, &native_values::<f32>(cells)),
         DataType::Double => mask_floats(filter, &native_values::<f64>(cells)),
+        DataType::Decimal(..) => mask_decimals(filter, &native_values::<i128>(cells)),
+        _ if data_type.is_text() => cells
+            .as_string::<i32>()
+            .iter()
+            .map(|text| matches_text(filter, text.unwrap_or_default().as_bytes()))
+            .collect(),
         _ => mask_signed(filter, &native_values::<i64>(cells)),
     };
     match cells.nulls() {
@@ -77,7 +85,24 @@ pub(crate) fn mask_signed<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T])
         _ => open,
     };
     let (min, max) = (bound(&filter.min, i64::MIN), bound(&filter.max, i64::MAX));
-    BooleanBuffer::collect_bool(all.len(), |row| (min..=max).contains(&all[row].into()))
+    test_values(all, move |value| (min <= value.into()) & (value.into() <= max))
+}
+
+fn mask_decimals(filter: &ColumnFilter, all: &[i128]) -> BooleanBuffer {
+    let bound = |bound: &Option<Value>, open: i128| if let Some(Value::Decimal(bound)) = bound { *bound } else { open };
+    let (min, max) = (bound(&filter.min, i128::MIN), bound(&filter.max, i128::MAX));
+    test_values(all, move |value| (min <= value) & (value <= max))
+}
+
+/// Returns whether a text satisfies a condition.
+pub(crate) fn matches_text(filter: &ColumnFilter, text: &[u8]) -> bool {
+    !matches!(&filter.min, Some(Value::Text(min)) if text < min.as_bytes())
+        && !matches!(&filter.max, Some(Value::Text(max)) if text > max.as_bytes())
+}
+
+/// Returns whether a scan applies the inexact filters on a column of this type to each row, and not only to blocks.
+pub(crate) fn is_filtered_by_row(data_type: DataType) -> bool {
+    data_type.is_integer() || data_type.is_text() || matches!(data_type, DataType::Date | DataType::Decimal(..))
 }
 
 fn mask_unsigned(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
@@ -86,7 +111,7 @@ fn mask_unsigned(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
         _ => open,
     };
     let (min, max) = (bound(&filter.min, 0), bound(&filter.max, u64::MAX));
-    BooleanBuffer::collect_bool(all.len(), |row| (min..=max).contains(&all[row]))
+    test_values(all, move |value| (min <= value) & (value <= max))
 }
 
 /// Returns a bitmap of the floats that satisfy a condition. Unlike [`mask`], it does not handle NULLs.
@@ -97,9 +122,9 @@ pub(crate) fn mask_floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T])
     };
     let (min, max) = (bound(&filter.min, f64::NEG_INFINITY), bound(&filter.max, f64::INFINITY));
     let nan = filter.max.is_none();
-    BooleanBuffer::collect_bool(all.len(), |row| {
-        let value: f64 = all[row].into();
-        (min <= value && value <= max) || (nan && value.is_nan())
+    test_values(all, move |value| {
+        let value: f64 = value.into();
+        (min <= value) & (value <= max) | nan & value.is_nan()
     })
 }
 

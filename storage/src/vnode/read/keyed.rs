@@ -11,7 +11,9 @@ use model::TimeRange;
 use model::scan::ColumnFilter;
 
 use crate::halt::Halt;
+use crate::kv::cache_only;
 use crate::vnode::read::key_set::{KeySet, hash_rows};
+use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
 use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::{Cells, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::read::view::{View, statistics_exclude};
@@ -43,7 +45,8 @@ pub(crate) fn find_candidates(input: &ScanInput, keys: &KeySet) -> Result<Candid
         keys,
         bounds: keys.bounds(),
         index_columns: columns.iter().map(|column| (column.id, column.data_type)).collect(),
-        spec: ScanSpec { columns, series: SeriesFilter::All, range: TimeRange::ALL, tombstones: Vec::new() },
+        conditions: Arc::new(Conditions::for_key(keys)),
+        spec: Arc::new(ScanSpec { columns, series: SeriesFilter::All, range: TimeRange::ALL, tombstones: Vec::new() }),
         index_bytes: 0,
         found: Candidates::default(),
     };
@@ -76,7 +79,9 @@ struct KeySearch<'a> {
     bounds: Vec<ColumnFilter>,
     index_columns: IndexColumns,
     /// Selects the key columns of all rows. It has no tombstones, because an index also serves other snapshots.
-    spec: ScanSpec,
+    spec: Arc<ScanSpec>,
+    /// The bounds of a key of one column, which spare hashing the other rows of a block.
+    conditions: Arc<Conditions>,
     /// The size of the run indexes used so far. A search stays within the cache's capacity, or it would evict its own
     /// indexes and rebuild them every time.
     index_bytes: usize,
@@ -100,11 +105,16 @@ impl KeySearch<'_> {
         if needs_index && self.index_bytes + bytes <= run.cache.key_index_capacity() {
             return self.search_run_index(run, rows, &run.cache.reserve_key_index(id, bytes));
         }
+        if has_many_blocks {
+            run.cache.refuse_key_index(id);
+        }
         for block in blocks {
             if has_many_blocks {
                 // Leave the work to the scan, which can be cancelled.
                 self.found.ranges.push(block.keys());
-            } else if let Some(segment) = run.read(&block, &self.spec)? {
+            } else if let Some(segment) =
+                read_block(run, &block, !self.conditions.is_empty(), &self.spec, &self.conditions)?
+            {
                 self.search_segment(&segment);
             }
         }
@@ -120,6 +130,10 @@ impl KeySearch<'_> {
     /// Searches the index of a run with `rows` rows, after building it if `slot` is empty.
     fn search_run_index(&mut self, run: &Run, rows: usize, slot: &IndexSlot) -> Result<(), Halt> {
         self.index_bytes += KeyIndex::bytes_for(rows);
+        // Another thread may be building the index.
+        if slot.try_lock().is_none_or(|slot| slot.is_none()) {
+            cache_only::check_may_block()?;
+        }
         let mut slot = slot.lock();
         let index = match slot.clone() {
             Some(index) => index,

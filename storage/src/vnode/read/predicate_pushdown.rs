@@ -12,14 +12,15 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanBufferBuilder};
 use arrow::buffer::BooleanBuffer;
-use model::TimeRange;
 use model::scan::{ColumnFilter, RowsRequest};
+use model::{ColumnId, TimeRange};
 
 use crate::block::{Header, KEYS_CHUNK, Keys};
-use crate::codec::VECTOR_ROWS;
+use crate::codec::{CodedTexts, VECTOR_ROWS};
 use crate::halt::Halt;
 use crate::vnode::read::cells::CellBuffer;
 use crate::vnode::read::filter::{self, BlockMatch};
+use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::merge::{BATCH_BYTES, Source};
 use crate::vnode::read::readahead::ReadaheadBuffer;
 use crate::vnode::read::segment::{self, ChunkCache, ScanColumn, ScanSpec, Segment, wanted_ranges};
@@ -53,7 +54,23 @@ impl Conditions {
                 columns.len() - 1
             })
         };
-        Self { list: request.conditions.iter().map(|filter| (place(filter), filter.clone())).collect() }
+        // A limit counts the rows before the inexact filters.
+        let is_usable = |own: &&ColumnFilter| {
+            request.limit.is_none()
+                && request
+                    .relation
+                    .column_by_id(own.column)
+                    .is_some_and(|column| filter::is_filtered_by_row(column.data_type))
+        };
+        let all = request.conditions.iter().chain(request.filters.iter().filter(is_usable));
+        Self { list: all.map(|filter| (place(filter), filter.clone())).collect() }
+    }
+
+    /// Returns the bounds of `keys` for a scan of their column. A key of several columns gets none, because different
+    /// versions of a row can supply its parts.
+    pub(crate) fn for_key(keys: &KeySet) -> Self {
+        let is_usable = matches!(&keys.columns[..], [column] if filter::is_filtered_by_row(column.data_type));
+        Self { list: keys.bounds().into_iter().enumerate().filter(|_| is_usable).collect() }
     }
 
     /// Returns whether there are no conditions.
@@ -203,10 +220,16 @@ impl MatchCollector {
                 continue;
             }
             let (want, cells) = (&wanted.columns[*at], &mut self.cells[*at]);
-            if !std::mem::replace(&mut decoded[*at], true) {
-                reading.cells(want, span.clone(), cells)?;
-            }
-            let Some(found) = cells.column().mask(filter, want.data_type) else { return Ok(()) };
+            let found = match reading.match_texts(filter, span.clone())? {
+                Some(found) => Some(found),
+                None => {
+                    if !std::mem::replace(&mut decoded[*at], true) {
+                        reading.cells(want, span.clone(), cells)?;
+                    }
+                    cells.column().mask(filter, want.data_type)
+                }
+            };
+            let Some(found) = found else { return Ok(()) };
             mask = &mask & &found;
             if mask.count_set_bits() == 0 {
                 return Ok(());
@@ -216,6 +239,10 @@ impl MatchCollector {
         for (at, picked) in self.columns.iter_mut().enumerate() {
             let cells = &mut self.cells[at];
             for part in &parts {
+                if let Some(texts) = reading.select_texts(&wanted.columns[at], part)? {
+                    picked.append_array(texts);
+                    continue;
+                }
                 let mut offset = span.start;
                 if !decoded[at] {
                     reading.cells(&wanted.columns[at], part.rows.clone(), cells)?;
@@ -262,8 +289,7 @@ impl MatchCollector {
         let (sids, keys) = (std::mem::take(&mut self.sids), std::mem::take(&mut self.keys));
         // One version suffices: versions are compared only between rows with the same sid and key, and no other source
         // has these rows.
-        let segment = Segment::from_rows(sids, keys, Versions::One(self.version), None, columns)?;
-        Some(Arc::new(segment.mark_filtered()))
+        Some(Arc::new(Segment::from_matches(sids, keys, Versions::One(self.version), columns)))
     }
 }
 
@@ -286,6 +312,27 @@ impl BlockReader<'_> {
         let (run, block) = (self.run, self.block);
         let keys = block.header.keys(self.chunk(KEYS_CHUNK)?, range);
         keys.map_err(|corrupt| run.corrupt(block.id, &corrupt))
+    }
+
+    /// Evaluates a condition on `rows`, once for each entry of a dictionary. Returns `None` unless the column has text.
+    fn match_texts(&mut self, condition: &ColumnFilter, rows: Range<usize>) -> Result<Option<BooleanBuffer>, Halt> {
+        let Some(texts) = self.read_texts(condition.column, rows)? else { return Ok(None) };
+        Ok(Some(texts.test(|text| filter::matches_text(condition, text))))
+    }
+
+    /// Decodes only the selected rows of a column. Returns `None` unless it has text and only some rows are selected.
+    fn select_texts(&mut self, want: &ScanColumn, part: &RowSelection) -> Result<Option<ArrayRef>, Halt> {
+        let Some(selected) = part.selected.as_ref().filter(|_| want.data_type.is_text()) else { return Ok(None) };
+        let Some(texts) = self.read_texts(want.id, part.rows.clone())? else { return Ok(None) };
+        let array = texts.select(selected.iter().map(|row| *row as usize - part.rows.start));
+        array.map(Some).map_err(|corrupt| self.run.corrupt(self.block.id, &corrupt))
+    }
+
+    fn read_texts(&mut self, id: ColumnId, rows: Range<usize>) -> Result<Option<CodedTexts>, Halt> {
+        let (run, block) = (self.run, self.block);
+        let Some(column) = block.header.column(id).filter(|column| column.data_type.is_text()) else { return Ok(None) };
+        let texts = block.header.decode_texts(column, self.chunk(column.chunk())?, rows);
+        texts.map(Some).map_err(|corrupt| run.corrupt(block.id, &corrupt))
     }
 
     /// Decodes `rows` of a column into `cells`.
@@ -335,7 +382,12 @@ fn selected_vectors(mask: &BooleanBuffer, span: &Range<usize>) -> Vec<RowSelecti
     let part = |rows: Range<usize>| {
         let bits = bits(&rows);
         let row = |place: usize| (rows.start + place) as u32;
-        let kept = (bits.count_set_bits() < rows.len()).then(|| bits.set_indices().map(row).collect());
+        let count = bits.count_set_bits();
+        let kept = (count < rows.len()).then(|| {
+            let mut kept = Vec::with_capacity(count);
+            kept.extend(bits.set_indices().map(row));
+            kept
+        });
         RowSelection { rows, selected: kept }
     };
     parts.into_iter().map(part).collect()

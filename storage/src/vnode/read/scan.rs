@@ -372,7 +372,8 @@ impl RowsScan {
     }
 
     fn assemble(&self, picks: &MergedRows) -> RecordBatch {
-        let sids = picks.sids();
+        let needs_sids = self.output.iter().any(|output| !matches!(output, Output::Column(_)));
+        let sids = if needs_sids { picks.sids() } else { Vec::new() };
         let columns = self.output.iter().map(|output| self.column(*output, picks, &sids)).collect();
         batch(&self.schema, columns, picks.rows)
     }

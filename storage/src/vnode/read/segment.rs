@@ -244,14 +244,19 @@ impl Segment {
             keys[row] == keys[row + 1] && sids[row] == sids[row + 1]
         };
         let repeats = (0..keys.len() as u32 - 1).filter(same).collect();
-        let complete = columns.iter().all(|column| column.as_ref().is_some_and(|cells| cells.absent.is_none()));
-        let width = columns.iter().flatten().map(|cells| average_cell_bytes(&cells.values)).sum();
-        Some(Self { sids, keys, versions, index, columns, repeats, width, complete, filtered: false })
+        Some(Self { index, repeats, filtered: false, ..Self::from_matches(sids, keys, versions, columns) })
     }
 
-    /// Marks the segment as already filtered by the scan's conditions.
-    pub(crate) fn mark_filtered(self) -> Self {
-        Self { filtered: true, ..self }
+    /// Builds a segment from sorted rows that have no other versions and satisfy the scan's conditions.
+    pub(crate) fn from_matches(
+        sids: Vec<u32>,
+        keys: Vec<i64>,
+        versions: Versions,
+        columns: Vec<Option<Cells>>,
+    ) -> Self {
+        let complete = columns.iter().all(|column| column.as_ref().is_some_and(|cells| cells.absent.is_none()));
+        let width = columns.iter().flatten().map(|cells| average_cell_bytes(&cells.values)).sum();
+        Self { sids, keys, versions, index: None, columns, repeats: Vec::new(), width, complete, filtered: true }
     }
 
     /// Decodes the requested rows of a block, fetching its chunks with `read`. Returns `None` if there are no such

@@ -63,8 +63,7 @@ impl SelectionBuilder {
             ColumnView::Singles(singles, _) => part.copy_selected(singles, offset, &mut self.singles),
             ColumnView::Doubles(doubles, _) => part.copy_selected(doubles, offset, &mut self.doubles),
             ColumnView::Array(array) => {
-                self.flush_numbers();
-                self.finished.push(match &part.selected {
+                self.append_array(match &part.selected {
                     None => array.slice(part.rows.start - offset, part.rows.len()),
                     Some(kept) => {
                         let places = UInt32Array::from_iter_values(kept.iter().map(|row| row - offset as u32));
@@ -74,8 +73,7 @@ impl SelectionBuilder {
                 return;
             }
             ColumnView::AllNull => {
-                self.flush_numbers();
-                self.finished.push(new_null_array(&self.wanted, part.count()));
+                self.append_array(new_null_array(&self.wanted, part.count()));
                 return;
             }
         }
@@ -83,6 +81,12 @@ impl SelectionBuilder {
             None => self.nulls.append_n_non_nulls(part.count()),
             Some(valid) => append_validity(&mut self.nulls, valid, offset, part),
         }
+    }
+
+    /// Appends all values of an array of the output type.
+    pub(crate) fn append_array(&mut self, values: ArrayRef) {
+        self.flush_numbers();
+        self.finished.push(values);
     }
 
     /// Returns the size in bytes of the finished arrays, which hold text and other non-numeric values.

@@ -172,17 +172,12 @@ impl View {
         conditions: &Conditions,
         more: &[Arc<MemChunk>],
     ) -> Result<Vec<MarkedBlocks>, Halt> {
-        if filters.is_empty() && conditions.is_empty() {
-            let unmarked = |(run, blocks): RunBlocks| (run, blocks.into_iter().map(|block| (block, false)).collect());
-            return Ok(self.blocks(wanted)?.into_iter().map(unmarked).collect());
-        }
         let mut all = self.marked_blocks(wanted, filters, more)?;
         let is_excluded = |block: &Block| {
             conditions.exclude(&block.header) || filters.iter().any(|filter| statistics_exclude(block, wanted, filter))
         };
         for (_, blocks) in &mut all {
             blocks.retain(|(block, is_alone)| !(*is_alone && is_excluded(block)));
-            blocks.iter_mut().for_each(|(_, is_decided)| *is_decided &= !conditions.is_empty());
         }
         Ok(all)
     }
@@ -203,7 +198,13 @@ impl View {
         };
         let mut pieces = Vec::new();
         let mut source = 0;
-        for (run, blocks) in self.prune_blocks(wanted, filters, conditions, more)? {
+        // A merge by time often reads few of its blocks, so finding the disjoint ones pays only if they can be filtered.
+        let unmarked = |(run, blocks): RunBlocks| (run, blocks.into_iter().map(|block| (block, false)).collect());
+        let marked = match filters.is_empty() && conditions.is_empty() {
+            true => self.blocks(wanted)?.into_iter().map(unmarked).collect(),
+            false => self.prune_blocks(wanted, filters, conditions, more)?,
+        };
+        for (run, blocks) in marked {
             source += 1;
             for (block, alone) in blocks {
                 let (run, wanted, conditions) = (Arc::clone(&run), Arc::clone(wanted), Arc::clone(conditions));

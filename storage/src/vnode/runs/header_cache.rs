@@ -99,6 +99,16 @@ impl HeaderCache {
         self.contents.lock().key_indexes.get(id)
     }
 
+    /// Records that a lookup scans a run, because its key index does not fit.
+    pub(crate) fn refuse_key_index(&self, id: IndexId) {
+        self.contents.lock().key_indexes.refused.insert(id);
+    }
+
+    /// Returns the tables that have a run whose key index did not fit.
+    pub(crate) fn unindexed_tables(&self) -> std::collections::BTreeSet<model::Suid> {
+        self.contents.lock().key_indexes.refused.iter().map(|id| id.1).collect()
+    }
+
     /// Makes room for a key index, and returns its slot. `bytes` must not exceed [`Self::key_index_capacity`].
     pub(crate) fn reserve_key_index(&self, id: IndexId, bytes: usize) -> Arc<IndexSlot> {
         let mut contents = self.contents.lock();

@@ -3,7 +3,7 @@
 //! An index covers one immutable run or memtable chunk. It is built at first use and never stored. It only proposes
 //! rows, which may have been updated or deleted since, or have another key with the same hash.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use model::{ColumnId, DataType, Suid, TimeRange};
@@ -81,6 +81,8 @@ impl KeyIndex {
 #[derive(Default)]
 pub(super) struct KeyIndexCache {
     indexes: HashMap<IndexId, CachedIndex>,
+    /// The indexes that were needed but did not fit.
+    pub(super) refused: HashSet<IndexId>,
     bytes: usize,
     /// The number of accesses so far, which serves as the clock for `last_used`.
     accesses: u64,
@@ -118,6 +120,7 @@ impl KeyIndexCache {
             self.remove_if(|_, cached| cached.last_used == oldest);
         }
         let slot = Arc::default();
+        self.refused.remove(&id);
         self.bytes += bytes;
         self.indexes.insert(id, CachedIndex { slot: Arc::clone(&slot), bytes, last_used: self.accesses });
         slot
@@ -126,6 +129,7 @@ impl KeyIndexCache {
     /// Removes all indexes of a run.
     pub(super) fn remove_run(&mut self, run: CacheId) {
         self.remove_if(|id, _| id.0 == run);
+        self.refused.retain(|id| id.0 != run);
     }
 
     fn remove_if(&mut self, matches: impl Fn(&IndexId, &CachedIndex) -> bool) {

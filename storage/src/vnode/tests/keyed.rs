@@ -208,8 +208,10 @@ fn indexes_stay_within_the_cache() {
             let (rows_hashed, _, found) = measure(&bench, &[column_id], 7);
             assert_eq!((rows_hashed, found), (hashed, 1));
             assert!(bench.env.headers().bytes() <= header_bytes_max);
+            assert_eq!(bench.env.unindexed_tables().len(), usize::from(hashed == 0));
         }
         bench.vnode = None;
         assert_eq!(bench.env.header_bytes(), 0, "the indexes of a closed vnode are freed");
+        assert!(bench.env.unindexed_tables().is_empty());
     }
 }

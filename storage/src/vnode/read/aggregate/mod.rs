@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array};
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;
 use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows};
 use model::scan::{ColumnFilter, Order};
@@ -421,7 +422,7 @@ impl Aggregation {
             cells.read(header, column, want, chunk, span.clone()).map_err(corrupt)?;
         }
         let columns: Vec<ColumnView<'_>> = cells.iter().map(CellBuffer::column).collect();
-        let rows = if whole_block { rows } else { self.filter_rows(rows, &columns, span.start) };
+        let (rows, mask) = if whole_block { (rows, None) } else { self.filter_rows(rows, &columns, span.start) };
         let mut stretches = std::mem::take(&mut self.spans);
         if !self.groups.can_reuse_split(&rows, &keys, span.start) {
             stretches.clear();
@@ -432,7 +433,7 @@ impl Aggregation {
             }
         }
         let keys = if self.needs_keys { keys.slice(span.clone()) } else { Cow::default() };
-        self.update_states(&stretches, &keys, &columns);
+        self.update_states(&stretches, &keys, &columns, mask.as_ref());
         (self.spans, self.cells) = (stretches, cells);
         Ok(span.len())
     }
@@ -451,19 +452,31 @@ impl Aggregation {
         filter::match_statistics(filter, column.map(|column| &column.statistics), block.header.rows)
     }
 
-    /// Narrows the (series id, row range) pairs in `rows` to the rows that satisfy all conditions of the request.
-    /// `cells` holds the decoded columns, whose first element belongs to row `offset`.
+    /// Applies the conditions of the request to the (series id, row range) pairs in `rows`. `cells` holds the decoded
+    /// columns, whose first element belongs to row `offset`. Returns the ranges that have matching rows. Unless all of their
+    /// rows match, also returns a bitmap of those that do.
     fn filter_rows(
         &self,
         mut rows: Vec<(u32, Range<usize>)>,
         cells: &[ColumnView<'_>],
         offset: usize,
-    ) -> Vec<(u32, Range<usize>)> {
-        for (at, filter) in self.filters.iter().zip(&self.request.rows.conditions) {
-            let Some(mask) = cells[*at].mask(filter, self.wanted.columns[*at].data_type) else { return Vec::new() };
-            rows = filter::apply_mask(rows, &mask, offset);
+    ) -> (Vec<(u32, Range<usize>)>, Option<BooleanBuffer>) {
+        let masks = self
+            .filters
+            .iter()
+            .zip(&self.request.rows.conditions)
+            .map(|(at, filter)| cells[*at].mask(filter, self.wanted.columns[*at].data_type));
+        let Some(mask) = masks.reduce(|all, next| Some(&all? & &next?)) else { return (rows, None) };
+        let Some(mask) = mask else { return (Vec::new(), None) };
+        // A window without a matching row must not become a group.
+        if self.groups.has_windows()
+            || self.needs_keys
+            || cells.iter().any(|column| matches!(column, ColumnView::Array(_)))
+        {
+            return (filter::apply_mask(rows, &mask, offset), None);
         }
-        rows
+        rows.retain(|(_, rows)| mask.slice(rows.start - offset, rows.len()).count_set_bits() > 0);
+        (rows, Some(mask))
     }
 
     /// Aggregates a block from its header alone, if that is possible. Returns whether it did.
@@ -524,22 +537,28 @@ impl Aggregation {
         }
         let keys = Keys::Decoded { start: 0, keys };
         let mut stretches = Vec::new();
-        for (sid, rows) in self.filter_rows(rows, &cells, 0) {
+        let (rows, mask) = self.filter_rows(rows, &cells, 0);
+        for (sid, rows) in rows {
             self.groups.split_rows(sid, rows, &keys, &mut stretches);
         }
-        self.update_states(&stretches, &keys.slice(keys.rows()), &cells);
+        self.update_states(&stretches, &keys.slice(keys.rows()), &cells, mask.as_ref());
     }
 
-    /// Adds rows to the states of all aggregates. `keys` may be empty if no aggregate needs them.
-    fn update_states(&mut self, stretches: &[GroupSpan], keys: &[i64], cells: &[ColumnView<'_>]) {
+    /// Adds rows to the states of all aggregates. `keys` may be empty if no aggregate needs them. Rows outside `mask`
+    /// count as NULL.
+    fn update_states(
+        &mut self,
+        stretches: &[GroupSpan],
+        keys: &[i64],
+        cells: &[ColumnView<'_>],
+        mask: Option<&BooleanBuffer>,
+    ) {
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(self.groups.len());
-            let of_key = self.request.aggregates[at].column == ColumnId::KEY;
-            let cells = match self.columns[at] {
-                Some(column) => cells[column],
-                None if of_key => ColumnView::Longs(keys, None),
-                None => ColumnView::AllNull,
-            };
+
+            let cells = self.columns[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);
+            let valid = mask.map(|mask| cells.valid().map_or_else(|| mask.clone(), |valid| valid & mask));
+            let cells = valid.as_ref().map_or(cells, |valid| cells.with_valid(valid));
             states.update(&Rows { spans: stretches, keys, cells });
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Rows arrive in [`GroupSpan`]s that belong to one group, so the loops over values need no group lookup.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array};
@@ -14,6 +15,7 @@ use crate::codec::native_values;
 use crate::vnode::read::aggregate::extremes::{GroupValues, MinMax, update_extreme};
 use crate::vnode::read::aggregate::groups::GroupSpan;
 use crate::vnode::read::cells::ColumnView;
+use crate::vnode::read::kernels::sum_longs;
 
 /// The number of independent partial sums, which lets the processor overlap the additions.
 const LANES: usize = 8;
@@ -141,7 +143,7 @@ impl AggregateStates {
     pub(super) fn update(&mut self, rows: &Rows<'_>) {
         let (function, data_type) = (self.function, self.data_type);
         match &mut self.state {
-            Accumulators::Count(counts) => update_counts(counts, function, rows),
+            Accumulators::Count(counts) => update_counts(counts, rows),
             Accumulators::FirstLast(picks) => update_first_last(picks, function, data_type, rows),
             _ if matches!(rows.cells, ColumnView::AllNull) => {}
             Accumulators::IntSum(sums) => sum_integers(sums, rows),
@@ -273,12 +275,11 @@ fn cell(value: &Option<Value>) -> Option<&Value> {
     value.as_ref().filter(|value| **value != Value::Null)
 }
 
-fn update_counts(counts: &mut [i64], function: Function, rows: &Rows<'_>) {
-    let nulls = match (function, rows.cells) {
-        (Function::Rows, _) => None,
-        (_, ColumnView::AllNull) => return,
-        (_, cells) => cells.valid(),
-    };
+fn update_counts(counts: &mut [i64], rows: &Rows<'_>) {
+    if matches!(rows.cells, ColumnView::AllNull) {
+        return;
+    }
+    let nulls = rows.cells.valid();
     for stretch in rows.spans {
         let rows = stretch.rows();
         let valid = nulls.map_or(rows.len(), |nulls| nulls.slice(rows.start, rows.len()).count_set_bits());
@@ -287,56 +288,29 @@ fn update_counts(counts: &mut [i64], function: Function, rows: &Rows<'_>) {
 }
 
 fn sum_integers(sums: &mut [Option<i128>], rows: &Rows<'_>) {
-    let valid = rows.cells.valid();
-    match rows.cells {
-        ColumnView::Longs(longs, _) => sum_integers_of(sums, longs, valid, rows.spans),
-        ColumnView::Array(cells) => sum_integers_of(sums, &native_values::<u64>(cells), valid, rows.spans),
-        _ => {}
-    }
-}
-
-fn sum_integers_of<T: ExactSum>(
-    sums: &mut [Option<i128>],
-    all: &[T],
-    valid: Option<&BooleanBuffer>,
-    stretches: &[GroupSpan],
-) {
-    for stretch in stretches {
-        let sum = &mut sums[stretch.group as usize];
-        match valid {
-            None => *sum.get_or_insert(0) += T::total(&all[stretch.rows()]),
-            Some(valid) => {
-                for row in stretch.rows().filter(|row| valid.value(*row)) {
-                    *sum.get_or_insert(0) += T::total(&all[row..=row]);
-                }
-            }
+    for span in rows.spans {
+        let valid = rows.cells.valid().map(|valid| valid.slice(span.start as usize, span.rows().len()));
+        if valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0) {
+            continue;
         }
+        *sums[span.group as usize].get_or_insert(0) += match rows.cells {
+            ColumnView::Longs(longs, _) => sum_longs(&longs[span.rows()], valid.as_ref()),
+            ColumnView::Array(cells) => select_valid(&native_values::<u64>(cells), rows.cells.valid(), span)
+                .iter()
+                .map(|value| i128::from(*value))
+                .sum(),
+            _ => continue,
+        };
     }
 }
 
-/// Integers that can be summed exactly in 128 bits.
-trait ExactSum: Sized {
-    fn total(values: &[Self]) -> i128;
-}
-
-/// Sums without overflow by adding the upper and the lower 32 bits of the values separately, which can be vectorised.
-/// The values are first made unsigned by adding 2^63, and the total is corrected for that.
-impl ExactSum for i64 {
-    fn total(values: &[Self]) -> i128 {
-        let (mut high, mut low) = (0_u64, 0_u64);
-        for value in values {
-            let distance = (*value as u64) ^ (1 << 63);
-            high += distance >> 32;
-            low += distance & 0xffff_ffff;
-        }
-        (i128::from(high) << 32) + i128::from(low) - ((values.len() as i128) << 63)
-    }
-}
-
-impl ExactSum for u64 {
-    fn total(values: &[Self]) -> i128 {
-        values.iter().map(|value| i128::from(*value)).sum()
-    }
+/// Returns the values of a span that are not NULL.
+fn select_valid<'a, T: Copy>(all: &'a [T], valid: Option<&BooleanBuffer>, span: &GroupSpan) -> Cow<'a, [T]> {
+    let values = &all[span.rows()];
+    let Some(valid) = valid else { return Cow::Borrowed(values) };
+    let mut selected = Vec::with_capacity(values.len());
+    selected.extend(valid.slice(span.start as usize, values.len()).set_indices().map(|row| values[row]));
+    Cow::Owned(selected)
 }
 
 fn sum_floats(sums: &mut [Option<CompensatedSum>], rows: &Rows<'_>) {
@@ -354,14 +328,9 @@ fn sum_floats_of<T: Copy + Into<f64>>(
     stretches: &[GroupSpan],
 ) {
     for stretch in stretches {
-        let sum = &mut sums[stretch.group as usize];
-        match valid {
-            None => sum.get_or_insert_default().merge(float_total(&all[stretch.rows()])),
-            Some(valid) => {
-                for row in stretch.rows().filter(|row| valid.value(*row)) {
-                    sum.get_or_insert_default().add(all[row].into());
-                }
-            }
+        let values = select_valid(all, valid, stretch);
+        if !values.is_empty() {
+            sums[stretch.group as usize].get_or_insert_default().merge(float_total(&values));
         }
     }
 }
@@ -431,14 +400,7 @@ fn update_extremes_of<T: Extreme>(
     stretches: &[GroupSpan],
 ) {
     for stretch in stretches {
-        let found = match valid {
-            None => T::extreme(&all[stretch.rows()], max),
-            Some(valid) => {
-                let some: Vec<T> = stretch.rows().filter(|row| valid.value(*row)).map(|row| all[row]).collect();
-                T::extreme(&some, max)
-            }
-        };
-        if let Some(found) = found {
+        if let Some(found) = T::extreme(&select_valid(all, valid, stretch), max) {
             update_extreme(&mut best[stretch.group as usize], found.into(), max);
         }
     }
@@ -500,10 +462,9 @@ mod tests {
 
     #[test]
     fn integer_sums_do_not_overflow() {
-        assert_eq!(i64::total(&[i64::MAX; 5]), 5 * i128::from(i64::MAX));
-        assert_eq!(i64::total(&[i64::MIN; 5]), 5 * i128::from(i64::MIN));
-        assert_eq!(i64::total(&[-1, 1, -7]), -7);
-        assert_eq!(u64::total(&[u64::MAX, u64::MAX]), 2 * i128::from(u64::MAX));
+        assert_eq!(sum_longs(&[i64::MAX; 5], None), 5 * i128::from(i64::MAX));
+        assert_eq!(sum_longs(&[i64::MIN; 5], None), 5 * i128::from(i64::MIN));
+        assert_eq!(sum_longs(&[-1, 1, -7], None), -7);
     }
 
     #[test]

@@ -1,0 +1,69 @@
+//! Decodes a text column without expanding its dictionaries. A condition is then tested once for each distinct value,
+//! and only the rows that pass are copied.
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, StringArray};
+use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
+
+use crate::codec::bytes::Reader;
+use crate::codec::column::{CellBitmaps, decompress_column, fill_fixed, vectors_of};
+use crate::codec::{Corrupt, text};
+
+/// Some rows of a text column.
+pub(crate) struct CodedTexts {
+    /// The dictionaries of all vectors, after an empty entry.
+    entries: text::Values,
+    /// The entry of each row. That of a NULL is arbitrary.
+    codes: Vec<i64>,
+    valid: Option<BooleanBuffer>,
+}
+
+impl CodedTexts {
+    /// Decodes `rows` of a column of `total` cells.
+    pub(crate) fn decode(bytes: &[u8], total: usize, rows: Range<usize>) -> Result<Self, Corrupt> {
+        let bytes = decompress_column(bytes, total, &rows)?;
+        let vectors = vectors_of(&bytes, total, &rows)?;
+        let count = vectors.iter().map(|vector| vector.rows.len()).sum();
+        let (mut codes, mut cells, entries) =
+            (vec![0; count], CellBitmaps::default(), RefCell::new(text::Values::with_capacity(1)));
+        entries.borrow_mut().push(&[]);
+        let decode = |reader: &mut Reader<'_>, _, codes: &mut [i64]| {
+            text::decode_codes(reader, &mut entries.borrow_mut(), codes)
+        };
+        fill_fixed(&vectors, &mut cells, decode, (&mut codes, count))?;
+        let from = rows.start - vectors.first().map_or(rows.start, |vector| vector.rows.start);
+        codes.truncate(from + rows.len());
+        codes.drain(..from);
+        Ok(Self {
+            entries: entries.into_inner(),
+            codes,
+            valid: cells.valid().map(|valid| valid.slice(from, rows.len())),
+        })
+    }
+
+    /// Returns a bitmap of the rows whose value passes `test`.
+    pub(crate) fn test(&self, test: impl Fn(&[u8]) -> bool) -> BooleanBuffer {
+        let passes: Vec<bool> =
+            (0..self.entries.count()).map(|code| test(&self.entries.bytes[self.entries.range(code)])).collect();
+        let mask = BooleanBuffer::collect_bool(self.codes.len(), |row| passes[self.codes[row] as usize]);
+        self.valid.iter().fold(mask, |mask, valid| &mask & valid)
+    }
+
+    /// Returns the values of these rows.
+    pub(crate) fn select(self, rows: impl Iterator<Item = usize> + Clone) -> Result<ArrayRef, Corrupt> {
+        let nulls: Option<NullBuffer> =
+            self.valid.as_ref().map(|valid| rows.clone().map(|row| valid.value(row)).collect());
+        let code = |row| if self.valid.as_ref().is_none_or(|valid| valid.value(row)) { self.codes[row] } else { 0 };
+        let codes: Vec<i64> = rows.map(code).collect();
+        let (mut values, invalid) =
+            (text::Values::with_capacity(codes.len()), || Corrupt::damaged("text column", "invalid values"));
+        values
+            .push_entries(self.entries, &codes, self.codes.len().div_ceil(super::VECTOR_ROWS) + 1)
+            .ok_or_else(invalid)?;
+        let array = StringArray::try_new(OffsetBuffer::new(values.offsets.into()), values.bytes.into(), nulls);
+        Ok(Arc::new(array.map_err(|_| invalid())?))
+    }
+}
