@@ -103,6 +103,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 3] = [
             "memory",
             "locks",
             "notifier",
+            "access",
             "catalogs",
             "functions",
             "exec",

@@ -33,6 +33,7 @@ mod marker;
 mod objects;
 mod read_ahead;
 mod restore_plan;
+mod saved_access;
 mod status;
 #[cfg(test)]
 mod tests;

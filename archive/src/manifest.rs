@@ -4,6 +4,7 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use model::access::transfer::SavedAccess;
 use model::catalog::User;
 use model::presets::SavedPresets;
 use model::recovery::{DatabaseMetadata, TimelinePosition};
@@ -73,6 +74,9 @@ pub struct DatabaseBackup {
     /// Stored settings and table lifetimes (TTL and KEEP). Empty in manifests of older versions.
     #[serde(default)]
     pub presets: SavedPresets,
+    /// Owners, grants and memberships.
+    #[serde(default, with = "crate::saved_access", skip_serializing_if = "crate::saved_access::is_empty")]
+    pub access: SavedAccess,
 }
 
 /// The backup of one vgroup.

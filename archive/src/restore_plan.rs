@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
+use model::access::transfer::SavedAccess;
 use model::catalog::{User, Vgroup};
 use model::counter::{Counter, CounterKey};
 use model::presets::SavedPresets;
@@ -174,6 +175,25 @@ impl RestorePlan {
             users: of(self.last_full_segment().filter(|cut| cut.users.is_some())).users,
             ..of(self.last_full_segment())
         }
+    }
+
+    /// Returns the privileges to restore: those in the last fully replayed archive segment, or else in the backup.
+    /// Objects that were created after that have the privileges of the next segment.
+    #[must_use]
+    pub fn access(&self) -> SavedAccess {
+        let full = self.last_full_segment();
+        let mut access = full.map_or(&self.base.access, |cut| &cut.access).clone();
+        if self.users.is_some() && full.is_some_and(|cut| cut.users.is_none()) {
+            // The accounts come from the backup, and include those that were dropped since.
+            access.cluster.restrict(self.base.access.cluster.restricted_users());
+        }
+        if let Some(partial) = self.segments.iter().find(|cut| !self.is_fully_replayed(cut)) {
+            let first_new = full.map_or(self.base.slice.numbers.suid, |cut| cut.numbers.suid);
+            let mut added = partial.access.database.acls.clone();
+            added.retain(|object, _| object.translate(|suid| (suid < first_new).then_some(suid)).is_none());
+            std::sync::Arc::make_mut(&mut access.database).acls.extend(added);
+        }
+        access
     }
 
     /// Returns the last segment that is newer than the base backup and is replayed in full.

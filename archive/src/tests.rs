@@ -46,6 +46,7 @@ async fn archive_day(archive: &Archive, name: &str, day: u64) -> Manifest {
         parts: vec![VgroupBackup { vgroup: VgroupId(2), dnode: DnodeId(1), meta, runs: Vec::new(), log }],
         link: (name == "d").then_some(TimelinePosition { timeline: TIMELINE, cut: day, edited: 0 }),
         presets: Default::default(),
+        access: Default::default(),
     };
     let (id, version, databases, new_bytes) =
         (backup_id(now_ms, 0), String::new(), vec![saved], known.uploaded_bytes());

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
+use model::access::transfer::SavedAccess;
 use model::catalog::{User, Vgroup};
 use model::command::Position;
 use model::ddl_log::DestructiveDdl;
@@ -46,6 +47,9 @@ pub struct ArchiveSegment {
     /// Stored settings and table lifetimes (TTL and KEEP). Empty in segments of older versions.
     #[serde(default)]
     pub presets: SavedPresets,
+    /// Owners, grants and memberships.
+    #[serde(default, with = "crate::saved_access", skip_serializing_if = "crate::saved_access::is_empty")]
+    pub access: SavedAccess,
     /// Set if the archive is a remote WAL, whose writes wait for the upload. The value is its LINGER option: the
     /// minimum time between two segments, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -161,7 +161,8 @@ impl DnodeContext {
     /// Sets the identity and the feature levels that this dnode sends with its requests to peers.
     pub(crate) fn update_caller(&self) {
         let (identity, knows, speaks) = (self.identity(), self.world.feature_level, self.catalog().level);
-        self.world.network.set_caller(Caller { identity, supported_level: knows, cluster_level: speaks });
+        let token = Some(self.settings.token_digest());
+        self.world.network.set_caller(Caller { identity, supported_level: knows, cluster_level: speaks, token });
     }
 
     /// Returns the message for the operator if the local catalog shows that this dnode was dropped.

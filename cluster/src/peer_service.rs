@@ -65,7 +65,7 @@ impl Service for PeerService {
         let admitted = self
             .peers
             .check_version(caller)
-            .and_then(|()| if joins { Ok(()) } else { self.membership.authorize_peer(&caller.identity) });
+            .and_then(|()| if joins { Ok(()) } else { self.membership.authorize_peer(caller) });
         if let Err(error) = admitted {
             return Response::Failed(error.into());
         }
@@ -96,6 +96,7 @@ impl Service for PeerService {
             }
             Request::Status => Response::Status(self.status.local_status().into()),
             Request::Hello => Response::Hello(self.peers.hello()),
+            Request::CheckToken => acknowledge(self.membership.check_token(caller)),
             Request::Moving => Response::Moving(self.mover.move_statuses()),
             Request::HandOver { vgroup, replica } => acknowledge(self.mover.transfer_leadership(vgroup, replica).await),
             Request::Notify(batch) => {
@@ -127,7 +128,7 @@ impl Service for PeerService {
         request: ScanRequest,
     ) -> Result<RowStream> {
         self.peers.check_version(caller)?;
-        self.membership.authorize_peer(&caller.identity)?;
+        self.membership.authorize_peer(caller)?;
         let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
         let rows = async { self.vnodes.readable_replica(vgroup, reached).await?.scan_applied(request).await };
         rows.await.map_err(|error| match error {

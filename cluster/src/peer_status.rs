@@ -202,6 +202,27 @@ impl PeerMonitor {
         catalog.dnodes.keys().filter_map(version).collect()
     }
 
+    /// Checks that all dnodes have the same `join_token`, so that they still accept each other's requests once
+    /// privileges are enforced.
+    pub(crate) async fn check_shared_token(&self) -> Result<()> {
+        let catalog = self.context.catalog();
+        if catalog.access.enforced || self.context.settings.has_peer_certificates {
+            return Ok(());
+        }
+        let peers: Vec<_> = active_dnodes(&catalog).filter(|dnode| *dnode != self.context.dnode()).collect();
+        for dnode in peers {
+            let request = self.context.request_maintenance(&catalog, dnode, Request::CheckToken);
+            let reason = match tokio::time::timeout_at(self.context.deadline(), request).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => format!("dnode {} does not respond", dnode.0),
+            };
+            return Err(error!(ObjectNotInPrerequisiteState, "cannot enforce privileges: {reason}")
+                .with_hint("Start all dnodes with the same join_token"));
+        }
+        Ok(())
+    }
+
     /// Rejects a caller whose version does not support the cluster's feature level. The receiver must check this,
     /// because released versions that predate feature levels cannot check it themselves.
     pub(crate) fn check_version(&self, caller: &Caller) -> Result<()> {

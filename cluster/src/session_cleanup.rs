@@ -81,7 +81,10 @@ impl SessionCleaner {
             return;
         }
         // A session may have committed its tables just before it ended.
-        let Ok(catalog) = self.router.refresh().await else { return };
+        let catalog = match self.router.refresh().await {
+            Ok(catalog) => catalog,
+            Err(error) => return tracing::warn!(%error, "could not look for the tables of ended sessions yet"),
+        };
         for database in catalog.databases.values() {
             let abandoned = ended.iter().filter_map(|suid| database.relations.get_by_suid(*suid));
             // The copy of a partner cluster's table is dropped through replication.

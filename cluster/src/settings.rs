@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use model::catalog::ScramVerifier;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 /// The settings of one dnode. Every field has a default, so any of them may be omitted from a configuration.
@@ -25,6 +27,15 @@ pub struct Settings {
     pub join_token: String,
     /// Whether a dnode may join without a prior CREATE DNODE.
     pub self_join: bool,
+    /// Whether the network authenticates other dnodes by their certificates.
+    pub has_peer_certificates: bool,
+    /// Whether this dnode accepts clients on an address other than loopback.
+    pub has_remote_clients: bool,
+    /// Whether a cluster that this dnode creates enforces privileges.
+    pub enforce_privileges: bool,
+    /// The password of `root` in a cluster that this dnode creates, or the reason why it could not be read. An existing
+    /// cluster starts in either case.
+    pub root_password: Option<Result<ScramVerifier, String>>,
     /// The number of mnodes that the cluster grows to as dnodes join: 1 or 3. A value of 2 is treated as 3.
     pub num_of_mnodes: u32,
     /// The maximum number of vnodes on this dnode. With 0 the dnode is an arbitrator: it never creates a cluster, and
@@ -108,6 +119,10 @@ impl Default for Settings {
             zone: String::new(),
             join_token: String::new(),
             self_join: true,
+            has_peer_certificates: false,
+            has_remote_clients: false,
+            enforce_privileges: false,
+            root_password: None,
             num_of_mnodes: 3,
             support_vnodes: 1024,
             heartbeat_ms: 150,
@@ -142,6 +157,12 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Returns the digest of `join_token`, which accompanies every request to another dnode.
+    pub(crate) fn token_digest(&self) -> [u8; 32] {
+        let hash = digest(&SHA256, self.join_token.as_bytes());
+        std::array::from_fn(|at| hash.as_ref()[at])
+    }
+
     /// Returns `clock_proven_s` as a duration.
     pub(crate) fn clock_proven(&self) -> Duration {
         Duration::from_secs(self.clock_proven_s)

@@ -142,6 +142,11 @@ pub trait SourceConnector: Send + Sync {
     /// 22023 if the URL is invalid.
     fn hosts(&self, url: &Url) -> model::Result<String>;
 
+    /// Returns whether a connection string contains a password.
+    fn has_password(&self, _url: &Url) -> bool {
+        false
+    }
+
     /// Connects and logs in to the cluster at `url`.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 //! The hosts of a connection string are tried in turn, each with its own timeout. Start reading at [`log_in`].
 
 mod config;
+pub(crate) mod passfile;
 pub(crate) mod probe;
 
 use std::collections::HashMap;
@@ -22,6 +23,7 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client};
 
 pub(crate) use config::{Address, ClientConfig, TlsConfig};
+use passfile::Passfile;
 use probe::ProbeError;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.
@@ -74,11 +76,17 @@ pub(crate) fn server_error_or(fault: impl Into<ClientError>, otherwise: impl FnO
 /// Parses a connection string. The user defaults to `root` and the database to `postgres`. The password may come from
 /// PGPASSWORD.
 pub(crate) fn parse_config(server: &str) -> Result<ClientConfig> {
+    let mut config = parse_with_defaults(server)?;
+    if let (None, Ok(password)) = (config.login.get_password(), std::env::var("PGPASSWORD")) {
+        config.login.password(password);
+    }
+    Ok(config)
+}
+
+/// Parses a connection string like [`parse_config`], but ignores PGPASSWORD.
+fn parse_with_defaults(server: &str) -> Result<ClientConfig> {
     let mut config = ClientConfig::parse(server)?;
     let login = &mut config.login;
-    if let (None, Ok(password)) = (login.get_password(), std::env::var("PGPASSWORD")) {
-        login.password(password);
-    }
     if login.get_user().is_none() {
         login.user(cluster::catalog::ROOT);
     }
@@ -208,9 +216,23 @@ async fn await_while_alive<T>(
 
 /// Connects to source clusters through their PostgreSQL ports. All replication links of a dnode share the record of
 /// failed hosts.
-#[derive(Default)]
 pub(crate) struct PgSourceConnector {
     failed: FailedHosts,
+    passfile: Option<Passfile>,
+}
+
+impl PgSourceConnector {
+    /// Creates a connector that takes passwords from the file at `passfile`, or from PGPASSWORD if that path is empty.
+    pub(crate) fn new(passfile: &str) -> Result<Self, String> {
+        let passfile = (!passfile.is_empty()).then(|| Passfile::open(Some(passfile.into()))).transpose()?;
+        Ok(Self { failed: FailedHosts::default(), passfile })
+    }
+
+    fn source_config(&self, url: &Url) -> Result<ClientConfig> {
+        let Some(passfile) = &self.passfile else { return parse_config(&url.0) };
+        let passwords = passfile.read().map_err(|reason| error!(ObjectNotInPrerequisiteState, "{reason}"))?;
+        Ok(ClientConfig { passwords, ..parse_with_defaults(&url.0)? })
+    }
 }
 
 /// A connection to another cluster, over which this cluster fetches the changes that it replicates.
@@ -243,8 +265,12 @@ impl SourceConnector for PgSourceConnector {
         parse_config(&url.0).map(|config| format_hosts(&config))
     }
 
+    fn has_password(&self, url: &Url) -> bool {
+        ClientConfig::parse(&url.0).is_ok_and(|config| config.login.get_password().is_some())
+    }
+
     async fn connect(&self, url: &Url) -> Result<Box<dyn SourceConnection>> {
-        let mut config = parse_config(&url.0)?;
+        let mut config = self.source_config(url)?;
         config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_TIMEOUT);
         config.login.keepalives_idle(PROBE_TIMEOUT).keepalives_interval(Duration::from_secs(1));
         let (hosts, notices) = (format_hosts(&config), channel().0);

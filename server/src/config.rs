@@ -4,6 +4,7 @@
 //! variables, then flags. Unknown settings are never silently ignored, and all problems are reported together, each
 //! with its origin. Start reading at [`load`].
 
+mod root_password;
 mod taos;
 
 use std::collections::BTreeMap;
@@ -145,11 +146,28 @@ settings! {
     pg_tls_key: String = String::new();
     /// Whether clients must use TLS. "offered" also accepts unencrypted connections, and "required" refuses them.
     pg_tls: String = "offered".to_owned();
+    /// The access of users in a new cluster. With "open", a user can read and change all data until its first GRANT or
+    /// REVOKE. With "enforced", it has only what it is granted. For an existing cluster, use ALTER SYSTEM.
+    privileges: String = "open".to_owned();
+    /// The file whose first line becomes the password of root in a new cluster. An existing cluster ignores it.
+    root_password_file: String = String::new();
+    /// The minimum number of characters in a password that a user other than a superuser chooses, while privileges are
+    /// enforced.
+    password_length_min: usize = 8;
+    /// The file with the passwords for replication sources, in the format of .pgpass and with mode 0600. It is read for
+    /// each connection. If it is set, PGPASSWORD is ignored.
+    replica_passfile: String = String::new();
     /// The address to listen on for HTTP: the health check /health and the Prometheus metrics /metrics.
     http_listen: SocketAddr = loopback_address(6041);
     /// The filter for log messages on stderr: a level, or a list of target=level as in RUST_LOG. The default limits
     /// openraft to errors, because it logs every message to an unreachable peer. The server reports such a peer once.
     log: String = "warn,openraft=error,h2=error".to_owned();
+    /// The contents of the audit log in data_dir/audit. "ddl" records logins, denied statements, DDL and
+    /// administration. "write" adds changes of rows, "all" adds all other statements, and "off" records nothing.
+    audit: String = "ddl".to_owned();
+    /// With 1, a statement that the audit log records runs only after its record is on disk, and fails with 58030 if
+    /// the record cannot be written. With 0, the statement runs and the loss is counted.
+    audit_required: u32 = 0;
     /// The maximum number of client connections. Further clients are refused with 53300. Superusers get three extra
     /// connections as long as other users hold some.
     pg_connections_max: usize = 1000;
@@ -201,6 +219,9 @@ settings! {
     /// The directory that must contain all backups with `file://` URLs. All dnodes must share the same directory. Empty
     /// disables such URLs.
     backup_dir: String = String::new();
+    /// The object stores, separated by commas, at or below which members of the role `marigraph_backup` may make and
+    /// list backups.
+    backup_urls: String = String::new();
     /// The rate limit at which a dnode reads data for a backup, in bytes per second. 0 means no limit.
     backup_bytes_per_second: u64 = Settings::default().backup_bytes_per_second;
     /// The file with the encryption key for backups and WAL archives: 32 bytes, or 64 hexadecimal digits. It must be
@@ -283,6 +304,15 @@ impl Config {
         ])
     }
 
+    /// Returns the URLs in `backup_urls`. If they cover `backup_dir`, adds the empty URL, which stands for it.
+    pub(crate) fn backup_role_urls(&self) -> Vec<String> {
+        let urls = self.backup_urls.split(',').map(|url| url.trim().trim_end_matches('/'));
+        let urls = urls.filter(|url| !url.is_empty());
+        let mut folders = urls.clone().filter_map(|url| url.strip_prefix("file://"));
+        let covers_default = folders.any(|folder| Path::new(&self.backup_dir).starts_with(folder));
+        urls.chain(covers_default.then_some("")).map(str::to_owned).collect()
+    }
+
     /// Formats the configuration as a commented TOML file that [`load`] can read back.
     pub(crate) fn to_toml(&self) -> String {
         let mut text = String::from(
@@ -325,7 +355,11 @@ impl Config {
             self.pg_tls != "required" || !self.pg_tls_cert.is_empty(),
             "pg_tls_cert must be set when pg_tls = \"required\"",
         );
+        wrong(matches!(self.privileges.as_str(), "open" | "enforced"), "privileges must be open or enforced");
         wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
+        wrong(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
+        wrong(matches!(self.audit_required, 0 | 1), "audit_required must be 0 or 1");
+        wrong(self.audit_required == 0 || self.audit != "off", "audit must not be off when audit_required = 1");
         wrong(matches!(self.balance, 0 | 1), "balance must be 0 or 1");
         wrong(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
         wrong(self.heartbeat_ms > 0, "heartbeat_ms must be at least 1");

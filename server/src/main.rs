@@ -6,6 +6,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "these macros panic if the stream is closed")]
 
 mod allocator;
+mod audit;
 mod backup;
 mod budget;
 mod cert;

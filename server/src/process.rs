@@ -20,6 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::audit::AuditLog;
 use crate::budget::MemoryBudget;
 use crate::config::Config;
 use crate::size::percent_of;
@@ -114,12 +115,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let ports = Listeners::bind(&config)?;
     let metrics = prometheus::install_recorder().map_err(|fault| other(fault.to_string()))?;
     let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
-    let mut settings = config.dnode_settings(&budget);
-    if config.endpoint.is_empty()
-        && let Ok(bound) = ports.rpc.local_addr()
-    {
-        settings.endpoint = bound.to_string();
-    }
+    let settings = dnode_settings(&config, &budget, &ports.rpc);
     let (certificates, encryption) = (load_peer_tls(&config, &settings.endpoint)?, load_client_tls(&config)?);
     // Listen for other dnodes before this one has started, because a new dnode learns about its cluster from them.
     let network = WireNetwork::new(&settings.endpoint, certificates);
@@ -129,7 +125,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let site = http::HttpState::default();
     let answering = tokio::spawn(http::serve(ports.http, site.clone()));
     let node = tokio::select! {
-        node = Node::start_with_status(production_environment(network), settings, site.startup.clone()) => node?,
+        node = Node::start_with_status(production_environment(&config, network)?, settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
@@ -139,7 +135,9 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let planner = Planner::new(Arc::clone(&plane), &planning).map_err(|error| other(error.to_string()))?;
     let engine = Engine::new(plane, planner, wire::derive_verifier);
     let (phase, watching) = watch::channel(ServerPhase::Serving);
-    let shared = WireState::new(EngineBackend { engine: Arc::clone(&engine) }, config.pg_connections_max, encryption);
+    let audit = AuditLog::start(&config, &node).map_err(|fault| other(format!("audit log: {fault}")))?;
+    let backend = EngineBackend { engine: Arc::clone(&engine), audit: audit.clone() };
+    let shared = WireState::new(backend, config.pg_connections_max, encryption);
     if let Err(why) = shared.check_file_limit() {
         let _ = node.shutdown(SHUTDOWN_TIMEOUT).await;
         return Err(other(why));
@@ -147,6 +145,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     publish_settings(&engine, &config, data_mode);
     engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::SessionObserver>);
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
+    let validator = spawn_validator(&engine, &node);
     let serving = tokio::spawn(wire::serve(ports.pg, shared, watching.clone()));
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
@@ -163,11 +162,12 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
+    validator.abort();
     let told = Instant::now();
     // A second signal skips the clean shutdown. No acknowledged write is lost, because the log is replayed at the next
     // start.
     let stopped = tokio::select! {
-        stopped = shut_down(&config, &node, &phase, serving, told) => stopped,
+        stopped = shut_down(&config, &node, &phase, serving, audit, told) => stopped,
         _ = interrupt.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
         _ = terminate.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
     };
@@ -176,12 +176,31 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     dismissed.and(stopped)
 }
 
+/// Returns the settings of the dnode. Its endpoint defaults to the address of `rpc`.
+fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> cluster::Settings {
+    let mut settings = config.dnode_settings(budget);
+    if config.endpoint.is_empty()
+        && let Ok(bound) = rpc.local_addr()
+    {
+        settings.endpoint = bound.to_string();
+    }
+    settings
+}
+
+/// Starts the task that validates plain tables.
+fn spawn_validator(engine: &Arc<Engine>, node: &Arc<Node>) -> tokio::task::JoinHandle<()> {
+    let node = Arc::clone(node);
+    tokio::spawn(Arc::clone(engine).run_validator(move |message| node.set_alert("validation", message)))
+}
+
 /// Passes the process-level settings to the SQL engine, for SHOW.
 fn publish_settings(engine: &Engine, config: &Config, data_mode: Option<u32>) {
     let mode = data_mode.map(|mode| ("data_directory_mode", format!("{mode:04o}")));
     let most = ("max_connections", config.pg_connections_max.to_string());
     engine.set_server_settings(mode.into_iter().chain([most]).collect());
     engine.set_variables(config.variables());
+    engine.set_password_length_min(config.password_length_min);
+    engine.set_backup_urls(config.backup_role_urls());
 }
 
 /// Loads the certificates for mutual TLS between dnodes, if `rpc_tls_dir` is set.
@@ -215,12 +234,7 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     ensure_writable(&config.data_dir)?;
     let rpc = listen(config.rpc_listen, "dnodes", "another port with -p")?;
     let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
-    let mut settings = config.dnode_settings(&budget);
-    if config.endpoint.is_empty()
-        && let Ok(bound) = rpc.local_addr()
-    {
-        settings.endpoint = bound.to_string();
-    }
+    let settings = dnode_settings(&config, &budget, &rpc);
     let (version, data, endpoint) =
         (env!("CARGO_PKG_VERSION"), absolute_path(&config.data_dir), settings.endpoint.clone());
     stdio::print_status(format_args!(
@@ -231,7 +245,7 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     let network = WireNetwork::new(&endpoint, load_peer_tls(&config, &endpoint)?);
     let peers = tokio::spawn(serve_peers(Arc::clone(&network), rpc, required_peer_uid(&config)));
     let node = tokio::select! {
-        node = Node::start(production_environment(network), settings) => node?,
+        node = Node::start(production_environment(&config, network)?, settings) => node?,
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
     };
@@ -261,8 +275,10 @@ pub(crate) async fn force_metadata_recovery(config: Config, gone: &[u32]) -> Res
 
 /// Returns the dependencies that a dnode uses in production, as opposed to test doubles. It reaches other dnodes over
 /// `network`, and replication sources with a PostgreSQL client.
-fn production_environment(network: Arc<WireNetwork>) -> World {
-    World { sources: Some(Arc::new(crate::client::PgSourceConnector::default())), ..World::real(network) }
+fn production_environment(config: &Config, network: Arc<WireNetwork>) -> Result<World, StartError> {
+    let sources = crate::client::PgSourceConnector::new(&config.replica_passfile)
+        .map_err(|reason| StartError::Other(format!("replica_passfile: {reason}")))?;
+    Ok(World { sources: Some(Arc::new(sources)), ..World::real(network) })
 }
 
 /// Returns the settings of the query planner, including its shares of the memory budget. It also deletes old temporary
@@ -321,6 +337,7 @@ async fn shut_down(
     node: &Node,
     phase: &watch::Sender<ServerPhase>,
     mut serving: JoinHandle<()>,
+    audit: Option<Arc<AuditLog>>,
     told: Instant,
 ) -> Result<(), StartError> {
     tracing::info!("stopping");
@@ -332,6 +349,9 @@ async fn shut_down(
             tracing::warn!("closing connections that did not finish within the shutdown timeout");
             serving.abort();
         }
+    }
+    if let Some(audit) = audit {
+        audit.close().await;
     }
     let left = SHUTDOWN_TIMEOUT.saturating_sub(told.elapsed());
     node.shutdown(left)

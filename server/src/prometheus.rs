@@ -62,7 +62,8 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 19] = [
+const COUNTERS: [(&str, &str); 20] = [
+    (crate::audit::LOST_METRIC, "Records that could not be written to the audit log."),
     ("marigraph_pg_login_failures_total", "Failed logins because of a wrong password or an unknown user."),
     ("marigraph_pg_statements_total", "Statements that were started."),
     ("marigraph_pg_errors_total", "Statements that failed, by SQLSTATE."),

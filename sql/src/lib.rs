@@ -8,6 +8,7 @@
 //! This crate does not depend on the cluster, the disk or the wire protocol, and it is the only crate that uses
 //! DataFusion. Its modules are layered: see `MODULE_LAYERS` in `tests/tidy.rs`. Start reading at [`session::Session`].
 
+mod access;
 mod asynchronous;
 pub mod catalogs;
 pub mod compat;

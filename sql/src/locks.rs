@@ -108,6 +108,11 @@ impl SessionLocks {
         Ok(true)
     }
 
+    /// Returns whether the transaction has locked a table exclusively.
+    pub(crate) fn holds_exclusively(&self, table: Suid) -> bool {
+        self.transaction.lock().tables.contains_key(&(table, LockMode::Exclusive))
+    }
+
     /// Locks values of the unique index with the id `index`, given their ascending hashes.
     pub(crate) async fn lock_keys(
         &self,

@@ -7,6 +7,7 @@ mod check;
 mod definitions;
 mod derived;
 mod dialect;
+mod role;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,6 +47,8 @@ pub struct Settings {
     derived: DerivedSettings,
     progress: TransactionProgress,
     read_only_reason: Option<ReadOnlyReason>,
+    /// The cluster whose catalog has the roles. `None` outside a session.
+    plane: Option<Arc<dyn model::DataPlane>>,
 }
 
 /// The reason why a session is read-only regardless of its settings.
@@ -78,6 +81,7 @@ impl Default for Settings {
                 derived: DerivedSettings::default(),
                 progress: TransactionProgress::default(),
                 read_only_reason: None,
+                plane: None,
             };
             fresh.refresh_derived();
             fresh
@@ -105,6 +109,9 @@ impl Settings {
         }
         if key == dialect::CONFORMING_STRINGS {
             return Some(if self.value("backslashes") == "escape" { "off" } else { "on" });
+        }
+        if let ("is_superuser", Some(plane)) = (&*key, &self.plane) {
+            return Some(if plane.catalog().principal(self.current_user()).is_superuser() { "on" } else { "off" });
         }
         let layers = [&self.local, &self.session, &self.startup];
         if let Some(value) = layers.into_iter().find_map(|layer| dialect::effective_value(layer, &key)) {
@@ -272,6 +279,9 @@ impl Settings {
         if key == dialect::CONFORMING_STRINGS {
             return self.set("backslashes", if value == "on" { "plain" } else { "escape" }, local);
         }
+        if key == "role" {
+            self.check_membership(&value)?;
+        }
         self.check_characteristic(&key, &value)?;
         if let Some((own, _)) = CHARACTERISTICS.iter().find(|(_, default)| *default == key) {
             // The current transaction keeps the value that it started with.
@@ -393,12 +403,15 @@ impl Settings {
     }
 
     /// Implements RESET ALL. The current transaction keeps its isolation level, read-only mode and deferrable mode.
+    /// As in PostgreSQL, the role stays too.
     pub fn reset_all(&mut self) {
+        let role = self.session.remove_entry("role");
         self.session.retain(|name, value| {
             value.clear();
             name.contains('.')
         });
-        self.local.retain(|name, _| CHARACTERISTICS.iter().any(|(own, _)| own == name));
+        self.session.extend(role);
+        self.local.retain(|name, _| name == "role" || CHARACTERISTICS.iter().any(|(own, _)| own == name));
         self.refresh_derived();
     }
 
@@ -477,8 +490,15 @@ pub(crate) fn unknown_setting(name: &str) -> model::Error {
 
 /// A shared handle to a session's settings, so that its queries can also read and change them (`current_setting`,
 /// `set_config`).
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct SharedSettings(Arc<Mutex<Arc<Settings>>>);
+
+impl Default for SharedSettings {
+    fn default() -> Self {
+        static DEFAULTS: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
+        Self(Arc::new(Mutex::new(Arc::clone(&DEFAULTS))))
+    }
+}
 
 impl SharedSettings {
     /// Returns a snapshot of the current settings.

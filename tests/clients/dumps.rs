@@ -68,3 +68,18 @@ async fn a_super_table_that_is_too_large_fails_the_dump() {
     assert!(String::from_utf8_lossy(&failed.stderr).contains("BACKUP DATABASE"), "{failed:?}");
     assert!(database.run("pg_dump", &["--exclude-table=s"]).contains("CREATE TABLE public.other"));
 }
+
+#[tokio::test]
+async fn a_restore_warns_about_tags_that_it_cannot_apply() {
+    let database = ClientDatabase::marigraph("").await;
+    database.query("CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g FLOAT); CREATE TABLE c USING s TAGS (0.1)");
+    database.query("INSERT INTO c VALUES (now, 2)");
+    for options in [&["--data-only"][..], &["--data-only", "--column-inserts"]] {
+        let dump = database.dump(options);
+        let restore = || String::from_utf8_lossy(&database.try_run("psql", &["-Xf", &dump]).stderr).into_owned();
+        database.query("ALTER TABLE c SET TAG g = 55");
+        assert!(restore().contains("kept the existing tags of child table \"c\""));
+        database.query("ALTER TABLE c SET TAG g = 0.1");
+        assert_eq!(restore(), "");
+    }
+}

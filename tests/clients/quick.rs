@@ -1,6 +1,7 @@
 //! Runs client programs unchanged against Marigraph and PostgreSQL 15, and compares what they print.
 
 mod dumps;
+mod privileges;
 
 use tests::clients::{client_file, compare_with_postgres};
 

@@ -146,7 +146,8 @@ impl Server {
             if let Some(status) = server.child.try_wait().expect("a child can be waited for") {
                 panic!("the server ended with {status}:\n{}", server.log());
             }
-            if server.try_connect("postgres").await.is_ok() {
+            let asks_for_password = |error| format!("{error:?}").contains("password missing");
+            if server.try_connect("postgres").await.err().is_none_or(asks_for_password) {
                 return server;
             }
             assert!(

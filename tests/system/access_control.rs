@@ -17,7 +17,9 @@ async fn users_are_isolated_from_each_other() {
     let asked = move || {
         let root = &mut RawClient::connect(port, "postgres");
         for user in ["ann", "bob"] {
-            assert_eq!(root.query(&format!("CREATE USER {user}")), ["complete CREATE ROLE", "ready I"]);
+            let responses = root.query(&format!("CREATE USER {user}"));
+            assert!(responses[0].contains("has default access"), "{responses:?}");
+            assert_eq!(responses[1..], ["complete CREATE ROLE", "ready I"]);
         }
         let (mut ann, mut bob) =
             (RawClient::connect_as(port, "ann", "postgres"), RawClient::connect_as(port, "bob", "postgres"));

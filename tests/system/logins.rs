@@ -11,7 +11,7 @@ use tests::{Options, Server, column, free_port, sqlstate, wait_for};
 use tokio_postgres::{Client, NoTls};
 
 /// Returns a session, or the SQLSTATE with which the login was refused.
-async fn log_in(server: &Server, user: &str, password: &str) -> Result<Client, String> {
+pub(crate) async fn log_in(server: &Server, user: &str, password: &str) -> Result<Client, String> {
     let config = format!("host=127.0.0.1 port={} user={user} password='{password}' dbname=postgres", server.port);
     let connected = tokio_postgres::connect(&config, NoTls).await;
     let (client, connection) = connected.map_err(|error| error.code().expect("a refusal").code().to_owned())?;

@@ -375,3 +375,13 @@ async fn clients_are_checked_by_the_password_file_and_servers_by_their_certifica
     std::io::Read::read_to_end(&mut &silent[0], &mut told).expect("the connection ends");
     assert!(String::from_utf8_lossy(&told).contains("FATAL"));
 }
+
+#[tokio::test]
+async fn session_ends_if_its_role_cannot_be_restored() {
+    let mut sites = Sites::start(&[]).await;
+    let mut raw = RawClient::connect(sites.proxy.port, "postgres");
+    raw.query("SELECT set_config('role', 'pg_monitor', false) IS NULL");
+    sites.primary.kill();
+    let answer = raw.query("SELECT current_user").concat();
+    assert!(answer.contains("its server and role were lost"), "{answer}");
+}

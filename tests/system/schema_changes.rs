@@ -73,7 +73,8 @@ async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split(
     assert!(notices(&server, "BEGIN; CREATE TABLE t (a int)").contains("postgres_tables"));
     assert!(!notices(&server, "SET postgres_tables = on; BEGIN; DROP TABLE t").contains("notice"));
     assert!(notices(&server, &format!("COMMENT ON TABLE t IS '{}'", "x".repeat(2000))).contains("too long"));
-    assert!(notices(&server, "CREATE VIEW v AS SELECT a FROM t; ALTER TABLE t RENAME a TO b").contains("view v names"));
+    let renamed = notices(&server, "CREATE VIEW v AS SELECT a FROM t; ALTER TABLE t RENAME a TO b; SELECT a FROM v");
+    assert!(!renamed.contains("warning") && !renamed.contains("error"), "{renamed}");
 }
 
 #[tokio::test]
@@ -89,6 +90,7 @@ async fn restores_and_a_standby_have_the_migration() {
     let (after, later) = (dump(&client).await, now(&client).await);
     wait_for_row(&client, "SHOW ARCHIVED DDL", "ALTER TABLE site RENAME TO place").await;
     let standby = second.connect("d").await;
+    wait_for(&standby, "SELECT count(*) FROM pg_tables WHERE tablename = 'place'", 1).await;
     wait_for(&standby, "SELECT count(*) FROM device", 2).await;
     wait_for(&standby, "SELECT max(id) FROM site", 7).await;
     assert_eq!(dump(&standby).await, after);

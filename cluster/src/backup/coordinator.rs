@@ -220,6 +220,7 @@ impl BackupCoordinator<'_> {
             parts: Vec::new(),
             link,
             presets: after.presets.for_backup(id, self.includes_users()),
+            access: after.access.for_backup(id),
         })
     }
 

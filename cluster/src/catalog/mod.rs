@@ -4,10 +4,13 @@
 //! The code is deterministic: the same catalog, change and timestamp give the same result on every replica. All DDL
 //! checks that need only metadata are made here, so that the log order alone decides a race between two sessions.
 
+pub(crate) mod access;
 mod dnodes;
+mod integrity;
 mod limits;
 pub(crate) mod mnodes;
 pub(crate) mod moves;
+pub mod passwords;
 pub(crate) mod placement;
 pub(crate) mod presets;
 pub(crate) mod quorum_recovery;
@@ -29,15 +32,13 @@ use crate::identity::FIRST_DNODE;
 
 pub(crate) use dnodes::has_joined;
 use dnodes::{not_joined_error, unknown_dnode_error};
+pub use model::access::ROOT;
 
 /// The names of the databases that consist of system tables.
 pub const SYSTEM_DATABASES: [&str; 3] = ["information_schema", "performance_schema", "pg_catalog"];
 
 /// The database that every new cluster has, because PostgreSQL clients expect it.
 pub(crate) const FIRST_DATABASE: &str = "postgres";
-
-/// The name of the superuser that every new cluster has.
-pub const ROOT: &str = "root";
 
 /// Applies `change` and returns the new catalog and the result of the change. `stamp_ms` is the leader's time. The new
 /// catalog keeps the index of `catalog`; the caller, which knows the log position, must update it.
@@ -46,71 +47,82 @@ pub const ROOT: &str = "root";
 ///
 /// The error to report to the client if the change is rejected. The catalog is then unchanged.
 pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, CatalogOutcome)> {
+    let (creator, change) = change.split_creator();
+    if let Some(dropped) = creator.filter(|creator| !catalog.has_role(creator)) {
+        fail!(UndefinedObject, "role \"{dropped}\" does not exist");
+    }
     recovery::standby::check_change(catalog, change)?;
     recovery::archival::check_drop_lock(catalog, change)?;
     let mut next = catalog.clone();
-    let defined = match change {
-        CatalogChange::Found { cluster_id, endpoint, support_vnodes } => {
-            create_cluster(&mut next, *cluster_id, endpoint, *support_vnodes, stamp_ms)?
-        }
-        CatalogChange::CreateDatabase { name, options, if_not_exists } => {
-            create_database(&mut next, name, options, *if_not_exists, stamp_ms)?
-        }
-        CatalogChange::AlterDatabase { database, options } => alter_database(&mut next, *database, options, stamp_ms)?,
-        CatalogChange::DropDatabase { database } => drop_database(&mut next, *database)?,
-        CatalogChange::CreateRelation { .. } => relation::create(&mut next, change, stamp_ms)?,
-        CatalogChange::AlterRelation { suid, version, change } => {
-            relation::alter(&mut next, *suid, *version, change, stamp_ms)?
-        }
-        CatalogChange::PutRelations { database, edit } => relation_edit::apply(&mut next, *database, edit, stamp_ms)?,
-        CatalogChange::DropRelation { suid } => relation::drop(&mut next, *suid)?,
-        CatalogChange::CreateView { database, name, query, or_replace } => {
-            create_view(&mut next, *database, name, query, *or_replace, stamp_ms)?
-        }
-        CatalogChange::DropView { database, name } => drop_view(&mut next, *database, name)?,
-        CatalogChange::PutUser { user, create } => users::put(&mut next, user, *create, stamp_ms)?,
-        CatalogChange::AlterUser { name, created_ms, fields } => users::alter(&mut next, name, *created_ms, fields)?,
-        CatalogChange::DropUser { name } => users::drop(&mut next, name)?,
-        CatalogChange::TakeWriter => allocate_writer(&mut next),
-        CatalogChange::CreateDnode { endpoint, support_vnodes } => {
-            dnodes::create(&mut next, endpoint, *support_vnodes, stamp_ms)?
-        }
-        CatalogChange::CreateMnode { dnode } => dnodes::create_mnode(&mut next, *dnode, stamp_ms)?,
-        CatalogChange::Join { endpoint, support_vnodes, uuid } => {
-            dnodes::join(&mut next, endpoint, *support_vnodes, *uuid, stamp_ms)?
-        }
-        CatalogChange::TakeSerials { suid, column, floor, count } => {
-            serial::allocate(&mut next, *suid, *column, *floor, *count)?
-        }
-        CatalogChange::ChangeCounter { suid, column, change } => serial::change(&mut next, (*suid, *column), change)?,
-        CatalogChange::Redistribute { vgroup, dnodes } => moves::redistribute(&mut next, *vgroup, dnodes, stamp_ms)?,
-        CatalogChange::Balance => moves::balance(&mut next, stamp_ms),
-        CatalogChange::MoveDone { vgroup, transaction } => moves::finish_move(&mut next, *vgroup, *transaction),
-        CatalogChange::KillTransaction(id) => moves::kill_transaction(&mut next, *id)?,
-        CatalogChange::DropDnode { dnode, force, automatic } => {
-            dnodes::begin_drop(&mut next, *dnode, *force, *automatic, stamp_ms)?
-        }
-        CatalogChange::DnodeGone(dnode) => dnodes::finish_drop(&mut next, *dnode, stamp_ms)?,
-        CatalogChange::DropMnode(dnode) => dnodes::drop_mnode(&mut next, *dnode)?,
-        CatalogChange::MoveMnode { from, to } => mnodes::relocate(&mut next, *from, *to, stamp_ms)?,
-        CatalogChange::DnodeSilent(dnode) => dnodes::mark_unreachable(&mut next, *dnode, stamp_ms),
-        CatalogChange::DnodeHeard(dnode) => dnodes::mark_reachable(&mut next, *dnode, stamp_ms),
-        CatalogChange::SetZone { dnode, zone } => dnodes::set_zone(&mut next, *dnode, zone)?,
-        CatalogChange::AcceptLoss(vgroup) => moves::accept_loss(&mut next, *vgroup, stamp_ms)?,
-        CatalogChange::LeaderZone { database, zone } => dnodes::set_leader_zone(&mut next, *database, zone)?,
-        CatalogChange::Split(vgroup) => split::begin(&mut next, *vgroup, stamp_ms)?,
-        CatalogChange::SplitReady { vgroup, transaction, replica } => {
-            split::record_ready(&mut next, *vgroup, *transaction, *replica)
-        }
-        CatalogChange::RaiseLevel { level, known_by } => dnodes::raise_feature_level(&mut next, *level, known_by)?,
-        CatalogChange::Outlive { vgroup, replica } => quorum_recovery::begin(&mut next, *vgroup, *replica, stamp_ms)?,
-        CatalogChange::Recovery(change) => recovery::apply(&mut next, change, stamp_ms)?,
-        CatalogChange::Preset(change) => presets::apply(&mut next, change)?,
-        CatalogChange::Replication(change) => replication::apply(&mut next, change, stamp_ms)?,
-    };
-
+    let defined = dispatch_change(&mut next, change, stamp_ms)?;
+    access::adopt_new_objects(catalog, &mut next, change, creator);
     after_change(catalog, &mut next, change, stamp_ms)?;
     Ok((next, defined))
+}
+
+fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<CatalogOutcome> {
+    Ok(match change {
+        CatalogChange::Found { cluster_id, endpoint, support_vnodes } => {
+            create_cluster(next, *cluster_id, endpoint, *support_vnodes, stamp_ms)?
+        }
+        CatalogChange::CreateDatabase { name, options, if_not_exists } => {
+            create_database(next, name, options, *if_not_exists, stamp_ms)?
+        }
+        CatalogChange::AlterDatabase { database, options } => alter_database(next, *database, options, stamp_ms)?,
+        CatalogChange::DropDatabase { database } => drop_database(next, *database)?,
+        CatalogChange::CreateRelation { .. } => relation::create(next, change, stamp_ms)?,
+        CatalogChange::AlterRelation { suid, version, change } => {
+            relation::alter(next, *suid, *version, change, stamp_ms)?
+        }
+        CatalogChange::PutRelations { database, edit } => relation_edit::apply(next, *database, edit, stamp_ms)?,
+        CatalogChange::DropRelation { suid } => relation::drop(next, *suid)?,
+        CatalogChange::CreateView { database, name, query, or_replace } => {
+            create_view(next, *database, name, query, *or_replace, stamp_ms)?
+        }
+        CatalogChange::DropView { database, name } => drop_view(next, *database, name)?,
+        CatalogChange::PutUser { user, create } => users::put(next, user, *create, stamp_ms)?,
+        CatalogChange::AlterUser { name, created_ms, fields } => users::alter(next, name, *created_ms, fields)?,
+        CatalogChange::DropUser { name } => users::drop(next, name)?,
+        CatalogChange::TakeWriter => allocate_writer(next),
+        CatalogChange::CreateDnode { endpoint, support_vnodes } => {
+            dnodes::create(next, endpoint, *support_vnodes, stamp_ms)?
+        }
+        CatalogChange::CreateMnode { dnode } => dnodes::create_mnode(next, *dnode, stamp_ms)?,
+        CatalogChange::Join { endpoint, support_vnodes, uuid } => {
+            dnodes::join(next, endpoint, *support_vnodes, *uuid, stamp_ms)?
+        }
+        CatalogChange::TakeSerials { suid, column, floor, count } => {
+            serial::allocate(next, *suid, *column, *floor, *count)?
+        }
+        CatalogChange::ChangeCounter { suid, column, change } => serial::change(next, (*suid, *column), change)?,
+        CatalogChange::Redistribute { vgroup, dnodes } => moves::redistribute(next, *vgroup, dnodes, stamp_ms)?,
+        CatalogChange::Balance => moves::balance(next, stamp_ms),
+        CatalogChange::MoveDone { vgroup, transaction } => moves::finish_move(next, *vgroup, *transaction),
+        CatalogChange::KillTransaction(id) => moves::kill_transaction(next, *id)?,
+        CatalogChange::DropDnode { dnode, force, automatic } => {
+            dnodes::begin_drop(next, *dnode, *force, *automatic, stamp_ms)?
+        }
+        CatalogChange::DnodeGone(dnode) => dnodes::finish_drop(next, *dnode, stamp_ms)?,
+        CatalogChange::DropMnode(dnode) => dnodes::drop_mnode(next, *dnode)?,
+        CatalogChange::MoveMnode { from, to } => mnodes::relocate(next, *from, *to, stamp_ms)?,
+        CatalogChange::DnodeSilent(dnode) => dnodes::mark_unreachable(next, *dnode, stamp_ms),
+        CatalogChange::DnodeHeard(dnode) => dnodes::mark_reachable(next, *dnode, stamp_ms),
+        CatalogChange::SetZone { dnode, zone } => dnodes::set_zone(next, *dnode, zone)?,
+        CatalogChange::AcceptLoss(vgroup) => moves::accept_loss(next, *vgroup, stamp_ms)?,
+        CatalogChange::LeaderZone { database, zone } => dnodes::set_leader_zone(next, *database, zone)?,
+        CatalogChange::Split(vgroup) => split::begin(next, *vgroup, stamp_ms)?,
+        CatalogChange::SplitReady { vgroup, transaction, replica } => {
+            split::record_ready(next, *vgroup, *transaction, *replica)
+        }
+        CatalogChange::RaiseLevel { level, known_by } => dnodes::raise_feature_level(next, *level, known_by)?,
+        CatalogChange::Outlive { vgroup, replica } => quorum_recovery::begin(next, *vgroup, *replica, stamp_ms)?,
+        CatalogChange::Recovery(change) => recovery::apply(next, change, stamp_ms)?,
+        CatalogChange::Preset(change) => presets::apply(next, change)?,
+        CatalogChange::Integrity(change) => integrity::apply(next, change),
+        CatalogChange::Replication(change) => replication::apply(next, change, stamp_ms)?,
+        CatalogChange::Access(changes) => next.change_access(changes).map(|()| CatalogOutcome::Done)?,
+        CatalogChange::As(..) => fail!(InternalError, "a catalog change names its creator twice"),
+    })
 }
 
 /// Updates the state that depends on the rest of the catalog, after `change` has turned `catalog` into `next`.
@@ -119,6 +131,10 @@ fn after_change(catalog: &Catalog, next: &mut Catalog, change: &CatalogChange, s
     recovery::remote_wal::check(catalog, next)?;
     presets::after_change(catalog, next, stamp_ms);
     replication::after_change(catalog, next, change, stamp_ms);
+    integrity::after_change(catalog, next, change);
+    passwords::convert_stored(next);
+    access::prune(catalog, next);
+    replication::access_times::after_change(catalog, next, change, stamp_ms);
     if !next.serials.is_empty() {
         serial::prune_counters(next, change);
     }

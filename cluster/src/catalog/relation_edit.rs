@@ -17,7 +17,10 @@ use super::{database, database_mut, limits};
 /// Rejects a change with definitions that some dnode, or the database's replication sink, could not decode. Called
 /// before the change is proposed.
 pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
-    match change {
+    match change.split_creator().1 {
+        CatalogChange::Access(_) if catalog.level < feature_level::PRIVILEGES => {
+            Err(feature_level::upgrade_required("has no privileges"))
+        }
         CatalogChange::PutRelations { .. } if catalog.level < feature_level::TABLE_PROPERTIES => {
             Err(feature_level::upgrade_required("does not support this schema change"))
         }
@@ -25,7 +28,16 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
             check_relation_levels(catalog.database_level(*database), edit.relations.iter())
         }
         CatalogChange::Recovery(change) => match &**change {
-            RecoveryChange::Restore(restore) | RecoveryChange::RestoreWithPresets(restore, _) => {
+            RecoveryChange::RestoreWithAccess(..)
+            | RecoveryChange::DatabaseAccess(..)
+            | RecoveryChange::UsersWithAccess(..)
+                if catalog.level < feature_level::PRIVILEGES =>
+            {
+                Err(feature_level::upgrade_required("cannot restore privileges"))
+            }
+            RecoveryChange::Restore(restore)
+            | RecoveryChange::RestoreWithPresets(restore, _)
+            | RecoveryChange::RestoreWithAccess(restore, ..) => {
                 check_relation_levels(catalog.level, restore.slice.database.relations.values().map(|of| &**of))
             }
             RecoveryChange::ReplayMetadata { edit: Some(edit), .. } => {

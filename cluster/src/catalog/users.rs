@@ -32,10 +32,21 @@ pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: 
     put(catalog, &user, false, created_ms)
 }
 
-/// Applies DROP USER. `root` cannot be dropped.
+/// Applies DROP USER. Neither `root` nor an owner without default access can be dropped.
 pub(super) fn drop(catalog: &mut Catalog, name: &str) -> Result<CatalogOutcome> {
     if name == ROOT {
         fail!(InsufficientPrivilege, "user \"{ROOT}\" cannot be dropped");
+    }
+    let mut lists = catalog.databases.values().filter_map(|own| Some((own, catalog.access.databases.get(&own.id)?)));
+    if catalog.access.is_restricted(name)
+        && let Some((database, _)) =
+            lists.find(|(_, own)| own.acls.values().any(|acl| acl.owner.as_deref() == Some(name)))
+    {
+        let error =
+            error!(DependentObjectsStillExist, "role \"{name}\" cannot be dropped because some objects depend on it");
+        return Err(error
+            .with_detail(format!("It owns database {} or objects in it.", database.name))
+            .with_hint("Run REASSIGN OWNED in that database, or drop the objects."));
     }
     match catalog.users.remove(name) {
         Some(_) => Ok(CatalogOutcome::Done),

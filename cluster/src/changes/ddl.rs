@@ -7,6 +7,7 @@ use model::write::{Change, NewTable, WriteBatch};
 use model::{DatabaseId, Result, Suid, fail};
 
 use super::ChangeExecutor;
+use crate::catalog::passwords;
 use crate::catalog::recovery::standby;
 use crate::routing::catalog::outcome_unknown;
 use crate::routing::find_database;
@@ -15,8 +16,12 @@ impl ChangeExecutor {
     /// Commits a DDL change to the catalog and then does the related work in the vgroups: it waits for a new database's
     /// leaders, creates the storage of a new normal or plain table, or deletes the data of a dropped relation. Returns
     /// `NotReady` if a database was created but has no leaders yet.
-    pub(super) async fn execute_ddl(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        match &change {
+    pub(super) async fn execute_ddl(&self, mut change: CatalogChange) -> Result<CatalogOutcome> {
+        passwords::convert_change(&self.context.catalog(), &mut change)?;
+        if crate::catalog::access::enforces_privileges(&change) {
+            self.peers.check_shared_token().await?;
+        }
+        match change.split_creator().1 {
             CatalogChange::CreateDatabase { name, options, .. } => {
                 self.storage.check_vnode_capacity(options.vgroups)?;
                 let defined = self.router.commit_change(change.clone()).await?;
@@ -45,7 +50,9 @@ impl ChangeExecutor {
                 self.drop_series(owner, suid).await;
                 Ok(defined)
             }
-            CatalogChange::PutRelations { database, edit } => Box::pin(self.put_relations(*database, edit)).await,
+            CatalogChange::PutRelations { database, edit } => {
+                Box::pin(self.put_relations(*database, edit, &change)).await
+            }
             CatalogChange::DropDatabase { database } => {
                 Box::pin(self.drops.archive_and_drop(*database, self.router.commit_change(change.clone()))).await
             }
@@ -60,15 +67,20 @@ impl ChangeExecutor {
         }
     }
 
-    /// Commits `edit`, creates the series of its new tables, and deletes the rows of the tables that it drops.
-    async fn put_relations(&self, database: DatabaseId, edit: &RelationEdit) -> Result<CatalogOutcome> {
+    /// Commits the `change` with `edit`, creates the series of its new tables, and deletes the rows of the dropped ones.
+    async fn put_relations(
+        &self,
+        database: DatabaseId,
+        edit: &RelationEdit,
+        change: &CatalogChange,
+    ) -> Result<CatalogOutcome> {
         let catalog = self.context.catalog();
 
         for name in edit.relations.iter().map(|relation| &relation.name).chain(edit.views.iter().map(|view| &view.name))
         {
             self.check_no_child_named(database, name).await?;
         }
-        let defined = self.router.commit_change(CatalogChange::PutRelations { database, edit: edit.clone() }).await?;
+        let defined = self.router.commit_change(change.clone()).await?;
         for suid in edit.dropped.iter().filter(|suid| catalog.relation(**suid).is_some()) {
             self.drop_series(Some(database), *suid).await;
         }

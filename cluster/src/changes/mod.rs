@@ -65,12 +65,12 @@ impl ChangeExecutor {
     pub(crate) async fn define(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         self.context.check_running()?;
         let catalog = self.context.catalog();
-        if let Some(destructive) = DestructiveStatement::from_ddl(&catalog, &change) {
+        if let Some(destructive) = DestructiveStatement::from_ddl(&catalog, change.split_creator().1) {
             self.record_destructive(&catalog, destructive).await;
         }
         self.remote_wal
             .define_with_commit_wait(
-                AffectedArchives::for_change(&self.context.catalog(), &change),
+                AffectedArchives::for_change(&self.context.catalog(), change.split_creator().1),
                 self.execute_ddl(change),
             )
             .await

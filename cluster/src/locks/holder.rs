@@ -9,7 +9,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use model::catalog::CatalogChange;
 use model::lock::{Grant, LeaseId, Lock, LockAddress, LockHolder, LockTarget, WaitPolicy, WriteGuard};
+use model::relations::RelationEdit;
 use model::{DatabaseId, Error, Result, VgroupId, error, feature_level};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -189,6 +191,7 @@ impl LockClient {
             match (reply.outcome, policy) {
                 (LockOutcome::Granted { chosen, is_stale }, _) => {
                     self.wait_for_catalog(reply.catalog_index).await?;
+                    self.fence_announced_edit(&lock).await?;
                     let ids = chosen.unwrap_or_else(|| Arc::clone(&lock.ids));
                     let lock = Lock { ids: Arc::clone(&ids), ..lock.clone() };
                     let held = HeldLock { address, vgroup, table_version: self.table_version(&lock), lock };
@@ -239,6 +242,30 @@ impl LockClient {
     fn table_version(&self, lock: &Lock) -> Option<u32> {
         let LockTarget::Table(suid) = lock.target else { return None };
         self.service.context.catalog().relation(suid).map(|(_, relation)| relation.version)
+    }
+
+    /// If an edit of the locked table has been announced, returns a change that raises the table's version.
+    fn build_fence(&self, lock: &Lock) -> Option<CatalogChange> {
+        let LockTarget::Table(suid) = lock.target else { return None };
+        let catalog = self.service.context.catalog();
+        catalog.integrity.announced_edits.get(&suid)?;
+        let (database, table) = catalog.relation(suid)?;
+        let edit = RelationEdit { relations: vec![(**table).clone()], ..RelationEdit::default() };
+        Some(CatalogChange::PutRelations { database: database.id, edit })
+    }
+
+    /// Settles an edit whose session has lost the table's lock. Afterwards the edit is in this dnode's catalog, or can
+    /// no longer commit.
+    async fn fence_announced_edit(&self, lock: &Lock) -> Result<()> {
+        if let Some(fence) = self.build_fence(lock)
+            && let Err(error) = Box::pin(self.service.router.commit_change(fence)).await
+        {
+            self.service.router.sync_catalog().await?;
+            if self.build_fence(lock).is_some() {
+                return Err(error!(SerializationFailure, "could not cancel an interrupted schema change: {error}"));
+            }
+        }
+        Ok(())
     }
 
     async fn wait_for_catalog(&self, index: u64) -> Result<()> {
@@ -307,6 +334,7 @@ impl LockClient {
             let Some(reply) = self.send(vgroup, &Lease::default(), action).await? else { continue };
             self.wait_for_catalog(reply.catalog_index).await?;
             let is_intact = matches!(reply.outcome, LockOutcome::Granted { is_stale: false, .. })
+                && locks.iter().all(|(_, lock)| self.build_fence(lock).is_none())
                 && locks.iter().all(|(number, lock)| lost[number].table_version == self.table_version(lock));
             if !is_intact || !self.state.lock().move_locks(old, vgroup, &locks, &reply) {
                 let error =
@@ -362,8 +390,8 @@ impl ClientState {
         let lease = self.leases.get_mut(&vgroup).filter(|lease| lease.id == id && self.failure.is_none());
         let Some(lease) = lease else { return BTreeMap::new() };
         lease.is_lost = true;
-        let mut locks = self.locks.clone();
-        locks.retain(|_, held| held.vgroup == vgroup);
+        let lost = self.locks.iter().filter(|(_, held)| held.vgroup == vgroup);
+        let mut locks: BTreeMap<_, _> = lost.map(|(number, held)| (*number, held.clone())).collect();
         locks.values_mut().for_each(|held| held.lock.read_at = lease.clock);
         self.was_interrupted |= !locks.is_empty();
         locks

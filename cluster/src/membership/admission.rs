@@ -3,12 +3,40 @@
 use model::{Result, error};
 
 use super::MembershipService;
+use crate::catalog::ROOT;
 use crate::context::{declared_lost_error, dropped_error};
 use crate::identity::{ABANDONED_UUID, Identity};
+use crate::peers::Caller;
 
 impl MembershipService {
+    /// Checks that a request comes from a dnode of this cluster. While privileges are enforced, it is not enough to
+    /// know the cluster's id.
+    pub(crate) fn authorize_peer(&self, caller: &Caller) -> Result<()> {
+        self.check_identity(&caller.identity)?;
+        let (catalog, own) = (self.context.catalog(), self.context.identity());
+        if !catalog.access.enforced {
+            return Ok(());
+        }
+        // After a restart, the catalog may lack dnodes that the log already has.
+        let is_alone = catalog.dnodes.keys().eq([&own.dnode]) && self.context.mnode.other_members().is_empty();
+        if is_alone && caller.identity != own {
+            return Err(error!(InsufficientPrivilege, "this cluster has no other dnodes"));
+        }
+        if self.context.settings.has_peer_certificates { Ok(()) } else { self.check_token(caller) }
+    }
+
+    /// Checks that the caller has the same `join_token` as this dnode.
+    pub(crate) fn check_token(&self, caller: &Caller) -> Result<()> {
+        if caller.token.is_some_and(|token| constant_time_eq(&token, &self.context.settings.token_digest())) {
+            return Ok(());
+        }
+        let (theirs, own) = (caller.identity.dnode.0, self.context.dnode().0);
+        Err(error!(InsufficientPrivilege, "dnodes {theirs} and {own} have different values of join_token")
+            .with_hint("Enforced privileges need the same join_token on all dnodes, or rpc_tls_dir"))
+    }
+
     /// Rejects a caller that belongs to another cluster, was dropped, or has lost its data directory.
-    pub(crate) fn authorize_peer(&self, caller: &Identity) -> Result<()> {
+    fn check_identity(&self, caller: &Identity) -> Result<()> {
         let own = self.context.identity();
         let refused = |why: String| Err(error!(InsufficientPrivilege, "{why}"));
         if own.cluster_id == 0 {
@@ -33,7 +61,8 @@ impl MembershipService {
     }
 
     /// Checks that the dnode at `endpoint` may join the cluster. Its `token` must match this dnode's `join_token`.
-    /// Unless a token or `self_join` is configured, CREATE DNODE must also have registered the endpoint.
+    /// Unless a token or `self_join` is configured, CREATE DNODE must also have registered the endpoint. `self_join`
+    /// does not apply once privileges are enforced and root has a password.
     pub(crate) fn authorize_join(&self, endpoint: &str, token: &str) -> Result<()> {
         if !constant_time_eq(token.as_bytes(), self.context.settings.join_token.as_bytes()) {
             return Err(error!(InvalidAuthorizationSpecification, "the join token does not match this cluster's")
@@ -53,7 +82,11 @@ impl MembershipService {
             .with_hint(format!("Restart that dnode with rpc_listen or endpoint set to {}", known.endpoint)));
         }
         let authorised = catalog.dnodes.values().any(|dnode| dnode.endpoint == endpoint);
-        let open = self.context.settings.self_join || !self.context.settings.join_token.is_empty();
+        // While root has no password, any local process could run CREATE DNODE itself.
+        let is_protected =
+            catalog.access.enforced && catalog.users.get(ROOT).is_some_and(|root| root.password.is_some());
+        let is_expected = !is_protected || endpoint == self.context.settings.arbitrator;
+        let open = (self.context.settings.self_join && is_expected) || !self.context.settings.join_token.is_empty();
         if !authorised && !open {
             return Err(error!(InsufficientPrivilege, "dnode \"{endpoint}\" is not authorised to join the cluster")
                 .with_hint(format!("Run CREATE DNODE '{endpoint}', or set the same join_token on all dnodes")));

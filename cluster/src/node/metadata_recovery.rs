@@ -49,7 +49,12 @@ pub async fn force_metadata_recovery(world: World, settings: &Settings, gone: &[
     let metadata = OfflineMnode::open(files, &wal).map_err(io_context("read the metadata in", directory))?;
     let speaks = metadata.catalog().level;
     check_feature_level(&world, speaks)?;
-    world.network.set_caller(Caller { identity: own, supported_level: world.feature_level, cluster_level: speaks });
+    world.network.set_caller(Caller {
+        identity: own,
+        supported_level: world.feature_level,
+        cluster_level: speaks,
+        token: Some(settings.token_digest()),
+    });
     let gone: BTreeSet<DnodeId> = gone.iter().copied().map(DnodeId).collect();
     let done = match check_preconditions(&world, &metadata, own.dnode, &gone).await {
         Err(why) => return refused(why),

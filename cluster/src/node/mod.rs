@@ -252,6 +252,11 @@ impl Node {
         self.status.gauges()
     }
 
+    /// Raises the alert `name` for a problem elsewhere in the process. `None` resolves it.
+    pub fn set_alert(&self, name: &'static str, message: Option<String>) {
+        self.status.process_alerts.lock().insert(name, message);
+    }
+
     /// Registers the client sessions of this process, so that every dnode can list and cancel them.
     pub fn register_sessions(&self, sessions: Arc<dyn Connections>) {
         self.sessions.register(sessions);

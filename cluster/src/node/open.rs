@@ -106,7 +106,8 @@ pub(super) async fn start(world: World, settings: Settings, waiting: StartupStat
     let marks =
         world.disk.open_directory(&directory.join("boot")).map_err(io_context("create", &directory.join("boot")))?;
     let takeover = recover_from::prepare_recovery((&world, &settings, &stores), &marks).await?;
-    let caller = Caller { supported_level: world.feature_level, ..Caller::default() };
+    let caller =
+        Caller { supported_level: world.feature_level, token: Some(settings.token_digest()), ..Caller::default() };
     world.network.set_caller(caller);
     let identity = join::establish_identity(&world, &settings, &marks, &waiting).await?;
     world.network.set_caller(Caller { identity, ..caller });

@@ -27,7 +27,7 @@ use crate::identity::Identity;
 use crate::local_storage::LocalStorage;
 use crate::object_stores::cache::StoreCache;
 use crate::object_stores::{ObjectStores, fenced_error};
-use crate::restore::restore_change;
+use crate::restore::{access, restore_change};
 use crate::routing::Router;
 use crate::wal_archive::WalArchiver;
 use crate::wal_archive::remote::RemoteWal;
@@ -141,12 +141,21 @@ impl RemoteWalTakeover {
     /// Recreates the users that were saved in the remote WAL. Unlike RESTORE, this also sets root's password, because
     /// clients expect the replacement server to accept the same logins.
     async fn recover_users(&self, found: &[RecoverableDatabase]) -> Result<()> {
-        let known = found.iter().filter_map(|of| Some((&of.plan, of.plan.users()?)));
-        let Some((route, users)) = known.max_by_key(|(route, _)| route.reached_ms()) else {
+        let plans = found.iter().map(|of| &of.plan);
+        let Some(route) = plans.max_by_key(|plan| (plan.users().is_some(), plan.reached_ms())) else { return Ok(()) };
+        let (before, saved) = (self.context.catalog(), route.access().cluster);
+        let mut named: std::collections::BTreeSet<String> = saved.roles.keys().cloned().collect();
+        named.extend(found.iter().flat_map(|of| access::named_roles(of.plan.access().database.acls.values())));
+        if let Some(change) = access::import_change(&before, route.users().cloned(), saved, route.reached_ms()) {
+            self.router.apply_recovery_change(change).await?;
+        }
+        for note in access::describe_import(&before, &self.context.catalog(), &named) {
+            tracing::warn!("{note}");
+        }
+        let Some(users) = route.users() else {
             tracing::warn!("users were not recovered: only encrypted archives store them; run CREATE USER for each");
             return Ok(());
         };
-        self.router.apply_recovery_change(RecoveryChange::Users(users.clone(), route.reached_ms())).await?;
         self.router.apply_recovery_change(RecoveryChange::UserPresets(route.presets().users)).await?;
         if let Some(root) = users.iter().find(|user| user.name == ROOT) {
             self.changes.define(CatalogChange::PutUser { user: root.clone(), create: false }).await?;

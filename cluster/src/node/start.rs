@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::catalog::{CatalogChange, CatalogOutcome};
+use model::access::{AccessChange, ROOT};
+use model::catalog::{CatalogChange, CatalogOutcome, User};
 use model::options::{DatabaseOptions, FsyncPolicy};
 use model::{SqlState, VgroupId};
 
@@ -103,10 +104,27 @@ impl Node {
                 support_vnodes: self.context.settings.support_vnodes,
             })
             .await?;
-            let (level, known_by) = (self.context.world.feature_level, BTreeSet::from([FIRST_DNODE]));
-            self.define_at_startup(CatalogChange::RaiseLevel { level, known_by }).await?;
+        }
+        // The identity gets the cluster's id last, so an interrupted first start repeats this step.
+        if self.context.identity().cluster_id == 0 {
+            self.configure_new_cluster().await?;
         }
         self.confirm_identity()
+    }
+
+    /// Sets the feature level, the enforcement of privileges and root's password, before any client or dnode is served.
+    async fn configure_new_cluster(&self) -> Result<(), StartError> {
+        let (level, known_by) = (self.context.world.feature_level, BTreeSet::from([FIRST_DNODE]));
+        self.define_at_startup(CatalogChange::RaiseLevel { level, known_by }).await?;
+        if self.context.settings.enforce_privileges {
+            self.define_at_startup(CatalogChange::Access(vec![AccessChange::Enforce(true)])).await?;
+        }
+        if let Some(password) = self.context.settings.root_password.clone() {
+            let password = Some(password.map_err(StartError::Setting)?);
+            let user = User { password, ..self.context.catalog().users[ROOT].clone() };
+            self.define_at_startup(CatalogChange::PutUser { user, create: false }).await?;
+        }
+        Ok(())
     }
 
     /// Periodically reports the dnodes that startup is waiting for. Never returns.

@@ -259,6 +259,8 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
 fn create_status_reporter(core: &CoreServices, jobs: &JobRunner, mover: &Arc<ReplicaMover>) -> Arc<StatusReporter> {
     Arc::new(StatusReporter {
         alerts: Alerts::default(),
+        process_alerts: Default::default(),
+        storage: core.storage.clone(),
         context: core.context.clone(),
         peers: core.peers.clone(),
         clock: core.clock.clone(),

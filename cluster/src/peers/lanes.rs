@@ -77,6 +77,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::GuardedWrite { .. }
         | Request::Lock(_, LockRequest { action: LockAction::Acquire { .. } | LockAction::Reclaim(_), .. })
         | Request::Notify(_)
+        | Request::CheckToken
         | Request::Lookup { .. }
         | Request::LookupNear { .. } => {
             return (Lane::Bulk, None);

@@ -146,6 +146,8 @@ pub enum Request {
     },
     /// Delivers notifications to the sessions of the receiving dnode. The response is [`Response::Maintained`].
     Notify(NotificationBatch),
+    /// Checks that the receiver has the caller's `join_token`. Needs [`model::feature_level::PRIVILEGES`].
+    CheckToken,
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -332,7 +334,12 @@ pub struct Caller {
     /// The feature level that the calling dnode believes the cluster to be at. Its requests may use features up to this
     /// level.
     pub cluster_level: u32,
+    /// The digest of the caller's `join_token`. Older versions send none.
+    pub token: Option<TokenDigest>,
 }
+
+/// The SHA-256 digest of a `join_token`.
+pub type TokenDigest = [u8; 32];
 
 /// The outcome of asking a vgroup's leader to apply that vgroup's part of a write.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -127,7 +127,10 @@ impl DataPlane for Plane {
                 Box::pin(self.replication.execute_replication_command(order)).await.map(Reply::Notices)
             }
             Command::ReplicationProgress => self.sink.replication_progress().await.map(Reply::ReplicationProgress),
-            Command::Subscribe(question) => {
+            Command::Subscribe { request: question, is_superuser } => {
+                if !is_superuser {
+                    crate::replication::check_role_request(&question)?;
+                }
                 self.replication.handle_sink_request(&question).await.map(Reply::Subscribed)
             }
             Command::VerifyReplica(request) => {

@@ -88,7 +88,8 @@ impl ReplicationService {
         let catalog = self.router.refresh().await?;
         match order {
             ReplicationCommand::Create { name, url, databases, options } => {
-                self.create_replica(name, url, databases, &options).await
+                let notice = self.password_notice(Some(&url), &options);
+                Ok(self.create_replica(name, url, databases, &options).await?.into_iter().chain(notice).collect())
             }
             ReplicationCommand::TakeOver { databases, force } => {
                 self.links.take_over_tables(&catalog, &databases, force).await
@@ -136,6 +137,17 @@ impl ReplicationService {
             return Err(feature_level::upgrade_required("does not support replication links"));
         }
         if catalog.is_standby() { Err(standby::read_only_error()) } else { Ok(()) }
+    }
+
+    /// Returns a notice if `url` or a connection string in `options` contains a password.
+    fn password_notice(&self, url: Option<&Url>, options: &[Alteration]) -> Option<String> {
+        let connector = self.partner.source_connector().ok()?;
+        let others = options.iter().filter_map(|option| match option {
+            Alteration::Source(url, _) | Alteration::Reverse(url) => Some(url),
+            _ => None,
+        });
+        let notice = "the password in the URL is stored in plain text; put it in replica_passfile instead";
+        others.chain(url).any(|url| connector.has_password(url)).then(|| notice.to_owned())
     }
 
     async fn create_replica(
@@ -337,6 +349,7 @@ impl ReplicationService {
                 for option in options {
                     alter(self.validate_replica_option(replica, option).await?).await?;
                 }
+                notes.extend(self.password_notice(None, options));
                 let has_mode = options.iter().any(|option| matches!(option, Alteration::Mode(_)));
                 for (database, link) in
                     select_links(&self.context.catalog(), name, &[]).into_iter().filter(|_| has_mode)

@@ -28,6 +28,7 @@ mod plain_rows;
 pub(crate) mod protocol;
 mod refill;
 pub(crate) mod schema;
+mod schema_access;
 pub(crate) mod sink;
 pub(crate) mod source;
 mod status;
@@ -54,6 +55,7 @@ use crate::routing::Router;
 use crate::tasks::{TaskClient, unexpected_report};
 use crate::vnodes::VnodeManager;
 use links::{LinkManager, pending_link_changes};
+pub(crate) use protocol::check_role_request;
 use protocol::{PartnerClient, SourceIdentity, SourceRequest};
 use schema::SchemaSync;
 use sink::ReplicationSink;
@@ -162,7 +164,10 @@ impl ReplicationService {
         };
         let answer = match question {
             SourceRequest::Hello { users: with_users } => {
-                let users = if with_users { users::user_states(&catalog) } else { Vec::new() };
+                if with_users {
+                    crate::catalog::passwords::check_export(&catalog, true)?;
+                }
+                let users = if with_users { users::unrestricted_user_states(&catalog) } else { Vec::new() };
                 encode(&SourceIdentity {
                     cluster: catalog.cluster_id,
                     databases: catalog.databases.keys().cloned().collect(),

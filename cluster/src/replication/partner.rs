@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use model::access::transfer::SourceAccess;
 use model::partner::{PartnerChange, UserRecord};
 use model::replication::{Mode, RemoteDatabase};
 use model::{Catalog, DatabaseId, Error, Result, Suid, error, feature_level};
@@ -22,7 +23,7 @@ use super::takeover::PlainTableOwnership;
 use crate::catalog::relation_edit::check_relation_levels;
 use crate::catalog::replication::definitions::SourceDefinitions;
 use crate::catalog::replication::lineage::Lineage;
-use crate::catalog::replication::users;
+use crate::catalog::replication::{access, users};
 use crate::codec::encode;
 
 /// A request from a sink to its source. Each variant documents the type of its response. All ids are those of the
@@ -58,6 +59,10 @@ pub(super) enum PartnerRequest {
     /// Reports the sink's feature level, so that the source stores no definitions that the sink cannot read. The
     /// response is empty.
     Level { cluster: u64, level: u32 },
+    /// Requests the users and privileges for the sink with this cluster id. The response is a [`SourceAccess`].
+    Access(u64),
+    /// Requests the views of this link's database whose owners may read everything. The response is a `BTreeSet<Suid>`.
+    UnrestrictedViews(u64),
 }
 
 /// A source's description of itself: its identity, databases, replicas and users.
@@ -68,15 +73,19 @@ pub(super) struct SourceDescription {
     /// The replica names already in use at the source, in either direction. A new replica's default name avoids them.
     pub(super) replicas: Vec<String>,
     pub(super) users: Vec<UserRecord>,
+    /// The privileges of `users`, which the sink has fetched with [`PartnerRequest::Access`].
+    #[serde(skip)]
+    pub(super) access: Option<SourceAccess>,
 }
 
 impl SourceDescription {
     fn from_catalog(catalog: &Catalog, with_users: bool) -> Self {
-        let states = if with_users { users::user_states(catalog) } else { Vec::new() };
+        let states = if with_users { users::unrestricted_user_states(catalog) } else { Vec::new() };
         let databases = catalog.databases.keys().cloned().collect();
         Self {
             hello: SourceIdentity { cluster: catalog.cluster_id, databases, users: Vec::new() },
             replicas: replica_names(catalog),
+            access: None,
             users: states.iter().map(|state| users::user_record(catalog, &state.name)).collect(),
         }
     }
@@ -108,7 +117,12 @@ impl ReplicationService {
             Ok::<_, Error>((catalog.replication.pairs[&database.id].other, database))
         };
         Ok(match question {
-            PartnerRequest::Greet { users } => encode(&SourceDescription::from_catalog(catalog, users)),
+            PartnerRequest::Greet { users } => {
+                if users {
+                    crate::catalog::passwords::check_export(catalog, false)?;
+                }
+                encode(&SourceDescription::from_catalog(catalog, users))
+            }
             PartnerRequest::Describe(name, sink) => match catalog.database(&name) {
                 Some(database) => {
                     check_sink_level(catalog, &name, sink)?;
@@ -121,6 +135,10 @@ impl ReplicationService {
                 let catalog = self.context.catalog();
                 let (sink, database) = linked(&catalog, link)?;
                 encode(&has_news.then(|| SourceDefinitions::for_sink(&catalog, &database, sink)))
+            }
+            PartnerRequest::Access(sink) => encode(&access::export(catalog, sink)),
+            PartnerRequest::UnrestrictedViews(link) => {
+                encode(&access::unrestricted_views(catalog, &linked(catalog, link)?.1))
             }
             PartnerRequest::Lineage(link) => {
                 let (sink, database) = linked(catalog, link)?;

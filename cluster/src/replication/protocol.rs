@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use model::access::transfer::SourceAccess;
 use model::pair::HashRange;
 use model::replication::{Mode, Outbound, RemoteDatabase, Replica, Url, UserState};
 use model::{Error, Result, SqlState, VgroupId, error, fail, feature_level};
@@ -82,6 +83,40 @@ impl SourceRequest {
         };
         decode(bytes.strip_prefix(&[PROTOCOL]).ok_or_else(refused)?).map_err(|_| refused())
     }
+}
+
+/// Checks a request from a member of the replication role, who may read data and manage the links from this cluster.
+pub(crate) fn check_role_request(bytes: &[u8]) -> Result<()> {
+    use {DatabaseRequest as D, PartnerRequest as P, SourceRequest as S};
+    let action = match SourceRequest::decode(bytes)? {
+        S::Hello { users: true } => "replicate users",
+        S::Hello { users: false }
+        | S::Describe(..)
+        | S::Subscribe { .. }
+        | S::Unsubscribe(_)
+        | S::Schema { .. }
+        | S::Heads(_)
+        | S::Pull(_)
+        | S::Inquire(_, D::Links | D::Lifetimes | D::HasTtl(_) | D::KeepFloor(_) | D::Checksums(_)) => return Ok(()),
+        S::Inquire(_, D::AcceptLead(_)) => "advance the clocks of the source",
+        S::Inquire(_, D::Repair(..)) => "repair the source",
+        S::Partner(request) => match *request {
+            P::Greet { users: true } | P::Access(_) => "replicate users",
+            P::Opposite(_) => "manage the replicas of the source",
+            P::HandOver(..) => "take over the tables of the source",
+            P::Greet { users: false }
+            | P::Describe(..)
+            | P::Definitions { .. }
+            | P::Lineage(_)
+            | P::Link(_)
+            | P::RowHashes { .. }
+            | P::Rows { .. }
+            | P::Level { .. }
+            | P::UnrestrictedViews(_) => return Ok(()),
+        },
+    };
+    Err(error!(InsufficientPrivilege, "permission denied to {action}")
+        .with_hint("Name a superuser in the replica's URL"))
 }
 
 /// A sink's connection to its source cluster.
@@ -161,14 +196,29 @@ impl PartnerClient {
             None => Ok(SourceDescription {
                 hello: talk.request(SourceRequest::Hello { users }).await?,
                 replicas: Vec::new(),
+                access: None,
                 users: Vec::new(),
             }),
         }
     }
 
+    /// Requests the source's users and privileges. Returns `None` if either cluster is too old to have privileges.
+    pub(super) async fn fetch_access(&self, talk: &SourceClient) -> Result<Option<SourceAccess>> {
+        let catalog = self.context.catalog();
+        if catalog.level < feature_level::PRIVILEGES {
+            return Ok(None);
+        }
+        self.send_partner_request(talk, PartnerRequest::Access(catalog.cluster_id)).await
+    }
+
     /// Asks the source cluster to describe itself. Fails if its cluster id differs from the one stored in `replica`.
     pub(super) async fn identify_source(&self, talk: &SourceClient, replica: &Replica) -> Result<SourceDescription> {
-        let greeting = self.describe_source(talk, replica.users).await?;
+        let access = if replica.users { self.fetch_access(talk).await? } else { None };
+        let mut greeting = self.describe_source(talk, replica.users && access.is_none()).await?;
+        if let Some(mut access) = access {
+            greeting.users = std::mem::take(&mut access.users);
+            greeting.access = Some(access);
+        }
         if greeting.hello.cluster != replica.cluster {
             fail!(
                 ObjectNotInPrerequisiteState,

@@ -55,7 +55,7 @@ impl SchemaSync {
             .await?
         {
             Some(Some(definitions)) => {
-                let conflict = self.merge_definitions(&before, id, link, &definitions).await?;
+                let conflict = self.merge_definitions(talk, &before, id, link, &definitions).await?;
                 self.pull_lifetimes(talk, id, link).await?;
                 conflict.map_or(Ok(definitions.schema.index), Err)
             }
@@ -68,6 +68,7 @@ impl SchemaSync {
     /// first conflict, if any. `before` is the local catalog from before the definitions were requested.
     async fn merge_definitions(
         &self,
+        talk: &SourceClient,
         before: &Catalog,
         id: DatabaseId,
         link: u64,
@@ -75,7 +76,8 @@ impl SchemaSync {
     ) -> Result<Option<model::Error>> {
         let schema = &definitions.schema;
         check_relation_levels(before.level, schema.database.relations.values().map(|of| &**of))?;
-        definitions.lineage.check(before, &*self.router.refresh().await?, id)?;
+        let unmerged = self.router.refresh().await?;
+        definitions.lineage.check(before, &unmerged, id)?;
         let conflict = 'join: loop {
             let catalog = self.context.catalog();
             let (own, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
@@ -92,7 +94,8 @@ impl SchemaSync {
                 let mut trial = Catalog::clone(&catalog);
                 conflicts.extend(merge::apply(&mut trial, link, &step, 0)?);
                 if trial.inbound(id).is_some_and(|joined| joined.mappings != inbound.mappings) {
-                    self.changes.define(PartnerChange::MergeSchema(link, step).into()).await?;
+                    let change = self.attach_access(talk, &unmerged, (id, link), step).await?;
+                    self.changes.define(change.into()).await?;
                     continue 'join;
                 }
             }

@@ -138,8 +138,17 @@ impl ReplicationService {
         let replicas = catalog.replication.replicas.iter();
         let stuck =
             stuck.chain(replicas.filter_map(|(name, own)| Some(format!("replica {name}: {}", own.note.as_ref()?))));
-        let all: [(_, Vec<String>); 2] =
-            [("replica", stuck.collect()), ("subscriber", self.source.subscriber_alerts(catalog))];
+        let mut subscribers = self.source.subscriber_alerts(catalog);
+        if catalog.users.keys().any(|name| catalog.principal(name).is_restricted()) {
+            let older = catalog
+                .databases
+                .values()
+                .filter(|own| catalog.database_level(own.id) < model::feature_level::PRIVILEGES);
+            subscribers.extend(older.map(|own| {
+                format!("the subscriber of \"{}\" runs an older version, which checks no privileges", own.name)
+            }));
+        }
+        let all: [(_, Vec<String>); 2] = [("replica", stuck.collect()), ("subscriber", subscribers)];
         all.into_iter()
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))

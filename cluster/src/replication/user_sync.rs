@@ -1,5 +1,6 @@
 //! Merges the users of a source into this cluster, and reports those that are overwritten when user replication starts.
 
+use model::access::transfer::SourceAccess;
 use model::pair::Site;
 use model::partner::{PartnerChange, UserRecord};
 use model::replication::ReplicationChange;
@@ -7,7 +8,8 @@ use model::{Catalog, Result};
 
 use super::partner::SourceDescription;
 use super::schema::SchemaSync;
-use crate::catalog::replication::users::{is_later, is_later_record, records_differ, user_record};
+use crate::catalog::replication::access;
+use crate::catalog::replication::users::{is_later, is_later_record, is_restricted_login, records_differ, user_record};
 
 /// Returns a notice if replication will overwrite, drop or recreate a user that both clusters know. `theirs` is the
 /// source's record of the user. The more recent record wins. If the source's record loses, there is a notice only if
@@ -30,9 +32,26 @@ fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways
 
 impl SchemaSync {
     /// Applies those users of a source that were changed more recently than the local ones.
-    pub(super) async fn merge_users(&self, greeting: SourceDescription) -> Result<()> {
+    pub(super) async fn merge_users(&self, mut greeting: SourceDescription) -> Result<()> {
         let catalog = self.context.catalog();
+        if let Some(theirs) = greeting.access {
+            let newer = access::merge(&mut Catalog::clone(&catalog), &SourceAccess { users: greeting.users, ..theirs });
+            if newer != SourceAccess::default() {
+                self.changes.define(PartnerChange::MergeAccess(newer.into()).into()).await?;
+            }
+            return Ok(());
+        }
         let site = Site::from_cluster_ids(catalog.cluster_id, greeting.hello.cluster);
+        // An older partner gets no changes of restricted users, so its records would bring back old passwords.
+        if catalog
+            .replication
+            .pairs
+            .values()
+            .any(|own| own.other.cluster == greeting.hello.cluster && own.outbound.is_some())
+        {
+            greeting.hello.users.retain(|state| !is_restricted_login(&catalog, state));
+            greeting.users.retain(|record| !is_restricted_login(&catalog, &record.state));
+        }
         let states: Vec<_> = greeting.hello.users.into_iter().filter(|user| is_later(&catalog, user, site)).collect();
         if !states.is_empty() {
             self.changes.change_replication(ReplicationChange::Users(states, site)).await?;

@@ -1,6 +1,7 @@
 //! Runs RESTORE on the dnode that received it. Plans the restore, rejects it if it cannot succeed, starts one
 //! transaction per database and waits for them.
 
+pub(crate) mod access;
 mod stalled;
 mod table;
 mod vnode_builder;
@@ -10,6 +11,8 @@ use std::sync::Arc;
 
 use archive::{Archive, DatabaseBackup, Lease, ListedBackup, Manifest, RestorePlan, format_time_ms};
 use futures::future::join_all;
+use model::access::DatabaseAccess;
+use model::access::transfer::ClusterAccess;
 use model::backup::{RestoreCommand, RestoreOptions, ViewRewriter};
 use model::catalog::User;
 use model::presets::{DatabasePresets, Lifetime, SettingValues};
@@ -51,7 +54,7 @@ pub(crate) fn restore_change(
 ) -> Result<RecoveryChange> {
     let mut slice = route.metadata();
     name.clone_into(&mut slice.database.name);
-    restore_change_for_slice(route, slice, options, follow)
+    restore_change_for_slice(route, slice, route.access().database, options, follow)
 }
 
 /// Renames a restored database, including the references in its views. Returns a notice for each view that could not be
@@ -72,6 +75,7 @@ fn rename_restored_database(slice: &mut DatabaseMetadata, new: &str, rewriter: O
 fn restore_change_for_slice(
     route: &RestorePlan,
     slice: DatabaseMetadata,
+    access: Arc<DatabaseAccess>,
     options: &RestoreOptions,
     follow: bool,
 ) -> Result<RecoveryChange> {
@@ -80,6 +84,7 @@ fn restore_change_for_slice(
     let presets = presets_to_restore(route.presets().database, &options);
     let restore = Box::new(Restore { options, point, slice, follow, suids: BTreeMap::new(), built: BTreeMap::new() });
     Ok(match presets == DatabasePresets::default() {
+        _ if !access.acls.is_empty() => RecoveryChange::RestoreWithAccess(restore, presets, access),
         true => RecoveryChange::Restore(restore),
         false => RecoveryChange::RestoreWithPresets(restore, presets),
     })
@@ -158,6 +163,10 @@ struct PreparedRestore {
     names: Vec<String>,
     /// The newest copy of the user accounts in the object store, as (time saved, accounts, settings by user name).
     users: Option<(i64, Vec<User>, BTreeMap<String, SettingValues>)>,
+    /// The cluster-wide rights that were saved with the databases, by the time saved.
+    access: BTreeMap<i64, ClusterAccess>,
+    /// The owners and grantees in the restored databases.
+    named_roles: BTreeSet<String>,
     notes: Vec<String>,
 }
 
@@ -171,6 +180,7 @@ impl PreparedRestore {
         let ((first, saved), is_cluster) = (bases[0], order.database.is_none());
         let users = first.users.clone().map(|all| (first.moment.ended_ms, all, saved.presets.users.clone()));
         let (mut plan, mut restored, mut too_late) = (Self { users, ..Self::default() }, Vec::new(), Vec::new());
+        plan.access.insert(first.moment.ended_ms, saved.access.cluster.clone());
         for (manifest, base) in bases {
             if is_cluster && !should_restore(base) {
                 continue;
@@ -224,7 +234,11 @@ impl PreparedRestore {
         self.users = self.users.take().into_iter().chain(newer).max_by_key(|(time_ms, ..)| *time_ms);
         let mut slice = route.metadata();
         self.notes.extend(rename_restored_database(&mut slice, name, order.view_rewriter));
-        self.changes.push(restore_change_for_slice(route, slice, &order.options, order.follow)?);
+        let saved = route.access();
+        self.access.insert(route.reached_ms(), saved.cluster);
+        let granted = if order.skip_privileges { Arc::default() } else { saved.database };
+        self.named_roles.extend(access::named_roles(granted.acls.values()));
+        self.changes.push(restore_change_for_slice(route, slice, granted, &order.options, order.follow)?);
         self.names.push(name.to_owned());
         Ok(())
     }
@@ -268,7 +282,7 @@ impl RestoreService {
             let mut notes = vec![describe_origin(base.name(), manifest, &route)];
             notes.extend(check_plan_end(&route, base, &order)?);
             notes.extend(selection::same_name_notices(&archive, &found, (manifest, base)).await);
-            notes.extend(Box::pin(restore_table(self, (archive.clone(), route), &order.options, (into, table))).await?);
+            notes.extend(Box::pin(restore_table(self, (archive.clone(), route), &order, (into, table))).await?);
             Ok(notes)
         };
         let notes = notes.await;
@@ -279,35 +293,62 @@ impl RestoreService {
     /// Applies the planned changes and waits for the restores. `cluster` is the id of the cluster that was backed up.
     async fn run_prepared_restore(
         &self,
-        plan: PreparedRestore,
+        mut plan: PreparedRestore,
         order: &RestoreCommand,
         cluster: u64,
     ) -> Result<Vec<String>> {
-        let PreparedRestore { changes, names, users, mut notes } = plan;
+        let (mut changes, mut notes) = (std::mem::take(&mut plan.changes), std::mem::take(&mut plan.notes));
+        let before = self.router.refresh().await?;
         let follow = order.follow.then(|| RecoveryChange::Follow(order.options.clone(), cluster));
-        dry_run_changes(&*self.router.refresh().await?, follow.iter().chain(&changes))?;
+        dry_run_changes(&before, follow.iter().chain(&changes))?;
         if let Some(follow) = follow {
             self.router.apply_recovery_change(follow).await?;
             self.catch_up_standby()
                 .await
                 .map_err(|error| error.with_detail("The cluster is now a standby and keeps retrying."))?;
+            // A standby keeps the rights of users that it does not have.
+            plan.named_roles.clear();
         } else {
-            if let Some((time_ms, users, mut presets)) = users.filter(|_| order.database.is_none()) {
-                // Existing users are left unchanged.
-                presets.retain(|name, _| !self.context.catalog().users.contains_key(name));
-                self.router.apply_recovery_change(RecoveryChange::Users(users, time_ms)).await?;
-                if !presets.is_empty() {
-                    self.router.apply_recovery_change(RecoveryChange::UserPresets(presets)).await?;
+            let (saved, catalog) = (self.import_users(&mut plan, order).await?, self.context.catalog());
+            for change in &mut changes {
+                if let RecoveryChange::RestoreWithAccess(_, _, restored) = change {
+                    access::keep_narrowing_conditions(&catalog, &saved, restored);
                 }
+            }
+            if saved.enforced && !catalog.access.enforced {
+                notes.push(
+                    "the source enforced privileges, but here users with default access reach all data".to_owned(),
+                );
             }
             notes.extend(self.run_restores(changes).await?);
         }
-        for name in names {
+        notes.extend(access::describe_import(&before, &self.context.catalog(), &plan.named_roles));
+        for name in plan.names {
             // The database is restored even if it has no leaders yet, so report that only as a notice.
             let led = self.router.wait_for_leaders(&name).await;
             notes.extend(led.err().map(|error| error.to_string()));
         }
         Ok(notes)
+    }
+
+    /// Imports the accounts and the cluster-wide rights that belong to a restore. Existing accounts are left unchanged.
+    /// Returns the rights as they were saved.
+    async fn import_users(&self, plan: &mut PreparedRestore, order: &RestoreCommand) -> Result<ClusterAccess> {
+        let catalog = self.context.catalog();
+        let (time_ms, users, mut presets) = plan.users.take().filter(|_| order.database.is_none()).unwrap_or_default();
+        let (_, mut saved) = plan.access.pop_last().unwrap_or_default();
+        // The accounts can be older than the newest rights, which then lack the users that were dropped in between.
+        saved.restrict(plan.access.get(&time_ms).into_iter().flat_map(ClusterAccess::restricted_users));
+        let selected = access::select_cluster_access(&catalog, order, &saved, &users);
+        plan.named_roles.extend(selected.roles.keys().cloned());
+        if let Some(change) = access::import_change(&catalog, (!users.is_empty()).then_some(users), selected, time_ms) {
+            self.changes.define(change.into()).await?;
+        }
+        presets.retain(|name, _| !catalog.users.contains_key(name));
+        if !presets.is_empty() {
+            self.router.apply_recovery_change(RecoveryChange::UserPresets(presets)).await?;
+        }
+        Ok(saved)
     }
 
     async fn plan_restore(

@@ -11,7 +11,8 @@ use archive::{Archive, RestorePlan, format_time_ms};
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Int64Type};
 use futures::future::BoxFuture;
-use model::backup::{RestoreOptions, TableRestore};
+use model::access::DatabaseAccess;
+use model::backup::{RestoreCommand, TableRestore};
 use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, Vgroup};
 use model::counter::{Counter, CounterChange};
 use model::options::CacheModel;
@@ -25,8 +26,8 @@ use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, Write
 use model::{ColumnId, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
 use storage::vnode::{Batches, SeriesInfo, Vnode};
 
-use super::RestoreService;
 use super::vnode_builder::VnodeRestorer;
+use super::{RestoreService, access};
 use crate::catalog::check_table_name;
 use crate::replication::links::LinkManager;
 use crate::routing::Router;
@@ -46,17 +47,26 @@ const SCRATCH_VGROUP: VgroupId = VgroupId::MNODE;
 pub(super) async fn restore_table(
     service: &Arc<RestoreService>,
     (archive, route): (Archive, RestorePlan),
-    options: &RestoreOptions,
+    order: &RestoreCommand,
     (into, table): (&str, &TableRestore),
 ) -> Result<Vec<String>> {
     let (slice, reached_ms) = (route.metadata(), route.reached_ms());
     let database = check_destination(&service.router, &slice.database, into, table).await?;
     let suids = slice.database.relations.values().map(|relation| (relation.suid, relation.suid)).collect();
-    let (options, point) = (options.clone(), route.point());
+    let (options, point) = (order.options.clone(), route.point());
+    let access = if order.skip_privileges { Arc::default() } else { route.access().database };
     let restore = Arc::new(Restore { options, point, slice, suids, follow: None, built: Default::default() });
     let builder = VnodeRestorer { service, restore: &restore, archive, plan: route, progress: Arc::default() };
-    let mut copy =
-        TableRestorer { service, slice: &restore.slice, reached_ms, table, database, notes: Vec::new(), undo: None };
+    let mut copy = TableRestorer {
+        service,
+        slice: &restore.slice,
+        reached_ms,
+        table,
+        database,
+        access,
+        notes: Vec::new(),
+        undo: None,
+    };
     let copied = copy.run(&builder).await;
     match (copied, copy.undo.take()) {
         (Ok(()), _) => Ok(std::mem::take(&mut copy.notes)),
@@ -128,6 +138,8 @@ struct TableRestorer<'a> {
     table: &'a TableRestore,
     /// The database that receives the table.
     database: Arc<Database>,
+    /// The owners and grants in the backup.
+    access: Arc<DatabaseAccess>,
     notes: Vec<String>,
     /// A future that drops the tables created so far.
     undo: Option<BoxFuture<'static, Result<()>>>,
@@ -265,6 +277,7 @@ impl TableRestorer<'_> {
         else {
             fail!(UndefinedTable, "table \"{name}\" was dropped during the restore");
         };
+        self.restore_privileges(source, &target).await?;
         let counters = Counter::load_all(&self.slice.numbers.serials);
         for (sequence, name) in self.column_sequences(source) {
             let Some((counter, column)) = counters.get(&sequence.key()).zip(target.column(&name).map(|of| of.id))
@@ -280,6 +293,17 @@ impl TableRestorer<'_> {
             self.service.changes.define(change).await?;
         }
         Ok(target)
+    }
+
+    /// Gives `target` its owner and grants. This precedes the rows, because a condition narrows grants on the database.
+    async fn restore_privileges(&mut self, source: &Relation, target: &Relation) -> Result<()> {
+        let before = self.service.context.catalog();
+        let (changes, named) = access::table_changes(&before, &self.access, source, (self.database.id, target));
+        if !changes.is_empty() {
+            self.service.changes.define(CatalogChange::Access(changes)).await?;
+        }
+        self.notes.extend(access::describe_import(&before, &self.service.context.catalog(), &named));
+        Ok(())
     }
 
     /// Returns the sequences that are restored as part of `source`, each with the name of its column: those of SERIAL and

@@ -19,6 +19,8 @@ use archive::{
 };
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
+use model::access::DatabaseAccess;
+use model::access::transfer::ClusterAccess;
 use model::archival::ArchivalChange;
 use model::catalog::{Database, User};
 use model::presets::SavedPresets;
@@ -27,13 +29,15 @@ use model::{Catalog, DatabaseId, Result, SqlState, error, fail};
 use tokio::time::{Instant, timeout};
 
 use crate::catalog::ROOT;
+use crate::catalog::passwords::convert_user;
+use crate::catalog::recovery::access::standby_access;
 use crate::catalog::recovery::{DEFAULT_ARCHIVE_INTERVAL_S, restores, standby};
 use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
 use crate::object_stores::ObjectStores;
 use crate::peers::recovery::RecoveryTask;
 use crate::restore;
-use crate::restore::{RestoreService, restore_change, should_restore};
+use crate::restore::{RestoreService, access, restore_change, should_restore};
 use crate::routing::Router;
 use crate::tasks::TaskClient;
 use crate::vnodes::VnodeManager;
@@ -178,6 +182,9 @@ impl StandbyFollower {
         let notes =
             notes.chain(missing.map(|name| format!("database \"{name}\" was not restored yet: run RESTORE DATABASE")));
         let mut notes: Vec<String> = notes.collect();
+        let mut named = access::named_roles(catalog.access.databases.values().flat_map(|own| own.acls.values()));
+        named.extend(catalog.access.roles.keys().cloned());
+        notes.extend(access::describe_import(&catalog, &catalog, &named));
         notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
         notes.extend(
             self.archiver.protection_notices(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await,
@@ -289,7 +296,7 @@ impl StandbyStep<'_> {
             self.restores.insert(name.to_owned(), (id, Instant::now()));
             return Ok(false);
         }
-        self.sync_users(manifest.users.as_ref(), &base.presets, manifest.moment.ended_ms).await?;
+        self.sync_users(manifest.users.as_ref(), &base.presets, &base.access.cluster, manifest.moment.ended_ms).await?;
         let Some((followed, own)) = self.standby.databases.get(name).zip(self.catalog.database(name)) else {
             return if should_restore(base) { self.start_restore(manifest, base).await } else { Ok(true) };
         };
@@ -325,6 +332,7 @@ impl StandbyStep<'_> {
             return self.apply_idle_time(own.id, followed, link).await.map(|()| Some(true));
         };
         let (service, database) = (self.service, own.id);
+        self.sync_users(last.users.as_ref(), &last.presets, &last.access.cluster, last.moment.ended_ms).await?;
         if !last.dropped {
             let mut tasks = Vec::new();
             for (&vgroup, &source) in own.vgroups.iter().zip(&followed.sources) {
@@ -336,14 +344,18 @@ impl StandbyStep<'_> {
                 let log = stretches.iter().flat_map(|stretch| stretch.log.clone()).collect();
                 tasks.push(service.tasks.run_on_leader(vgroup, RecoveryTask::Replay { vgroup, source, log }));
             }
+            // While the DDL is replayed, both the old and the new objects need their owners and conditions.
+            let mut both = self.catalog.access.for_backup(database).database;
+            Arc::make_mut(&mut both).acls.extend(last.access.database.acls.clone());
+            self.sync_grants(database, &both).await?;
             self.replay_ddl(own, &cuts).await?;
+            self.sync_grants(database, &last.access.database).await?;
             let presets = restore::presets_to_restore(last.presets.database.clone(), &self.standby.options);
             if presets != self.catalog.presets.for_backup(database, false).database {
                 service.router.apply_recovery_change(RecoveryChange::DatabasePresets(database, presets)).await?;
             }
             try_join_all(tasks).await?;
         }
-        self.sync_users(last.users.as_ref(), &last.presets, last.moment.ended_ms).await?;
         let (cut, until_ms, dropped) = (last.number, last.moment.began_ms, last.dropped);
         service.router.apply_recovery_change(RecoveryChange::Replayed { database, cut, until_ms, dropped }).await?;
         self.last_segments.insert(database, last.into());
@@ -371,7 +383,23 @@ impl StandbyStep<'_> {
         Ok(())
     }
 
-    async fn sync_users(&self, users: Option<&Vec<User>>, presets: &SavedPresets, time_ms: i64) -> Result<()> {
+    async fn sync_grants(&self, database: DatabaseId, saved: &Arc<DatabaseAccess>) -> Result<()> {
+        if self.service.context.catalog().access.for_backup(database).database != *saved {
+            self.service
+                .router
+                .apply_recovery_change(RecoveryChange::DatabaseAccess(database, Arc::clone(saved)))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn sync_users(
+        &self,
+        users: Option<&Vec<User>>,
+        presets: &SavedPresets,
+        saved: &ClusterAccess,
+        time_ms: i64,
+    ) -> Result<()> {
         let other = |user: &&User| user.name != ROOT;
         let names = users.into_iter().flatten().filter(other).map(|user| &user.name);
         let changed = names.filter(|name| presets.users.get(*name) != self.catalog.presets.users.get(*name));
@@ -381,11 +409,23 @@ impl StandbyStep<'_> {
             // Always record the first list of users. From then on, users cannot be changed on the standby.
             self.standby.users_ms == 0
                 || !changed.is_empty()
-                || users.iter().filter(other).ne(self.catalog.users.values().filter(other))
+                || users.iter().filter(other).map(convert_user).ne(self
+                    .catalog
+                    .users
+                    .values()
+                    .filter(other)
+                    .map(convert_user))
         };
         let newest_ms = self.standby.databases.values().map(|of| of.until_ms).fold(self.standby.users_ms + 1, i64::max);
-        if let Some(users) = users.filter(differ).filter(|_| time_ms >= newest_ms) {
-            self.service.router.apply_recovery_change(RecoveryChange::Users(users.clone(), time_ms)).await?;
+        let now = self.service.context.catalog();
+        let followed = standby_access(&now, saved, users.is_some());
+        let has_new_rights = time_ms > now.access_times.standby_ms
+            && (followed.enforced, &followed.roles) != (now.access.enforced, &now.access.roles);
+        if time_ms >= newest_ms
+            && (has_new_rights || users.as_ref().is_some_and(differ))
+            && let Some(change) = access::import_change(&now, users.cloned(), saved.clone(), time_ms)
+        {
+            self.service.restores.changes.define(change.into()).await?;
             if !changed.is_empty() {
                 self.service.router.apply_recovery_change(RecoveryChange::UserPresets(changed)).await?;
             }
@@ -409,7 +449,7 @@ impl StandbyStep<'_> {
             self.dropped.extend(timeline);
             return Ok(true);
         }
-        self.sync_users(route.users(), &route.presets(), route.reached_ms()).await?;
+        self.sync_users(route.users(), &route.presets(), &route.access().cluster, route.reached_ms()).await?;
         let id = self
             .service
             .router

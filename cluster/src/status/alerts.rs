@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::DnodeId;
 use model::moves::Alert;
+use model::{Catalog, DnodeId};
 use parking_lot::Mutex;
 
 use super::StatusReporter;
@@ -78,6 +78,31 @@ impl StatusReporter {
         Some((self.context.dnode(), "lock", message))
     }
 
+    /// Returns an alert for the tables whose rows have failed validation.
+    fn constraint_alert(&self, catalog: &Catalog) -> Option<AlertCondition> {
+        let failures = catalog.integrity.validations.iter().filter_map(|(suid, failure)| {
+            let (database, table) = catalog.relation(*suid)?;
+            Some(format!("{}.{} ({})", database.name, table.name, failure.as_ref()?))
+        });
+        let tables = failures.collect::<Vec<_>>().join(", ");
+        let message = format!(
+            "these tables have failed validation: {tables}. ALTER TABLE … VALIDATE CONSTRAINT gives details, and \
+             clears this alert once the rows are corrected"
+        );
+        (!tables.is_empty()).then_some((self.context.dnode(), "constraint", message))
+    }
+
+    /// Returns an alert if lookups by key have to scan, because an index does not fit in memory.
+    fn key_index_alert(&self, catalog: &Catalog) -> Option<AlertCondition> {
+        let (database, table) =
+            self.storage.env.unindexed_tables().into_iter().find_map(|suid| catalog.relation(suid))?;
+        let message = format!(
+            "lookups by key scan table {}.{}, because its index does not fit in memory. Raise the setting memory",
+            database.name, table.name
+        );
+        Some((self.context.dnode(), "index", message))
+    }
+
     /// Recomputes the alerts after each poll of the other dnodes, until shutdown.
     pub(crate) async fn update_alerts(self: Arc<Self>) {
         let mut stop = self.context.stop.subscribe();
@@ -92,6 +117,11 @@ impl StatusReporter {
             problems.extend(self.clock.clock_alerts());
             problems.extend(self.unsynced_alerts());
             problems.extend(self.lock_alert());
+            let raised = self.process_alerts.lock().clone().into_iter();
+            problems.extend(raised.filter_map(|(name, message)| Some((self.context.dnode(), name, message?))));
+            problems.extend(super::security::security_alerts(&self.context, &catalog));
+            problems.extend(self.constraint_alert(&catalog));
+            problems.extend(self.key_index_alert(&catalog));
             problems.extend(self.recovery_alerts(&catalog));
             problems.extend(self.replication.replication_alerts(&catalog));
             self.alerts.set(self.context.wall_clock_ms(), problems);

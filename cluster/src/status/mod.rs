@@ -4,6 +4,7 @@
 pub(crate) mod alerts;
 pub(crate) mod gauges;
 mod protection;
+mod security;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use model::{Catalog, VgroupId};
 
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
+use crate::local_storage::LocalStorage;
 use crate::moves::ReplicaMover;
 use crate::peer_status::PeerMonitor;
 use crate::peers::{Request, Response};
@@ -29,6 +31,8 @@ use alerts::Alerts;
 /// Collects the status, metrics and alerts of this dnode from its services.
 pub(crate) struct StatusReporter {
     pub(crate) alerts: Alerts,
+    /// The messages of the alerts that other parts of the process have raised, by name.
+    pub(crate) process_alerts: parking_lot::Mutex<std::collections::BTreeMap<&'static str, Option<String>>>,
     pub(crate) mover: Arc<ReplicaMover>,
     pub(crate) restores: Arc<RestoreService>,
     pub(crate) replication: Arc<ReplicationService>,
@@ -38,6 +42,7 @@ pub(crate) struct StatusReporter {
     pub(crate) vnodes: Arc<VnodeManager>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) peers: Arc<PeerMonitor>,
+    pub(crate) storage: Arc<LocalStorage>,
     pub(crate) context: Arc<DnodeContext>,
 }
 

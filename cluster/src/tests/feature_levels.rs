@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::catalog::CatalogChange;
+use model::access::AccessChange;
+use model::catalog::{CatalogChange, User};
 use model::options::DatabaseOptions;
 use model::{SqlState, feature_level};
 
@@ -101,6 +102,7 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
 
     // Send a request as an old version that does not know the new level yet.
     let caller = Caller {
+        token: None,
         identity: two.context.identity(),
         supported_level: feature_level::FIRST,
         cluster_level: feature_level::FIRST,
@@ -194,4 +196,18 @@ async fn replicated_vgroups_quiesce_only_after_last_upgrade() {
     let one = versions.start(1, feature_level::NEWEST).await.expect("starts again");
     wait_until("the vgroup is quiet", async || [&one, &two, &three].iter().all(|node| is_quiescent(node, vgroup)))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn default_access_is_an_alert_on_a_dnode_with_remote_clients() {
+    let cluster = MixedCluster::new();
+    let settings = Settings { has_remote_clients: true, ..cluster.settings(1) };
+    let node = Node::start(cluster.network.world(&settings), settings).await.expect("founds");
+    let has_alert = || node.status.alerts().iter().any(|alert| alert.name == "access");
+    let user = User { name: "ann".to_owned(), superuser: false, ..node.catalog().users["root"].clone() };
+    node.plane().change_catalog(CatalogChange::PutUser { user, create: true }).await.expect("created");
+    wait_until("the alert starts", async || has_alert()).await;
+    node.plane().change_catalog(CatalogChange::Access(vec![AccessChange::Enforce(true)])).await.expect("enforced");
+    wait_until("the alert ends", async || !has_alert()).await;
+    stop(node).await;
 }

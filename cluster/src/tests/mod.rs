@@ -9,6 +9,7 @@ mod dnode;
 mod dnode_loss;
 mod drops;
 mod feature_levels;
+mod integrity;
 mod moves;
 mod pair_clocks;
 mod quiescence;

@@ -56,7 +56,9 @@ impl SourceConnection for Connection {
             let node = self.0.node.lock().upgrade().filter(|_| !self.0.is_partitioned.load(Ordering::Relaxed));
             node.ok_or_else(|| error!(CannotConnectNow, "the link is cut"))
         };
-        let Reply::Subscribed(answer) = reach()?.plane().admin(Command::Subscribe(question)).await? else {
+        let Reply::Subscribed(answer) =
+            reach()?.plane().admin(Command::Subscribe { request: question, is_superuser: true }).await?
+        else {
             panic!("SUBSCRIBE gives an answer")
         };
         reach().map(|_| answer)

@@ -131,7 +131,7 @@ async fn acknowledged_writes_survive_power_and_disk_loss() {
         node = start(&world, &settings).await;
         assert_eq!(count_rows(&node).await, round as usize * 5 + 5);
     }
-    let password = model::catalog::ScramVerifier { iterations: 1, salt: vec![2], salted_password: vec![3] };
+    let password = model::catalog::ScramVerifier { iterations: 1, salt: vec![2], salted_password: vec![3; 64] };
     let user = User { password: Some(password), ..node.catalog().users["root"].clone() };
     node.plane().change_catalog(CatalogChange::PutUser { user: user.clone(), create: false }).await.expect("changed");
     node.simulate_crash().await;

@@ -257,6 +257,7 @@ pub(super) fn metadata_segment(archive: &Archive, catalog: &Catalog, database: D
         edited: own.edited,
         numbers: catalog.database_by_id(database).map(|database| catalog.id_counters(database)).unwrap_or_default(),
         users: archived_users(archive, catalog),
+        access: catalog.access.for_backup(database),
         presets: catalog.presets.for_backup(database, archive.is_encrypted()),
         linger_ms: catalog.remote_wals.get(&database).copied(),
         interval_s: own.interval_s,
@@ -277,6 +278,7 @@ pub(super) fn has_new_metadata(
         || last.linger_ms.as_ref() != catalog.remote_wals.get(&database)
         || catalog.database_by_id(database).is_some_and(|own| last.numbers.serials != catalog.id_counters(own).serials)
         || last.users != archived_users(archive, catalog)
+        || last.access != catalog.access.for_backup(database)
         || last.presets != catalog.presets.for_backup(database, archive.is_encrypted())
 }
 

@@ -11,6 +11,8 @@ use model::{Error, Result, error, fail};
 use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use super::passfile::Passwords;
+
 /// The port of a host that is given without one.
 const DEFAULT_PORT: u16 = 5432;
 
@@ -22,6 +24,8 @@ pub(crate) struct ClientConfig {
     pub(crate) tls: TlsConfig,
     /// The user, the password, the database and all other parameters.
     pub(crate) login: tokio_postgres::Config,
+    /// The passwords by host, which are used if `login` has none.
+    pub(super) passwords: Passwords,
 }
 
 /// The host and port at which a server accepts PostgreSQL connections.
@@ -79,7 +83,12 @@ impl ClientConfig {
         let tls = TlsConfig::new(take("sslmode")?, take("sslrootcert")?)?;
         let login: tokio_postgres::Config =
             format!("{head}{}", parameters.join(separator)).parse().map_err(|_| invalid_address())?;
-        Ok(Self { addresses: pair_addresses(&login).ok_or_else(invalid_address)?, tls, login })
+        Ok(Self {
+            addresses: pair_addresses(&login).ok_or_else(invalid_address)?,
+            tls,
+            login,
+            passwords: Passwords::default(),
+        })
     }
 
     /// Returns whether the connection string sets anything besides hosts, ports and TLS, such as a user or a password.
@@ -99,7 +108,8 @@ impl ClientConfig {
         one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
         address.ip.map(|ip| one.hostaddr(ip));
         all.get_user().map(|user| one.user(user));
-        all.get_password().map(|password| one.password(password));
+        let listed = || self.passwords.find(address, all.get_dbname()?, all.get_user()?).map(str::as_bytes);
+        all.get_password().or_else(listed).map(|password| one.password(password));
         all.get_dbname().map(|database| one.dbname(database));
         all.get_options().map(|options| one.options(options));
         all.get_application_name().map(|name| one.application_name(name));

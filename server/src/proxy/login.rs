@@ -16,10 +16,10 @@ use tokio::time::timeout;
 
 use super::Proxy;
 use super::message::MessageReader;
-use super::passfile::{Passfile, Passwords};
 use super::session::Session;
 use super::state::SessionState;
 use crate::client::Address;
+use crate::client::passfile::{Passfile, Passwords};
 use crate::wire::encryption::PendingClient;
 use crate::wire::frame::{Input, MESSAGE_BYTES_MAX};
 use crate::wire::guard::WireError;

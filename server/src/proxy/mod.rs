@@ -2,7 +2,7 @@
 //!
 //! Each client has one [`session`] and at most one connection to a [`server`]. The session relays messages unchanged,
 //! and tracks what a failover must restore ([`state`]) and what was in flight ([`batch`], using [`action`]). The
-//! [`router`] chooses a server by the health of each [`host`]. [`login`] checks clients against the [`passfile`], and
+//! [`router`] chooses a server by the health of each [`host`]. [`login`] checks clients against the [`Passfile`], and
 //! [`cancel`] relays cancel requests.
 //!
 //! Start reading at [`session::Session::run`].
@@ -13,7 +13,6 @@ mod cancel;
 mod host;
 mod login;
 mod message;
-mod passfile;
 mod router;
 mod server;
 mod session;
@@ -31,11 +30,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::client::passfile::Passfile;
 use crate::wire::pre_auth::PreAuthPool;
 use crate::wire::throttle::LoginThrottle;
 use crate::{process, stdio};
 use cancel::CancelRegistry;
-use passfile::Passfile;
 use router::Router;
 
 /// How long running statements and open transactions may take to finish after SIGTERM.

@@ -272,12 +272,10 @@ impl Session {
 
     /// Connects to a server for the pending request. If that fails, sends the client an error and returns false.
     async fn reconnect(&mut self) -> Result<bool, SessionEnd> {
-        if self.state.may_hold_locks {
-            return Err(error!(
-                ConnectionFailure,
-                "terminating connection because its server and advisory locks were lost"
-            )
-            .into());
+        if let Some(loss) = self.state.find_fatal_loss() {
+            return Err(
+                error!(ConnectionFailure, "terminating connection because its server and {loss} were lost").into()
+            );
         }
         let connected = tokio::select! {
             biased;

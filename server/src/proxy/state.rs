@@ -43,6 +43,8 @@ struct Settings {
     /// Whether `set_config` changed a setting whose name or value the proxy could not determine. A failover loses that
     /// change.
     incomplete: bool,
+    /// Whether one of these changes was to `role`.
+    has_unknown_role: bool,
     /// The channels of LISTEN. They follow transactions as settings do, but tie the session to its server.
     channels: Arc<BTreeSet<String>>,
 }
@@ -53,6 +55,7 @@ impl Settings {
         if setting.name.starts_with("transaction_") && !setting.name.contains('.') {
             return;
         }
+        self.has_unknown_role &= setting.name != "role";
         // A DateStyle may name only the format or only the order, and then keeps the other half of an earlier one.
         let partial = setting.name == "datestyle" && setting.values.is_some();
         let changes = Arc::make_mut(&mut self.changes);
@@ -102,14 +105,25 @@ impl SessionState {
                 self.status = TransactionStatus::InBlock;
             }
             Action::Set(settings) => settings.into_iter().for_each(|setting| self.settings.set(setting)),
-            Action::SetConfig(calls) => self.settings.incomplete |= calls.iter().any(is_untracked),
+            Action::SetConfig(calls) => {
+                for call in calls.iter().filter(|call| is_untracked(call)) {
+                    self.settings.incomplete = true;
+                    self.settings.has_unknown_role |=
+                        matches!(&call.name, Argument::Literal(name) if name.eq_ignore_ascii_case("role"));
+                }
+            }
             Action::LockSession => self.may_hold_locks = true,
             Action::Listen(name) => _ = Arc::make_mut(&mut self.settings.channels).insert(name),
             Action::Unlisten(Some(name)) => _ = Arc::make_mut(&mut self.settings.channels).remove(&name),
             Action::Unlisten(None) => self.settings.channels = Arc::default(),
-            Action::ResetAll => (self.settings.changes, self.settings.incomplete, self.database) = Default::default(),
+            Action::ResetAll => {
+                Arc::make_mut(&mut self.settings.changes).retain(|setting| setting.name == "role");
+                (self.settings.incomplete, self.database) = Default::default();
+            }
             Action::CreateTemporary => self.has_temporary_objects = true,
             Action::DiscardAll => {
+                self.settings.changes = Arc::default();
+                self.settings.has_unknown_role = false;
                 self.has_temporary_objects = false;
                 self.may_hold_locks = false;
                 for action in
@@ -197,9 +211,14 @@ impl SessionState {
         !self.in_block()
             && self.held_cursors.is_empty()
             && !self.committed.incomplete
-            && !self.may_hold_locks
+            && self.find_fatal_loss().is_none()
             && !self.has_temporary_objects
             && !self.is_listening()
+    }
+
+    /// Names the state without which the session must not continue on another server.
+    pub(super) fn find_fatal_loss(&self) -> Option<&'static str> {
+        self.may_hold_locks.then_some("advisory locks").or(self.committed.has_unknown_role.then_some("role"))
     }
 
     /// Returns whether the session listens on a channel.

@@ -6,6 +6,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use cluster::catalog::passwords::{KEY_BYTES, convert_verifier};
 use model::catalog::{ScramVerifier, User};
 use model::{Result, error, fail};
 use pgwire::api::auth::sasl::scram::{
@@ -61,7 +62,8 @@ impl AuthMethod {
             None => None,
         };
         let known = verifier.is_some();
-        let verifier = verifier.unwrap_or_else(|| mock_verifier(name));
+        let verifier = convert_verifier(verifier.unwrap_or_else(|| mock_verifier(name)));
+        let (stored_key, server_key) = verifier.salted_password.split_at(KEY_BYTES);
         let mut server = ScramServerAuth::new();
         server.set_iterations(verifier.iterations as usize);
         // Some kinds of certificates have no standard channel binding.
@@ -70,9 +72,11 @@ impl AuthMethod {
             user: name.to_owned(),
             server,
             channel_binding: bound,
-            secret: Some(ScramSecret::SaltedPassword {
+            secret: Some(ScramSecret::Verifier {
                 salt: verifier.salt,
-                salted_password: verifier.salted_password,
+                iterations: verifier.iterations as usize,
+                stored_key: stored_key.to_vec(),
+                server_key: server_key.to_vec(),
             }),
             awaiting_final: None,
             user_exists: known,
@@ -80,7 +84,8 @@ impl AuthMethod {
     }
 }
 
-/// Derives the SCRAM verifier to store for a password, with a random salt. Rejects an empty password.
+/// Derives the SCRAM verifier of a password, with a random salt. Rejects an empty password. The result has the older
+/// form of [`cluster::catalog::passwords`], which the cluster converts before storing it.
 pub(crate) fn derive_verifier(password: &str) -> Result<ScramVerifier> {
     if password.is_empty() {
         fail!(InvalidParameterValue, "a password must not be empty");

@@ -13,11 +13,13 @@ use model::{Result, fail};
 use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
 use sql::notifier::Notifier;
-use sql::session::{Login, NamedStatement, Notice, Outcome, Parameter, Rows, TransactionStatus};
+use sql::session::{Login, NamedStatement, Notice, Outcome, Parameter, Rows, Session, TransactionStatus};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
+use syntax::statement::ParsedStatement;
 
 use super::charset::Charset;
+use crate::audit::AuditLog;
 
 /// Looks up users and opens sessions for the protocol layer.
 pub(crate) trait Backend: Send + Sync + 'static {
@@ -26,6 +28,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// Returns the user with this name.
     fn user(&self, name: &str) -> Option<User>;
+
+    /// Returns the audit log, unless auditing is off.
+    fn audit_log(&self) -> Option<Arc<AuditLog>> {
+        None
+    }
 
     /// Reserves memory for a message. The reservation lasts until the returned value is dropped.
     fn reserve_memory(&self, _bytes: usize) -> Result<Box<dyn Send>> {
@@ -120,6 +127,19 @@ pub(crate) trait WireSession: Send {
     fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>>;
     /// Records that a statement failed or was cancelled, which aborts an open transaction block.
     fn fail(&mut self);
+
+    /// Returns the underlying SQL session. A session without one is not audited.
+    fn sql_session(&self) -> Option<&Session> {
+        None
+    }
+    /// Returns the syntax of a parsed statement, for the audit log.
+    fn parsed_syntax(_parsed: &Self::Parsed) -> Option<&ParsedStatement> {
+        None
+    }
+    /// Returns the syntax of a prepared statement, for the audit log.
+    fn prepared_syntax(_prepared: &Self::Prepared) -> Option<&ParsedStatement> {
+        None
+    }
 
     /// Returns the transaction status.
     fn status(&self) -> TransactionStatus;

@@ -12,7 +12,8 @@ use pgwire::messages::PgWireFrontendMessage as Message;
 use pgwire::messages::response::{EmptyQueryResponse, NotificationResponse};
 use sql::copy::CopyIn;
 use sql::notifier::Notifier;
-use sql::session::{Notice, Outcome, TransactionStatus};
+use sql::session::{Notice, Outcome, Session, TransactionStatus};
+use syntax::statement::ParsedStatement;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
@@ -24,6 +25,7 @@ use super::guard::{ServerPhase, StatementGuard, WireError};
 use super::output::Output;
 use super::registry::Activity;
 use super::rows::{self, FetchOutcome, ResultCursor};
+use crate::audit::SessionAuditor;
 
 /// The buffered output size, in bytes, at which the results so far are sent while a multi-statement Query is still
 /// running.
@@ -36,6 +38,7 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) output: Output<W>,
     pub(super) guard: StatementGuard,
     activity: Arc<Activity>,
+    auditor: Option<SessionAuditor>,
     /// The counter of started statements.
     statement_counter: metrics::Counter,
     /// Prepared statements by name; the unnamed one is the empty name.
@@ -63,9 +66,11 @@ where
         output: Output<W>,
         guard: StatementGuard,
         activity: Arc<Activity>,
+        auditor: Option<SessionAuditor>,
     ) -> Self {
         let mut connection = Self {
             activity,
+            auditor,
             statement_counter: metrics::counter!("marigraph_pg_statements_total"),
             session,
             input,
@@ -89,20 +94,47 @@ where
 
     /// Serves the client until it leaves or the process ends.
     pub(crate) async fn run(mut self) {
+        self.audit(|auditor, session| auditor.record_login(session));
         self.start_idle_timeout();
-        loop {
+        let error = loop {
             match self.handle_message().await {
                 Ok(true) => {}
-                Ok(false) | Err(WireError::Disconnected) => break,
-                Err(WireError::Statement(error) | WireError::Fatal(error)) => {
-                    self.output.put_fatal(&error);
-                    // The client may never read it.
-                    let _ = tokio::time::timeout(super::CLOSE_TIMEOUT, self.output.flush()).await;
-                    self.output.close().await;
-                    break;
-                }
+                Ok(false) | Err(WireError::Disconnected) => break None,
+                Err(WireError::Statement(error) | WireError::Fatal(error)) => break Some(error),
             }
+        };
+        let state = error.as_ref().map_or(SqlState::ConnectionFailure, model::Error::state);
+        self.audit(|auditor, session| auditor.disconnect(session, state));
+        if let Some(error) = error {
+            self.output.put_fatal(&error);
+            // The client may never read it.
+            let _ = tokio::time::timeout(super::CLOSE_TIMEOUT, self.output.flush()).await;
+            self.output.close().await;
         }
+    }
+
+    /// Reports an event to the auditor, unless auditing is off.
+    pub(super) fn audit(&mut self, report: impl FnOnce(&mut SessionAuditor, &Session)) {
+        if let (Some(auditor), Some(session)) = (&mut self.auditor, self.session.sql_session()) {
+            report(auditor, session);
+        }
+    }
+
+    /// Reports the start of a statement to the auditor. Fails if its record is required and cannot be written.
+    pub(super) async fn audit_statement(&mut self, parsed: Option<&ParsedStatement>) -> Result<(), WireError> {
+        let write = self.auditor.as_mut().and_then(|auditor| auditor.begin(self.session.sql_session()?, parsed?));
+        match write {
+            Some(write) => self.guard.run(&mut self.input, write).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Ends the implicit transaction, and commits it if `ok`.
+    async fn end_implicit(&mut self, ok: bool) -> Result<(), WireError> {
+        self.audit(|auditor, _| auditor.watch(Some("COMMIT"), ""));
+        self.guard.run(&mut self.input, self.session.end_implicit(ok)).await?;
+        self.audit(SessionAuditor::succeed);
+        Ok(())
     }
 
     /// Handles one message. Returns false if the client sent Terminate.
@@ -123,7 +155,7 @@ where
             Ok(message) => self.handle_extended(message).await,
         };
         match done {
-            Ok(()) => {}
+            Ok(()) => self.audit(SessionAuditor::succeed),
             Err(WireError::Statement(error)) if error.state() != SqlState::ConnectionFailure => {
                 self.report_error(&error);
                 self.skipping = !simple;
@@ -221,6 +253,7 @@ where
             state @ SqlState::SyntaxError => tracing::debug!(sqlstate = state.code(), "statement failed"),
             state => tracing::debug!(sqlstate = state.code(), %error, "statement failed"),
         }
+        self.audit(|auditor, session| auditor.fail(session, error.state()));
         self.session.fail();
         self.queue_notices();
         self.output.put_error(error);
@@ -228,6 +261,7 @@ where
 
     /// Queues the session's pending notices for the client.
     pub(super) fn queue_notices(&mut self) {
+        self.audit(SessionAuditor::note_warnings);
         self.output.put_notices(self.session.take_notices());
     }
 
@@ -251,6 +285,7 @@ where
         let status = self.session.status();
         if status == TransactionStatus::Idle {
             self.portals.clear();
+            self.audit(|auditor, _| auditor.end_transaction());
         }
         // Waiting here keeps the order of notifications from consecutive commits on different dnodes.
         if let Some(delivery) = self.session.notifier().and_then(Notifier::take_delivery) {
@@ -287,7 +322,7 @@ where
         self.portals.remove("");
         self.statements.remove("");
         if std::mem::take(&mut self.implicit) {
-            self.guard.run(&mut self.input, self.session.end_implicit(!self.skipping)).await?;
+            self.end_implicit(!self.skipping).await?;
         }
         self.begin_statement(&text);
         let session = &mut self.session;
@@ -336,8 +371,9 @@ where
             self.begin_statement(text);
             self.session.begin_implicit();
             tag = Some(self.run_statement(statement).await?);
+            self.audit(SessionAuditor::succeed);
         }
-        self.guard.run(&mut self.input, self.session.end_implicit(true)).await?;
+        self.end_implicit(true).await?;
         if let Some(tag) = tag {
             self.queue_completion(tag);
         }
@@ -361,6 +397,7 @@ where
     /// Runs one statement of the simple protocol, and returns its command tag.
     async fn run_statement(&mut self, statement: S::Parsed) -> Result<Option<String>, WireError> {
         self.convert_portal_to_cursor(S::referenced_cursor(&statement).map(str::to_owned)).await?;
+        self.audit_statement(S::parsed_syntax(&statement)).await?;
         let outcome = self.guard.run(&mut self.input, self.session.run_once(statement)).await?;
         let rows = match outcome {
             Outcome::Rows(rows) => rows,
@@ -440,7 +477,7 @@ where
     async fn handle_sync(&mut self) -> Result<(), WireError> {
         let ok = !std::mem::take(&mut self.skipping);
         if std::mem::take(&mut self.implicit) {
-            match self.guard.run(&mut self.input, self.session.end_implicit(ok)).await {
+            match self.end_implicit(ok).await {
                 Err(WireError::Statement(error)) => self.report_error(&error),
                 done => done?,
             }

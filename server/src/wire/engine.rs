@@ -18,10 +18,12 @@ use syntax::statement::{ParsedStatement, Statement};
 
 use super::backend::{Backend, StatementDescription, WireSession};
 use super::charset::Charset;
+use crate::audit::AuditLog;
 
 /// The production backend, which opens sessions on one SQL engine.
 pub(crate) struct EngineBackend {
     pub(crate) engine: Arc<Engine>,
+    pub(crate) audit: Option<Arc<AuditLog>>,
 }
 
 impl Backend for EngineBackend {
@@ -29,6 +31,10 @@ impl Backend for EngineBackend {
 
     fn user(&self, name: &str) -> Option<User> {
         self.engine.plane().catalog().users.get(name).cloned()
+    }
+
+    fn audit_log(&self) -> Option<Arc<AuditLog>> {
+        self.audit.clone()
     }
 
     fn reserve_memory(&self, bytes: usize) -> Result<Box<dyn Send>> {
@@ -120,6 +126,18 @@ impl WireSession for Session {
 
     fn fail(&mut self) {
         Self::abort_transaction(self);
+    }
+
+    fn sql_session(&self) -> Option<&Session> {
+        Some(self)
+    }
+
+    fn parsed_syntax(parsed: &ParsedStatement) -> Option<&ParsedStatement> {
+        Some(parsed)
+    }
+
+    fn prepared_syntax(prepared: &Arc<PreparedStatement>) -> Option<&ParsedStatement> {
+        Some(&prepared.parsed)
     }
 
     fn status(&self) -> TransactionStatus {

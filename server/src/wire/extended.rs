@@ -22,6 +22,7 @@ use super::charset::{Charset, ValueKind, text_arrays_unsupported};
 use super::connection::{Connection, check_name_limit};
 use super::guard::WireError;
 use super::rows::{FetchOutcome, ResultCursor, check_result_types};
+use crate::audit::SessionAuditor;
 
 /// The maximum number of characters of a prepared statement that are kept for monitoring views.
 const TRACKED_TEXT_MAX: usize = 1024;
@@ -140,6 +141,7 @@ where
             drop(parsed);
             self.convert_portal_to_cursor(named).await?;
         }
+        self.audit(|auditor, _| auditor.watch(None, text));
         let prepared = self.guard.run(&mut self.input, self.session.prepare_text(text, types)).await;
         // The time until the client binds does not count towards the statement timeout.
         self.guard.deadline = None;
@@ -283,6 +285,8 @@ where
             self.start_portal(&mut portal).await?;
         } else if matches!(portal.state, PortalState::Done) {
             return Err(error!(InvalidCursorState, "portal \"{name}\" cannot be run").into());
+        } else if let Some(parsed) = portal.statement.prepared.as_ref().and_then(S::prepared_syntax) {
+            self.audit(|auditor, _| auditor.watch(Some("FETCH"), &parsed.text));
         }
         match &mut portal.state {
             PortalState::Running(cursor) => {
@@ -315,7 +319,10 @@ where
             PortalState::Bound if portal.statement.description.columns.is_some() => {
                 let (statement, parameters) = (Arc::clone(&portal.statement), std::mem::take(&mut portal.parameters));
                 let Some(prepared) = &statement.prepared else { return Ok(()) };
-                match self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await? {
+                self.audit_statement(S::prepared_syntax(prepared)).await?;
+                let outcome = self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await?;
+                self.audit(SessionAuditor::succeed);
+                match outcome {
                     Outcome::Rows(rows) => rows,
                     _ => return Ok(()),
                 }
@@ -325,7 +332,8 @@ where
                 return Ok(());
             }
         };
-        self.session.open_cursor(&name, rows, portal.info.take());
+        let info = self.portals.get_mut(&name).and_then(|portal| portal.info.take());
+        self.session.open_cursor(&name, rows, info);
         Ok(())
     }
 
@@ -340,6 +348,7 @@ where
         let (_, binary) = self.session.cursor(name).ok_or_else(|| unknown_portal(name))?;
         let binary = |at| formats.map_or(binary, |formats| is_binary(formats, at));
         self.begin_statement(&format!("FETCH FROM {name}"));
+        self.audit(|auditor, _| auditor.watch(Some("FETCH"), ""));
         let rows = self.guard.run(&mut self.input, self.session.fetch_portal(name, limit)).await?;
         let mut cursor = ResultCursor::new(rows, binary, self.session.settings());
         match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, limit)).await? {
@@ -360,6 +369,7 @@ where
             self.queue_completion(None);
             return Ok(());
         };
+        self.audit_statement(S::prepared_syntax(prepared)).await?;
         if self.implicit || !self.input.sync_is_next() {
             self.session.begin_implicit();
             self.implicit = true;

@@ -37,6 +37,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::audit::SessionAuditor;
 use backend::Backend;
 use connection::Connection;
 use encryption::{NegotiatedStream, PendingClient};
@@ -200,8 +201,10 @@ async fn serve_connection<B: Backend, R, W>(
 {
     let peer = caller.address;
     let mut waiting = phase.clone();
+    let auditor = shared.backend.audit_log().map(|log| SessionAuditor::new(log, peer));
+    let mut claimed_user = None;
     let opened = tokio::select! {
-        opened = startup::open_session(shared, &caller, &mut input, &mut output) => opened,
+        opened = startup::open_session(shared, &caller, &mut claimed_user, &mut input, &mut output) => opened,
         () = tokio::time::sleep(STARTUP_TIMEOUT) => Err(login_timeout_error()),
         _ = waiting.wait_for(|now| *now > ServerPhase::Serving) => Err(WireError::Fatal(guard::shutting_down())),
     };
@@ -212,10 +215,15 @@ async fn serve_connection<B: Backend, R, W>(
             let keeper = Arc::clone(shared);
             let input = input.with_reserve(Arc::new(move |bytes| keeper.backend.reserve_memory(bytes)));
             let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase, deadline: None };
-            Connection::new(*session, input, output, guard, Arc::clone(&seat.activity)).run().await;
+            Connection::new(*session, input, output, guard, Arc::clone(&seat.activity), auditor).run().await;
             tracing::debug!(%peer, pid = seat.pid, "disconnected");
         }
         Ok(StartupOutcome::Cancel) | Err(WireError::Disconnected) => {}
-        Err(WireError::Statement(error) | WireError::Fatal(error)) => reject_client(&caller, &mut output, &error).await,
+        Err(WireError::Statement(error) | WireError::Fatal(error)) => {
+            if let (Some(auditor), Some(name)) = (auditor, claimed_user) {
+                auditor.record_failed_login(shared.backend.user(&name).map(|_| name), error.state());
+            }
+            reject_client(&caller, &mut output, &error).await;
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use cluster::catalog::passwords::convert_user;
 use model::catalog::User;
 use model::{Result, SqlState, error, fail};
 use pgwire::messages::PgWireFrontendMessage as Message;
@@ -51,10 +52,12 @@ impl StartupPacket {
     }
 }
 
-/// Handles a connection's startup and authentication, up to its first ReadyForQuery.
+/// Handles a connection's startup and authentication, up to its first ReadyForQuery. Sets `claimed_user` as soon as
+/// the client has named a user.
 pub(crate) async fn open_session<B: Backend, R, W>(
     shared: &WireState<B>,
     caller: &PendingClient,
+    claimed_user: &mut Option<String>,
     input: &mut Input<R>,
     output: &mut Output<W>,
 ) -> std::result::Result<StartupOutcome<B::Session>, WireError>
@@ -67,6 +70,7 @@ where
     let Some(startup) = packet.unwrap_or_else(|_| Err(super::login_timeout_error()))? else {
         return Ok(StartupOutcome::Cancel);
     };
+    *claimed_user = startup.parameters.iter().rfind(|(name, _)| name == "user").map(|(_, user)| user.clone());
     let fatal = WireError::Fatal;
     if caller.server_chain.is_none() && shared.encryption.as_ref().is_some_and(|offered| offered.required) {
         let error = error!(InvalidAuthorizationSpecification, "this server accepts only encrypted (TLS) connections");
@@ -249,7 +253,8 @@ where
         output.put(&verdict.map_err(WireError::Fatal)?);
     }
     // The client controls how long the exchange takes, so the user may have changed meanwhile.
-    let user = find_user(name).filter(|current| user.is_some_and(|user| user.password == current.password));
+    let user = find_user(name)
+        .filter(|current| user.is_some_and(|user| convert_user(&user).password == convert_user(current).password));
     let user = user.ok_or_else(|| WireError::Fatal(auth::wrong_password(name)))?;
     user.check_enabled().map_err(WireError::Fatal)?;
     Ok(user)

@@ -10,6 +10,7 @@ use arrow::datatypes::{DataType as Arrow, Float32Type, Float64Type, Int64Type, U
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use model::access::Permission;
 use model::catalog::Database;
 use model::presets::{Lifetime, Ttl};
 use model::scan::{ScanRequest, Series, TagsRequest};
@@ -20,7 +21,7 @@ use super::provider::EqualityFilters;
 use super::relations::SystemRelation;
 use super::rows::{Cell, RowsBuilder, timestamp_cell};
 use super::tdengine::{all_relations, system_tables, type_name};
-use super::{CatalogContext, latest_catalog};
+use super::{CatalogContext, latest_catalog, visibility};
 
 /// Streams the rows of `ins_tables` or `ins_tags`: first the relations in the catalog, then the child tables of each
 /// super table, by vgroup.
@@ -47,7 +48,9 @@ pub(super) fn list_children(
             continue;
         }
         if of.kind == RelationKind::Super {
-            if wanted.allows("stable_name", &of.name) {
+            if wanted.allows("stable_name", &of.name)
+                && visibility::read_permission(&context, database, of) != Permission::Denied
+            {
                 asked
                     .extend(matching_vgroups(&context, database, &wanted).map(|id| (database.clone(), of.clone(), id)));
             }
@@ -57,7 +60,7 @@ pub(super) fn list_children(
                 Some(Lifetime::Ttl(ttl)) => Some(ttl),
                 _ => None,
             };
-            own.push(table_cells(database, of, None, i64::from(of.suid.0), of.created_ms, vgroup, ttl));
+            own.push(table_cells(database, of, None, Some(i64::from(of.suid.0)), of.created_ms, vgroup, ttl));
         }
     }
     let named = wanted.value("table_name").map(str::to_owned);
@@ -99,11 +102,15 @@ async fn scan_children(
     // The hidden tags are read as those of a super table with no others.
     let hidden = || Arc::new(Relation { tags: ChildTable::hidden_tags().into(), ..Relation::clone(&relation) });
     let scanned = if tags { relation.clone() } else { hidden() };
+    let series = named.map_or(Series::All, |name| Series::Named(Arc::from([name])));
+    let series = visibility::select_readable(&context, &database, &relation, vgroup, series).await?;
+    // The gaps between uids would count the hidden child tables.
+    let shows_uids = visibility::can_measure_table(&context, &database, &relation);
     let request = TagsRequest {
         tags: scanned.tags.iter().map(|tag| tag.id).collect(),
         relation: scanned,
         precision: database.options.precision,
-        series: named.map_or(Series::All, |name| Series::Named(Arc::from([name]))),
+        series,
         bare: false,
     };
     let scan = context.plane.scan(vgroup, ScanRequest::Tags(request)).await;
@@ -119,7 +126,7 @@ async fn scan_children(
             let mut rows = RowsBuilder::new(system);
             match tags {
                 true => add_tag_rows(&mut rows, &database, &relation, &batch, tdengine_results)?,
-                false => add_table_rows(&mut rows, &database, &relation, vgroup, &batch),
+                false => add_table_rows(&mut rows, &database, &relation, vgroup, &batch, shows_uids),
             }
             rows.finish()
         })
@@ -132,6 +139,7 @@ fn add_table_rows(
     relation: &Relation,
     vgroup: VgroupId,
     batch: &RecordBatch,
+    shows_uids: bool,
 ) {
     let names = batch.column(1).as_string::<i32>();
     let uids = batch.column(2).as_primitive::<Int64Type>();
@@ -143,7 +151,7 @@ fn add_table_rows(
             database,
             relation,
             child,
-            uids.value(row),
+            shows_uids.then(|| uids.value(row)),
             created.value(row),
             vgroup,
             ttl.map(Ttl::from_bits),
@@ -157,7 +165,7 @@ fn table_cells(
     database: &Database,
     relation: &Relation,
     child: Option<(&str, Option<&str>)>,
-    uid: i64,
+    uid: Option<i64>,
     created_ms: i64,
     vgroup: VgroupId,
     ttl: Option<Ttl>,

@@ -1,15 +1,17 @@
 //! Generates `pg_class`, `pg_namespace` and `pg_description`, and the views that list tables and views.
 
+use model::access::ROOT;
 use model::namespace::is_temporary_schema;
 
+use super::acls::ListedAcl;
 use super::attributes::list_attributes;
 use super::definitions::format_view;
-use super::names::{self, HEAP, PG_CLASS, PG_CONSTRAINT, PG_NAMESPACE, PUBLIC};
+use super::names::{self, HEAP, PG_CLASS, PG_CONSTRAINT, PG_NAMESPACE};
 use super::objects::{ClassKind, listed_indexes};
 use super::pg::system_relations;
 use super::rows::{Cell, RowsBuilder};
 use super::static_rows::{self, OWNER};
-use super::{CatalogContext, dump};
+use super::{CatalogContext, grants};
 
 /// The unit of `relpages`.
 const PAGE_BYTES: i64 = 8192;
@@ -47,6 +49,7 @@ pub(super) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
                     ("relreplident", "d".into()),
                     ("relhasindex", (!listed_indexes(table).is_empty()).into()),
                     ("relchecks", checks.into()),
+                    ("relrowsecurity", grants::has_policies(context, table).into()),
                     // psql and pg_dump look for foreign keys only in tables that have triggers.
                     ("relhastriggers", (is_referenced || table.foreign_keys().next().is_some()).into()),
                 ];
@@ -59,6 +62,8 @@ pub(super) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
                 vec![("relam", static_rows::access_method_oid(index.method.as_deref().unwrap_or("btree")).into())],
             ),
         };
+        let acl = ListedAcl::of_class(context, class);
+        own.extend([("relowner", acl.owner_cell()), ("relacl", acl.items_cell())]);
         if let Some(Some(size)) = context.fetched.tables.get(&class.oid) {
             let pages = ((size.bytes + PAGE_BYTES - 1) / PAGE_BYTES).min(i32::MAX.into());
             own.extend([("reltuples", Cell::Float(size.rows as f64)), ("relpages", pages.into())]);
@@ -75,11 +80,13 @@ pub(super) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
 /// Generates `pg_namespace`.
 pub(super) fn add_namespaces(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (name, oid) in names::list_schemas(context) {
-        let owner = if oid == PUBLIC { names::DATABASE_OWNER } else { OWNER };
-        // For any other privileges, pg_dump would write GRANT and REVOKE.
-        let initial = ["pg_database_owner=UC/pg_database_owner", "=U/pg_database_owner"];
-        let acl = (oid == PUBLIC && dump::is_dumping(context)).then(|| Cell::Texts(initial.map(str::to_owned).into()));
-        rows.add([("oid", oid.into()), ("nspname", name.into()), ("nspowner", owner.into()), ("nspacl", acl.into())]);
+        let acl = ListedAcl::of_schema(context, name);
+        rows.add([
+            ("oid", oid.into()),
+            ("nspname", name.into()),
+            ("nspowner", acl.owner_cell()),
+            ("nspacl", acl.items_cell()),
+        ]);
     }
 }
 
@@ -108,39 +115,51 @@ pub(super) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder)
 
 /// Generates `pg_tables`.
 pub(super) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let mut add = |schema: &str, name: &str, has_indexes: bool| {
+    let mut add = |schema: &str, name: &str, owner: &str, has_indexes: bool, has_policies: bool| {
         rows.add([
             ("schemaname", schema.into()),
             ("tablename", name.into()),
-            ("tableowner", "root".into()),
+            ("tableowner", owner.into()),
             ("hasindexes", has_indexes.into()),
             ("hasrules", false.into()),
             ("hastriggers", false.into()),
-            ("rowsecurity", false.into()),
+            ("rowsecurity", has_policies.into()),
         ]);
     };
-    system_relations().filter(|(of, _)| of.kind == "r").for_each(|(of, _)| add(of.schema, of.name, false));
+    system_relations().filter(|(of, _)| of.kind == "r").for_each(|(of, _)| add(of.schema, of.name, ROOT, false, false));
     for class in &context.database_objects().classes {
         if let ClassKind::Table(table) = &class.kind {
-            add(&class.schema, &class.name, !listed_indexes(table).is_empty());
+            let owner = ListedAcl::of_class(context, class).owner;
+            add(
+                &class.schema,
+                &class.name,
+                owner,
+                !listed_indexes(table).is_empty(),
+                grants::has_policies(context, table),
+            );
         }
     }
 }
 
 /// Generates `pg_views`.
 pub(super) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let mut add = |schema: &str, name: &str, query: Cell| {
+    let mut add = |schema: &str, name: &str, owner: &str, query: Cell| {
         rows.add([
             ("schemaname", schema.into()),
             ("viewname", name.into()),
-            ("viewowner", "root".into()),
+            ("viewowner", owner.into()),
             ("definition", query),
         ]);
     };
-    system_relations().filter(|(of, _)| of.kind == "v").for_each(|(of, _)| add(of.schema, of.name, Cell::Null));
+    system_relations().filter(|(of, _)| of.kind == "v").for_each(|(of, _)| add(of.schema, of.name, ROOT, Cell::Null));
     for class in &context.database_objects().classes {
         if let ClassKind::View(view) = &class.kind {
-            add(&class.schema, &class.name, format_view(context, view).into());
+            add(
+                &class.schema,
+                &class.name,
+                ListedAcl::of_class(context, class).owner,
+                format_view(context, view).into(),
+            );
         }
     }
 }

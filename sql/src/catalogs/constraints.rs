@@ -113,6 +113,9 @@ pub(super) fn add_constraints(context: &CatalogContext, rows: &mut RowsBuilder) 
 /// Generates one of the views of `information_schema` whose rows start from a constraint.
 pub(super) fn add_standard_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     for constraint in &context.database_objects().constraints {
+        if !super::visibility::is_listed(context, &model::access::Object::Relation(constraint.table.suid)) {
+            continue;
+        }
         let columns = ["constraint_catalog", "constraint_schema", "constraint_name"];
         let name = name_cells(context, columns, constraint.table.schema_name(), constraint.name());
         for cells in describe_in_view(context, rows.relation().name, constraint) {

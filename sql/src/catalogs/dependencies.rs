@@ -146,10 +146,14 @@ fn find_view_sources(context: &CatalogContext, objects: &DatabaseObjects, view: 
 /// Generates `information_schema.view_table_usage`.
 pub(super) fn add_view_table_usage(context: &CatalogContext, rows: &mut RowsBuilder) {
     let objects = context.database_objects();
-    for class in &objects.classes {
+    let is_listed = |class: &&Class| super::visibility::is_listed(context, &class.object());
+    for class in objects.classes.iter().filter(is_listed) {
         let ClassKind::View(view) = &class.kind else { continue };
         let name = name_cells(context, ["view_catalog", "view_schema", "view_name"], &class.schema, &class.name);
-        for source in find_view_sources(context, &objects, view).into_iter().filter_map(|oid| objects.class(oid)) {
+        for source in find_view_sources(context, &objects, view)
+            .into_iter()
+            .filter_map(|oid| objects.class(oid).filter(is_listed))
+        {
             rows.add(name.iter().cloned().chain(table_cells(context, &source.schema, &source.name)));
         }
     }

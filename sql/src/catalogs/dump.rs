@@ -30,8 +30,12 @@ const CHILDREN_PER_STATEMENT: usize = 1000;
 
 /// Returns whether the client is pg_dump. Users can override its application name, but not these two settings.
 pub(crate) fn is_dumping(context: &CatalogContext) -> bool {
-    context.setting("synchronize_seqscans").as_deref() == Some("off")
-        && context.setting("search_path").is_some_and(|path| path.trim_matches('"').is_empty())
+    context.setting("synchronize_seqscans").as_deref() == Some("off") && has_empty_search_path(context)
+}
+
+/// Returns whether the client has cleared the search path, as pg_dump and pg_dumpall do.
+pub(super) fn has_empty_search_path(context: &CatalogContext) -> bool {
+    context.setting("search_path").is_some_and(|path| path.trim_matches('"').is_empty())
 }
 
 /// Returns the condition of the constraint for each time series. An error is raised only if its table is dumped.
@@ -48,7 +52,7 @@ pub(crate) async fn fetch_conditions(context: &CatalogContext) -> HashMap<Suid, 
     conditions
 }
 
-async fn write_definition(context: &CatalogContext, database: &Arc<Database>, table: &Relation) -> Result<String> {
+async fn write_definition(context: &CatalogContext, database: &Arc<Database>, table: &Arc<Relation>) -> Result<String> {
     let (catalog, database) = latest_catalog(context.plane.as_ref(), &context.catalog, database);
     let precision = database.options.precision;
     let create = DefinitionWriter::default().create_relation(&database, table)?;
@@ -60,13 +64,15 @@ async fn write_definition(context: &CatalogContext, database: &Arc<Database>, ta
     let tags: Vec<_> = ChildTable::hidden_tags().into_iter().chain(table.tags.iter().cloned()).collect();
     let request = TagsRequest {
         tags: tags.iter().map(|tag| tag.id).collect(),
-        relation: Arc::new(Relation { tags, ..table.clone() }),
+        relation: Arc::new(Relation { tags, ..Relation::clone(table) }),
         precision,
         series: Series::All,
         bare: false,
     };
     for vgroup in &database.vgroups {
-        let mut batches = context.plane.scan(*vgroup, ScanRequest::Tags(request.clone())).await?;
+        let series = super::visibility::select_readable(context, &database, table, *vgroup, Series::All).await?;
+        let request = TagsRequest { series, ..request.clone() };
+        let mut batches = context.plane.scan(*vgroup, ScanRequest::Tags(request)).await?;
         while let Some(children) = batches.try_next().await? {
             for row in 0..children.num_rows() {
                 definition += if row % CHILDREN_PER_STATEMENT == 0 { ";\nCREATE TABLE\n" } else { ",\n" };

@@ -1,5 +1,6 @@
 //! Generates the rows of the SQL standard's `information_schema`, with PostgreSQL's type names.
 
+use model::access::Object;
 use model::namespace::is_temporary_schema;
 use model::sequence::{Identity, SequenceOptions};
 
@@ -8,7 +9,7 @@ use super::definitions::format_view;
 use super::objects::{Class, ClassKind};
 use super::pg::system_relations;
 use super::rows::{Cell, RowsBuilder};
-use super::{CatalogContext, constraints, dependencies, names, sequences};
+use super::{CatalogContext, acls, constraints, dependencies, names, roles, sequences, visibility};
 use syntax::pgtype::PgType;
 
 /// Generates the contents of one `information_schema` view into `rows`. `rows.relation()` selects the view.
@@ -27,7 +28,10 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "sequences" => sequences::add_rows(context, rows),
         "view_table_usage" => dependencies::add_view_table_usage(context, rows),
         "information_schema_catalog_name" => rows.add([("catalog_name", (&context.database).into())]),
-        "enabled_roles" => context.catalog.users.keys().for_each(|name| rows.add([("role_name", name.into())])),
+        "enabled_roles" => roles::add_enabled_roles(context, rows),
+        "applicable_roles" => roles::add_applicable_roles(context, rows),
+        "table_privileges" | "role_table_grants" | "column_privileges" | "role_column_grants" | "usage_privileges"
+        | "role_usage_grants" => acls::add_standard_rows(context, rows),
         "character_sets" => rows.add([
             ("character_set_name", "UTF8".into()),
             ("character_repertoire", "UCS".into()),
@@ -39,11 +43,20 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 fn schemata(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let objects = context.database_objects();
+    let listed = objects.classes.iter().filter(|class| visibility::is_listed(context, &class.object()));
+    let used: std::collections::HashSet<&str> = listed.map(|class| class.schema.as_str()).collect();
     for (name, _) in names::list_schemas(context) {
+        let created = context.current_database().and_then(|database| database.schema(name));
+        if !used.contains(name)
+            && created.is_some_and(|schema| !visibility::is_listed(context, &Object::of_record(schema)))
+        {
+            continue;
+        }
         rows.add([
             ("catalog_name", (&context.database).into()),
             ("schema_name", name.into()),
-            ("schema_owner", if name == "public" { "pg_database_owner" } else { "root" }.into()),
+            ("schema_owner", acls::ListedAcl::of_schema(context, name).owner.into()),
         ]);
     }
 }
@@ -73,6 +86,7 @@ fn table_type(context: &CatalogContext, class: &Class) -> Option<&'static str> {
     match class.kind {
         ClassKind::Sequence(_) | ClassKind::Index(..) => None,
         _ if context.search_path.is_foreign_temporary(&class.schema) => None,
+        _ if !visibility::is_listed(context, &class.object()) => None,
         _ if is_temporary_schema(&class.schema) => Some("LOCAL TEMPORARY"),
         ClassKind::Table(_) => Some("BASE TABLE"),
         ClassKind::View(_) => Some("VIEW"),

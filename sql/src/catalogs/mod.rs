@@ -7,6 +7,7 @@
 //! Start reading at [`table_provider`]. [`relations`] defines the columns, [`pg`] and its sibling modules generate the
 //! rows, and [`names`] and [`objects`] assign the oids.
 
+pub(crate) mod acls;
 mod attributes;
 pub(crate) mod backups;
 mod children;
@@ -17,6 +18,7 @@ mod dependencies;
 pub mod describe;
 pub(crate) mod dump;
 pub(crate) mod expressions;
+mod grants;
 pub mod information_schema;
 mod monitoring;
 pub mod names;
@@ -28,6 +30,7 @@ pub(crate) mod recovery;
 pub mod relations;
 mod replicas;
 mod role_settings;
+pub(crate) mod roles;
 pub mod rows;
 mod sequences;
 pub mod session_objects;
@@ -37,10 +40,10 @@ pub(crate) mod show_create;
 mod show_tests;
 pub(crate) mod sizes;
 pub mod static_rows;
-mod sysinfo;
 pub mod tdengine;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod visibility;
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -76,6 +79,8 @@ pub struct CatalogContext {
     pub database: String,
     /// The name of the session's user, as `current_user` returns it.
     pub user: String,
+    /// The name of the user who logged in, as `session_user` returns it.
+    pub session_user: String,
     /// The current `search_path`. `pg_catalog` is always searched, whether or not it is listed.
     pub search_path: SearchPath,
     /// The session's settings, which `current_setting()` reads and `set_config()` changes.
@@ -103,6 +108,8 @@ pub struct CatalogContext {
     pub(crate) listed: Arc<parking_lot::Mutex<Option<Arc<objects::DatabaseObjects>>>>,
     /// The cursors and prepared statements of the session.
     pub objects: Option<Arc<session_objects::SessionObjects>>,
+    /// The privileges that users with default access have used on this dnode.
+    pub(crate) missing_privileges: Arc<crate::access::MissingPrivileges>,
     /// The values of sequences.
     pub sequences: Option<Arc<dyn namespaces::SequenceValues>>,
 }
@@ -141,6 +148,7 @@ impl CatalogContext {
             catalog,
             plane,
             database,
+            session_user: user.clone(),
             user,
             search_path: SearchPath::default(),
             settings: SharedSettings::default(),
@@ -155,6 +163,7 @@ impl CatalogContext {
             fetched: FetchedFacts::default(),
             listed: Arc::default(),
             objects: None,
+            missing_privileges: Arc::default(),
             sequences: None,
         }
     }
@@ -166,6 +175,11 @@ impl CatalogContext {
     ) -> model::Result<&'static str> {
         let objects = self.objects.as_ref().ok_or_else(|| model::Error::internal("notifications need a session"))?;
         objects.notifier.queue(command, self.current_database().map(|database| database.id), self.backend)
+    }
+
+    /// Returns the rights of the current user.
+    pub(crate) fn principal(&self) -> model::access::Principal<'_> {
+        self.catalog.principal(&self.user)
     }
 
     /// Returns the current database, if it exists.

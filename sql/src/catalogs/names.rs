@@ -2,12 +2,12 @@
 //!
 //! Oids are derived from catalog ids, so they are the same on every dnode and after every restart.
 
-use model::catalog::User;
+use model::access::{EVERYONE, ROOT};
 use model::schema::{Column, Relation};
 use model::types::IntervalFields;
 use model::{ColumnId, DataType, DatabaseId, Result, Suid, error};
 
-use super::{CatalogContext, namespaces, relations, static_rows};
+use super::{CatalogContext, namespaces, relations, roles, static_rows};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::OidNames;
 
@@ -52,20 +52,28 @@ pub const fn database_oid(id: DatabaseId) -> u32 {
     FIRST_OID + id.0
 }
 
-/// Returns the oid of a user: 10 for `root`, otherwise a hash of the name.
+/// Finds a database by its name or oid.
+#[must_use]
+pub fn find_database(context: &CatalogContext, given: &str) -> Option<DatabaseId> {
+    let by_oid = || context.catalog.databases.values().find(|database| given.parse() == Ok(database_oid(database.id)));
+    Some(context.catalog.database(given).or_else(by_oid)?.id)
+}
+
+/// Returns the oid of a user: a hash of the name, except for the few that clients know by number.
 #[must_use]
 pub fn user_oid(name: &str) -> u32 {
-    if name == "root" { static_rows::OWNER } else { 0x2000_0000 | (model::hash::table_hash(name) >> 4) }
+    match name {
+        EVERYONE => 0,
+        ROOT => static_rows::OWNER,
+        roles::DATABASE_OWNER => DATABASE_OWNER,
+        _ => 0x2000_0000 | (model::hash::table_hash(name) >> 4),
+    }
 }
 
 /// Returns the name of the user with this oid.
 #[must_use]
 pub fn user_name_by_oid(context: &CatalogContext, oid: u32) -> Option<String> {
-    if oid == DATABASE_OWNER {
-        return Some("pg_database_owner".into());
-    }
-    let named = context.catalog.users.values().find(|user: &&User| user_oid(&user.name) == oid);
-    named.map(|user| user.name.clone()).or_else(|| (oid == static_rows::OWNER).then(|| "root".to_owned()))
+    std::iter::once(ROOT).chain(roles::list_roles(context)).find(|name| user_oid(name) == oid).map(str::to_owned)
 }
 
 /// Returns the columns and then the tags, in the order of `SELECT *`, each with its attribute number. Numbers start

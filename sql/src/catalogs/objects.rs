@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use model::access::Object;
 use model::catalog::{Database, View};
 use model::namespace::{split_name, stored_name};
 use model::property::{Check, Deferral, ForeignKey, Index};
@@ -33,6 +34,15 @@ pub(crate) enum ClassKind {
 }
 
 impl Class {
+    /// Returns the object that has the owner and the grants of the class.
+    pub(crate) fn object(&self) -> Object {
+        match &self.kind {
+            ClassKind::Table(table) | ClassKind::Index(table, _) => Object::Relation(table.suid),
+            ClassKind::View(view) => Object::Relation(view.suid),
+            ClassKind::Sequence(sequence) => Object::Sequence(sequence.relation.suid, sequence.column),
+        }
+    }
+
     /// Returns the name in the form that the catalog uses for relations.
     pub(crate) fn stored_name(&self) -> String {
         stored_name(&self.schema, &self.name).into_owned()

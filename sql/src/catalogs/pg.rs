@@ -28,6 +28,9 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "pg_depend" => dependencies::add_dependencies(context, rows),
         "pg_sequence" | "pg_sequences" => super::sequences::add_rows(context, rows),
         "pg_roles" | "pg_authid" => roles(context, rows),
+        "pg_auth_members" => super::roles::add_members(context, rows),
+        "pg_default_acl" => super::acls::add_default_acls(context, rows),
+        "pg_policy" | "pg_policies" => super::grants::add_policies(context, rows),
         "pg_user" | "pg_shadow" => users(context, rows),
         "pg_db_role_setting" => super::role_settings::add_rows(context, rows),
         "pg_cursors" => super::session_objects::list_cursors(context, rows),
@@ -53,10 +56,12 @@ pub(super) fn system_relations() -> impl Iterator<Item = (&'static SystemRelatio
 
 fn databases(context: &CatalogContext, rows: &mut RowsBuilder) {
     for database in context.catalog.databases.values() {
+        let acl = super::acls::ListedAcl::of_database(context, database.id);
         rows.add([
             ("oid", names::database_oid(database.id).into()),
             ("datname", (&database.name).into()),
-            ("datdba", OWNER.into()),
+            ("datdba", acl.owner_cell()),
+            ("datacl", acl.items_cell()),
             ("encoding", 6.into()),
             ("datlocprovider", "c".into()),
             ("datallowconn", true.into()),
@@ -69,12 +74,20 @@ fn databases(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 fn roles(context: &CatalogContext, rows: &mut RowsBuilder) {
-    rows.add([
-        ("oid", names::DATABASE_OWNER.into()),
-        ("rolname", "pg_database_owner".into()),
-        ("rolinherit", true.into()),
-        ("rolconnlimit", (-1).into()),
-    ]);
+    for name in super::roles::list_built_in(context) {
+        rows.add([
+            ("oid", names::user_oid(name).into()),
+            ("rolname", name.into()),
+            ("rolinherit", true.into()),
+            ("rolsuper", false.into()),
+            ("rolcreaterole", false.into()),
+            ("rolcreatedb", false.into()),
+            ("rolcanlogin", false.into()),
+            ("rolreplication", false.into()),
+            ("rolbypassrls", false.into()),
+            ("rolconnlimit", (-1).into()),
+        ]);
+    }
     for user in context.catalog.users.values() {
         let mut cells = vec![
             ("oid", names::user_oid(&user.name).into()),
@@ -128,7 +141,7 @@ pub(super) fn connections(context: &CatalogContext) -> Vec<Connection> {
     }
     vec![Connection {
         backend: context.backend,
-        user: context.user.clone(),
+        user: context.session_user.clone(),
         database: context.database.clone(),
         application: context.setting("application_name").unwrap_or_default(),
         address: context.address.clone(),
@@ -143,21 +156,25 @@ pub(super) fn connections(context: &CatalogContext) -> Vec<Connection> {
 fn activity(context: &CatalogContext, rows: &mut RowsBuilder) {
     for of in connections(context) {
         let database = context.catalog.database(&of.database).map(|of| names::database_oid(of.id));
-        rows.add([
-            ("datid", database.into()),
+        let identity = [
+            ("datid", Cell::from(database)),
             ("datname", (&of.database).into()),
             ("pid", of.backend.into()),
             ("usesysid", names::user_oid(&of.user).into()),
             ("usename", (&of.user).into()),
             ("application_name", (&of.application).into()),
+            ("query", kill::visible_query(&context.catalog, &context.user, &of).into()),
+        ];
+        let details = [
             ("client_addr", (!of.address.is_empty()).then_some(&of.address).map(Cell::from).unwrap_or(Cell::Null)),
             ("backend_start", timestamp_cell(of.login_ms)),
             ("query_start", timestamp_cell(of.query_ms)),
             ("state_change", timestamp_cell(of.query_ms)),
             ("state", of.state.name().into()),
-            ("query", kill::visible_query(&context.catalog, &context.user, &of).into()),
             ("backend_type", "client backend".into()),
-        ]);
+        ];
+        let shows_details = super::visibility::can_monitor(context) || context.principal().is_member_of(&of.user);
+        rows.add(identity.into_iter().chain(details.into_iter().filter(|_| shows_details)));
     }
 }
 

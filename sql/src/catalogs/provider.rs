@@ -76,7 +76,8 @@ impl SystemTable {
         filters: &[Expr],
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        super::sysinfo::check_access(&self.context, self.relation, projection).map_err(to_datafusion)?;
+        super::visibility::check_access(&self.context.catalog, &self.context.user, self.relation, projection)
+            .map_err(to_datafusion)?;
         let mut context = Arc::clone(&self.context);
         let mut read =
             self.relation.columns.iter().enumerate().filter(|(at, _)| projection.is_none_or(|of| of.contains(at)));

@@ -1,9 +1,12 @@
 //! Generates `pg_sequence`, `pg_sequences` and `information_schema.sequences`.
 
+use model::access::Privileges;
+
+use super::acls::ListedAcl;
 use super::information_schema::{name_cells, yes_or_no};
 use super::objects::ClassKind;
 use super::rows::RowsBuilder;
-use super::{CatalogContext, names};
+use super::{CatalogContext, names, visibility};
 
 /// Generates the relation that `rows.relation()` selects.
 pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
@@ -23,11 +26,13 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
             ]),
             _ if context.search_path.is_foreign_temporary(&class.schema) => {}
             "pg_sequences" => {
-                let state = context.sequences.as_ref().map(|values| values.state(sequence));
+                let is_readable =
+                    visibility::has_privilege(context, Privileges::SELECT.with(Privileges::USAGE), &class.object());
+                let state = context.sequences.as_ref().filter(|_| is_readable).map(|values| values.state(sequence));
                 rows.add([
                     ("schemaname", (&class.schema).into()),
                     ("sequencename", (&class.name).into()),
-                    ("sequenceowner", "root".into()),
+                    ("sequenceowner", ListedAcl::of_class(context, class).owner.into()),
                     ("data_type", pg_type.oid.into()),
                     ("start_value", options.start.into()),
                     ("min_value", options.min.into()),
@@ -38,7 +43,7 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
                     ("last_value", state.filter(|state| state.is_called).map(|state| state.last).into()),
                 ]);
             }
-            _ if sequence.identity.is_some() => {}
+            _ if sequence.identity.is_some() || !visibility::is_listed(context, &class.object()) => {}
             _ => {
                 let columns = ["sequence_catalog", "sequence_schema", "sequence_name"];
                 rows.add(name_cells(context, columns, &class.schema, &class.name).into_iter().chain([

@@ -67,7 +67,12 @@ impl DefinitionWriter {
     }
 
     /// Returns the result of SHOW CREATE DATABASE: one row with the columns `Database` and `Create Database`.
-    pub(crate) fn show_database(self, database: &Database, catalog: &model::Catalog) -> Result<RecordBatch> {
+    pub(crate) fn show_database(
+        self,
+        database: &Database,
+        catalog: &model::Catalog,
+        shows_urls: bool,
+    ) -> Result<RecordBatch> {
         let of = &database.options;
         let keep = of.keep_minutes.map(|minutes| format_minutes(minutes, self.tdengine_results)).join(",");
         let mut text = format!(
@@ -100,7 +105,7 @@ impl DefinitionWriter {
         if let Some(zone) = catalog.work.leader_zones.get(&database.id) {
             let _ = write!(text, " LEADER_ZONE {}", quote_literal(zone));
         }
-        if let Some(own) = catalog.recovery.archives.get(&database.id) {
+        if let Some(own) = catalog.recovery.archives.get(&database.id).filter(|_| shows_urls) {
             let _ = match catalog.remote_wals.get(&database.id) {
                 Some(linger_ms) => write!(text, " WAL_REMOTE {} LINGER {linger_ms}", quote_literal(&own.url)),
                 None => write!(text, " WAL_ARCHIVE {} ARCHIVE_INTERVAL {}", quote_literal(&own.url), own.interval_s),

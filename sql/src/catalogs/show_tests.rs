@@ -109,7 +109,7 @@ async fn run_script() -> String {
     });
     for batch in [
         writer.show_table(power, &child, None),
-        writer.show_database(power, &model::Catalog::default()),
+        writer.show_database(power, &model::Catalog::default(), true),
         writer.show_view(&power.views["v1"]),
     ] {
         let rows = print(&[batch.expect("it is there")], &context, "UTC");

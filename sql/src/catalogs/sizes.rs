@@ -13,7 +13,7 @@ use model::time::TimeRange;
 use model::{DatabaseId, Result, VgroupId};
 
 use super::tdengine::fetch_status;
-use super::{CatalogContext, latest_catalog, names};
+use super::{CatalogContext, latest_catalog, names, visibility};
 
 /// The time after which a vgroup counts as unavailable. Catalog queries must work without it.
 const VGROUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,22 +26,27 @@ pub(crate) struct TableSize {
     pub(crate) bytes: i64,
 }
 
-/// The sizes of tables by oid. A size is `None` if a vgroup of the table is unavailable.
+/// The sizes of tables by oid. A size is `None` if a vgroup of the table is unavailable, or the user may not know it.
 pub(crate) type TableSizes = HashMap<u32, Option<TableSize>>;
 
 /// Fetches the sizes of the current database's tables whose oids pass `is_needed`.
 pub(crate) async fn fetch_table_sizes(context: &CatalogContext, is_needed: impl Fn(u32) -> bool) -> TableSizes {
     let Some(planned) = context.current_database() else { return TableSizes::new() };
     let (catalog, database) = latest_catalog(context.plane.as_ref(), &context.catalog, planned);
+    let mut sizes = TableSizes::new();
     let mut by_vgroup: HashMap<VgroupId, Vec<Arc<Relation>>> = HashMap::new();
     for table in planned.tables().filter(|table| is_needed(names::relation_oid(table.suid))) {
+        if !visibility::can_measure_table(context, planned, table) {
+            sizes.insert(names::relation_oid(table.suid), None);
+            continue;
+        }
         let own = [catalog.vgroup_of(&database, table.series()).id];
         for vgroup in if table.kind == RelationKind::Super { &database.vgroups[..] } else { &own } {
             by_vgroup.entry(*vgroup).or_default().push(Arc::clone(table));
         }
     }
     let requests = by_vgroup.into_iter().map(|(vgroup, tables)| fetch_from_vgroup(context, vgroup, tables));
-    let mut sizes = TableSizes::new();
+
     for (oid, part) in futures::future::join_all(requests).await.into_iter().flatten() {
         let sum = sizes.entry(oid).or_insert(Some(TableSize::default()));
         *sum = sum.zip(part).map(|(sum, part)| TableSize { rows: sum.rows + part.rows, bytes: sum.bytes + part.bytes });
@@ -69,6 +74,7 @@ pub(crate) async fn fetch_database_sizes(context: &CatalogContext) -> Result<Has
         let bytes = largest.entry(vnode.vgroup).or_default();
         *bytes = (vnode.disk_bytes as i64).max(*bytes);
     }
-    let databases = context.catalog.databases.values();
+    let databases =
+        context.catalog.databases.values().filter(|database| visibility::can_measure_database(context, database));
     Ok(databases.map(|of| (of.id, of.vgroups.iter().filter_map(|vgroup| largest.get(vgroup)).sum())).collect())
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use model::access::{Object, Privileges, SIGNAL_BACKEND};
 use model::catalog::{Database, Vgroup};
 use model::connection::{Connection, State};
 use model::plane::{Command, Reply, Status};
@@ -10,7 +11,7 @@ use model::{DataPlane, DataType, Error, Result, VgroupId};
 
 use super::relations::{self, SystemRelation};
 use super::rows::{Cell, RowsBuilder, timestamp_cell};
-use super::{CatalogContext, pg};
+use super::{CatalogContext, grants, pg, visibility};
 use syntax::kill;
 
 /// The maximum number of mnodes in a cluster.
@@ -24,7 +25,8 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
         "ins_columns" => columns(context, rows),
         "ins_views" => views(context, rows),
         "ins_users" => users(context, rows),
-        "ins_user_privileges" => privileges(context, rows),
+        "ins_user_privileges" => grants::add_user_privileges(context, rows),
+        "ins_missing_privileges" => grants::add_missing_privileges(context, rows),
         "ins_vgroups" => vgroups(context, rows).await?,
         "ins_vnodes" => vnodes(context, rows).await?,
         "ins_dnodes" => dnodes(context, rows).await?,
@@ -83,14 +85,16 @@ async fn databases(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
         }
     }
     let minutes = |minutes| format_minutes(minutes, tdengine_results);
-    for database in context.catalog.databases.values() {
+    for database in
+        context.catalog.databases.values().filter(|database| visibility::is_database_listed(context, database))
+    {
         let of = &database.options;
         let tables: u64 = database.vgroups.iter().map(|id| count_tables(&status, *id)).sum();
         rows.add([
             ("name", (&database.name).into()),
             ("create_time", timestamp_cell(database.created_ms)),
             ("vgroups", of.vgroups.into()),
-            ("ntables", count_cell(tables)),
+            ("ntables", visibility::can_measure_database(context, database).then(|| count_cell(tables)).into()),
             ("replica", of.replica.into()),
             ("strict", "on".into()),
             ("duration", minutes(of.duration_minutes).into()),
@@ -130,15 +134,16 @@ fn count_tables(status: &Status, vgroup: VgroupId) -> u64 {
     of.max_by_key(|of| (of.role == "leader", of.tables)).map_or(0, |of| of.tables)
 }
 
-/// Returns every relation of every database, each with its database.
+/// Returns the relations of all databases on which the user has a right, each with its database.
 pub(super) fn all_relations(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
-    let databases = context.catalog.databases.values();
-    databases.flat_map(|database| {
+    let (databases, principal) = (context.catalog.databases.values(), context.principal());
+    let all = databases.flat_map(|database| {
         database
             .tables()
             .filter(|of| !context.search_path.is_foreign_temporary(of.schema_name()))
             .map(move |relation| (database, relation))
-    })
+    });
+    all.filter(move |(database, table)| principal.has_any(Privileges::ALL, database.id, &Object::Relation(table.suid)))
 }
 
 fn stables(context: &CatalogContext, rows: &mut RowsBuilder) {
@@ -196,10 +201,14 @@ fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
 fn views(context: &CatalogContext, rows: &mut RowsBuilder) {
     for database in context.catalog.databases.values() {
         for view in database.views.values() {
+            let object = Object::Relation(view.suid);
+            if !context.principal().has_any(Privileges::ALL, database.id, &object) {
+                continue;
+            }
             rows.add([
                 ("view_name", (&view.name).into()),
                 ("db_name", (&database.name).into()),
-                ("effective_user", "root".into()),
+                ("effective_user", context.catalog.access.owner(database.id, &object).into()),
                 ("create_time", timestamp_cell(view.created_ms)),
                 ("type", "view".into()),
                 ("query_sql", (&view.query).into()),
@@ -220,12 +229,6 @@ fn users(context: &CatalogContext, rows: &mut RowsBuilder) {
             ("create_time", timestamp_cell(user.created_ms)),
             ("allowed_host", if open { "0.0.0.0/0" } else { "127.0.0.1/32" }.into()),
         ]);
-    }
-}
-
-fn privileges(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for user in context.catalog.users.values().filter(|user| user.superuser) {
-        rows.add([("user_name", (&user.name).into()), ("privilege", "all".into()), ("db_name", "all".into())]);
     }
 }
 
@@ -365,10 +368,13 @@ async fn compacts(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()
     all.sort_by_key(|of| of.id);
     all.dedup_by_key(|of| of.id);
     for of in all {
-        let database = context.catalog.database_by_id(of.database).map(|of| of.name.clone());
+        let database = context.catalog.database_by_id(of.database);
+        if database.is_some_and(|database| !visibility::is_database_listed(context, database)) {
+            continue;
+        }
         rows.add([
             ("compact_id", count_cell(of.id)),
-            ("db_name", database.into()),
+            ("db_name", database.map(|database| &database.name).into()),
             ("start_time", timestamp_cell(of.start_ms)),
         ]);
     }
@@ -448,10 +454,15 @@ async fn arbgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
 /// Returns the client sessions of all dnodes. If the cluster reports none, falls back to this server's sessions, which
 /// include the current one.
 async fn fetch_sessions(context: &CatalogContext) -> Result<Vec<Connection>> {
-    match context.plane.admin(Command::Connections).await? {
-        Reply::Connections(all) if !all.is_empty() => Ok(all),
-        _ => Ok(pg::connections(context)),
+    let mut sessions = match context.plane.admin(Command::Connections).await? {
+        Reply::Connections(all) if !all.is_empty() => all,
+        _ => pg::connections(context),
+    };
+    let principal = context.principal();
+    if !visibility::can_monitor(context) && !principal.is_member_of(SIGNAL_BACKEND) {
+        sessions.retain(|session| principal.is_member_of(&session.user));
     }
+    Ok(sessions)
 }
 
 async fn connections(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {

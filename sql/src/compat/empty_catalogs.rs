@@ -18,8 +18,7 @@ use syntax::build::{arguments, boolean, call, cast, empty_query, null, number};
 use syntax::visit::{Visit, Visitor};
 
 /// System catalogs that are always empty, because this server has no such objects.
-const EMPTY_CATALOGS: [&str; 15] = [
-    "pg_policy",
+const EMPTY_CATALOGS: [&str; 13] = [
     "pg_statistic_ext",
     "pg_publication",
     "pg_publication_rel",
@@ -32,7 +31,6 @@ const EMPTY_CATALOGS: [&str; 15] = [
     "pg_foreign_table",
     "pg_foreign_server",
     "pg_partitioned_table",
-    "pg_auth_members",
     "pg_event_trigger",
 ];
 
@@ -83,11 +81,10 @@ fn is_empty_catalog(table: &TableFactor) -> bool {
     }
 }
 
-/// Returns whether `expr` names a system catalog column such as `reloptions` or `relacl`. These arrays are always NULL,
-/// because this server has no PostgreSQL-style options or privileges on individual objects.
+/// Returns whether `expr` names a system catalog column such as `reloptions` or `attacl`. These arrays are always NULL,
+/// because this server has no PostgreSQL-style options, and no privileges on columns or functions.
 fn is_always_null(expr: &Expr) -> bool {
-    const UNSET: [&str; 9] =
-        ["reloptions", "attoptions", "spcoptions", "relacl", "attacl", "nspacl", "datacl", "proacl", "rolconfig"];
+    const UNSET: [&str; 6] = ["reloptions", "attoptions", "spcoptions", "attacl", "proacl", "rolconfig"];
     let column = match expr {
         Expr::Identifier(ident) => Some(ident),
         Expr::CompoundIdentifier(parts) => parts.last(),

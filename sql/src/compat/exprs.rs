@@ -9,7 +9,7 @@ use sqlparser::ast::{
 };
 
 use super::{aggregates, casts, datetime, json, system_name, tables};
-use crate::functions::pg::{parse_number, values_marker};
+use crate::functions::pg::{COMPARED_ARRAY, parse_number, values_marker};
 use syntax::build::{arguments, as_string_literal, call, cast, number, take, text};
 use syntax::parser::chains::build_balanced;
 
@@ -45,7 +45,10 @@ pub(super) fn rewrite(expr: &mut Expr) {
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => rewrite_any(left, right, true),
         Expr::AnyOp { left, compare_op, right, .. } => expand_comparison(left, compare_op, right, BinaryOperator::Or)
             .or_else(|| rewrite_any_as_not_all(left, compare_op, right)),
-        Expr::AllOp { left, compare_op, right } => expand_comparison(left, compare_op, right, BinaryOperator::And),
+        Expr::AllOp { left, compare_op, right } => {
+            mark_untyped_array(left, right);
+            expand_comparison(left, compare_op, right, BinaryOperator::And)
+        }
         Expr::Like { .. } | Expr::ILike { .. } if expand_like_patterns(expr).is_some() => expand_like_patterns(expr),
         Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
             rewrite_like_escape(pattern, escape_char);
@@ -247,8 +250,18 @@ fn rewrite_any_as_not_all(left: &mut Expr, op: &BinaryOperator, right: &mut Expr
         BinaryOperator::NotEq => BinaryOperator::Eq,
         _ => return None,
     };
+    mark_untyped_array(left, right);
     let all = Expr::AllOp { left: Box::new(take(left)), compare_op, right: Box::new(take(right)) };
     Some(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(all) })
+}
+
+/// Makes a literal or parameter in `member < ALL(array)` take its type from `member`.
+fn mark_untyped_array(member: &Expr, array: &mut Expr) {
+    match array {
+        Expr::Nested(inner) => mark_untyped_array(member, inner),
+        Expr::Value(_) => *array = call(COMPARED_ARRAY, vec![member.clone(), take(array)]),
+        _ => {}
+    }
 }
 
 /// Flattens a possibly nested `ARRAY[…]` expression into the list of its innermost elements.

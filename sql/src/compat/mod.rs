@@ -14,6 +14,7 @@ mod datetime;
 mod empty_catalogs;
 mod exprs;
 mod json;
+mod role_recursion;
 mod rows;
 mod series;
 mod subqueries;
@@ -31,6 +32,7 @@ use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 
 use syntax::visit::{VisitMut as _, VisitorMut};
 pub(crate) use tables::contains_set_returning;
+pub(crate) use ties::tied_count;
 
 /// Applies all PostgreSQL compatibility rewrites to a query, in place. Syntax that is not recognized is left for
 /// DataFusion to reject.
@@ -59,6 +61,9 @@ impl VisitorMut for CompatRewriter {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
         empty_catalogs::remove_empty_recursion(query);
+        if let Some(rewritten) = role_recursion::decorrelate(query) {
+            *query = rewritten;
+        }
         stop_on_error(windows::expand_named_windows(query).and_then(|()| ties::rewrite(query)))
     }
 

@@ -73,9 +73,7 @@ impl VgroupAggregateExec {
         let (parts, properties) = (parts.into(), Arc::new(properties));
         Self { plane, table, requests, state_columns: parts, properties, metrics: ExecutionPlanMetricsSet::new() }
     }
-}
 
-impl VgroupAggregateExec {
     /// Returns whether the rows of each group are all in one vgroup, and each group appears at most once in a batch.
     pub(crate) fn has_local_groups(&self) -> bool {
         let [(_, request), ..] = &self.requests[..] else { return false };
@@ -109,6 +107,17 @@ impl VgroupAggregateExec {
             state_columns: Arc::clone(&self.state_columns),
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
+        })
+    }
+}
+
+impl VgroupAggregateExec {
+    /// Returns whether the vgroups compute only first and last values, without time windows.
+    pub(crate) fn reads_only_end_rows(&self) -> bool {
+        use model::aggregate::Function::{First, Last, LastRow};
+        self.requests.iter().all(|(_, request)| {
+            request.windows.is_none()
+                && request.aggregates.iter().all(|own| matches!(own.function, First | Last | LastRow))
         })
     }
 }

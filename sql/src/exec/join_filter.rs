@@ -2,7 +2,8 @@
 //!
 //! A hash join reads its smaller side first and derives a filter for the larger side from it
 //! ([`DynamicFilterPhysicalExpr`]). The filter is known before the first row of the larger side is requested. The scan
-//! extracts the parts that let a vgroup skip rows: a key range, and the tables whose tags and names satisfy the filter.
+//! extracts the parts that let a vgroup skip rows: a key range, bounds on integer columns, and the tables whose tags
+//! and names satisfy the filter.
 //!
 //! The join still checks every row, so the extracted restrictions may be weaker than the filter, but never stronger.
 //!
@@ -11,15 +12,17 @@
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, BooleanArray, RecordBatch, UInt32Array};
+use datafusion::arrow::compute::filter_record_batch;
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::cast::{as_boolean_array, as_uint32_array};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, Column, DynamicFilterPhysicalExpr, Literal};
+use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use futures::TryStreamExt;
-use model::scan::{Output, RowsRequest, Series, TagsRequest};
-use model::{ColumnId, DataPlane, Sid, TimeRange, VgroupId};
+use model::scan::{ColumnFilter, Output, RowsRequest, Series, TagsRequest};
+use model::{ColumnId, DataPlane, Sid, TimeRange, Value, VgroupId};
 
 use crate::error::to_datafusion;
 
@@ -46,6 +49,9 @@ pub(super) async fn narrow_request(
         let Some(filter) = filter.downcast_ref::<DynamicFilterPhysicalExpr>() else { continue };
         let known = filter.current()?;
         request.range = request.range.intersect(extract_time_range(&known, outputs));
+        if !request.relation.is_time_series() {
+            request.filters.extend(extract_bounds(&known, outputs));
+        }
         of_tables.extend(weaken_to_tag_predicate(&known, outputs)?);
     }
     if request.range.is_empty() {
@@ -232,4 +238,67 @@ fn comparison_range(binary: &BinaryExpr, op: Operator, outputs: &[Output]) -> Op
         Operator::LtEq => TimeRange { min: i64::MIN, max: tick },
         _ => return None,
     })
+}
+
+/// Returns the bounds that a predicate puts on integer columns other than the key.
+fn extract_bounds(predicate: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Vec<ColumnFilter> {
+    let to_bounds = |part: &Arc<dyn PhysicalExpr>| {
+        let binary: &BinaryExpr = part.downcast_ref()?;
+        let Output::Column(column) = *outputs.get(binary.left().downcast_ref::<Column>()?.index())? else {
+            return None;
+        };
+        let value = Some(Value::Int(match binary.right().downcast_ref::<Literal>()?.value() {
+            ScalarValue::Int32(Some(value)) => (*value).into(),
+            ScalarValue::Int64(Some(value)) if column != ColumnId::KEY => *value,
+            _ => return None,
+        }));
+        match binary.op() {
+            Operator::GtEq => Some(ColumnFilter { column, min: value, max: None }),
+            Operator::LtEq => Some(ColumnFilter { column, min: None, max: value }),
+            _ => None,
+        }
+    };
+    split_conjunction(predicate).into_iter().filter_map(to_bounds).collect()
+}
+
+/// Drops the rows of a scan that have no partner in a join, before they reach the aggregations and joins in between.
+pub(super) struct RowFilter {
+    predicate: Arc<dyn PhysicalExpr>,
+    /// The number of batches to let through untested, because the last test dropped too few rows.
+    paused_batches: usize,
+}
+
+impl RowFilter {
+    const PAUSE_BATCHES: usize = 32;
+
+    pub(super) fn new(predicate: &Arc<dyn PhysicalExpr>) -> Self {
+        Self { predicate: Arc::clone(predicate), paused_batches: 0 }
+    }
+
+    /// Returns whether the join's bounds hold for its keys. They do not for arrays, or for floats with a NaN.
+    fn has_simple_keys(&self, batch: &RecordBatch) -> bool {
+        let is_simple = |of: DataType| {
+            of.is_integer()
+                || of.is_string()
+                || matches!(of, DataType::Boolean | DataType::Date32 | DataType::Timestamp(..))
+        };
+        self.predicate.children().iter().all(|key| key.data_type(batch.schema_ref()).is_ok_and(is_simple))
+    }
+
+    pub(super) fn apply(&mut self, batch: RecordBatch) -> Result<RecordBatch> {
+        if self.paused_batches > 0 {
+            self.paused_batches -= 1;
+            return Ok(batch);
+        }
+        // A computed key can fail for a row that a later condition would have removed.
+        match evaluate_predicate(&self.predicate, &batch) {
+            Ok(mask) if mask.true_count() * 3 <= batch.num_rows() && self.has_simple_keys(&batch) => {
+                Ok(filter_record_batch(&batch, &mask)?)
+            }
+            _ => {
+                self.paused_batches = Self::PAUSE_BATCHES;
+                Ok(batch)
+            }
+        }
+    }
 }

@@ -127,8 +127,12 @@ impl VgroupScanExec {
         (!bounds.is_empty()).then(|| Self { bounds, ..self.with_requests(self.requests.clone()) })
     }
 
+    pub(crate) fn has_dynamic_filters(&self) -> bool {
+        !self.dynamic_filters.is_empty()
+    }
+
     /// Returns a copy of the scan that also applies the given dynamic filters, once their values are known.
-    fn with_dynamic_filters(&self, awaited: Vec<Arc<dyn PhysicalExpr>>) -> Self {
+    pub(crate) fn with_dynamic_filters(&self, awaited: Vec<Arc<dyn PhysicalExpr>>) -> Self {
         Self { dynamic_filters: awaited, ..self.with_requests(self.requests.clone()) }
     }
 
@@ -222,6 +226,8 @@ pub(crate) struct ScanTargets {
     pub(crate) targets: Vec<(VgroupId, Series)>,
     /// The range of timestamps to read.
     pub(crate) range: TimeRange,
+    /// Inexact bounds on column values.
+    pub(crate) bounds: Vec<ColumnFilter>,
     /// Bounds on column values that the rows must satisfy. When a cached plan is reused, the bounds may change but the
     /// length of this list does not.
     pub(crate) conditions: Vec<ColumnFilter>,
@@ -325,7 +331,8 @@ pub(super) fn retarget_request(rows: &RowsRequest, series: &Series, places: &Sca
     };
     let later = rows.conditions.get(places.conditions.len()..)?;
     let conditions = places.conditions.iter().chain(later).cloned().collect();
-    alike.then(|| RowsRequest { series: series.clone(), range: places.range, conditions, ..rows.clone() })
+    let filters = if rows.filters.is_empty() { Vec::new() } else { places.bounds.clone() };
+    alike.then(|| RowsRequest { series: series.clone(), range: places.range, conditions, filters, ..rows.clone() })
 }
 
 impl fmt::Debug for VgroupScanExec {
@@ -420,12 +427,7 @@ pub(super) fn describe_requests<'a>(
     f: &mut fmt::Formatter<'_>,
     requests: impl Iterator<Item = &'a RowsRequest> + Clone,
 ) -> fmt::Result {
-    let count = |rows: &RowsRequest| match &rows.series {
-        Series::All => None,
-        Series::Sids(sids) => Some(sids.len()),
-        Series::Named(names) => Some(names.len()),
-    };
-    if let Some(series) = requests.clone().map(count).sum::<Option<usize>>() {
+    if let Some(series) = requests.clone().map(|rows| rows.series.count()).sum::<Option<usize>>() {
         write!(f, ", series={series}")?;
     }
     match requests.map(|rows| rows.range).next() {
@@ -464,6 +466,10 @@ impl ExecutionPlan for VgroupScanExec {
         let output = Arc::clone(&schema);
         let most = context.session_config().batch_size();
         let any_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
+        let is_plain =
+            matches!(&self.requests[partition].1, ScanRequest::Rows(rows) if !rows.relation.is_time_series());
+        let mut join_filters: Vec<_> =
+            self.dynamic_filters.iter().filter(|_| is_plain).map(join_filter::RowFilter::new).collect();
         let batches = rows.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
@@ -476,7 +482,7 @@ impl ExecutionPlan for VgroupScanExec {
             if any_width {
                 query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), most)?;
             }
-            Ok(batch)
+            join_filters.iter_mut().try_fold(batch, |batch, filter| filter.apply(batch))
         });
         // Drop the empty batches that a vgroup sends when it has scanned much data without a match. Also limit the rows
         // per batch, because operators measure batches in rows and the limit is low for wide rows.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use datafusion::arrow::array::{Array, RecordBatch};
+use datafusion::arrow::array::RecordBatch;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricValue, MetricsSet};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -51,14 +51,9 @@ pub(super) fn read_vgroup_lazily(
         let batch = batches.next().await;
         waited.add_duration(since.elapsed());
         let batch = batch?;
-        bytes.add(batch.as_ref().map_or(0, batch_data_bytes));
+        bytes.add(batch.as_ref().map_or(0, model::scan::cell_bytes));
         Some((batch, (batches, bytes, waited)))
     })
-}
-
-/// Returns the size in bytes of the cells of a batch, which may be a slice of a larger one.
-fn batch_data_bytes(batch: &RecordBatch) -> usize {
-    batch.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0)).sum()
 }
 
 /// Statistics of the data that a leaf operator has read from one vgroup.

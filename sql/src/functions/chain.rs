@@ -18,7 +18,7 @@ use datafusion::logical_expr::{
     Volatility,
 };
 
-pub(crate) use operators::operator_of;
+pub(crate) use operators::{function as operator_function, operator_of};
 
 /// The minimum number of nested operators, as in `a + b + c …`, that are flattened into one function call. Shorter
 /// chains remain expression trees in the plan.

@@ -18,6 +18,7 @@ use model::error;
 
 use super::invoke_on_arrays;
 use crate::error::to_datafusion;
+use syntax::literal::normalize_nan;
 
 /// An arithmetic operator that reports overflow or division by zero as an error.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -103,7 +104,7 @@ impl ScalarUDFImpl for CheckedOperator {
                 Operator::Divide => divide_floats(&left, &right),
                 _ => mul(&left, &right),
             };
-            result.map_err(|failure| out_of_range(failure, to))
+            result.map(normalize_nan).map_err(|failure| out_of_range(failure, to))
         })
     }
 }

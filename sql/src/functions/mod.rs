@@ -11,6 +11,7 @@ pub(crate) mod checked;
 pub(crate) mod concatenation;
 pub(crate) mod floats;
 pub mod grid;
+mod normal_form;
 pub mod pg;
 pub(crate) mod size_limit;
 pub(crate) mod streaming;

@@ -67,6 +67,7 @@ impl VisitorMut for ExprLowerer<'_, '_> {
         {
             *expr = build::call("today", Vec::new());
         }
+        self.lowering.aliases.add_reference(expr, self.scope);
         match rewrite_expr(expr, self.scope) {
             Ok(Some(new)) => *expr = new,
             Ok(None) => {}

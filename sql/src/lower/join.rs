@@ -57,6 +57,7 @@ impl Lowering<'_> {
                 }
             }
             JoinConstraint::Natural => {
+                scope.has_natural_join = true;
                 // Hidden columns have the same names in all tables, so expand NATURAL over the visible columns only.
                 let own: Vec<_> = scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
                 let right = scope.items[before..].iter().flat_map(|item| &item.columns);

@@ -9,6 +9,7 @@
 //!
 //! Start reading at [`lower`].
 
+mod aliases;
 mod asof_join;
 mod calls;
 mod changed_rows;
@@ -26,6 +27,7 @@ mod join;
 mod json;
 mod naming;
 mod order;
+mod privileges;
 mod range;
 mod results;
 mod row_functions;
@@ -38,6 +40,7 @@ pub(crate) mod sets;
 mod subquery_order;
 mod subtotals;
 mod time_column;
+pub(crate) mod view_text;
 mod window;
 pub(crate) mod window_boundaries;
 
@@ -90,25 +93,9 @@ pub fn lower(
     context: &PlanContext,
     catalogs: &Arc<CatalogContext>,
 ) -> Result<LoweredQuery> {
-    let mut query = query.clone();
-    let plane = &catalogs.plane;
-    schemas::shorten_references(&mut query, SESSION_SCOPE, names, context)?;
-    prepare_query(&mut query, context)?;
-    let mut lowering = Lowering {
-        names,
-        context,
-        catalogs,
-        plane,
-        tables: HashMap::new(),
-        stored_tables: HashMap::new(),
-        fills: HashMap::new(),
-        counter: 0,
-        view_depth: 0,
-        time_series: 0,
-        has_today_column: false,
-    };
-    let env = Env { name_scope: SESSION_SCOPE.to_owned(), ctes: Vec::new() };
-    lowering.lower_query(&mut query, &env)?;
+    let mut lowering = Lowering::new(names, context, catalogs);
+    let mut query = lowering.lower_statement(query)?;
+    lowering.aliases.rename_in(&mut query);
     let mut tables = lowering.tables;
     for (name, table) in lowering.stored_tables {
         tables.insert(name, Arc::new(table));
@@ -181,18 +168,48 @@ struct Lowering<'a> {
     fills: HashMap<String, FillSpec>,
     /// The counter for generating unique names.
     counter: usize,
-    /// The current nesting depth of views.
-    view_depth: usize,
+    /// The owners of the views that are being expanded, outermost first.
+    view_owners: Vec<String>,
     /// The number of references to time-series tables seen so far. Comparing the count before and after a FROM clause
     /// tells whether the clause reads such a table.
     time_series: usize,
     /// Whether a column named `today` was seen. If not, the bare word `today` is treated as a function call.
     has_today_column: bool,
+    aliases: aliases::AliasConflicts,
+    /// The position and scope of each SELECT outside views, if [`view_text`] needs them.
+    scopes: Option<Vec<(u64, scope::Scope)>>,
 }
 
 const VIEW_DEPTH_MAX: usize = 32;
 
-impl Lowering<'_> {
+impl<'a> Lowering<'a> {
+    fn new(names: &'a ResolvedNames, context: &'a PlanContext, catalogs: &'a Arc<CatalogContext>) -> Self {
+        Self {
+            names,
+            context,
+            catalogs,
+            plane: &catalogs.plane,
+            tables: HashMap::new(),
+            stored_tables: HashMap::new(),
+            fills: HashMap::new(),
+            counter: 0,
+            view_owners: Vec::new(),
+            time_series: 0,
+            has_today_column: false,
+            aliases: aliases::AliasConflicts::default(),
+            scopes: None,
+        }
+    }
+
+    /// Returns the lowered form of a statement's outermost query.
+    fn lower_statement(&mut self, query: &Query) -> Result<Query> {
+        let mut query = query.clone();
+        schemas::shorten_references(&mut query, SESSION_SCOPE, self.names, self.context)?;
+        prepare_query(&mut query, self.context)?;
+        self.lower_query(&mut query, &Env { name_scope: SESSION_SCOPE.to_owned(), ctes: Vec::new() })?;
+        Ok(query)
+    }
+
     fn unique_name(&mut self, stem: &str) -> String {
         self.counter += 1;
         format!("{stem}#{}", self.counter)
@@ -286,7 +303,8 @@ impl Lowering<'_> {
         let (mut inner, name) = (env.clone(), fold_ident(&cte.alias.name));
         let once = is_volatile(&cte.query);
         let mut called = name.clone();
-        if once || env.ctes.iter().any(|known| known.name == name) {
+        // A name with `#` could be the unique name of a table.
+        if once || name.contains(['#', '.']) || env.ctes.iter().any(|known| known.name == name) {
             self.counter += 1;
             called = format!("{name}{}{}", if once { MATERIALIZE_MARKER } else { "\u{1}" }, self.counter);
             cte.alias.name = build::ident(&called);
@@ -308,16 +326,16 @@ impl Lowering<'_> {
     }
 
     /// Lowers the query of a view, resolving its names in the view's own database.
-    fn lower_view(&mut self, database: &str, query: &Query) -> Result<(Query, Vec<QueryColumn>)> {
-        if self.view_depth == VIEW_DEPTH_MAX {
+    fn lower_view(&mut self, database: &str, owner: &str, query: &Query) -> Result<(Query, Vec<QueryColumn>)> {
+        if self.view_owners.len() == VIEW_DEPTH_MAX {
             fail!(StatementTooComplex, "views are nested more than {VIEW_DEPTH_MAX} levels deep");
         }
-        self.view_depth += 1;
+        self.view_owners.push(owner.to_owned());
         let mut query = query.clone();
         schemas::shorten_references(&mut query, database, self.names, self.context)?;
         prepare_query(&mut query, self.context)?;
         let outs = self.lower_derived_table(&mut query, &Env { name_scope: database.to_owned(), ctes: Vec::new() });
-        self.view_depth -= 1;
+        self.view_owners.pop();
         Ok((query, outs?))
     }
 }

@@ -100,10 +100,10 @@ impl Lowering<'_> {
             check_clause_combination(windowing, has_group_by(select))?;
         }
         let mut scope = self.lower_from(&mut select.from, env)?;
-        let mut list = self.expand_select_list(select, &scope)?;
-        if list.len() > COLUMNS_MAX {
-            fail!(TooManyColumns, "target lists can have at most {COLUMNS_MAX} entries");
+        if let (Some(scopes), 0) = (&mut self.scopes, self.view_owners.len()) {
+            scopes.push((select.select_token.0.span.start.column, scope.clone()));
         }
+        let mut list = expand_select_list(std::mem::take(&mut select.projection), &scope)?;
         self.has_today_column |=
             list.iter().any(|listed| listed.name == "today" && default_column_name(&listed.expr) != "today");
         let mut windowing = windowing.unwrap_or_default();
@@ -119,6 +119,7 @@ impl Lowering<'_> {
         }
         check_clauses(&mut parts, list.len())?;
         self.lower_clauses(&list, &mut parts, &mut windowing, &scope, env)?;
+        self.aliases.add_columns(&scope, &list);
         super::order::match_distinct_outputs(&list, &mut parts, &scope);
         self.lower_tags_query(&list, &mut parts, &mut windowing, &scope)?;
         super::asof_join::finish_asof_joins(&list, &mut parts, &windowing, &scope)?;
@@ -152,39 +153,6 @@ impl Lowering<'_> {
         let outs = finish_select_list(list, parts.select);
         self.lower_sort_keys(&outs, &mut parts, &scope);
         Ok(outs)
-    }
-
-    /// Takes the select list, expands every `*` and names every column.
-    fn expand_select_list(&mut self, select: &mut Select, scope: &Scope) -> Result<Vec<SelectColumn>> {
-        let mut list = Vec::new();
-        for item in std::mem::take(&mut select.projection) {
-            match item {
-                SelectItem::UnnamedExpr(expr) => match super::expand::expand_call(&expr, scope)? {
-                    Some(columns) => list.extend(columns),
-                    None => list.push(select_column(expr, None, scope)),
-                },
-                SelectItem::ExprWithAlias { expr, alias } => {
-                    list.push(select_column(expr, Some(fold_ident(&alias)), scope))
-                }
-                SelectItem::Wildcard(options) => {
-                    if scope.items.is_empty() {
-                        fail!(SyntaxError, "SELECT * with no tables specified is not valid");
-                    }
-                    list.extend(expand_wildcard(scope.expand_star(), &options, scope)?);
-                }
-                SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), options) => {
-                    let parts = fold_name_parts(&name);
-                    let qualifier = parts.last().cloned().unwrap_or_default();
-                    let Some(item) = scope.item(&qualifier) else {
-                        fail!(UndefinedTable, "missing FROM-clause entry for table \"{qualifier}\"");
-                    };
-                    scope.check_visible(&qualifier)?;
-                    list.extend(expand_wildcard(scope.expand_table_star(item, false), &options, scope)?);
-                }
-                other => fail!(FeatureNotSupported, "{other} in a select list is not supported"),
-            }
-        }
-        Ok(list)
     }
 
     fn lower_clauses(
@@ -286,6 +254,42 @@ impl Lowering<'_> {
             _ => Ok(()),
         }
     }
+}
+
+/// Expands every `*` of a select list and names every column.
+pub(super) fn expand_select_list(items: Vec<SelectItem>, scope: &Scope) -> Result<Vec<SelectColumn>> {
+    let mut list = Vec::new();
+    for item in items {
+        match item {
+            SelectItem::UnnamedExpr(expr) => match super::expand::expand_call(&expr, scope)? {
+                Some(columns) => list.extend(columns),
+                None => list.push(select_column(expr, None, scope)),
+            },
+            SelectItem::ExprWithAlias { expr, alias } => {
+                list.push(select_column(expr, Some(fold_ident(&alias)), scope))
+            }
+            SelectItem::Wildcard(options) => {
+                if scope.items.is_empty() {
+                    fail!(SyntaxError, "SELECT * with no tables specified is not valid");
+                }
+                list.extend(expand_wildcard(scope.expand_star(), &options, scope)?);
+            }
+            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), options) => {
+                let parts = fold_name_parts(&name);
+                let qualifier = parts.last().cloned().unwrap_or_default();
+                let Some(item) = scope.item(&qualifier) else {
+                    fail!(UndefinedTable, "missing FROM-clause entry for table \"{qualifier}\"");
+                };
+                scope.check_visible(&qualifier)?;
+                list.extend(expand_wildcard(scope.expand_table_star(item, false), &options, scope)?);
+            }
+            other => fail!(FeatureNotSupported, "{other} in a select list is not supported"),
+        }
+    }
+    if list.len() > COLUMNS_MAX {
+        fail!(TooManyColumns, "target lists can have at most {COLUMNS_MAX} entries");
+    }
+    Ok(list)
 }
 
 /// Performs PostgreSQL's syntactic checks of ORDER BY, GROUP BY, WHERE and HAVING.

@@ -9,12 +9,14 @@
 mod asof_join;
 pub mod coerce;
 pub(crate) mod decorrelate;
+mod dependencies;
 mod depth;
 mod error_position;
 mod explain;
 pub(crate) mod fast_path;
 pub mod fill;
 mod frame_offsets;
+mod join_order;
 mod lateral;
 mod latest;
 pub(crate) mod literal_type;
@@ -29,6 +31,7 @@ mod provider;
 pub mod pushdown;
 mod query_state;
 mod range_delete;
+mod relative_time;
 mod rules;
 mod runtime;
 mod scans;
@@ -37,6 +40,7 @@ mod shared_states;
 pub mod template;
 #[cfg(test)]
 mod tests;
+mod tuning;
 pub mod types;
 mod views;
 
@@ -64,6 +68,7 @@ use crate::lower::{LoweredQuery, lower};
 use crate::memory::admission::QuerySlot;
 use crate::memory::{PlannerSettings, SqlMemory};
 use crate::tables::{LayoutCache, PlanContext, names, system};
+use dependencies::PlanDependencies;
 use query_state::QueryState;
 use runtime::execution::QueryExecution;
 use runtime::planner_pool::PlannerPool;
@@ -133,12 +138,22 @@ impl Planner {
     pub async fn plan_query(
         &self,
         query: &ast::Query,
-        context: Arc<PlanContext>,
+        mut context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
     ) -> Result<PlannedQuery> {
-        let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
-        names.views = self.view_columns(&names, &context).await;
-        self.plan_resolved(query, names, context, parameter_types).await
+        let mut may_refresh = true;
+        loop {
+            let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
+            names.views = self.view_columns(&names, &context).await;
+            let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types).await {
+                Err(error) if error.state() == model::SqlState::InsufficientPrivilege && may_refresh => error,
+                outcome => return outcome,
+            };
+            // The privilege may just have been granted through another dnode.
+            let newest = context.catalog_plane(self.plane.as_ref()).refresh().await.ok();
+            let newer = newest.filter(|newest| newest.index > context.catalog.index).ok_or(refusal)?;
+            (Arc::make_mut(&mut context).catalog, may_refresh) = (newer, false);
+        }
     }
 
     /// Plans a query whose names are resolved. A large query is planned on the planner pool, where it does not block
@@ -195,8 +210,9 @@ impl Planner {
         let fields = parameters.iter().enumerate().map(|(n, pg)| Some(parameter_field(n, *pg))).collect();
         let plan = self.build_logical(&state, &lowered, &context, fields, query).map_err(place)?;
         let columns = output::describe_plan(&plan);
+        let dependencies = Arc::new(PlanDependencies::new(&names));
         let (large, lookups) = (names.size.is_large(), names.lookups.into());
-        Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups, unbound_frames })
+        Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups, dependencies, unbound_frames })
     }
 
     /// Builds the logical plan of a lowered query.
@@ -372,12 +388,12 @@ impl Planner {
         if !hash_joins {
             state.prefer_merge_joins();
         }
-        let plan = Session::optimize(&state, &plan).map_err(planning_error)?;
+        let mut plan = Session::optimize(&state, &plan).map_err(planning_error)?;
         if planned.large {
             depth::check(&plan).map_err(from_datafusion)?;
         }
         if hash_joins {
-            shared_states::tune_for_plan(&mut state, &plan);
+            plan = tuning::tune_plan(&mut state, plan).await.map_err(planning_error)?;
             // Rows must get their numbers in order.
             if sequence_calls::changes_sequences(&plan) {
                 state.use_single_partition();

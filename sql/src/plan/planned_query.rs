@@ -5,6 +5,7 @@ use std::sync::Arc;
 use datafusion::logical_expr::LogicalPlan;
 use model::{DataPlane, Result};
 
+use super::dependencies::PlanDependencies;
 use super::scans::all_tables;
 use crate::catalogs::CatalogContext;
 use crate::tables::names::TableLookup;
@@ -28,6 +29,7 @@ pub struct PlannedQuery {
     pub(crate) large: bool,
     /// The table names that were looked up in vgroups, with the results.
     pub(crate) lookups: Arc<[TableLookup]>,
+    pub(crate) dependencies: Arc<PlanDependencies>,
     /// The query, if its window frames have parameters. `plan` then only describes the result.
     pub(crate) unbound_frames: Option<Arc<sqlparser::ast::Query>>,
 }
@@ -37,8 +39,23 @@ impl PlannedQuery {
     /// on the state that [`PlanContext::is_plan_compatible`] compares.
     #[must_use]
     pub fn is_cacheable(&self) -> bool {
+        !self.context.embeds_now() && self.is_cacheable_except_for_time()
+    }
+
+    /// Returns whether the plan is cacheable, or would be if it did not contain the current time.
+    pub(crate) fn is_cacheable_except_for_time(&self) -> bool {
         let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog) && self.unbound_frames.is_none();
-        known && !self.context.embeds_now() && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
+        known && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
+    }
+
+    /// Returns whether a statement in `context` would be planned in the same way.
+    pub(super) fn is_valid_for(&self, context: &PlanContext) -> bool {
+        self.context.is_plan_compatible(context) && self.dependencies.hold_in(&context.catalog)
+    }
+
+    /// Returns whether planning the query in `context` would change nothing but the current time.
+    pub(crate) async fn is_current(&self, plane: &dyn DataPlane, context: &PlanContext) -> Result<bool> {
+        Ok(self.is_valid_for(context) && self.is_cacheable_except_for_time() && self.revalidate_lookups(plane).await?)
     }
 
     /// Returns a copy of this plan for another statement, or `None` if that statement would be planned differently.
@@ -47,10 +64,7 @@ impl PlannedQuery {
     ///
     /// Fails as [`DataPlane::lookup`] does.
     pub async fn try_reuse(&self, plane: &Arc<dyn DataPlane>, context: Arc<PlanContext>) -> Result<Option<Self>> {
-        if !self.context.is_plan_compatible(&context)
-            || !self.is_cacheable()
-            || !self.revalidate_lookups(plane.as_ref()).await?
-        {
+        if self.context.embeds_now() || !self.is_current(plane.as_ref(), &context).await? {
             return Ok(None);
         }
         let context = context.with_precision(self.context.table_precision);

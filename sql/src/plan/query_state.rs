@@ -78,21 +78,40 @@ impl QueryState {
 
     /// Makes the query run in a single partition, and so on one thread.
     pub(super) fn use_single_partition(&mut self) {
+        self.edit_options(|options| options.execution.target_partitions = 1);
+    }
+
+    /// Makes each join hold its left side in memory. With `shared`, all threads use one hash table.
+    pub(super) fn keep_join_sides(&mut self, shared: bool) {
+        self.edit_options(|options| {
+            options.optimizer.join_reordering = false;
+            options.optimizer.repartition_joins = !shared;
+        });
+        if !shared {
+            self.enable_row_estimates();
+        }
+    }
+
+    /// Returns false if the session has `optimizer = off`.
+    pub(super) fn is_optimizing(&self) -> bool {
+        self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.optimizer)
+    }
+
+    fn edit_options(&mut self, edit: impl FnOnce(&mut ConfigOptions)) {
         // Drop the only other reference to the options first, so that modifying them does not copy them.
         self.props.config_options = None;
-        self.config.options_mut().execution.target_partitions = 1;
+        edit(self.config.options_mut());
         self.props.config_options = Some(Arc::clone(self.config.options()));
     }
 
     /// Makes the planner prefer sort-merge joins, which need little memory, wherever it has a choice.
     pub(super) fn prefer_merge_joins(&mut self) {
-        self.props.config_options = None;
-        let options = self.config.options_mut();
-        options.optimizer.prefer_hash_join = false;
-        // DataFusion does not use sort-merge joins in plans with a single partition.
-        let partitions = &mut options.execution.target_partitions;
-        *partitions = (*partitions).max(2);
-        self.props.config_options = Some(Arc::clone(self.config.options()));
+        self.edit_options(|options| {
+            options.optimizer.prefer_hash_join = false;
+            // DataFusion does not use sort-merge joins in plans with a single partition.
+            let partitions = &mut options.execution.target_partitions;
+            *partitions = (*partitions).max(2);
+        });
     }
 
     /// Returns the shared state that provides the functions and rules.

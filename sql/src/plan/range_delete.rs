@@ -48,7 +48,7 @@ impl Planner {
             }
         }
         let tables = match table.single_table() {
-            _ if !chosen.is_empty() => {
+            _ if !chosen.is_empty() || table.has_condition() => {
                 Tables::Named(self.find_matching_tables(planned, Arc::clone(&scanned), chosen).await?)
             }
             Some(only) => Tables::Named(vec![only.to_owned()]),

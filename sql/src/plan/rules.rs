@@ -2,6 +2,7 @@
 
 pub(super) mod coalesce;
 pub(super) mod duplicates;
+pub(super) mod dynamic_filters;
 mod equal_literals;
 mod false_orders;
 mod fence;
@@ -17,6 +18,7 @@ pub(super) mod rule_wrapper;
 pub(super) mod spills;
 mod streaming_windows;
 mod top_k;
+mod widening_casts;
 
 use std::sync::Arc;
 
@@ -107,7 +109,8 @@ impl RuleSet {
             .map(asof_join::preserve_outer_joins)
             .map(in_lists::prevent_unsafe_merges)
             .map(equal_literals::remove_metadata)
-            .map(pinned_filters::pin_conditions);
+            .map(pinned_filters::pin_conditions)
+            .map(|rule| if self == Self::Required { rule } else { widening_casts::narrow_literals(rule) });
         let rules = rules.map(duplicates::remove_repeated_keys).chain([Arc::new(per_row::PerRowListRule) as Rule]);
         rules.map(|rule| Arc::new(CancellableRule(rule)) as _).collect()
     }
@@ -127,6 +130,7 @@ impl RuleSet {
             .map(offsets::fence_offsets)
             .map(false_orders::hide_false_orders)
             .map(merge_joins::keep_filters)
+            .map(dynamic_filters::route_by_position)
             .map(lost_orders::restore_orders);
         rules = corrected.map(|rule| Arc::new(CancellableRule(rule)) as _).collect();
         rules.insert(0, Arc::new(pushdown::PushdownRule));

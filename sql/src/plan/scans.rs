@@ -50,12 +50,22 @@ pub(super) fn list_scans(plan: &LogicalPlan) -> Option<Vec<(RelationTable, Vec<E
 /// Numbers the scans of stored tables in the order of [`list_scans`].
 pub(super) fn number_scans(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut count = 0;
+    map_tables(plan, |table| {
+        count += 1;
+        table.with_scan_number(count - 1)
+    })
+}
+
+/// Replaces each stored table of a plan by one with the same columns.
+pub(super) fn map_tables(
+    plan: LogicalPlan,
+    mut replace: impl FnMut(&RelationTable) -> RelationTable,
+) -> Result<LogicalPlan> {
     plan.transform_down_with_subqueries(|node| {
         if let LogicalPlan::TableScan(scan) = &node
             && let Some(table) = table_of(scan)
         {
-            count += 1;
-            return Ok(Transformed::yes(LogicalPlan::TableScan(with_table(scan, table.with_scan_number(count - 1)))));
+            return Ok(Transformed::yes(LogicalPlan::TableScan(with_table(scan, replace(table)))));
         }
         Ok(Transformed::no(node))
     })

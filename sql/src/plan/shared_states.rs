@@ -78,6 +78,9 @@ impl SharedStates {
             let options = config.options_mut();
             options.sql_parser.map_string_types_to_utf8view = false;
             options.optimizer.max_passes = 4;
+            // A join on sparse integers is several times faster with an array than with a hash table.
+            options.execution.perfect_hash_join_small_build_threshold = 1 << 17;
+            options.execution.perfect_hash_join_min_key_density = 0.02;
             options.explain.show_statistics = false;
             // The logical plan knows which CASE branches are never taken, but the physical plan does not, so their
             // schemas can differ.
@@ -141,35 +144,6 @@ impl SharedStates {
         let passes = (shape.simple && !shape.has_limit).then_some(1);
         QueryState::new(shared, context, catalogs, passes)
     }
-}
-
-/// Chooses the execution options in `state` that depend on the optimized plan: its parallelism, and whether scans
-/// estimate their row counts.
-///
-/// A plan that reads only a few tables of one relation, or only one row of each table, gets a single partition. Passing
-/// its rows between threads would take longer than reading them. A plan with a join gets row estimates.
-pub(super) fn tune_for_plan(state: &mut QueryState, plan: &LogicalPlan) {
-    let is_narrow = is_narrow(plan);
-    if is_narrow || super::latest::all_scans_narrowed(plan) {
-        state.use_single_partition();
-    }
-    if !is_narrow && plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(true) {
-        state.enable_row_estimates();
-    }
-}
-
-/// Returns whether an optimized plan has a single scan, which reads so few tables that one thread is faster than
-/// several.
-pub(super) fn is_narrow(plan: &LogicalPlan) -> bool {
-    let (mut scans, mut wide) = (0, false);
-    let visited = plan.apply(|node| {
-        if let LogicalPlan::TableScan(scan) = node {
-            scans += 1;
-            wide |= !super::scans::table_of(scan).is_some_and(|table| table.is_narrow(&scan.filters));
-        }
-        Ok(if wide { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    });
-    visited.is_ok() && scans == 1 && !wide
 }
 
 /// The properties of a plan that determine which optimizer rules it needs.

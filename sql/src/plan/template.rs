@@ -1,5 +1,4 @@
-//! Plan templates, which are shared by queries that differ only in their literal values. The queries must read a single
-//! table, or the latest row of each device.
+//! Plan templates, which are shared by queries that differ only in their literal values.
 //!
 //! A [`PlanTemplate`] is an optimized logical plan with parameters in its predicates and in LIMIT. After its first
 //! execution, its physical plan can be cached too ([`CachedPhysicalPlan`]), provided that the scans evaluate all
@@ -12,6 +11,8 @@
 //!
 //! Start reading at [`Planner::build_template`].
 
+mod physical;
+
 use std::mem::Discriminant;
 use std::sync::Arc;
 
@@ -20,47 +21,31 @@ use datafusion::catalog::default_table_source::source_as_provider;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Result as DataFusionResult, ScalarValue};
-use datafusion::execution::TaskContext;
+
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 use datafusion::optimizer::Optimizer;
 use datafusion::optimizer::push_down_limit::PushDownLimit;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
-use datafusion::physical_plan::aggregates::AggregateExec;
-use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
-use datafusion::physical_plan::coop::CooperativeExec;
-use datafusion::physical_plan::empty::EmptyExec;
-use datafusion::physical_plan::filter::FilterExec;
-use datafusion::physical_plan::joins::HashJoinExec;
-use datafusion::physical_plan::limit::{GlobalLimitExec, LocalLimitExec};
-use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::repartition::RepartitionExec;
-use datafusion::physical_plan::sorts::sort::SortExec;
-use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
-use datafusion::physical_plan::union::UnionExec;
-use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use futures::StreamExt;
 use model::scan::RowStream;
 use model::{Result, SqlState};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
+use super::dependencies::PlanDependencies;
 use super::latest::has_narrowed_scan;
 use super::rules::spills::has_hash_join;
-use super::scans::{all_nodes, list_scans, number_scans};
-use super::shared_states::{PlanShape, is_narrow, tune_for_plan};
-use super::{PlannedQuery, Planner, planning_error, with_deadline};
-use crate::exec::aggregate::VgroupAggregateExec;
-use crate::exec::fused::ShortExec;
-use crate::exec::local_aggregate::WholeGroupsExec;
-use crate::exec::rank::RankExec;
-use crate::exec::scan::{ScanTargets, VgroupScanExec};
+use super::runtime::inline;
+use super::scans::{all_nodes, list_scans, map_tables, number_scans};
+use super::shared_states::PlanShape;
+use super::tuning::{has_join, is_large_aggregation, tune_plan};
+use super::{PlannedQuery, Planner, parameter_field, planning_error, relative_time, with_deadline};
 use crate::functions::pg::is_conversion;
 use crate::plan::query_state::QueryState;
 use crate::tables::PlanContext;
 use crate::tables::filter::{ScanPredicate, has_parameter};
 use crate::tables::table::RelationTable;
-use syntax::pgtype::OutputColumn;
+use physical::{CachedPhysicalPlan, PlanInstance, TemplateTargets, is_optimized_away};
+use syntax::pgtype::{OutputColumn, PgType};
 
 /// Functions that a template may call although they are not immutable. The only session state that they read is the
 /// time zone.
@@ -77,6 +62,8 @@ pub struct PlanTemplate {
     is_simple: bool,
     /// The indexes of the parameters in LIMIT and OFFSET.
     limit_parameters: Vec<usize>,
+    /// The distances from `now()` of the last parameters, which the template supplies itself.
+    time_offsets: Vec<i64>,
     /// The physical plans that earlier executions have cached.
     cache: Mutex<PhysicalPlanCache>,
 }
@@ -102,10 +89,6 @@ impl TemplateScan {
         };
         self.filters.iter().map(bind).collect()
     }
-
-    fn has_exact_parameter_filters(&self) -> bool {
-        self.filters.iter().all(|(filter, _)| !has_parameter(filter) || self.table.is_exact_filter(filter))
-    }
 }
 
 /// The maximum number of physical plans cached for one template. A separate plan is needed for each LIMIT, each number
@@ -113,26 +96,11 @@ impl TemplateScan {
 const CACHED_PLANS_MAX: usize = 8;
 
 /// The cache of physical plans of one template.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct PhysicalPlanCache {
     plans: Vec<Arc<CachedPhysicalPlan>>,
     /// Whether caching is disabled, because the plan has operators or parameters that cannot be reused.
     disabled: bool,
-}
-
-/// A cached physical plan, which is reused by replacing its leaves.
-struct CachedPhysicalPlan {
-    root: Arc<dyn ExecutionPlan>,
-    /// Whether the plan was built to run on one thread, because its scan reads only a few tables.
-    narrow: bool,
-    /// For each scan of the template, whether it was left out of this plan because it had nothing to read. The plan can
-    /// be reused only if the same scans are empty again.
-    empty_scans: Vec<bool>,
-    /// The indexes and values of the LIMIT and OFFSET parameters. These values are built into many operators of the
-    /// plan.
-    limits: Vec<(usize, ScalarValue)>,
-    state: QueryState,
-    tasks: Arc<TaskContext>,
 }
 
 impl std::fmt::Debug for PlanTemplate {
@@ -153,10 +121,16 @@ impl PlanTemplate {
         self.is_simple
     }
 
-    /// Returns whether the template was built from the catalog version that `context` uses.
+    /// Returns the super table of `child`, if the template reads only that table and could read any of its siblings instead.
+    pub(crate) fn parent_of(&self, child: &str) -> Option<model::Suid> {
+        let [TemplateScan { table, .. }] = &self.scans[..] else { return None };
+        (self.is_simple && table.single_table() == Some(child) && !table.has_condition()).then(|| table.suid())
+    }
+
+    /// Returns whether the template is valid in the catalog version that `context` uses.
     #[must_use]
     pub fn matches_catalog(&self, context: &PlanContext) -> bool {
-        Arc::ptr_eq(&self.planned.context.catalog, &context.catalog)
+        self.planned.dependencies.hold_in(&context.catalog)
     }
 
     /// Binds `values` into the predicates of each scan. Returns `None` if the plan is not valid for these values, for
@@ -170,52 +144,69 @@ impl PlanTemplate {
         self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
     }
 
-    /// Picks the first of the cached physical plans `frames` that fits the parameter `values`, and returns a runnable
-    /// copy. The copy's scans read the data that `filters` select. Returns `None` if no plan fits.
-    async fn instantiate_cached(
-        &self,
-        frames: &[Arc<CachedPhysicalPlan>],
-        values: &[ScalarValue],
-        filters: &[Vec<Expr>],
-        now_us: i64,
-    ) -> DataFusionResult<Option<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)>> {
-        let Some(first) = frames.first() else { return Ok(None) };
-        let (mut places, mut narrow) = (Vec::new(), self.scans.len() == 1);
-        for (scan, filters) in self.scans.iter().zip(filters) {
-            let found = scan.table.scan_targets(&first.state, filters, now_us).await?;
-            narrow &= found.as_ref().is_some_and(|(_, narrow)| *narrow);
-            places.push(found.map(|(places, _)| places));
-        }
-        let empty_scans: Vec<bool> = places.iter().map(Option::is_none).collect();
-        for frame in frames
-            .iter()
-            .filter(|frame| frame.narrow == narrow && frame.empty_scans == empty_scans && frame.matches_limits(values))
-        {
-            if let Some(mut plan) = rebuild_with_targets(&frame.root, &places)? {
-                if has_hash_join(&plan) {
-                    // Connect the dynamic filters of the new joins to the new scans.
-                    plan = FilterPushdown::new_post_optimization().optimize(plan, frame.state.config().options())?;
-                }
-                return Ok(Some((plan, Arc::clone(&frame.tasks))));
-            }
-        }
-        Ok(None)
-    }
-
     /// Returns whether a statement in `context` would be planned in the same way as this template.
     #[must_use]
     pub fn is_valid_for(&self, context: &PlanContext) -> bool {
-        self.planned.context.is_plan_compatible(context)
+        self.planned.is_valid_for(context)
+    }
+
+    /// Determines what the scans read with the bound predicates `filters`.
+    async fn find_targets(
+        &self,
+        state: &QueryState,
+        filters: &[Vec<Expr>],
+        child: Option<&str>,
+        now_us: i64,
+    ) -> DataFusionResult<TemplateTargets> {
+        let (mut scans, mut narrow) = (Vec::new(), self.scans.len() <= 1);
+        for (scan, filters) in self.scans.iter().zip(filters) {
+            let other = child.map(|name| scan.table.with_child(name));
+            let found = other.as_ref().unwrap_or(&scan.table).scan_targets(state, filters, now_us).await?;
+            narrow &= found.as_ref().is_some_and(|(_, narrow)| *narrow);
+            scans.push(found.map(|(targets, _)| targets));
+        }
+        if narrow && matches!(&scans[..], [Some(only)] if only.keys.is_none()) {
+            narrow = !is_large_aggregation(state, &self.plan).await?;
+        }
+        Ok(TemplateTargets { scans, narrow })
     }
 }
 
 impl Planner {
-    /// Plans a query whose parameters have the types in `fields`, as the basis for a template.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the query is invalid.
-    pub(crate) async fn plan_parameterized(
+    /// Builds a template from `query`, whose parameters have the types in `fields`. Its relative times become further
+    /// parameters. With `values`, it must mean the same as `original`.
+    pub(crate) async fn generalize(
+        &self,
+        mut query: ast::Query,
+        mut fields: Vec<FieldRef>,
+        values: &[ScalarValue],
+        original: &PlannedQuery,
+    ) -> Option<PlanTemplate> {
+        let context = Arc::new(PlanContext { embeds_now: Arc::default(), ..PlanContext::clone(&original.context) });
+        let time_offsets = match original.context.embeds_now() {
+            true => relative_time::replace_with_parameters(&mut query, fields.len(), &context),
+            false => Vec::new(),
+        };
+        let values = relative_time::append_values(values, &time_offsets, context.now_us);
+        fields.extend((fields.len()..values.len()).map(|index| parameter_field(index, PgType::TIMESTAMPTZ)));
+        let general = self.plan_parameterized(&query, context, fields).await.ok()?;
+        let template = self.build_template(&general, &values, &original.plan)?;
+        (template.columns() == original.columns).then_some(PlanTemplate { time_offsets, ..template })
+    }
+
+    /// Applies [`Self::generalize`] to a prepared query.
+    pub(crate) async fn generalize_prepared(
+        &self,
+        query: &ast::Query,
+        values: &[ScalarValue],
+        planned: &PlannedQuery,
+    ) -> Option<PlanTemplate> {
+        let fields = planned.parameters.iter().enumerate().map(|(index, own)| parameter_field(index, *own)).collect();
+        let original = PlannedQuery { plan: self.bind_parameters(planned, values.to_vec()).ok()?, ..planned.clone() };
+        self.generalize(query.clone(), fields, values, &original).await
+    }
+
+    async fn plan_parameterized(
         &self,
         query: &ast::Query,
         context: Arc<PlanContext>,
@@ -229,6 +220,7 @@ impl Planner {
         let fields = fields.into_iter().map(Some).collect();
         let plan = self.build_logical(&state, &lowered, &context, fields, query)?;
         let columns = super::output::describe_columns(plan.schema().fields());
+        let dependencies = Arc::new(PlanDependencies::new(&names));
         let (large, lookups) = (names.size.is_large(), names.lookups.into());
         Ok(PlannedQuery {
             plan,
@@ -238,6 +230,7 @@ impl Planner {
             catalogs,
             large,
             lookups,
+            dependencies,
             unbound_frames: None,
         })
     }
@@ -265,7 +258,16 @@ impl Planner {
         let state = self.states.for_execution(&planned.plan, &context, &catalogs);
         let plan = Session::optimize(&state, &planned.plan).and_then(number_scans).ok()?;
         let scans: Vec<_> = list_scans(&plan)?.into_iter().map(TemplateScan::new).collect();
-        let is_supported = if is_simple { scans.first()?.table.reads_stored_rows() } else { has_narrowed_scan(&plan) };
+        let keeps_physical = match scans.first() {
+            None => {
+                inline::has_cheap_expressions(&planned.plan)
+                    && planned.plan.inputs().iter().all(|input| matches!(input, LogicalPlan::EmptyRelation(_)))
+            }
+            Some(scan) if is_simple => scan.table.reads_stored_rows(),
+            Some(_) => has_narrowed_scan(&plan),
+        };
+        // The order of other joins follows the sizes of their tables, so it is chosen for each execution.
+        let is_supported = keeps_physical || (has_join(&plan) && super::join_order::is_supported(&plan));
         if !is_supported || !has_only_bindable_parameters(&plan) {
             return None;
         }
@@ -281,12 +283,14 @@ impl Planner {
             scans,
             is_simple,
             limit_parameters: counts,
-            cache: Mutex::default(),
+            time_offsets: Vec::new(),
+            cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: !keeps_physical }),
         })
     }
 
     /// Runs a template with `values`, none of which may be NULL. Returns `None` if the statement must be planned from
-    /// scratch instead.
+    /// scratch instead. `child` replaces the child table that the template reads, and must have the same
+    /// [`PlanTemplate::parent_of`].
     ///
     /// # Errors
     ///
@@ -295,6 +299,7 @@ impl Planner {
         &self,
         template: &PlanTemplate,
         values: &[ScalarValue],
+        child: Option<&str>,
         context: &PlanContext,
     ) -> Result<Option<(SchemaRef, RowStream)>> {
         // During a vgroup split a query may need to restart, which only `Planner::execute` supports.
@@ -302,18 +307,25 @@ impl Planner {
         if splitting || !template.is_valid_for(context) {
             return Ok(None);
         }
+        let values = &relative_time::append_values(values, &template.time_offsets, context.now_us);
         let Some(filters) = template.bind_filters(values) else { return Ok(None) };
         let making = async {
-            if !template.planned.revalidate_lookups(self.plane.as_ref()).await? {
+            if child.is_none() && !template.planned.revalidate_lookups(self.plane.as_ref()).await? {
                 return Ok(None);
             }
-            self.instantiate_template(template, values, &filters, context.now_us)
+            self.instantiate_template(template, values, &filters, child, context.now_us)
                 .await
                 .map(Some)
                 .map_err(planning_error)
         };
-        let Some((plan, tasks)) = with_deadline(context.deadline, making).await? else { return Ok(None) };
+        let Some(PlanInstance { root: plan, tasks, runs_inline }) = with_deadline(context.deadline, making).await?
+        else {
+            return Ok(None);
+        };
         let schema = plan.schema();
+        if runs_inline {
+            return Ok(Some((schema, inline::run(&plan, tasks, context.deadline)?)));
+        }
         let joins = has_hash_join(&plan);
         let mut stream = self.run_plan(plan, tasks, context.deadline)?;
         if joins {
@@ -335,122 +347,44 @@ impl Planner {
         template: &PlanTemplate,
         values: &[ScalarValue],
         filters: &[Vec<Expr>],
+        child: Option<&str>,
         now_us: i64,
-    ) -> DataFusionResult<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
-        let frames = template.cache.lock().clone();
-        if let Some(found) = template.instantiate_cached(&frames.plans, values, filters, now_us).await? {
-            return Ok(found);
+    ) -> DataFusionResult<PlanInstance> {
+        let (cache, mut targets) = (template.cache.lock().clone(), None);
+        if let Some(first) = cache.plans.first() {
+            let targets = targets.insert(template.find_targets(&first.state, filters, child, now_us).await?);
+            if let Some(found) = cache.plans.iter().find_map(|plan| plan.instantiate(values, targets).transpose()) {
+                return found;
+            }
         }
         let context = PlanContext { now_us, ..template.planned.context.as_ref().clone() };
         let mut state = self.states.for_execution(&template.plan, &context, &template.planned.catalogs);
-        let plan = bind_plan(&template.plan, values, &state)?;
-        let narrow = is_narrow(&plan);
-        tune_for_plan(&mut state, &plan);
+        if targets.is_none() && !cache.disabled {
+            targets = Some(template.find_targets(&state, filters, child, now_us).await?);
+        }
+        if targets.as_ref().is_some_and(|targets| targets.narrow) {
+            state.use_single_partition();
+        }
+        let mut plan = bind_plan(&template.plan, values, &state)?;
+        if let Some(name) = child {
+            plan = map_tables(plan, |table| table.with_child(name))?;
+        }
+        let plan = Box::pin(tune_plan(&mut state, plan)).await?;
         let root = state.query_planner().create_physical_plan(&plan, &state).await?;
-        let tasks = state.task_ctx();
-        // Do not cache a plan that was optimized away as empty, because it is of no use for other values.
-        let nothing = root.exists(|node| Ok(node.is::<EmptyExec>()))?
-            && !find_empty_scans(&root, template.scans.len()).contains(&false);
-        if frames.disabled || frames.plans.len() >= CACHED_PLANS_MAX || nothing {
-            return Ok((root, tasks));
+        let has_room =
+            !cache.disabled && cache.plans.len() < CACHED_PLANS_MAX && !is_optimized_away(&root, template.scans.len())?;
+        let fresh = PlanInstance { root, tasks: state.task_ctx(), runs_inline: false };
+        let Some(targets) = targets.filter(|_| has_room) else { return Ok(fresh) };
+        if let Some(plan) = CachedPhysicalPlan::new(template, values, Arc::clone(&fresh.root), targets.narrow, state)
+            && let Some(instance) = plan.instantiate(values, &targets)?
+        {
+            let plans = &mut template.cache.lock().plans;
+            plans.extend((plans.len() < CACHED_PLANS_MAX).then(|| Arc::new(plan)));
+            return Ok(instance);
         }
-        let frame = CachedPhysicalPlan::new(template, values, Arc::clone(&root), narrow, state).map(Arc::new);
-        let again = template.instantiate_cached(frame.as_slice(), values, filters, now_us).await?;
-        let mut frames = template.cache.lock();
-        match frame.filter(|_| again.is_some()) {
-            Some(frame) if frames.plans.len() < CACHED_PLANS_MAX => frames.plans.push(frame),
-            Some(_) => {}
-            None => frames.disabled = true,
-        }
-        Ok(again.unwrap_or((root, tasks)))
+        template.cache.lock().disabled = true;
+        Ok(fresh)
     }
-}
-
-impl CachedPhysicalPlan {
-    /// Prepares a physical plan for caching. Returns `None` if an operator other than a scan depends on a parameter in
-    /// a predicate, or if an operator cannot be executed twice.
-    fn new(
-        template: &PlanTemplate,
-        values: &[ScalarValue],
-        root: Arc<dyn ExecutionPlan>,
-        narrow: bool,
-        state: QueryState,
-    ) -> Option<Self> {
-        let decided = template.scans.iter().all(TemplateScan::has_exact_parameter_filters);
-        if !decided || !scans_evaluate_parameters(&template.plan) || !is_reusable(&root) {
-            return None;
-        }
-        let counts =
-            template.limit_parameters.iter().map(|at| Some((*at, values.get(*at)?.clone()))).collect::<Option<_>>()?;
-        let tasks = state.task_ctx();
-        let empty_scans = find_empty_scans(&root, template.scans.len());
-        let short = if narrow && template.is_simple { ShortExec::try_from_plan(&root) } else { None };
-        let root = short.map_or(root, |short| Arc::new(short));
-        Some(Self { root, narrow, empty_scans, limits: counts, state, tasks })
-    }
-
-    /// Returns whether the plan was built for the LIMIT and OFFSET in `values`.
-    fn matches_limits(&self, values: &[ScalarValue]) -> bool {
-        self.limits.iter().all(|(at, value)| values.get(*at) == Some(value))
-    }
-}
-
-/// Copies a cached plan and points its scans at new tables and time ranges. `places` has these targets for each scan.
-/// Returns `None` if a scan cannot be changed to read its new targets.
-fn rebuild_with_targets(
-    plan: &Arc<dyn ExecutionPlan>,
-    places: &[Option<ScanTargets>],
-) -> DataFusionResult<Option<Arc<dyn ExecutionPlan>>> {
-    if let Some(leaf) = plan.downcast_ref::<VgroupAggregateExec>() {
-        let [Some(places)] = places else { return Ok(None) };
-        return Ok(leaf.with_targets(places).map(|leaf| Arc::new(leaf) as _));
-    }
-    if let Some(leaf) = plan.downcast_ref::<VgroupScanExec>() {
-        let Some(Some(places)) = places.get(leaf.number()) else { return Ok(None) };
-        return Ok(leaf.with_targets(places).map(|leaf| Arc::new(leaf) as _));
-    }
-    // Replacing a leaf causes all operators above it to be rebuilt.
-    if let Some(leaf) = plan.downcast_ref::<EmptyExec>() {
-        return Ok(Some(Arc::new(leaf.clone())));
-    }
-    let children = plan.children().into_iter().map(|child| rebuild_with_targets(child, places));
-    let Some(children) = children.collect::<DataFusionResult<Option<Vec<_>>>>()? else { return Ok(None) };
-    let plan = replace_children_if_necessary(Arc::clone(plan), children)?;
-    // Sorts and hash joins keep their top rows and their hash table in shared state, which must be reset.
-    let plan = if plan.is::<SortExec>() || plan.is::<HashJoinExec>() { plan.reset_state()? } else { plan };
-    Ok(Some(plan))
-}
-
-/// Returns whether a plan can run again. Its operators must keep no execution state, or only state that
-/// [`rebuild_with_targets`] resets.
-fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
-    if plan.is::<VgroupAggregateExec>() || plan.is::<VgroupScanExec>() || plan.is::<EmptyExec>() {
-        return true;
-    }
-    let known = plan.is::<ProjectionExec>()
-        || plan.is::<SortExec>()
-        || plan.is::<SortPreservingMergeExec>()
-        || plan.is::<CoalescePartitionsExec>()
-        || plan.is::<CooperativeExec>()
-        || plan.is::<FilterExec>()
-        || plan.is::<RepartitionExec>()
-        || plan.is::<GlobalLimitExec>()
-        || plan.is::<LocalLimitExec>()
-        || plan.is::<WholeGroupsExec>()
-        || plan.is::<RankExec>()
-        || plan.is::<HashJoinExec>()
-        || plan.is::<UnionExec>()
-        || (plan.is::<AggregateExec>() && plan.dynamic_expressions_produced().is_empty());
-    known && plan.children().into_iter().all(is_reusable)
-}
-
-/// Returns, for each scan of a template, whether it is missing from the physical plan because it had nothing to read.
-fn find_empty_scans(plan: &Arc<dyn ExecutionPlan>, scans: usize) -> Vec<bool> {
-    let reads = |node: &Arc<dyn ExecutionPlan>, number| {
-        node.is::<VgroupAggregateExec>()
-            || node.downcast_ref::<VgroupScanExec>().is_some_and(|scan| scan.number() == number)
-    };
-    (0..scans).map(|number| !plan.exists(|node| Ok(reads(node, number))).unwrap_or(true)).collect()
 }
 
 /// Returns the table and the predicates of a plan's scan, if the plan has exactly one scan and that reads a stored
@@ -469,18 +403,15 @@ pub(crate) fn only_scan(plan: &LogicalPlan) -> Option<(Arc<dyn TableProvider>, V
     found.filter(|(table, _)| scans == 1 && table.is::<RelationTable>())
 }
 
+/// Returns the schemas of the tables that a plan reads, if all are stored tables.
+pub(crate) fn scanned_schemas(plan: &LogicalPlan) -> Option<Vec<SchemaRef>> {
+    Some(list_scans(plan)?.iter().map(|(table, _)| table.schema()).collect())
+}
+
 /// Returns whether parameters occur only in scans, filters and LIMIT.
 fn has_only_bindable_parameters(plan: &LogicalPlan) -> bool {
     all_nodes(plan, |node| match node {
         LogicalPlan::TableScan(_) | LogicalPlan::Filter(_) | LogicalPlan::Limit(_) => true,
-        other => !other.expressions().iter().any(has_parameter),
-    })
-}
-
-/// Returns whether all parameterized predicates are evaluated by the scans, with none left for the operators above.
-fn scans_evaluate_parameters(plan: &LogicalPlan) -> bool {
-    all_nodes(plan, |node| match node {
-        LogicalPlan::TableScan(_) | LogicalPlan::Limit(_) => true,
         other => !other.expressions().iter().any(has_parameter),
     })
 }

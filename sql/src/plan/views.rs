@@ -1,17 +1,19 @@
-//! Determines the columns of views for the system catalogs. They are known only after the view's query has been
-//! planned.
+//! Plans stored views, to list their columns in the system catalogs and to adapt them to ALTER TABLE.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use model::catalog::View;
-use model::{Catalog, Result};
+use model::{Catalog, Result, SqlState};
 use parking_lot::Mutex;
 use sqlparser::ast::Query;
 
 use super::Planner;
 use crate::catalogs::ViewColumns;
-use crate::tables::{PlanContext, names};
+use crate::lower::view_text::{ColumnChange, RewrittenView, rewrite_view};
+use crate::tables::context::ReadAccess;
+use crate::tables::{PlanContext, names, system};
+use syntax::parser::QueryEditor;
 
 /// The maximum time that a catalog query waits for a vgroup that has no leader. After that, views over its tables are
 /// listed without columns.
@@ -67,7 +69,7 @@ impl Planner {
         let search_path = context.search_path.for_views();
         let own =
             PlanContext { catalog: Arc::clone(catalog), search_path, text: Arc::from(""), ..context.as_ref().clone() };
-        let own = Arc::new(own);
+        let own = Arc::new(own).with_read_access(ReadAccess::Unchecked);
         let found = futures::future::join_all(views.values().map(|view| self.resolve_view(view, &own))).await;
         let all = found.iter().all(Option::is_some);
         let mut columns = ViewColumns::new();
@@ -89,6 +91,33 @@ impl Planner {
             *self.views.0.lock() = Some(known);
         }
         columns
+    }
+
+    /// Adapts a view to a change that `context` does not see yet. Returns `None` if the view does not name the changed
+    /// table, or already has an unknown or ambiguous name.
+    pub(crate) async fn adapt_view(
+        &self,
+        view: &View,
+        change: &ColumnChange,
+        context: Arc<PlanContext>,
+    ) -> Result<Option<RewrittenView>> {
+        let mut editor = QueryEditor::new(&view.query)?;
+        editor.expand_table_commands();
+        let view = View { query: editor.finish(), ..view.clone() };
+        let Some(resolved) = self.resolve_view(&view, &context).await else {
+            model::fail!(ObjectNotInPrerequisiteState, "a vgroup of its child tables did not respond");
+        };
+        let (query, names) = resolved?;
+        if !names.names_relation(change.table) {
+            return Ok(None);
+        }
+        let planned = self.plan_query(&query, Arc::clone(&context), &[]).await;
+        let invalid = [SqlState::UndefinedTable, SqlState::UndefinedColumn, SqlState::AmbiguousColumn];
+        if planned.is_err_and(|error| invalid.contains(&error.state())) {
+            return Ok(None);
+        }
+        let (catalogs, change) = (system::catalog_context(&self.plane, &names.catalog, &context), change.clone());
+        self.pool.run(move || rewrite_view(&view.query, query, &change, &names, &context, &catalogs)).await.map(Some)
     }
 
     /// Parses the query of a view and resolves its names. Returns `None` if a vgroup does not respond in time.

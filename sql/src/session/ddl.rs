@@ -6,11 +6,13 @@ pub(super) mod create_as;
 pub(super) mod dump;
 mod lifetime;
 mod overlay;
+mod pending_access;
 pub(super) mod plain;
 mod rename;
 mod tags;
 pub(super) mod transactional;
 
+use model::access::{AccessChange, Object, Privileges};
 use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind, Table};
@@ -21,6 +23,7 @@ use super::objects::dependents::DropSet;
 use super::objects::{self, SchemaObject};
 use super::resolve::{self, ResolvedObject, TableOrView};
 use super::{Notice, Session};
+use crate::access::Need;
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
 
 impl Session {
@@ -37,8 +40,9 @@ impl Session {
         self.check_leader_zone(given).await?;
         self.check_remote_wal(given, &options, None).await?;
         self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
+        let owner = super::admin::grants::owners::choose_database_owner(self, given).await?;
         let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
-        let defined = self.engine.plane.change_catalog(change).await?;
+        let defined = self.create_objects(change).await?;
         if let CatalogOutcome::NotReady(reason) = &defined {
             let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
             self.notices.push(Notice { severity: "WARNING", code: "01000", message });
@@ -46,6 +50,11 @@ impl Session {
         if defined == CatalogOutcome::Existed {
             self.notice("42P04", format!("database \"{name}\" already exists, skipping"));
         } else {
+            if let Some(owner) = owner {
+                let change =
+                    AccessChange::Owner(resolve::database(self.plane(), name).await?.id, Object::Database, owner);
+                self.engine.plane.change_catalog(CatalogChange::Access(vec![change])).await?;
+            }
             self.set_leader_zone(name, given).await?;
             self.set_archive(name, given).await?;
             self.set_remote_wal(name, given).await?;
@@ -125,6 +134,9 @@ impl Session {
             }
             Err(error) => return Err(error),
         };
+        if !self.plane().catalog().principal(&self.current_user()).owns(database.id, &Object::Database) {
+            fail!(InsufficientPrivilege, "must be owner of database {name}");
+        }
         self.engine.plane.change_catalog(CatalogChange::DropDatabase { database: database.id }).await?;
         Ok(done)
     }
@@ -200,7 +212,7 @@ impl Session {
             comment: create.comment,
             if_not_exists: create.if_not_exists,
         };
-        let defined = self.engine.plane.change_catalog(change).await?;
+        let defined = self.create_objects(change).await?;
         if let CatalogOutcome::Relation(suid) = defined
             && kind != RelationKind::Super
         {
@@ -233,8 +245,10 @@ impl Session {
     /// Returns whether CREATE should be skipped because the table exists and IF NOT EXISTS was given. Fails if the
     /// table exists and IF NOT EXISTS was not given.
     pub(super) async fn skip_if_exists(&mut self, table: &TableName, if_not_exists: bool) -> Result<bool> {
-        let found =
-            resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table)).await?.pop().flatten();
+        let found = resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table), Need::Nothing)
+            .await?
+            .pop()
+            .flatten();
         match found {
             None => Ok(false),
             Some(_) if if_not_exists => {
@@ -253,6 +267,13 @@ impl Session {
             let database = resolve::database_of(self.plane(), &self.name_scope(), &child.table).await?;
             objects::check_child_name(self, &child.table)?;
             let stable = self.resolve_stable(&child.using.stable).await?;
+            if stable.database.id != database.id {
+                let (child, database) = (&child.table.name, &stable.database.name);
+                fail!(
+                    InvalidTableDefinition,
+                    "table \"{child}\" must be in its super table's database, \"{database}\""
+                );
+            }
             if database.relations.contains_key(&child.table.name) {
                 if child.if_not_exists {
                     self.notice("42P07", format!("relation \"{}\" already exists, skipping", child.table.name));
@@ -271,6 +292,9 @@ impl Session {
                 Some(batch) => push_create(batch, change),
                 None => batches.push(WriteBatch { database: database.id, changes: vec![change] }),
             }
+        }
+        for batch in &batches {
+            crate::access::tags::check_write(self.plane(), &self.current_user(), batch).await?;
         }
         for batch in batches {
             self.engine.plane.write(batch).await?.total()?;
@@ -310,7 +334,7 @@ impl Session {
     ///
     /// `UndefinedTable`, or `WrongObjectType` if it is not a super table.
     pub(super) async fn resolve_stable(&self, name: &TableName) -> Result<ResolvedObject> {
-        let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
+        let found = resolve::table(self.plane(), &self.name_scope(), name, Need::Any(Privileges::INSERT)).await?;
         match &found.object {
             TableOrView::Table(Table::Relation(relation)) if relation.kind == RelationKind::Super => Ok(found),
             TableOrView::Table(Table::Child(_)) => {
@@ -329,7 +353,7 @@ impl Session {
         behavior: Option<DropBehavior>,
     ) -> Result<String> {
         let tag = if stable { "DROP STABLE" } else { "DROP TABLE" };
-        let found = resolve::tables(self.plane(), &self.name_scope(), names).await?;
+        let found = resolve::tables(self.plane(), &self.name_scope(), names, Need::Drop).await?;
         // Check all names before dropping the first table.
         for (name, found) in names.iter().zip(&found) {
             match found {

@@ -8,15 +8,19 @@ use std::time::Duration;
 
 use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::ScalarValue;
+use model::access::Privileges;
 use model::backup::BackupCommand;
 use model::catalog::CatalogChange;
 use model::{Result, error, fail};
 use sqlparser::ast;
 use tokio::time::Instant;
 
+use super::authorize::statements::authorize;
+use super::authorize::writes::modification_need;
 use super::dml::insert::{BoundParameters, column_type};
 use super::dml::{compound, merge};
 use super::{Outcome, Parameter, PreparedStatement, Rows, Session, objects};
+use crate::access::Need;
 use crate::copy::CopyIn;
 use crate::plan::{ExplainOptions, PlannedQuery};
 use crate::session::plan_cache::reuse::PlanCell;
@@ -52,11 +56,11 @@ impl Session {
         types: &[u32],
         once: bool,
     ) -> Result<PreparedStatement> {
-        self.check_role()?;
+        self.check_role(&parsed.statement)?;
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
         let parsed = match &parsed.statement {
-            Statement::CachedQuery => match self.match_cached_plan() {
+            Statement::CachedQuery => match self.match_cached_plan().await? {
                 Some(matched) => {
                     let columns = Some(matched.cached.template.columns());
                     let plan = PlanCell::from_match(matched);
@@ -153,6 +157,7 @@ impl Session {
             Statement::VerifyReplica(_) => Ok((Vec::new(), Some(super::admin::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(self.setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
+                authorize(self, &parsed.statement).await?;
                 Ok((Vec::new(), Some(self.show_columns(&parsed.statement).await?)))
             }
             Statement::Execute { name, .. } => {
@@ -173,7 +178,7 @@ impl Session {
     /// sent the error to the client.
     pub async fn execute(&mut self, prepared: &PreparedStatement, parameters: Vec<Parameter>) -> Result<Outcome> {
         self.parse_started = Some(Instant::now());
-        self.check_role()?;
+        self.check_role(&prepared.parsed.statement)?;
         self.reject_if_aborted(&prepared.parsed.statement)?;
         self.begin_statement(&prepared.parsed);
         self.run_with_timeout(prepared, parameters, false).await
@@ -231,6 +236,7 @@ impl Session {
         mut parameters: Vec<Parameter>,
         described: bool,
     ) -> Result<Outcome> {
+        authorize(self, &prepared.parsed.statement).await?;
         self.convert_tick_parameters(prepared, &mut parameters)?;
         let bound = BoundParameters { values: &parameters, types: &prepared.parameters };
         if let Some(template) = &prepared.insert
@@ -250,7 +256,8 @@ impl Session {
             }
             Statement::CachedQuery => return self.run_cached_plan(prepared).await.map(Outcome::Rows),
             Statement::Modify(modification) => {
-                return Box::pin(self.modify(modification, &bound, &prepared.plan)).await;
+                return Box::pin(self.modify(modification, modification_need(modification), &bound, &prepared.plan))
+                    .await;
             }
             Statement::Merge(statement) => return merge::run(self, statement, &bound).await,
             Statement::Compound(statement) => return compound::run(self, statement, &bound).await,
@@ -299,7 +306,7 @@ impl Session {
             Statement::Close(name) => self.close_cursor(name.as_deref()),
             Statement::Prepare { name, types, text } => self.prepare_sql(name, &types, text).await,
             Statement::Deallocate(name) => self.deallocate(name.as_deref()),
-            Statement::Set { name, values, local } => self.set(&name, values.as_deref(), local),
+            Statement::Set { name, values, local } => self.set(&name, values.as_deref(), local).await,
             Statement::Reset(name) => self.reset(&name),
             Statement::Channel(command) => self.catalog_context().queue_channel_command(command).map(str::to_owned),
             Statement::Discard(what) => Box::pin(self.discard(&what)).await,
@@ -317,7 +324,6 @@ impl Session {
 
     /// Runs DDL or an administrative statement.
     pub(super) async fn run_ddl(&mut self, statement: Statement) -> Result<String> {
-        self.check_privilege(&statement)?;
         match statement {
             Statement::CreateDatabase { name, options, if_not_exists } => {
                 self.create_database(&name, &options, if_not_exists).await
@@ -353,6 +359,7 @@ impl Session {
                 self.engine.plane.change_catalog(CatalogChange::CreateMnode { dnode: model::DnodeId(dnode) }).await?;
                 Ok("CREATE MNODE".to_owned())
             }
+            Statement::Access(statement) => Box::pin(super::admin::grants::run(self, *statement)).await,
             Statement::Object(statement) => Box::pin(objects::run(self, *statement)).await,
             Statement::CreateUser { name, options, if_not_exists } => {
                 self.create_user(&name, &options, if_not_exists).await
@@ -440,7 +447,8 @@ impl Session {
             return Ok(Outcome::CopyOut(rows, format, encoding));
         }
         let Some(table) = table else { fail!(SyntaxError, "COPY FROM needs a table") };
-        let found = self.lock_by_name(&table, model::lock::LockMode::Intent, true).await?;
+        let found =
+            self.lock_by_name(&table, model::lock::LockMode::Intent, true, Need::Any(Privileges::INSERT)).await?;
         let columns = columns.or_else(|| found.plain_table()?.copied_columns());
         let super::resolve::TableOrView::Table(what) = found.object else {
             return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
@@ -536,8 +544,13 @@ impl Session {
         let mut types: Vec<Option<PgType>> = given.to_vec();
         for target in &insert.targets {
             let stable = target.using.as_ref().map(|using| &using.stable);
-            let found =
-                super::resolve::table(self.plane(), &self.name_scope(), stable.unwrap_or(&target.table)).await?;
+            let found = super::resolve::table(
+                self.plane(),
+                &self.name_scope(),
+                stable.unwrap_or(&target.table),
+                Need::Any(Privileges::INSERT),
+            )
+            .await?;
             let relation = found.relation()?.clone();
             if let InsertSource::Query(query) = &target.source {
                 let place = |at: usize| match &target.columns {

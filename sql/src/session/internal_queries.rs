@@ -7,6 +7,7 @@ use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::ScalarValue;
 use futures::TryStreamExt;
+use model::access::Privileges;
 use model::scan::RowStream;
 use model::schema::{RelationKind, Table};
 use model::{Result, fail};
@@ -15,6 +16,7 @@ use sqlparser::ast::{self, Expr};
 use super::Session;
 use super::dml::insert::BoundParameters;
 use super::resolve::TableOrView;
+use crate::access::Need;
 use crate::tables::PlanContext;
 use syntax::pgtype::PgType;
 use syntax::statement::{ColumnName, Statement, TableName, TargetTable};
@@ -83,7 +85,7 @@ impl Session {
         table: &TableName,
         columns: Option<&[ColumnName]>,
     ) -> Result<Box<ast::Query>> {
-        let found = super::resolve::table(self.plane(), &self.name_scope(), table).await;
+        let found = super::resolve::table(self.plane(), &self.name_scope(), table, Need::Any(Privileges::SELECT)).await;
         let implicit = found.as_ref().ok().and_then(|found| found.plain_table()?.copied_columns());
         let list = match columns.or(implicit.as_deref()) {
             None => match found.as_ref().map(|found| &found.object) {

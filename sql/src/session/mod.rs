@@ -4,6 +4,7 @@
 //! each statement. This module does not deal with sockets or protocol messages. Start reading at [`Session::execute`].
 
 mod admin;
+mod authorize;
 mod constraints;
 mod cursor;
 mod ddl;
@@ -18,6 +19,7 @@ mod role;
 mod row_query;
 mod sequences;
 mod show;
+pub mod summary;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -29,6 +31,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use datafusion::arrow::datatypes::SchemaRef;
 use model::catalog::ScramVerifier;
+use model::catalog::{CatalogChange, CatalogOutcome};
 use model::namespace::SearchPath;
 use model::plane::{Command, Reply};
 use model::scan::RowStream;
@@ -68,6 +71,8 @@ pub struct Engine {
     /// Computes a password's SCRAM verifier. The wire protocol layer supplies it, because authentication is implemented
     /// there.
     scram: ScramHasher,
+    /// The server setting `password_length_min`.
+    password_length_min: OnceLock<usize>,
     /// The engine's start time, in milliseconds since the epoch.
     started_ms: i64,
     sequences: Arc<sequences::SequenceAllocator>,
@@ -77,10 +82,13 @@ pub struct Engine {
     observer: OnceLock<Arc<dyn SessionObserver>>,
     /// Cached plans for frequently repeated query texts.
     plans: plan_cache::PlanCache,
+    missing_privileges: Arc<crate::access::MissingPrivileges>,
     /// The values of read-only settings that the server process supplies.
     server_settings: OnceLock<Vec<(&'static str, String)>>,
     /// The configuration of the server process, for SHOW VARIABLES.
     variables: OnceLock<Variables>,
+    /// The object stores that members of the backup role may use.
+    backup_urls: OnceLock<Vec<String>>,
 }
 
 /// A function that computes the SCRAM verifier that is stored for a password.
@@ -97,13 +105,16 @@ impl Engine {
             plane,
             planner,
             scram,
+            password_length_min: OnceLock::new(),
             started_ms,
             sequences,
             row_locks: rows,
             observer,
             plans,
+            missing_privileges: Arc::default(),
             server_settings: stated,
             variables: OnceLock::new(),
+            backup_urls: OnceLock::new(),
         })
     }
 
@@ -111,6 +122,11 @@ impl Engine {
     /// first session.
     pub fn set_server_settings(&self, settings: Vec<(&'static str, String)>) {
         let _ = self.server_settings.set(settings);
+    }
+
+    /// Sets the object stores that members of the backup role may use. Call it once, before the first session.
+    pub fn set_backup_urls(&self, urls: Vec<String>) {
+        let _ = self.backup_urls.set(urls);
     }
 
     /// Sets the process configuration that SHOW VARIABLES prints. Call it once, before the first session.
@@ -168,8 +184,7 @@ impl Engine {
         });
         let settings = SharedSettings::default();
         settings.update(|settings| {
-            settings.set_internal("session_authorization", &login.user);
-            settings.set_internal("is_superuser", if superuser { "on" } else { "off" });
+            settings.set_login(&login.user, Arc::clone(&self.plane));
             self.server_settings
                 .get()
                 .into_iter()
@@ -188,6 +203,7 @@ impl Engine {
             steps: Default::default(),
             login,
             role_created_ms,
+            passed_checks: Default::default(),
             login_database: database.clone(),
             database,
             settings,
@@ -242,6 +258,7 @@ pub struct Session {
     login: Login,
     /// The creation time of the session's user. It distinguishes the user from a later one with the same name.
     role_created_ms: i64,
+    passed_checks: parking_lot::Mutex<authorize::PassedChecks>,
     /// The database that the session started in.
     login_database: String,
     /// The current database.
@@ -428,7 +445,13 @@ impl Session {
     }
 
     fn name_scope(&self) -> resolve::NameScope<'_> {
-        resolve::NameScope { database: &self.database, path: self.search_path() }
+        resolve::NameScope { database: &self.database, path: self.search_path(), authorizer: self.authorizer() }
+    }
+
+    /// Commits a catalog change at once. The objects that it creates belong to the current user.
+    async fn create_objects(&self, change: CatalogChange) -> Result<CatalogOutcome> {
+        let plane = &self.engine.plane;
+        plane.change_catalog(change.with_creator(&self.current_user(), &plane.catalog())).await
     }
 
     /// Returns the identity under which the session owns its temporary and uncommitted tables.
@@ -483,7 +506,7 @@ impl Session {
         context.search_path = self.search_path();
         context.date_order = settings.values().date_order;
         context.interval_style = settings.values().interval_style;
-        context.user = self.login.user.clone();
+        context.user = self.current_user();
         context.backend = self.login.backend;
         context.double_division = settings.double_division();
         context.tdengine_functions = settings.tdengine_functions();

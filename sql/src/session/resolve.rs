@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use model::access::TagCondition;
 use model::catalog::{Database, View};
 use model::namespace::{SearchPath, TEMPORARY_ALIAS};
 use model::schema::{Relation, Table};
 use model::{Catalog, DataPlane, Result, SqlState, error, fail};
 
+use super::authorize::Authorizer;
+use crate::access::Need;
 use syntax::statement::TableName;
 
 /// The system schemas, which hold no user tables.
@@ -17,6 +20,7 @@ pub(crate) struct NameScope<'a> {
     /// The current database.
     pub(crate) database: &'a str,
     pub(crate) path: SearchPath,
+    pub(crate) authorizer: Authorizer<'a>,
 }
 
 /// The table or view that a name refers to.
@@ -26,6 +30,8 @@ pub(crate) struct ResolvedObject {
     pub(crate) database: Arc<Database>,
     /// The table or view.
     pub(crate) object: TableOrView,
+    /// The conditions that limit the statement to some child tables. All of them must hold.
+    pub(crate) conditions: Vec<Arc<TagCondition>>,
 }
 
 /// A table or a view.
@@ -114,7 +120,8 @@ pub(crate) fn undefined_schema(name: &str) -> model::Error {
     error!(InvalidSchemaName, "schema \"{name}\" does not exist")
 }
 
-fn undefined_database(name: &str) -> model::Error {
+/// Returns the error for a database that does not exist.
+pub(crate) fn undefined_database(name: &str) -> model::Error {
     error!(InvalidCatalogName, "database \"{name}\" does not exist")
         .with_hint("SHOW DATABASES lists the databases; CREATE DATABASE creates one")
 }
@@ -132,27 +139,25 @@ pub(crate) async fn database(plane: &dyn DataPlane, name: &str) -> Result<Arc<Da
     newest.database(name).cloned().ok_or_else(|| undefined_database(name))
 }
 
-/// Resolves `names` in order, with `None` for a name that does not exist. If any is unknown, refreshes the catalog once
-/// and tries again.
+/// Resolves `names` in order and checks that the user has the right `need` on each. Gives `None` for a name that does
+/// not exist. If any is unknown or refused, refreshes the catalog once and tries again.
 ///
 /// # Errors
 ///
-/// As [`database_of`].
+/// `InsufficientPrivilege`, or as [`database_of`].
 pub(crate) async fn tables(
     plane: &dyn DataPlane,
     scope: &NameScope<'_>,
     names: &[TableName],
+    need: Need,
 ) -> Result<Vec<Option<ResolvedObject>>> {
     let mut resolved: Vec<Option<ResolvedObject>> = vec![None; names.len()];
-    for attempt in 0..2 {
-        if attempt == 1 {
-            if resolved.iter().all(Option::is_some) {
-                break;
-            }
-            plane.refresh().await?;
-        }
-        look_up(plane, scope, names, &mut resolved).await?;
-    }
+    match look_up(plane, scope, names, need, &mut resolved).await {
+        Ok(()) if resolved.iter().all(Option::is_some) => return Ok(resolved),
+        Err(error) if error.state() != SqlState::InsufficientPrivilege => return Err(error),
+        _ => plane.refresh().await?,
+    };
+    look_up(plane, scope, names, need, &mut resolved).await?;
     Ok(resolved)
 }
 
@@ -160,8 +165,12 @@ async fn look_up(
     plane: &dyn DataPlane,
     scope: &NameScope<'_>,
     names: &[TableName],
+    need: Need,
     resolved: &mut [Option<ResolvedObject>],
 ) -> Result<()> {
+    let admit = |database: &Arc<Database>, object| {
+        scope.authorizer.admit(need, ResolvedObject { database: Arc::clone(database), object, conditions: Vec::new() })
+    };
     let mut databases: Vec<(Arc<Database>, Vec<usize>)> = Vec::new();
     let mut previous: Option<(&TableName, Arc<Database>, Option<&str>)> = None;
     for (i, name) in names.iter().enumerate() {
@@ -180,7 +189,7 @@ async fn look_up(
             if matches!(&object, TableOrView::Table(Table::Relation(relation)) if relation.is_sequence()) {
                 fail!(WrongObjectType, "\"{}\" is a sequence, not a table", name.name);
             }
-            resolved[i] = Some(ResolvedObject { database: Arc::clone(database), object });
+            resolved[i] = admit(database, object)?;
             continue;
         }
         if !scope.path.may_be_child(*schema) {
@@ -195,8 +204,7 @@ async fn look_up(
         let wanted: Vec<String> = members.iter().map(|i| names[*i].name.clone()).collect();
         let found = plane.lookup(database.id, &wanted).await?;
         for (i, table) in members.into_iter().zip(found) {
-            resolved[i] =
-                table.map(TableOrView::Table).map(|object| ResolvedObject { database: database.clone(), object });
+            resolved[i] = table.map_or(Ok(None), |table| admit(&database, TableOrView::Table(table)))?;
         }
     }
     Ok(())
@@ -213,8 +221,13 @@ fn find_in_catalog(database: &Database, stored: &str) -> Option<TableOrView> {
 /// # Errors
 ///
 /// `UndefinedTable` if it does not exist.
-pub(crate) async fn table(plane: &dyn DataPlane, scope: &NameScope<'_>, name: &TableName) -> Result<ResolvedObject> {
-    let found = tables(plane, scope, std::slice::from_ref(name)).await?.pop().flatten();
+pub(crate) async fn table(
+    plane: &dyn DataPlane,
+    scope: &NameScope<'_>,
+    name: &TableName,
+    need: Need,
+) -> Result<ResolvedObject> {
+    let found = tables(plane, scope, std::slice::from_ref(name), need).await?.pop().flatten();
     found.ok_or_else(|| undefined_table(name))
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::Field;
+use model::access::Privileges;
 use model::ddl_log::DdlFilter;
 use model::{Result, fail};
 use sqlparser::ast;
@@ -14,6 +15,7 @@ use super::execute::{text_columns, text_rows};
 use super::objects::temporary;
 use super::resolve::{self, TableOrView};
 use super::{Rows, Session};
+use crate::access::Need;
 use crate::catalogs::backups;
 use crate::catalogs::show_create::DefinitionWriter;
 use crate::catalogs::{self, CatalogContext, recovery};
@@ -22,7 +24,11 @@ use syntax::statement::{Show, Statement};
 
 impl Session {
     /// Runs SET. Outside a transaction, SET LOCAL only validates the value and warns.
-    pub(super) fn set(&mut self, name: &str, values: Option<&[String]>, local: bool) -> Result<String> {
+    pub(super) async fn set(&mut self, name: &str, values: Option<&[String]>, local: bool) -> Result<String> {
+        if name == "role" && self.settings.snapshot().as_ref().clone().set_list(name, values, true).is_err() {
+            // The role may just have been granted through another dnode.
+            self.plane().refresh().await?;
+        }
         if local && !self.transaction.is_open() {
             self.warn("25P01", "SET LOCAL can only be used in transaction blocks");
             // Report an invalid name or value anyway.
@@ -63,6 +69,7 @@ impl Session {
                 self.sequences.discard();
                 temporary::discard(self).await?;
                 self.reset("all")?;
+                self.reset("role")?;
                 Ok("DISCARD ALL".to_owned())
             }
             "PLANS" => Ok("DISCARD PLANS".to_owned()),
@@ -137,7 +144,12 @@ impl Session {
         };
         Ok(ShowSource::Rows(match show {
             Show::CreateTable(name) => {
-                let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
+                let mut found =
+                    resolve::table(self.plane(), &self.name_scope(), name, Need::Any(Privileges::ALL)).await?;
+                // The definition of a child table has its tags.
+                if matches!(found.object, TableOrView::Table(model::schema::Table::Child(_))) {
+                    self.authorizer().require_also(Privileges::SELECT, &mut found).await?;
+                }
                 match &found.object {
                     TableOrView::Table(table) => {
                         let lifetime =
@@ -147,30 +159,24 @@ impl Session {
                     TableOrView::View(view) => writer.show_view(view)?,
                 }
             }
-            Show::Backups(url) => {
-                self.check_privilege(statement)?;
-                backups::show_backups(self.plane(), url).await?
-            }
-            Show::WalArchive => {
-                self.check_privilege(statement)?;
-                backups::show_wal_archive(self.plane(), chrono::Utc::now().timestamp_millis()).await?
-            }
+            Show::Backups(url) => backups::show_backups(self.plane(), url).await?,
+            Show::WalArchive => backups::show_wal_archive(self.plane(), chrono::Utc::now().timestamp_millis()).await?,
             Show::ArchivedDdl(show) => {
-                self.check_privilege(statement)?;
                 let since_ms = self.parse_time_ms(show.since.as_ref())?;
                 recovery::show_archived_ddl(self.plane(), DdlFilter { since_ms, ..show.filter.clone() }).await?
             }
-            Show::BackupSchedules => {
-                self.check_privilege(statement)?;
-                recovery::show_schedules(&self.plane().catalog(), self.now_us() / 1000)?
-            }
+            Show::BackupSchedules => recovery::show_schedules(&self.plane().catalog(), self.now_us() / 1000)?,
             Show::CreateDatabase(name) if catalogs::is_system_schema(name) => writer.show_system_database(name)?,
             Show::CreateDatabase(name) => {
                 let database = resolve::database(self.plane(), name).await?;
-                writer.show_database(&database, &self.plane().catalog())?
+                let context = self.catalog_context();
+                if !catalogs::visibility::is_database_listed(&context, &database) {
+                    fail!(InsufficientPrivilege, "permission denied for database {name}");
+                }
+                writer.show_database(&database, &context.catalog, catalogs::visibility::can_monitor(&context))?
             }
             Show::CreateView(name) => {
-                let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
+                let found = resolve::table(self.plane(), &self.name_scope(), name, Need::Any(Privileges::ALL)).await?;
                 let TableOrView::View(view) = &found.object else {
                     fail!(WrongObjectType, "\"{}\" is not a view", name.name);
                 };
@@ -182,7 +188,7 @@ impl Session {
 
     async fn show_as_query(&self, show: &Show) -> Result<ShowSource> {
         if let Show::Indexes(table) = show {
-            resolve::table(self.plane(), &self.name_scope(), table).await?;
+            resolve::table(self.plane(), &self.name_scope(), table, Need::Any(Privileges::ALL)).await?;
         }
         if let Some(database) = target_database(show).filter(|name| !catalogs::is_system_schema(name)) {
             resolve::database(self.plane(), database).await?;
@@ -196,12 +202,14 @@ impl Session {
     /// Returns the context in which this session reads the system catalogs.
     pub(super) fn catalog_context(&self) -> CatalogContext {
         let plane = self.shared_plane();
-        let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, &self.login.user);
+        let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, self.current_user());
+        context.missing_privileges = Arc::clone(&self.engine.missing_privileges);
         context.settings = self.settings.clone();
         context.objects = Some(Arc::clone(&self.objects));
         context.search_path = self.search_path();
         context.sequences = Some(self.sequences.clone());
         context.backend = self.login.backend;
+        context.session_user.clone_from(&self.login.user);
         context.locks = Arc::downgrade(&self.locks);
         context.address.clone_from(&self.login.address);
         context.now_us = self.now_us();

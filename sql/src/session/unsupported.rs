@@ -5,10 +5,7 @@ use model::{Error, error};
 /// Hints that suggest an alternative to an unsupported statement. A hint is used if the statement's error message
 /// contains one of the keywords paired with it.
 const ALTERNATIVES: [(&[&str], &str); 10] = [
-    (
-        &["GRANT ", "REVOKE "],
-        "Every user can read and write every table. ALTER USER controls SYSINFO, CREATEDB and ENABLE.",
-    ),
+    (&["DROP OWNED"], "Use REASSIGN OWNED. DROP USER removes the user's grants."),
     (&["ALTER DNODE", "ALTER ALL", "ALTER CLUSTER"], "Change the configuration and restart the dnodes one by one."),
     (&["ALTER LOCAL"], "SET changes a setting of the session; SHOW ALL lists them."),
     (

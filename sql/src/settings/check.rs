@@ -42,7 +42,7 @@ pub(super) enum Check {
     /// The value of `standard_conforming_strings`. `on` is always accepted. `off` is accepted only if the setting is
     /// already off, as a result of `backslashes = 'escape'`.
     Conforming,
-    /// The session's role, which can only be `none`.
+    /// The name of a role, or `none`.
     Role,
     /// Cannot be set.
     ReadOnly,
@@ -116,9 +116,7 @@ pub(super) fn validate_value(setting: &Setting, value: &str, old: &str) -> Resul
             .ok_or_else(|| bad().with_hint("Available values: UTF8, SQL_ASCII, LATIN1, WIN1252."))?
             .to_owned(),
         Check::Role if value.eq_ignore_ascii_case("none") => "none".to_owned(),
-        Check::Role => {
-            return Err(error!(FeatureNotSupported, "SET ROLE is not supported").with_hint("Connect as that user."));
-        }
+        Check::Role => value.to_owned(),
         Check::ReadOnly => fail!(CantChangeRuntimeParam, "parameter \"{}\" cannot be changed", setting.name),
     })
 }

@@ -91,7 +91,6 @@ fn listed_schemas(settings: &Settings) -> Vec<String> {
         Some(quoted) => quoted.replace("\"\"", "\""),
         None => entry.to_ascii_lowercase(),
     });
-    let names =
-        names.map(|name| if name == "$user" { settings.value("session_authorization").to_owned() } else { name });
+    let names = names.map(|name| if name == "$user" { settings.current_user().to_owned() } else { name });
     names.filter(|name| !name.is_empty()).collect()
 }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use model::access::TagCondition;
 use model::catalog::Database;
 use model::namespace::SearchPath;
 use model::schema::{Column, Relation};
 use model::write::Overlay;
 use model::{Catalog, DataPlane, Precision, Suid};
+use sqlparser::ast::{ObjectName, ObjectNamePart, TableFactor};
 use tokio::time::Instant;
 
 use super::changed_rows::ChangedRowsTable;
@@ -78,6 +80,37 @@ impl std::fmt::Debug for DdlOverlay {
     }
 }
 
+/// The privileges that a query needs on the tables that it reads.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ReadAccess {
+    /// SELECT on each.
+    Checked,
+    /// The same, except for the reference to this table that [`mark_write_target`] has marked. The session has
+    /// authorized that one, for the child tables that satisfy the condition.
+    WriteTarget(Suid, Option<TagCondition>),
+    /// None yet, because the query defines a view. Child tables outside the user's conditions stay hidden.
+    Deferred,
+    /// None, because the server has written the query, or only wants to know its columns.
+    Unchecked,
+}
+
+/// The line on which the name of a write target ends. No client can write a name there.
+const WRITE_TARGET_LINE: u64 = u64::MAX;
+
+/// Marks the table in FROM that an UPDATE or DELETE changes.
+pub(crate) fn mark_write_target(table: &mut TableFactor) {
+    if let TableFactor::Table { name, .. } = table
+        && let Some(ObjectNamePart::Identifier(last)) = name.0.last_mut()
+    {
+        last.span.end.line = WRITE_TARGET_LINE;
+    }
+}
+
+/// Returns whether [`mark_write_target`] has marked a name.
+pub(crate) fn is_write_target(name: &ObjectName) -> bool {
+    name.0.last().and_then(ObjectNamePart::as_ident).is_some_and(|last| last.span.end.line == WRITE_TARGET_LINE)
+}
+
 /// The session state on which planning depends.
 #[derive(Clone, Debug)]
 pub struct PlanContext {
@@ -105,6 +138,7 @@ pub struct PlanContext {
     pub(crate) embeds_now: Arc<AtomicBool>,
     /// The name of the user who runs the statement.
     pub user: String,
+    pub(crate) read_access: ReadAccess,
     /// The backend process id that is reported to the client.
     pub backend: i32,
     /// Whether `division = 'double'` is set, so that `7 / 2` is 3.5.
@@ -152,6 +186,7 @@ impl PlanContext {
             now_us,
             embeds_now: Arc::default(),
             user: "root".into(),
+            read_access: ReadAccess::Checked,
             backend: 0,
             double_division: false,
             tdengine_functions: false,
@@ -263,6 +298,12 @@ impl PlanContext {
         self
     }
 
+    /// Returns this context with another rule for the privileges on tables.
+    pub(crate) fn with_read_access(mut self: Arc<Self>, access: ReadAccess) -> Arc<Self> {
+        Arc::make_mut(&mut self).read_access = access;
+        self
+    }
+
     /// Returns the settings for parsing literals.
     pub(crate) fn value_settings(&self) -> ValueSettings {
         ValueSettings {
@@ -281,12 +322,12 @@ impl PlanContext {
     /// Returns whether both contexts produce the same plan for a query that reads neither the current time nor a system
     /// table.
     ///
-    /// Catalogs are compared by identity, because every change creates a new catalog version.
+    /// The catalogs are not compared. A plan's dependencies do that.
     #[must_use]
     pub fn is_plan_compatible(&self, other: &Self) -> bool {
         // List every field, so that a new one causes a compile error here.
         let Self {
-            catalog,
+            catalog: _,
             database,
             search_path,
             timezone,
@@ -297,13 +338,14 @@ impl PlanContext {
             integer_outputs,
             embeds_now: _,
             user,
+            read_access,
             backend: _,
             double_division,
             tdengine_functions,
             tdengine_results,
             pushdown,
             follower_read: near,
-            ddl_overlay: _,
+            ddl_overlay,
             overlay,
             changed_rows,
             catalogs: _,
@@ -311,19 +353,21 @@ impl PlanContext {
             text: _,
             layouts: _,
         } = self;
-        Arc::ptr_eq(catalog, &other.catalog)
-            && *database == other.database
+        *database == other.database
             && *integer_outputs == other.integer_outputs
             && *search_path == other.search_path
             && *timezone == other.timezone
             && *date_order == other.date_order
             && *interval_style == other.interval_style
             && *user == other.user
+            && *read_access == other.read_access
             && *double_division == other.double_division
             && *tdengine_functions == other.tdengine_functions
             && *tdengine_results == other.tdengine_results
             && *pushdown == other.pushdown
             && *near == other.follower_read
+            && ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
+                == other.ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
             && overlay.is_empty()
             && other.overlay.is_empty()
             && changed_rows.is_empty()

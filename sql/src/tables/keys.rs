@@ -8,7 +8,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use model::schema::{Column, Relation};
-use model::{ColumnId, Precision, Value};
+use model::{ColumnId, DataType, Precision, Value};
 
 use super::filter::{as_boolean_test, bind_sample_values, column_under_cast, to_column_value};
 use crate::exec::scan::KeyList;
@@ -66,6 +66,15 @@ impl<'a> LookupKey<'a> {
     }
 
     fn convert_value(&self, position: usize, value: &ScalarValue) -> Option<Value> {
+        // A lookup compares the bytes of arrays, and equal elements of these types can have different bytes.
+        if let DataType::Array(element) = self.columns[position].data_type
+            && matches!(
+                element.data_type(),
+                DataType::Float | DataType::Double | DataType::Decimal(..) | DataType::Interval(..) | DataType::Jsonb
+            )
+        {
+            return None;
+        }
         to_column_value(value, self.columns[position], self.precision).filter(|value| match value {
             Value::Text(text) => text.len() <= VALUE_BYTES_MAX,
             Value::Bytes(bytes) => bytes.len() <= VALUE_BYTES_MAX,

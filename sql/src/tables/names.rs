@@ -9,6 +9,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use model::access::{Object, Privileges};
 use model::catalog::{Catalog, Database, View};
 use model::namespace::{PUBLIC, SearchPath, split_name};
 use model::schema::{ChildTable, Relation, Table};
@@ -19,6 +20,7 @@ use sqlparser::ast::{ObjectName, Query};
 use super::PlanContext;
 use super::context::TablePrecision;
 use super::query_size::{QuerySize, ReferenceCounts, TableReferences, collect_references};
+use crate::access::{AccessCheck, Need};
 use crate::catalogs::is_system_schema;
 use crate::catalogs::names::quote_ident;
 use crate::catalogs::namespaces::qualified_name;
@@ -102,6 +104,18 @@ impl TableLookup {
 }
 
 impl ResolvedNames {
+    /// Returns each part of the names in the statement, and the names of the tables and views that they stand for.
+    pub(crate) fn list_name_parts(&self) -> std::collections::BTreeSet<String> {
+        let found = self.tables.values().map(|table| match table {
+            ResolvedTable::Relation(_, relation) => &relation.name,
+            ResolvedTable::Child(_, child) => &child.parent.name,
+            ResolvedTable::View(_, view, _) => &view.name,
+            ResolvedTable::System(_, name) => name,
+        });
+        let written = self.tables.keys().flat_map(|(_, parts)| parts).cloned();
+        found.map(|name| model::namespace::split_name(name).1.to_owned()).chain(written).collect()
+    }
+
     /// Returns the timestamp precision of the statement's tables.
     pub(crate) fn table_precision(&self) -> TablePrecision {
         let precisions = self.tables.values().filter_map(|found| match found {
@@ -130,11 +144,24 @@ impl ResolvedNames {
         })
     }
 
+    /// Returns whether the statement itself names the relation `suid` or one of its child tables.
+    pub(crate) fn names_relation(&self, suid: model::Suid) -> bool {
+        self.tables.iter().filter(|((scope, _), _)| scope == SESSION_SCOPE).any(|(_, found)| match found {
+            ResolvedTable::Relation(_, relation) => relation.suid == suid,
+            ResolvedTable::Child(_, child) => child.parent.suid == suid,
+            ResolvedTable::View(..) | ResolvedTable::System(..) => false,
+        })
+    }
+
     /// Returns whether the statement reads a system table that lists the columns of views.
     pub(crate) fn lists_columns(&self) -> bool {
         self.tables.values().any(|found| match found {
             ResolvedTable::System(schema, name) => {
-                matches!((schema.as_str(), name.as_str()), ("pg_catalog", "pg_class" | "pg_attribute") | (_, "columns"))
+                matches!(
+                    (schema.as_str(), name.as_str()),
+                    ("pg_catalog", "pg_class" | "pg_attribute")
+                        | (_, "columns" | "column_privileges" | "role_column_grants")
+                )
             }
             _ => false,
         })
@@ -155,8 +182,8 @@ pub async fn resolve(plane: &dyn DataPlane, query: &Query, context: &PlanContext
     Ok(try_resolve(plane, query, context, refreshed).await?.0)
 }
 
-/// Resolves a single table name. Returns `None` for views, system tables and unknown names, without refreshing the
-/// catalog.
+/// Resolves a single table name. Returns `None` for views, system tables, unknown names and tables that the user may
+/// not read entirely, without refreshing the catalog.
 ///
 /// # Errors
 ///
@@ -166,14 +193,23 @@ pub(crate) async fn resolve_table(
     name: &ObjectName,
     context: &PlanContext,
 ) -> Result<Option<(Arc<Database>, Table)>> {
+    let is_readable = |(database, table): &(Arc<Database>, Table)| {
+        let relation = match table {
+            Table::Relation(relation) => relation,
+            Table::Child(child) => &child.parent,
+        };
+        let missing = context.catalogs.as_ref().map(|own| Arc::clone(&own.missing_privileges)).unwrap_or_default();
+        let check = AccessCheck { catalog: &context.catalog, user: &context.user, missing: &missing };
+        matches!(check.require(Need::Any(Privileges::SELECT), database, &Object::Relation(relation.suid), ""), Ok(None))
+    };
     match lookup_in_catalog(&context.catalog, &context.database, &fold_name_parts(name), &context.search_path)? {
         CatalogMatch::Table(ResolvedTable::Relation(database, relation)) => {
-            Ok(Some((database, Table::Relation(relation))))
+            Ok(Some((database, Table::Relation(relation))).filter(is_readable))
         }
         CatalogMatch::MayBeChild(owner, name) => {
             let Some(database) = context.catalog.database(&owner).cloned() else { return Ok(None) };
             let found = context.lookup_plane(plane).lookup(database.id, &[name]).await?.pop().flatten();
-            Ok(found.map(|table| (database, table)))
+            Ok(found.map(|table| (database, table)).filter(is_readable))
         }
         _ => Ok(None),
     }

@@ -14,9 +14,10 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::datasource::{TableProvider, TableType};
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
-use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
 use futures::TryStreamExt;
+use model::access::TagCondition;
 use model::catalog::{Catalog, Database};
 use model::scan::{
     ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest,
@@ -28,6 +29,7 @@ use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 use super::filter::{ScanPredicate, classify};
 use super::keys::LookupKey;
 use super::layout::{LayoutCache, TableLayout};
+use crate::access::tags::select_series;
 use crate::asynchronous::asynchronous;
 use crate::catalogs::latest_catalog;
 use crate::exec::end_rows::EndRows;
@@ -43,6 +45,10 @@ pub(crate) struct EstimateRows;
 /// faster than using several.
 const NARROW_TABLES_MAX: usize = 16;
 
+/// The number of rows assumed for each table under a condition on tags. The real statistics include hidden tables, and
+/// EXPLAIN would reveal them through the order of joins.
+const ASSUMED_TABLE_ROWS: usize = 100_000;
+
 /// The DataFusion table provider for one relation, or one of its child tables, within one statement.
 #[derive(Clone)]
 pub struct RelationTable {
@@ -51,6 +57,8 @@ pub struct RelationTable {
     precision: Precision,
     /// The name of the child, normal or plain table to read. `None` when reading a super table.
     single_table: Option<String>,
+    /// The condition that limits the reader to some child tables.
+    condition: Option<Arc<TagCondition>>,
     /// Whether the scan returns one row per table, built from its tags alone.
     tags_only: bool,
     /// Set if the scan returns only the newest or oldest row of each table.
@@ -109,6 +117,7 @@ impl RelationTable {
             relation: Arc::clone(relation),
             precision,
             single_table: origin.child.or(single).map(str::to_owned),
+            condition: None,
             tags_only: false,
             end_rows: None,
             scan_number: 0,
@@ -120,6 +129,18 @@ impl RelationTable {
             use_keys: origin.use_keys,
             layout: origin.layouts.get_or_build(relation, precision),
         }
+    }
+
+    /// Hides the child tables whose tags do not satisfy `condition`. It is evaluated for each execution, before any
+    /// predicate of the query.
+    #[must_use]
+    pub fn with_condition(self, condition: Option<TagCondition>) -> Self {
+        Self { condition: condition.map(Arc::new), ..self }
+    }
+
+    /// Returns whether a condition on tags may hide child tables.
+    pub(crate) fn has_condition(&self) -> bool {
+        self.condition.is_some()
     }
 
     /// Makes the table return one row per child table instead of the stored rows. Only tags and `tbname` can then be
@@ -156,11 +177,13 @@ impl RelationTable {
         self.scan_number
     }
 
-    /// Returns whether both providers read the same version of the same relation or child table.
+    /// Returns whether both providers read the same version of the same relation or child table, under the same
+    /// condition.
     pub(crate) fn is_same_table(&self, other: &Self) -> bool {
         self.database.id == other.database.id
             && Arc::ptr_eq(&self.relation, &other.relation)
             && self.single_table == other.single_table
+            && self.condition == other.condition
     }
 
     /// Returns, for each column of the schema, what a vgroup must read for it: a data column, a tag or the table name.
@@ -199,6 +222,43 @@ impl RelationTable {
         }
     }
 
+    /// Returns whether the scan evaluates `filter` exactly, on the values of a column.
+    pub(crate) fn is_exact_column_filter(&self, filter: &Expr) -> bool {
+        self.exact_filters && matches!(self.classify(filter), ScanPredicate::ExactBounds(_))
+    }
+
+    /// Returns a copy that reads another child table.
+    pub(crate) fn with_child(&self, name: &str) -> Self {
+        Self { single_table: Some(name.to_owned()), ..self.clone() }
+    }
+
+    pub(crate) fn suid(&self) -> model::Suid {
+        self.relation.suid
+    }
+
+    pub(crate) fn is_plain(&self) -> bool {
+        !self.relation.is_time_series()
+    }
+
+    /// Returns whether `filters` list keys that the scan looks up.
+    pub(crate) fn has_keys(&self, filters: &[Expr]) -> bool {
+        self.collect_restrictions(filters, self.now_us).keys.is_some()
+    }
+
+    /// Returns the number of primary keys that `filters` list, if they do.
+    pub(crate) fn count_unique_keys(&self, filters: &[Expr]) -> Option<usize> {
+        let (columns, keys) = self.collect_restrictions(filters, self.now_us).keys?;
+        (columns == self.relation.primary_key).then(|| keys.len())
+    }
+
+    /// Estimates the number of rows in the tables and the time range that `filters` select.
+    pub(crate) async fn measure(&self, state: &dyn Session, filters: &[Expr]) -> Result<Option<usize>> {
+        Ok(match self.scan_targets(state, filters, self.now_us).await? {
+            Some((found, _)) => self.estimate_rows(&found.targets, found.range).await,
+            None => Some(0),
+        })
+    }
+
     /// Determines how a scan of this table can use `filter`.
     pub(crate) fn classify(&self, filter: &Expr) -> ScanPredicate {
         classify(filter, &self.relation, self.precision)
@@ -234,14 +294,16 @@ impl RelationTable {
         if chosen.range.is_empty() {
             return Ok(None);
         }
-        let narrow = chosen.is_narrow();
+
         let targets = self.resolve_vgroups(state, chosen.names, chosen.tags).await?;
-        let (range, conditions, keys) = (chosen.range, chosen.conditions, chosen.keys);
-        Ok((!targets.is_empty()).then_some((ScanTargets { targets, range, conditions, keys }, narrow)))
+        let tables: Option<usize> = targets.iter().map(|(_, series)| series.count()).sum();
+        let narrow = tables.is_some_and(|tables| tables <= NARROW_TABLES_MAX);
+        let ScanRestrictions { range, bounds, conditions, keys, .. } = chosen;
+        Ok((!targets.is_empty()).then_some((ScanTargets { targets, range, bounds, conditions, keys }, narrow)))
     }
 
     /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
-    /// must satisfy `predicates`.
+    /// must satisfy the reader's condition and `predicates`.
     async fn resolve_vgroups(
         &self,
         state: &dyn Session,
@@ -259,49 +321,63 @@ impl RelationTable {
                 per_vgroup.into_iter().map(|(vgroup, names)| (vgroup, Series::Named(names.into()))).collect()
             }
         };
-        if let Some(predicate) = conjunction(predicates) {
+        let predicate =
+            conjunction(predicates).map(|predicate| self.compile_tag_predicate(state, predicate)).transpose()?;
+        if predicate.is_some() || self.has_condition() {
             let chosen =
-                targets.into_iter().map(|(vgroup, series)| self.select_tables(state, vgroup, series, &predicate));
+                targets.into_iter().map(|(vgroup, series)| self.select_tables(vgroup, series, predicate.as_ref()));
             targets = futures::future::try_join_all(chosen).await?;
             targets.retain(|(_, series)| !matches!(series, Series::Sids(sids) if sids.is_empty()));
         }
         Ok(targets)
     }
 
-    /// Returns the tables of one vgroup whose tags satisfy `predicate`.
+    /// Returns the tables of one vgroup whose tags satisfy the reader's condition and `predicate`.
     async fn select_tables(
         &self,
-        state: &dyn Session,
         vgroup: VgroupId,
-        series: Series,
-        predicate: &Expr,
+        mut series: Series,
+        predicate: Option<&(TagsRequest, Arc<dyn PhysicalExpr>)>,
     ) -> Result<(VgroupId, Series)> {
+        // This takes two passes, because an error of the predicate, such as a division by zero, would reveal a tag.
+        if let Some(condition) = &self.condition {
+            let visible = select_series(self.plane.as_ref(), vgroup, &self.relation, self.precision, series, condition);
+            series = visible.await.map_err(crate::error::to_datafusion)?;
+        }
+        let Some((request, predicate)) = predicate else { return Ok((vgroup, series)) };
+        let request = TagsRequest { series, ..request.clone() };
+        let (sids, _) = join_filter::select_tables(self.plane.as_ref(), vgroup, request, predicate).await?;
+        Ok((vgroup, Series::Sids(sids.into())))
+    }
+
+    /// Returns a request for the tags that `predicate` reads, and the predicate in a form that applies to its result.
+    fn compile_tag_predicate(
+        &self,
+        state: &dyn Session,
+        predicate: Expr,
+    ) -> Result<(TagsRequest, Arc<dyn PhysicalExpr>)> {
         let wanted = predicate.column_refs();
         let used = self.relation.tags.iter().filter(|tag| wanted.iter().any(|column| column.name == tag.name));
         let request = TagsRequest {
             relation: Arc::clone(&self.relation),
             precision: self.precision,
             tags: used.map(|tag| tag.id).collect(),
-            series,
+            series: Series::All,
             bare: !wanted.iter().any(|column| column.name == "tbname"),
         };
         let schema = DFSchema::try_from(self.with_type_metadata(&request.schema()))?;
-        let bare = crate::tables::filter::without_qualifiers(predicate.clone())?;
-        let physical = state.create_physical_expr(bare, &schema)?;
-        let (sids, _) = join_filter::select_tables(self.plane.as_ref(), vgroup, request, &physical).await?;
-        Ok((vgroup, Series::Sids(sids.into())))
+        Ok((request, state.create_physical_expr(super::filter::without_qualifiers(predicate)?, &schema)?))
     }
 
     /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics.
     async fn estimate_rows(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Option<usize> {
         let of = |(vgroup, series): &(VgroupId, Series)| {
             let (vgroup, relation) = (*vgroup, Arc::clone(&self.relation));
-            let some = match series {
-                Series::All => None,
-                Series::Named(names) => Some(names.len()),
-                Series::Sids(sids) => Some(sids.len()),
-            };
+            let some = series.count();
             async move {
+                if self.has_condition() {
+                    return some.map(|tables| tables * if self.reads_all_rows() { ASSUMED_TABLE_ROWS } else { 1 });
+                }
                 let request = StatisticsRequest { relation, range };
                 let batches = self.plane.scan(vgroup, ScanRequest::Statistics(request)).await;
                 let counts = batches.ok()?.try_next().await.ok()??;

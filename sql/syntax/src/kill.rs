@@ -1,6 +1,7 @@
 //! The identifiers that SHOW CONNECTIONS and SHOW QUERIES print and that KILL CONNECTION and KILL QUERY accept. This
 //! module also decides which users may kill a session or see its query text.
 
+use model::access::{MONITOR, SIGNAL_BACKEND};
 use model::connection::{CancelScope, Connection};
 use model::{Catalog, DnodeId, Result, error, fail};
 
@@ -61,24 +62,28 @@ pub fn query_id(of: &Connection) -> String {
 
 /// Returns the text of a session's current or last query, or a placeholder if `user` is not allowed to see it.
 pub fn visible_query<'a>(catalog: &Catalog, user: &str, of: &'a Connection) -> &'a str {
-    if controls_sessions(catalog, user, &of.user) { &of.query } else { "<insufficient privilege>" }
+    let principal = catalog.principal(user);
+    if user == of.user || principal.is_member_of(&of.user) || principal.is_member_of(MONITOR) {
+        &of.query
+    } else {
+        "<insufficient privilege>"
+    }
 }
 
-/// Returns whether `user` may kill the sessions of `other` and see their queries: `user` must be `other` or a
-/// superuser.
-fn controls_sessions(catalog: &Catalog, user: &str, other: &str) -> bool {
-    other == user || catalog.users.get(user).is_some_and(|user| user.superuser)
-}
-
-/// Checks that `user` may stop a session or statement of the user `other`. Users may stop their own, and superusers may
-/// stop any.
+/// Checks that `user` may stop a session or statement of the user `other`. Users may stop their own and those of
+/// their roles, members of `pg_signal_backend` all but those of superusers, and superusers any.
 ///
 /// # Errors
 ///
 /// 42501 if the user lacks the privilege.
 pub fn check_privilege(catalog: &Catalog, user: &str, other: &str, what: CancelScope) -> Result<()> {
-    if controls_sessions(catalog, user, other) {
+    let principal = catalog.principal(user);
+    let has_role = user == other || principal.is_member_of(other) || principal.is_member_of(SIGNAL_BACKEND);
+    if has_role && (principal.is_superuser() || !catalog.principal(other).is_superuser()) {
         return Ok(());
+    }
+    if has_role {
+        fail!(InsufficientPrivilege, "must be a superuser to stop a session or query of a superuser");
     }
     let (what, ended) = if what == CancelScope::Session { ("process", "terminated") } else { ("query", "canceled") };
     fail!(InsufficientPrivilege, "must be a member of the role whose {what} is being {ended}")

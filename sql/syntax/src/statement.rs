@@ -3,6 +3,7 @@
 //!
 //! Options and similar values are stored in types defined here. Expressions remain in sqlparser's AST.
 
+mod access;
 mod channel;
 mod compound;
 mod database;
@@ -21,6 +22,7 @@ use sqlparser::ast;
 
 use crate::kill::Target;
 use crate::pgvalue::CopyFormat;
+pub use access::{AccessStatement, GrantStatement, GrantTarget, ObjectClass, PrivilegeName, RoleName, SetOwner};
 pub use channel::ChannelCommand;
 pub use compound::{CommonTable, CompoundStatement, LockTables};
 pub use database::DatabaseOption;
@@ -197,8 +199,10 @@ pub enum Statement {
     },
     /// A statement about schemas or sequences, ALTER VIEW or DROP VIEW.
     Object(Box<ObjectStatement>),
+    /// GRANT, REVOKE, OWNER TO and related statements.
+    Access(Box<AccessStatement>),
     /// A statement that is recognized but not implemented, such as CREATE TYPE, CREATE INDEX, CREATE EXTENSION,
-    /// COMMENT ON, ANALYZE, VACUUM or GRANT. It is either rejected or ignored.
+    /// COMMENT ON, ANALYZE or VACUUM. It is either rejected or ignored.
     Other(UnimplementedStatement),
     /// DESCRIBE.
     Describe(TableName),
@@ -560,6 +564,8 @@ pub struct UserOptions {
     pub createdb: Option<bool>,
     /// Whether the user is a superuser (SUPERUSER or NOSUPERUSER), if specified.
     pub superuser: Option<bool>,
+    /// IN ROLE, which only CREATE accepts.
+    pub in_roles: Vec<RoleName>,
 }
 
 /// One of TDengine's SHOW statements.

@@ -94,6 +94,8 @@ pub struct RestoreCommand {
     pub time_ms: Option<i64>,
     /// Whether to become a standby that keeps replaying new archive segments.
     pub follow: bool,
+    /// Whether to leave out owners, grants and memberships.
+    pub skip_privileges: bool,
     /// The id of the cluster whose backups to restore, since several clusters can share an object store. `None` selects
     /// this cluster if it has backups there, and otherwise the cluster with the newest backup.
     pub cluster: Option<u64>,

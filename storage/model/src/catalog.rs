@@ -83,6 +83,12 @@ pub struct Catalog {
     pub erasures: BTreeMap<DatabaseId, Vec<Arc<PendingDestructiveDdl>>>,
     /// The feature levels that the clusters which replicate from this one have reported, by cluster id.
     pub sink_levels: BTreeMap<u64, u32>,
+    /// Announced schema changes, and tables that await validation.
+    pub integrity: crate::integrity::Integrity,
+    /// Owners, memberships and grants.
+    pub access: crate::access::Access,
+    /// The times at which they changed, so that the later change wins between two clusters.
+    pub access_times: crate::access::transfer::AccessTimes,
 }
 
 /// The ids to assign to the next objects that are created.
@@ -268,7 +274,7 @@ pub struct ScramVerifier {
     pub iterations: u32,
     /// The salt.
     pub salt: Vec<u8>,
-    /// The password hashed with PBKDF2, using `salt` and `iterations`. RFC 5802 calls it `SaltedPassword`.
+    /// RFC 5802's `StoredKey` and `ServerKey` (64 bytes), or the `SaltedPassword` (32 bytes) of an older version.
     pub salted_password: Vec<u8>,
 }
 
@@ -569,9 +575,27 @@ pub enum CatalogChange {
         /// The change.
         change: crate::counter::CounterChange,
     },
+    /// Announces a schema change, or records the result of a validation.
+    Integrity(crate::integrity::IntegrityChange),
+    /// Changes of privileges, which take effect together or not at all.
+    Access(Vec<crate::access::AccessChange>),
+    /// A change whose new objects belong to this user. Code that inspects a change calls [`Self::split_creator`] first.
+    As(String, Box<Self>),
 }
 
 impl CatalogChange {
+    /// Returns the change with the owner of the objects that it creates, if the cluster of `catalog` records owners.
+    #[must_use]
+    pub fn with_creator(self, creator: &str, catalog: &Catalog) -> Self {
+        if catalog.level < crate::feature_level::PRIVILEGES { self } else { Self::As(creator.to_owned(), self.into()) }
+    }
+
+    /// Returns the owner of the objects that the change creates, if it names one, and the change itself.
+    #[must_use]
+    pub fn split_creator(&self) -> (Option<&str>, &Self) {
+        if let Self::As(creator, change) = self { (Some(creator), change) } else { (None, self) }
+    }
+
     /// Returns the relations that this change drops individually. The list may also contain views.
     #[must_use]
     pub fn dropped_relations(&self) -> &[Suid] {

@@ -74,6 +74,10 @@ levels! {
     SCHEMAS "0.3.0",
     /// LISTEN and NOTIFY between dnodes.
     NOTIFICATIONS "0.3.0",
+    /// Schema changes are announced before they commit, and rows that arrive unchecked are validated.
+    INTEGRITY "0.3.0",
+    /// Owners, roles and grants, and stored passwords that do not suffice to log in.
+    PRIVILEGES "0.3.0",
 }
 
 /// The newest feature level that this version supports.

@@ -4,6 +4,7 @@
 //! Every crate depends on this one, so nothing here does I/O, reads a clock or starts a task. Start reading at
 //! [`DataPlane`]: the `sql` crate calls it, and the `cluster` crate implements it.
 
+pub mod access;
 pub mod aggregate;
 pub mod archival;
 pub mod backup;
@@ -17,6 +18,7 @@ pub mod fast_hash;
 pub mod feature_level;
 pub mod hash;
 pub mod id;
+pub mod integrity;
 pub mod lock;
 pub mod moves;
 pub mod multiset;

@@ -238,6 +238,10 @@ pub enum PartnerChange {
     Checked(u64, ContentCheck),
     /// Records the feature level of the cluster with this id, which replicates from this one.
     SinkLevel(u64, u32),
+    /// Copies users and privileges from the source cluster where they are newer than the local ones.
+    MergeAccess(Box<crate::access::transfer::SourceAccess>),
+    /// Like [`Self::MergeSchema`], with the privileges on the arriving objects.
+    MergeSchemaWithAccess(u64, Box<crate::access::transfer::SchemaWithAccess>),
 }
 
 impl From<PartnerChange> for CatalogChange {

@@ -167,7 +167,12 @@ pub enum Command {
     ReplicationProgress,
     /// SUBSCRIBE: a request from a cluster that replicates from this one. The SQL layer passes the bytes on without
     /// decoding them.
-    Subscribe(Vec<u8>),
+    Subscribe {
+        /// The encoded request.
+        request: Vec<u8>,
+        /// Whether a superuser sent it, rather than a member of the replication role.
+        is_superuser: bool,
+    },
     /// VERIFY REPLICA: compares replicated databases with those of the source cluster.
     VerifyReplica(Verification),
     /// Returns the identity under which the session with this process id owns temporary and uncommitted tables.

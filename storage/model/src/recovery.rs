@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::DatabaseAccess;
+use crate::access::transfer::ClusterAccess;
 use crate::backup::{BackupOptions, DatabaseRename, RestoreOptions};
 use crate::catalog::{Catalog, CatalogChange, Database, User, Vgroup, View};
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
@@ -437,6 +439,12 @@ pub enum RecoveryChange {
     DestructiveDdl(DatabaseId, String, Option<i64>),
     /// Sets or clears the reason why a dnode cannot use one of the cluster's object stores.
     StoreUnusable(DnodeId, Option<String>),
+    /// Like [`Self::RestoreWithPresets`], with the owners and grants under the ids of the backup.
+    RestoreWithAccess(Box<Restore>, DatabasePresets, Arc<DatabaseAccess>),
+    /// Replaces the owners and grants of a standby's database with those of the source cluster.
+    DatabaseAccess(DatabaseId, Arc<DatabaseAccess>),
+    /// Like [`Self::Users`], with their cluster-wide rights. Those are saved even if the accounts are not.
+    UsersWithAccess(Option<Vec<User>>, ClusterAccess, i64),
 }
 
 /// An event that the WAL archiver reports to the catalog.

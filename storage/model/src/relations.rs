@@ -84,6 +84,8 @@ pub struct RelationEdit {
     pub views: Vec<View>,
     /// The relations and views to drop.
     pub dropped: Vec<Suid>,
+    /// For each new view that continues a dropped one, by name: the id of that view, whose owner and grants it keeps.
+    pub replaced_views: BTreeMap<String, Suid>,
 }
 
 impl Deref for Relations {

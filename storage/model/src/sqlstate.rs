@@ -58,6 +58,8 @@ sql_states! {
     ConnectionFailure = "08006", Never;
     /// The statement is valid SQL, but uses a feature that this server does not support.
     FeatureNotSupported = "0A000", Never;
+    /// A GRANT or REVOKE makes no sense for its object or role.
+    InvalidGrantOperation = "0LP01", Never;
     /// A string is too long for its column.
     StringDataRightTruncation = "22001", Never;
     /// A string function was given an invalid length or position.

@@ -1,6 +1,7 @@
 //! Catalog changes for backups, restores, WAL archives and standby clusters. The jobs themselves run in
 //! `backup/`, `restore/`, `wal_archive/` and `standby/`.
 
+pub(crate) mod access;
 pub(crate) mod archival;
 mod archive;
 pub(crate) mod erasures;
@@ -73,6 +74,16 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
             return restore::begin(catalog, Restore::clone(wanted), Some(presets), stamp_ms);
         }
         RecoveryChange::DatabasePresets(id, presets) => drop(catalog.presets.databases.insert(*id, presets.clone())),
+        RecoveryChange::RestoreWithAccess(wanted, presets, saved) => {
+            return access::begin_restore(catalog, wanted, presets, saved, stamp_ms);
+        }
+        RecoveryChange::DatabaseAccess(id, saved) => {
+            standby::standby_mut(catalog)?;
+            catalog.access.databases.insert(*id, Arc::clone(saved));
+        }
+        RecoveryChange::UsersWithAccess(users, saved, time_ms) => {
+            access::import(catalog, users.as_deref(), saved, *time_ms)
+        }
         RecoveryChange::UserPresets(users) => catalog.presets.users.extend(users.clone()),
         RecoveryChange::Remote { database, linger_ms } => remote_wal::configure(catalog, *database, *linger_ms)?,
         RecoveryChange::Archival(change) => archival::apply(catalog, change, stamp_ms)?,

@@ -47,6 +47,8 @@ pub(crate) enum AffectedArchives {
     Database(DatabaseId),
     /// The change concerns user accounts. It goes to every encrypted WAL archive, because only those store users.
     Users,
+    /// The change concerns privileges. Every archive stores those, and any GRANT can end a user's default access.
+    Access,
     /// No WAL archive needs an update. Either this kind of change is never archived, or its statement has a separate
     /// archiving step.
     None,
@@ -72,7 +74,9 @@ impl AffectedArchives {
                 PresetChange::Set(PresetOwner::Database(name), ..)
                 | PresetChange::Reset(PresetOwner::Database(name), _),
             ) => catalog.database(name).map(|database| database.id),
+            DropUser { .. } if catalog.access != model::access::Access::default() => return Self::Access,
             PutUser { .. } | CatalogChange::AlterUser { .. } | DropUser { .. } | Preset(_) => return Self::Users,
+            CatalogChange::Access(_) => return Self::Access,
             _ => None,
         };
         database.map_or(Self::None, Self::Database)

@@ -33,7 +33,7 @@ pub(in crate::catalog) fn check_change(catalog: &Catalog, change: &CatalogChange
     let differs = matches!(change, CreateDatabase { .. } | DropDatabase { .. } | Split(_))
         || matches!(change, CreateRelation { .. } | AlterRelation { .. } | DropRelation { .. })
         || matches!(change, CreateView { .. } | DropView { .. } | CatalogChange::PutRelations { .. })
-        || matches!(change, CatalogChange::ChangeCounter { .. });
+        || matches!(change, CatalogChange::ChangeCounter { .. } | CatalogChange::Access(_));
     if differs && catalog.is_standby() { Err(read_only_error()) } else { Ok(()) }
 }
 

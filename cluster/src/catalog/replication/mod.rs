@@ -2,6 +2,8 @@
 //! is replicated by `crate::replication`.
 
 pub(crate) mod abandoned;
+pub(crate) mod access;
+pub(super) mod access_times;
 pub(crate) mod definitions;
 pub(crate) mod lifetimes;
 pub(crate) mod lineage;

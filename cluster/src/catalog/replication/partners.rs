@@ -7,7 +7,9 @@ use model::partner::{ContentCheck, LinkStart, Ownership, Partner, PartnerChange,
 use model::replication::{Inbound, RemoteDatabase, ReplicationChange};
 use model::{Catalog, DatabaseId, Result};
 
-use super::{add_inbound_link, database_of_link, ensure_paired, lineage, link_ended_error, merge, ownership, users};
+use super::{
+    access, add_inbound_link, database_of_link, ensure_paired, lineage, link_ended_error, merge, ownership, users,
+};
 
 /// Applies a change to the record of a partner cluster.
 pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64) -> Result<()> {
@@ -29,6 +31,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64
         PartnerChange::ReverseReplica(own, theirs) => {
             drop(catalog.partners.reverse_replicas.insert(own.clone(), theirs.clone()))
         }
+        PartnerChange::MergeAccess(theirs) => drop(access::merge(catalog, theirs)),
+        PartnerChange::MergeSchemaWithAccess(link, step) => drop(access::merge_schema(catalog, *link, step, stamp_ms)?),
         PartnerChange::SinkLevel(cluster, level) => _ = catalog.sink_levels.insert(*cluster, *level),
         PartnerChange::LostRows(link) => linked_partner(catalog, *link)?.has_lost_rows = true,
         PartnerChange::Checked(link, check) => linked_partner(catalog, *link)?.check = check.clone(),

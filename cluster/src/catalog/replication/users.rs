@@ -9,6 +9,7 @@ use model::partner::UserRecord;
 use model::replication::UserState;
 
 use crate::catalog::ROOT;
+use crate::catalog::passwords::convert_user;
 
 /// The number of dropped user names that are remembered, so that the partner cluster does not recreate them.
 const DROPPED_MAX: usize = 4096;
@@ -55,6 +56,21 @@ pub(crate) fn user_states(catalog: &Catalog) -> Vec<UserState> {
     names.into_iter().filter(|name| *name != ROOT).map(|name| user_state(catalog, name)).collect()
 }
 
+/// Returns the [`user_states`] for a sink that takes no privileges. Restricted users would have default access there,
+/// and are left out.
+pub(crate) fn unrestricted_user_states(catalog: &Catalog) -> Vec<UserState> {
+    let mut states = user_states(catalog);
+    states.retain(|state| !is_restricted_login(catalog, state));
+    states
+}
+
+/// Returns whether a record would let a user log in who is restricted in this cluster.
+pub(crate) fn is_restricted_login(catalog: &Catalog, state: &UserState) -> bool {
+    state.user.as_ref().is_some_and(|user| user.enabled)
+        && catalog.users.contains_key(&state.name)
+        && catalog.principal(&state.name).is_restricted()
+}
+
 fn user_state(catalog: &Catalog, name: &str) -> UserState {
     let user = catalog.users.get(name).cloned();
     let time_ms = catalog.replication.users_ms.get(name).copied().or(user.as_ref().map(|user| user.created_ms));
@@ -73,7 +89,7 @@ pub(crate) fn user_record(catalog: &Catalog, name: &str) -> UserRecord {
 }
 
 fn comparable_user(state: &UserState) -> Option<User> {
-    state.user.clone().map(|user| User { created_ms: 0, ..user })
+    state.user.as_ref().map(|user| User { created_ms: 0, ..convert_user(user) })
 }
 
 /// Returns whether two user records differ in anything but their times.

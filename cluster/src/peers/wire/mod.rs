@@ -26,7 +26,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder
 use tonic::transport::Channel;
 
 use super::lanes::{Lane, Lanes};
-use super::{Caller, FollowerReadTarget, Heartbeat, Network, Request, Response, Service, Unreachable};
+use super::{Caller, FollowerReadTarget, Heartbeat, Network, Request, Response, Service, TokenDigest, Unreachable};
 use crate::identity::Identity;
 use crate::tls::PeerTls;
 
@@ -49,7 +49,7 @@ const FOLLOWER_SCAN_PATH: &str = "/marigraph.Peer/ScanNear";
 /// A request or scan together with the caller's identity.
 ///
 /// On the wire, the newest feature level that the caller supports is appended after this struct. The first release
-/// neither sends nor reads that number.
+/// neither sends nor reads that number. The digest of the caller's `join_token` follows, which older versions ignore.
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
     protocol: u16,
@@ -128,10 +128,10 @@ impl WireNetwork {
         self.service.read().as_ref().and_then(Weak::upgrade)
     }
 
-    fn envelope<T>(&self, body: T) -> (Envelope<T>, u32) {
-        let Caller { identity, supported_level: knows, cluster_level: speaks } = *self.caller.read();
+    fn envelope<T>(&self, body: T) -> (Envelope<T>, u32, Option<TokenDigest>) {
+        let Caller { identity, supported_level: knows, cluster_level: speaks, token } = *self.caller.read();
         let protocol = BASE_PROTOCOL_VERSION.saturating_add(u16::try_from(speaks).unwrap_or(u16::MAX));
-        (Envelope { protocol, caller: identity, body }, knows)
+        (Envelope { protocol, caller: identity, body }, knows, token)
     }
 }
 

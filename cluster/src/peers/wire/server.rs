@@ -199,8 +199,10 @@ fn decode_envelope<T: for<'de> serde::Deserialize<'de>>(bytes: &[u8]) -> Result<
         )));
     }
     let (Envelope { caller: identity, body, .. }, rest) = decode_prefix(bytes).map_err(damaged)?;
-    let knows = if rest.is_empty() { feature_level::FIRST } else { decode(rest).map_err(damaged)? };
-    Ok((Caller { identity, supported_level: knows, cluster_level: speaks }, body))
+    let (knows, rest) =
+        if rest.is_empty() { (feature_level::FIRST, rest) } else { decode_prefix(rest).map_err(damaged)? };
+    let token = if rest.is_empty() { None } else { decode(rest).map_err(damaged)? };
+    Ok((Caller { identity, supported_level: knows, cluster_level: speaks, token }, body))
 }
 
 /// The gRPC handler for requests with a single response.
@@ -262,10 +264,11 @@ mod tests {
         let identity = Identity { cluster_id: 7, dnode: model::DnodeId(2), uuid: 9 };
         let first = encode(&Envelope { protocol: 1, caller: identity, body: Request::Status });
         let (caller, body) = decode_envelope::<Request>(&first).expect("is understood");
-        assert_eq!(caller, Caller { identity, supported_level: 0, cluster_level: 0 });
+        assert_eq!(caller, Caller { identity, supported_level: 0, cluster_level: 0, token: None });
         assert!(matches!(body, Request::Status), "{body:?}");
 
-        let mut own = Caller { identity, supported_level: feature_level::NEWEST, cluster_level: 0 };
+        let mut own =
+            Caller { identity, supported_level: feature_level::NEWEST, cluster_level: 0, token: Some([5; 32]) };
         network.set_caller(own);
         let said = encode(&network.envelope(Request::Status));
         assert_eq!(said[..first.len()], first[..], "the first release reads so far");

@@ -63,7 +63,7 @@ impl SourceConnection for Connection {
         let (node, host) = (self.node.clone(), self.host.clone());
         let subscribe = async move {
             let node = node.upgrade().ok_or_else(|| no_response_error(&host))?;
-            match node.plane().admin(Command::Subscribe(question)).await? {
+            match node.plane().admin(Command::Subscribe { request: question, is_superuser: true }).await? {
                 Reply::Subscribed(answer) => Ok(answer),
                 other => Err(Error::internal(format!("SUBSCRIBE gave {other:?}"))),
             }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use model::catalog::CatalogOutcome;
 use model::recovery::ArchiveHealth;
 use model::{DatabaseId, Error, Result, SqlState, VgroupId, error};
@@ -12,6 +12,9 @@ use tokio::time::{Instant, timeout};
 use super::{RemoteWal, STORE_RETRY_DELAY};
 use crate::catalog::recovery::remote_wal::AffectedArchives;
 use crate::peers::recovery::RecoveryTask;
+
+/// The longest time that a change of privileges waits for WAL archives that are not remote WALs.
+const SEGMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// Adds the reason why the remote WAL failed to `error`, as its detail and hint.
 fn with_cause(error: Error, why: &Error) -> Error {
@@ -61,15 +64,44 @@ impl RemoteWal {
             // Never reject this up front. Locking a user out must work even if an object store is failing.
             AffectedArchives::Users if self.stores.has_key() => {
                 let defined = work.await?;
-                let stored = |database| async move {
-                    let stored = self.await_remote_commit(database).await;
-                    if self.check_database_exists(database).is_ok() { stored } else { Ok(()) }
-                };
-                try_join_all(self.context.catalog().remote_wals.keys().copied().map(stored)).await?;
-                Ok(defined)
+
+                self.await_all_remote_commits().await.map(|()| defined)
+            }
+            AffectedArchives::Access => {
+                // A table is restored with the privileges at the end of the segment that creates it.
+                self.request_segments(|has_new_ddl| has_new_ddl).await;
+                let defined = work.await?;
+                self.request_segments(|_| true).await;
+                self.await_all_remote_commits().await.map(|()| defined)
             }
             AffectedArchives::Users | AffectedArchives::None => work.await,
         }
+    }
+
+    async fn await_all_remote_commits(&self) -> Result<()> {
+        let stored = |database| async move {
+            let stored = self.await_remote_commit(database).await;
+            if self.check_database_exists(database).is_ok() { stored } else { Ok(()) }
+        };
+        try_join_all(self.context.catalog().remote_wals.keys().copied().map(stored)).await?;
+        Ok(())
+    }
+
+    /// Ends the current segment of the selected WAL archives, except failing ones and remote WALs. Privileges are stored
+    /// once per segment, so a restore to a time just after a REVOKE would otherwise miss it.
+    async fn request_segments(&self, is_selected: fn(has_new_ddl: bool) -> bool) {
+        let catalog = self.context.catalog();
+        let archives = catalog.recovery.archives.iter().filter(|(id, own)| {
+            is_selected(!own.edits.is_empty())
+                && !catalog.remote_wals.contains_key(id)
+                && !matches!(own.health, ArchiveHealth::Failing(_))
+        });
+        // After a failure, the next periodic segment has the change.
+        let _ = timeout(
+            SEGMENT_WAIT,
+            join_all(archives.map(|(id, _)| self.archiver.request_segment(*id)).collect::<Vec<_>>()),
+        )
+        .await;
     }
 
     /// Rejects a write while the remote WAL is failing, so that changes do not pile up that cannot be uploaded. Tries

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, UInt64Array};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, UInt64Type, i256};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::Accumulator;
+use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
 use model::error;
 
+use super::{passes_filter, take_emitted};
 use crate::error::to_datafusion;
 use crate::functions::pg::numeric;
 use syntax::pgvalue::numeric::NumericShape;
@@ -53,10 +54,98 @@ impl NumericAverage {
         Self { input, sum: i256::ZERO, count: 0 }
     }
 
+    #[inline]
     fn add(&mut self, value: i256) -> Result<()> {
-        let overflow = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
-        self.sum = self.sum.checked_add(value).ok_or_else(overflow)?;
+        add_checked(&mut self.sum, value)
+    }
+}
+
+#[inline]
+fn add_checked(sum: &mut i256, value: i256) -> Result<()> {
+    let overflow = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
+    *sum = sum.checked_add(value).ok_or_else(overflow)?;
+    Ok(())
+}
+
+/// Returns the averages for pairs of a sum and a count of values of the type `input`.
+fn divide_totals(input: &DataType, totals: &[(i256, u64)]) -> Result<ArrayRef> {
+    let to = average_type(input);
+    let [own, result] =
+        [input, &to].map(|data_type| NumericShape::from_arrow(data_type).unwrap_or(NumericShape::VARIABLE));
+    let divide = |&(sum, count): &(i256, u64)| {
+        let divisor = (i256::from_i128(count.into()), NumericShape::fixed(19, 0));
+        (count > 0).then(|| numeric::quotient((sum, own), divisor, result)).transpose()
+    };
+    numeric::from_unscaled(totals.iter().map(divide).collect::<Result<_>>()?, &to)
+}
+
+/// The sums and counts of many groups. Its states are those of [`NumericAverage`].
+pub(super) struct GroupedAverages {
+    input: DataType,
+    totals: Vec<(i256, u64)>,
+}
+
+impl GroupedAverages {
+    pub(super) const fn new(input: DataType) -> Self {
+        Self { input, totals: Vec::new() }
+    }
+
+    /// Adds each value to its group. `count` gives the number of input values that a row stands for.
+    fn add_rows(
+        &mut self,
+        values: &ArrayRef,
+        groups: &[usize],
+        total: usize,
+        count: impl Fn(usize) -> u64,
+    ) -> Result<()> {
+        self.totals.resize(total, (i256::ZERO, 0));
+        let values = numeric::to_unscaled(values)?;
+        for (row, (value, group)) in values.values().iter().zip(groups).enumerate() {
+            if let count @ 1.. = count(row)
+                && values.is_valid(row)
+            {
+                add_checked(&mut self.totals[*group].0, *value)?;
+                self.totals[*group].1 += count;
+            }
+        }
         Ok(())
+    }
+}
+
+impl GroupsAccumulator for GroupedAverages {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        total: usize,
+    ) -> Result<()> {
+        self.add_rows(&values[0], groups, total, |row| passes_filter(filter, row).into())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
+        let counts = states[1].as_primitive::<UInt64Type>();
+        self.add_rows(&states[0], groups, total, |row| counts.value(row))
+    }
+
+    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
+        divide_totals(&self.input, &take_emitted(&mut self.totals, emit))
+    }
+
+    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
+        let (sums, counts): (_, Vec<u64>) =
+            take_emitted(&mut self.totals, emit).into_iter().map(|(sum, count)| (Some(sum), count)).unzip();
+        Ok(vec![numeric::from_unscaled(sums, &sum_type(&self.input))?, Arc::new(UInt64Array::from(counts))])
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        let (mut single, rows) = (Self::new(self.input.clone()), Vec::from_iter(0..values[0].len()));
+        single.update_batch(values, &rows, filter, rows.len())?;
+        single.state(EmitTo::All)
+    }
+
+    fn size(&self) -> usize {
+        self.totals.capacity() * size_of::<(i256, u64)>()
     }
 }
 
@@ -84,15 +173,7 @@ impl Accumulator for NumericAverage {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let to = average_type(&self.input);
-        if self.count == 0 {
-            return ScalarValue::try_from(&to);
-        }
-        let own = NumericShape::from_arrow(&self.input).unwrap_or(NumericShape::VARIABLE);
-        let count = (i256::from_i128(self.count.into()), NumericShape::fixed(19, 0));
-        let quotient =
-            numeric::quotient((self.sum, own), count, NumericShape::from_arrow(&to).unwrap_or(NumericShape::VARIABLE))?;
-        ScalarValue::try_from_array(&numeric::from_unscaled(vec![Some(quotient)], &to)?, 0)
+        ScalarValue::try_from_array(&divide_totals(&self.input, &[(self.sum, self.count)])?, 0)
     }
 
     fn size(&self) -> usize {

@@ -43,6 +43,7 @@ pub(super) fn sum_accumulator(average: bool) -> Box<dyn Accumulator> {
     let result = move |of: CompensatedSum| {
         // Do not add a zero correction, which would turn -0 into 0.
         let sum = if of.sum.is_finite() && of.compensation != 0.0 { of.sum + of.compensation } else { of.sum };
+        let sum = if sum.is_nan() { f64::NAN } else { sum };
         (of.count > 0).then(|| if average { sum / of.count as f64 } else { sum })
     };
     SlidingAccumulator::boxed(move |queue: &FrameQueue<CompensatedSum>| Ok(result(queue.aggregate()).into()))

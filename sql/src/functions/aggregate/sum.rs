@@ -1,15 +1,17 @@
-//! `sum` and `avg`. Floats are summed with Neumaier compensation, and integer sums are checked for overflow.
+//! `sum` and `avg`. Floats are summed with Neumaier compensation, and exact sums are checked for overflow.
 //!
 //! Result types follow TDengine: integers sum to BIGINT or BIGINT UNSIGNED, and floats to DOUBLE. `avg` returns a
 //! DOUBLE, or a numeric for DECIMAL input ([`super::average`]). Sliding frames of floats are handled by
-//! [`super::moving`]. Sliding sums of integers and all sums of DECIMALs are left to DataFusion.
+//! [`super::moving`]. Other sliding sums, and sums of distinct or 256-bit DECIMALs, are left to DataFusion.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, UInt64Array};
-use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
-use datafusion::common::Result;
+use datafusion::arrow::array::{
+    Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, BooleanArray, Float64Array, PrimitiveBuilder,
+    UInt64Array,
+};
+use datafusion::arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::functions_aggregate::average::avg_udaf;
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -125,6 +127,9 @@ impl AggregateUDFImpl for Sum {
         match (ours, args.is_distinct) {
             (true, true) => Ok(Box::new(DistinctAccumulator::new(self.average, input.clone(), new_accumulator))),
             (true, false) => new_accumulator(self.average, input),
+            (false, false) if matches!(input, DataType::Decimal128(..)) => {
+                Ok(Box::new(SingleGroup(CheckedSums::<Decimal128Type>::new(args.return_type()))))
+            }
             (false, _) => self.builtin().inner().accumulator(args),
         }
     }
@@ -142,7 +147,7 @@ impl AggregateUDFImpl for Sum {
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
         let input = args.expr_fields[0].data_type();
-        if self.has_custom_accumulator(input) {
+        if self.has_custom_accumulator(input) || (self.average && input.is_decimal()) {
             return !args.is_distinct;
         }
         !self.is_exact_average(input) && self.builtin().inner().groups_accumulator_supported(args)
@@ -151,8 +156,12 @@ impl AggregateUDFImpl for Sum {
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         Ok(match args.expr_fields[0].data_type() {
             DataType::Float64 => Box::new(CompensatedSums { average: self.average, ..CompensatedSums::default() }),
-            DataType::Int64 => Box::new(Signed::default()),
-            DataType::UInt64 => Box::new(Unsigned::default()),
+            DataType::Int64 => Box::new(CheckedSums::<Int64Type>::new(&DataType::Int64)),
+            DataType::UInt64 => Box::new(CheckedSums::<UInt64Type>::new(&DataType::UInt64)),
+            input if self.average && input.is_decimal() => {
+                Box::new(super::average::GroupedAverages::new(input.clone()))
+            }
+            DataType::Decimal128(..) => Box::new(CheckedSums::<Decimal128Type>::new(args.return_type())),
             _ => return self.builtin().inner().create_groups_accumulator(args),
         })
     }
@@ -162,8 +171,8 @@ impl AggregateUDFImpl for Sum {
 fn new_accumulator(average: bool, input: &DataType) -> Result<Box<dyn Accumulator>> {
     Ok(match input {
         DataType::Float64 => Box::new(SingleGroup(CompensatedSums { average, ..CompensatedSums::default() })),
-        DataType::Int64 => Box::new(SingleGroup(Signed::default())),
-        DataType::UInt64 => Box::new(SingleGroup(Unsigned::default())),
+        DataType::Int64 => Box::new(SingleGroup(CheckedSums::<Int64Type>::new(&DataType::Int64))),
+        DataType::UInt64 => Box::new(SingleGroup(CheckedSums::<UInt64Type>::new(&DataType::UInt64))),
         DataType::Interval(_) => Box::new(super::interval_average::IntervalAverage::default()),
         decimal => Box::new(NumericAverage::new(decimal.clone())),
     })
@@ -239,7 +248,7 @@ impl GroupsAccumulator for CompensatedSums {
             (count > 0).then(|| if average { sum / count as f64 } else { sum })
         };
         let values: Float64Array = sums.into_iter().zip(lost).zip(counts).map(one).collect();
-        Ok(Arc::new(values))
+        Ok(syntax::literal::normalize_nan(Arc::new(values)))
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -264,60 +273,72 @@ impl GroupsAccumulator for CompensatedSums {
     }
 }
 
-macro_rules! checked {
-    ($name:ident, $arrow:ty, $array:ty, $int:ty, $sql:literal) => {
-        /// Per-group integer sums that report overflow as an error.
-        #[derive(Debug, Default)]
-        struct $name(Vec<Option<$int>>);
-
-        impl GroupsAccumulator for $name {
-            fn update_batch(
-                &mut self,
-                values: &[ArrayRef],
-                groups: &[usize],
-                filter: Option<&BooleanArray>,
-                total: usize,
-            ) -> Result<()> {
-                self.0.resize(total, None);
-                let values = values[0].as_primitive::<$arrow>();
-                for (row, group) in groups.iter().enumerate() {
-                    if values.is_valid(row) && passes_filter(filter, row) {
-                        let sum = self.0[*group].unwrap_or(0).checked_add(values.value(row));
-                        let sum = sum.ok_or_else(|| {
-                            to_datafusion(error!(NumericValueOutOfRange, concat!($sql, " out of range")))
-                        })?;
-                        self.0[*group] = Some(sum);
-                    }
-                }
-                Ok(())
-            }
-
-            fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
-                self.update_batch(states, groups, None, total)
-            }
-
-            fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-                Ok(Arc::new(<$array>::from(take_emitted(&mut self.0, emit))))
-            }
-
-            fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
-                Ok(vec![self.evaluate(emit)?])
-            }
-
-            fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-                let of = cast(&values[0], &<$arrow as datafusion::arrow::datatypes::ArrowPrimitiveType>::DATA_TYPE)?;
-                let of = of.as_primitive::<$arrow>();
-                let kept = |row: usize| (of.is_valid(row) && passes_filter(filter, row)).then(|| of.value(row));
-                let state: $array = (0..of.len()).map(kept).collect();
-                Ok(vec![Arc::new(state)])
-            }
-
-            fn size(&self) -> usize {
-                self.0.capacity() * 16
-            }
-        }
-    };
+/// Per-group sums of integers or decimals that report overflow as an error.
+#[derive(Debug)]
+struct CheckedSums<T: ArrowPrimitiveType> {
+    sums: Vec<Option<T::Native>>,
+    result: DataType,
 }
 
-checked!(Signed, Int64Type, Int64Array, i64, "bigint");
-checked!(Unsigned, UInt64Type, UInt64Array, u64, "bigint unsigned");
+impl<T: ArrowPrimitiveType> CheckedSums<T> {
+    fn new(result: &DataType) -> Self {
+        Self { sums: Vec::new(), result: result.clone() }
+    }
+
+    fn to_array(&self, sums: impl Iterator<Item = Option<T::Native>>) -> ArrayRef {
+        let mut array = PrimitiveBuilder::<T>::with_capacity(sums.size_hint().0).with_data_type(self.result.clone());
+        array.extend(sums);
+        Arc::new(array.finish())
+    }
+}
+
+#[cold]
+fn overflow_error(result: &DataType) -> DataFusionError {
+    to_datafusion(match result {
+        DataType::Int64 => error!(NumericValueOutOfRange, "bigint out of range"),
+        DataType::UInt64 => error!(NumericValueOutOfRange, "bigint unsigned out of range"),
+        _ => error!(NumericValueOutOfRange, "value overflows numeric format"),
+    })
+}
+
+impl<T: ArrowPrimitiveType> GroupsAccumulator for CheckedSums<T> {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        total: usize,
+    ) -> Result<()> {
+        self.sums.resize(total, None);
+        let values = values[0].as_primitive::<T>();
+        for (row, (value, group)) in values.values().iter().zip(groups).enumerate() {
+            if values.is_valid(row) && passes_filter(filter, row) {
+                let sum = &mut self.sums[*group];
+                *sum = Some(sum.unwrap_or_default().add_checked(*value).map_err(|_| overflow_error(&self.result))?);
+            }
+        }
+        Ok(())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
+        self.update_batch(states, groups, None, total)
+    }
+
+    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
+        let sums = take_emitted(&mut self.sums, emit);
+        Ok(self.to_array(sums.into_iter()))
+    }
+
+    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.evaluate(emit)?])
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        let values = values[0].as_primitive::<T>().iter().enumerate();
+        Ok(vec![self.to_array(values.map(|(row, value)| value.filter(|_| passes_filter(filter, row))))])
+    }
+
+    fn size(&self) -> usize {
+        self.sums.capacity() * size_of::<Option<T::Native>>()
+    }
+}

@@ -14,8 +14,9 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, Column};
 
 use crate::functions::invoke_on_arrays;
+use syntax::literal::normalize_nan;
 
-/// One of DataFusion's operators `+`, `-` and `*`, wrapped as a scalar function.
+/// One of DataFusion's operators `+`, `-` and `*`, wrapped as a scalar function. Its NaNs are all equal.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct OperatorFunction {
     operator: Operator,
@@ -32,7 +33,7 @@ static OPERATOR_FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
 });
 
 /// Returns a scalar function equivalent to the operator `+`, `-` or `*`, or `None` for any other operator.
-pub(super) fn function(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
+pub(crate) fn function(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
     OPERATOR_FUNCTIONS.iter().find(|function| operator_of(function) == Some(of))
 }
 
@@ -67,7 +68,7 @@ impl ScalarUDFImpl for OperatorFunction {
             let sides = vec![cast(left, &left_type)?, cast(right, &right_type)?];
             let sides = RecordBatch::try_new(Arc::new(schema), sides)?;
             let (left, right) = (Arc::new(Column::new("left", 0)), Arc::new(Column::new("right", 1)));
-            BinaryExpr::new(left, self.operator, right).evaluate(&sides)?.into_array(rows)
+            BinaryExpr::new(left, self.operator, right).evaluate(&sides)?.into_array(rows).map(normalize_nan)
         })
     }
 }

@@ -13,7 +13,7 @@ use model::error;
 use super::arrays::as_list_array;
 use super::batch_function::BatchFunction;
 use super::scalar::{Call, Cell, RowFunction, oid, text};
-use crate::catalogs::names;
+use crate::catalogs::{acls, names};
 use crate::error::to_datafusion;
 use syntax::pgtype::PgType;
 
@@ -84,10 +84,9 @@ fn acldefault(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
         _ => return Err(to_datafusion(error!(InvalidParameterValue, "unrecognized object type abbreviation: {kind}"))),
     };
     let owner = oid(&args[1])?;
-    let owner = names::user_name_by_oid(call.context()?, owner)
-        .map_or_else(|| owner.to_string(), |name| names::quote_ident(&name));
+    let owner = names::user_name_by_oid(call.context()?, owner).unwrap_or_else(|| owner.to_string());
     let items = [("", all), (owner.as_str(), own)].into_iter().filter(|(_, rights)| !rights.is_empty());
-    Ok(Cell::Texts(items.map(|(to, rights)| format!("{to}={rights}/{owner}")).collect()))
+    Ok(Cell::Texts(items.map(|(to, rights)| acls::format_item(to, rights, &owner)).collect()))
 }
 
 fn acl_fields() -> Fields {
@@ -113,18 +112,17 @@ fn aclexplode(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> R
     let lists = as_list_array(&args[0])?;
     let (mut grantors, mut grantees, mut privileges, mut grantable) = (vec![], vec![], vec![], vec![]);
     let mut lengths = Vec::with_capacity(count);
-    let role = |name: &str| if name.is_empty() { 0 } else { i64::from(names::user_oid(name.trim_matches('"'))) };
+    let role = |name: &str| i64::from(names::user_oid(name));
     for row in 0..count {
         let before = privileges.len();
         let items =
             lists.as_ref().filter(|lists| arrow::array::Array::is_valid(*lists, row)).map(|lists| lists.value(row));
         let items = items.iter().flat_map(|items| items.as_string::<i32>().iter().flatten());
-        for (grantee, rest) in items.filter_map(|item| item.split_once('=')) {
-            let (letters, grantor) = rest.split_once('/').unwrap_or((rest, ""));
+        for (grantee, letters, grantor) in items.filter_map(acls::parse_item) {
             for (letter, name) in PRIVILEGES {
                 let Some(at) = letters.find(letter) else { continue };
-                grantors.push(role(grantor));
-                grantees.push(role(grantee));
+                grantors.push(role(&grantor));
+                grantees.push(role(&grantee));
                 privileges.push(name);
                 grantable.push(letters[at + 1..].starts_with('*'));
             }

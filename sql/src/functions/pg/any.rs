@@ -11,7 +11,6 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, BooleanBuilder, make_
 use arrow::compute::{CastOptions, SortOptions, cast, cast_with_options, filter, is_null, or};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::hash_utils::{RandomState, with_hashes};
-use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
@@ -23,6 +22,7 @@ use model::fast_hash::FastMap;
 use super::arrays::parse_array;
 use super::scalar::{Call, session};
 use super::text::value_to_text;
+use crate::functions::normal_form::normalize_values;
 use crate::memory::query_context::check_cancelled;
 
 /// A hash set of the values of a list.
@@ -225,7 +225,7 @@ impl ScalarUDFImpl for AnyFunction {
             Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
         let [wanted, arrays] = args.args.as_slice() else { return exec_err!("= ANY requires a value and an array") };
         let count = args.number_rows;
-        let wanted = normalize_float_zero(&wanted.to_array(count)?);
+        let wanted = normalize_values(&wanted.to_array(count)?);
         let mut found = BooleanBuilder::with_capacity(count);
         let mut members = None;
         for row in 0..count {
@@ -263,7 +263,7 @@ impl ElementSet {
                 let Some(lists) = super::arrays::as_list_array(arrays)? else {
                     return Ok(Self { texts: None, has_null: false });
                 };
-                let (values, item) = (normalize_float_zero(&lists.value(row)), element_field(arrays));
+                let (values, item) = (normalize_values(&lists.value(row)), element_field(arrays));
                 (0..values.len()).map(|at| value_to_text(call, &values, &item, at)).collect::<Result<_>>()?
             }
         };

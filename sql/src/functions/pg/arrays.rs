@@ -22,6 +22,7 @@ use super::batch_function::BatchFunction;
 use super::scalar::Call;
 use crate::catalogs::relations::field;
 use crate::error::to_datafusion;
+use crate::functions::normal_form::normalize_values;
 pub(crate) use literal::{ArrayLiteral, parse_array};
 pub(super) use mixed_numbers::{ELEMENT_FUNCTIONS, accept_mixed_numbers};
 use syntax::pgtype::PgType;
@@ -93,6 +94,9 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         subscript,
         slice,
         flatten_function(),
+        BatchFunction::udf(COMPARED_ARRAY, compared_array_type, |_, _, _, _| {
+            Err(to_datafusion(model::error!(WrongObjectType, "ANY and ALL require an array on the right side")))
+        }),
         BatchFunction::udf("array_dims", |of| same_type(of).and(text_type(of)), array_dims),
         BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
@@ -120,6 +124,18 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         vector_to_array().as_ref().clone(),
         BatchFunction::udf(values_marker::NAME, values_marker_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
     ]
+}
+
+/// The name of the marker `pg_compared_array(x, array)`, which stands for the literal or parameter of `x < ALL(array)`
+/// until coercion has made that an array of the type of `x`.
+pub(crate) const COMPARED_ARRAY: &str = "pg_compared_array";
+
+fn compared_array_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    match fields {
+        [_, array] if array.data_type().is_nested() => Ok(Arc::clone(array)),
+        [member, _] => Ok(list_field(member.data_type().clone())),
+        _ => plan_err!("{COMPARED_ARRAY} requires a value and an array"),
+    }
 }
 
 fn int4_type(_: &[FieldRef]) -> Result<FieldRef> {
@@ -182,7 +198,8 @@ fn array_remove(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) ->
         return Ok(Arc::clone(&args[0]));
     };
     let unwanted = cast(&args[1], item.data_type())?;
-    let order = make_comparator(lists.values(), &unwanted, SortOptions::default())?;
+    let order =
+        make_comparator(&normalize_values(lists.values()), &normalize_values(&unwanted), SortOptions::default())?;
     let (mut kept, mut lengths) = (Vec::new(), Vec::with_capacity(count));
     for row in 0..count {
         let (offsets, before) = (lists.value_offsets(), kept.len());

@@ -1,6 +1,8 @@
 //! A `coalesce` that accepts arguments whose types do not match yet. A quoted literal takes the type of the other
 //! arguments later, when the plan is coerced.
 
+mod volatile;
+
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
 use datafusion::functions::core::coalesce::CoalesceFunc;
@@ -50,6 +52,9 @@ impl ScalarUDFImpl for Coalesce {
     }
 
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
+        if args.iter().rev().skip(1).any(Expr::is_volatile) {
+            return Ok(ExprSimplifyResult::Simplified(volatile::build_call(args)));
+        }
         self.0.simplify(args, info)
     }
 

@@ -30,7 +30,7 @@ use crate::functions::floats;
 use crate::functions::invoke_on_arrays;
 use syntax::pgvalue::{TimeZone, unit_nanos};
 
-pub(super) const DAY_NS: i64 = 86_400_000_000_000;
+pub(crate) const DAY_NS: i64 = 86_400_000_000_000;
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 /// The meaning of `+`, `-`, `*` or `/` for a given pair of date, time, interval or number operands. Each operation

@@ -6,7 +6,7 @@ use model::connection::CancelScope;
 
 use super::scalar::{Call, Cell, RowFunction, bool, float, int, oid, text};
 use crate::catalogs::describe::quote_literal;
-use crate::catalogs::{names, namespaces, static_rows};
+use crate::catalogs::{names, namespaces, roles, static_rows};
 use crate::error::to_datafusion;
 use crate::settings::SERVER_VERSION;
 use syntax::pgtype::PgType;
@@ -19,7 +19,6 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         server_functions(),
         object_functions(),
         definition_functions(),
-        privilege_functions(),
         quoting_functions(),
         oid_cast_functions(),
     ];
@@ -31,7 +30,8 @@ fn session_functions() -> Vec<RowFunction> {
         RowFunction::new("current_database", "", PgType::NAME, |call, _| Ok(call.context()?.database.clone().into()))
             .aliased_as(&["current_catalog", "database"]),
         RowFunction::new("current_user", "", PgType::NAME, |call, _| Ok(call.context()?.user.clone().into()))
-            .aliased_as(&["session_user", "user", "current_role"]),
+            .aliased_as(&["user", "current_role"]),
+        RowFunction::new("session_user", "", PgType::NAME, |call, _| Ok(call.context()?.session_user.clone().into())),
         RowFunction::new("current_schema", "", PgType::NAME, |call, _| {
             Ok(namespaces::current_schemas(call.context()?, false).into_iter().next().into())
         }),
@@ -68,8 +68,7 @@ fn current_setting(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     }
 }
 
-/// Cancels another session's statement, or terminates that session. A user may signal their own sessions, and a
-/// superuser may signal any.
+/// Cancels another session's statement, or terminates that session.
 fn signal_backend(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cell> {
     let context = call.context()?;
     let Some(observer) = &context.observer else { return Ok(false.into()) };
@@ -239,32 +238,6 @@ fn definition_functions() -> Vec<RowFunction> {
     ]
 }
 
-fn privilege_functions() -> Vec<RowFunction> {
-    // Every user who can connect can read and write. Only managing users and databases requires a privilege.
-    let yes = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Bool(true));
-    vec![
-        RowFunction::new("has_table_privilege", "aa?a", PgType::BOOL, yes).aliased_as(&[
-            "has_schema_privilege",
-            "has_database_privilege",
-            "has_any_column_privilege",
-            "has_function_privilege",
-            "has_sequence_privilege",
-            "has_type_privilege",
-            "has_tablespace_privilege",
-            "has_language_privilege",
-        ]),
-        RowFunction::new("has_column_privilege", "aaa?a", PgType::BOOL, yes),
-        RowFunction::new("pg_has_role", "aa?a", PgType::BOOL, |call, args| {
-            let context = call.context()?;
-            let role = text(&args[args.len() - 2])?;
-            let superuser = context.catalog.users.get(&context.user).is_some_and(|user| user.superuser);
-            let own = role == context.user || role == names::user_oid(&context.user).to_string();
-            Ok((superuser || own).into())
-        }),
-        RowFunction::new("row_security_active", "a", PgType::BOOL, |_, _| Ok(false.into())),
-    ]
-}
-
 /// Joins the text forms of the non-NULL arguments with `separator`.
 fn join_arguments(args: &[Cell], separator: &str) -> String {
     let texts = args.iter().filter_map(|arg| match arg {
@@ -343,8 +316,8 @@ fn oid_cast_functions() -> Vec<RowFunction> {
             to_oid_alias(call, PgType::REGNAMESPACE, &args[0])
         }),
         RowFunction::new("pg_regrole", "o", PgType::OID, |call, args| {
-            let users = &call.context()?.catalog.users;
-            resolve_oid(&args[0], |name| match users.contains_key(name) {
+            let context = call.context()?;
+            resolve_oid(&args[0], |name| match roles::list_roles(context).any(|role| role == name) {
                 true => Ok(names::user_oid(name)),
                 false => Err(model::error!(UndefinedObject, "role \"{name}\" does not exist")),
             })

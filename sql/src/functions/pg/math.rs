@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
 use arrow::compute::kernels::cmp::eq;
 use arrow::compute::{cast, nullif};
-use arrow::datatypes::{DataType, Field, FieldRef, Float32Type, Float64Type, Int64Type, i256};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, i256};
 use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::error::DataFusionError;
@@ -25,7 +25,9 @@ use super::scalar::{Call, Cell, RowFunction, float};
 use crate::error::to_datafusion;
 use crate::functions::floats;
 use crate::functions::invoke_on_arrays;
+use crate::functions::normal_form::normalize_values;
 pub(super) use scale::trim_scale;
+use syntax::literal::normalize_nan;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{self, NumericShape};
 
@@ -81,10 +83,11 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 /// The SQL name of [`float_normalizer`], the function that normalizes -0 and NaN for comparisons.
 pub(crate) const NORMALIZE_FLOAT: &str = "pg_one_zero";
 
-/// Returns the function that normalizes floats for comparison: -0 becomes 0, and every NaN becomes the same NaN.
+/// Returns the function that applies [`normalize_values`], so that -0 becomes 0.
 pub(crate) fn float_normalizer() -> &'static Arc<ScalarUDF> {
-    static FUNCTION: LazyLock<Arc<ScalarUDF>> =
-        LazyLock::new(|| Arc::new(BatchFunction::udf(NORMALIZE_FLOAT, same_type, normalize_floats)));
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        Arc::new(BatchFunction::udf(NORMALIZE_FLOAT, same_type, |_, args, _, _| Ok(normalize_values(&args[0]))))
+    });
     &FUNCTION
 }
 
@@ -118,24 +121,11 @@ pub(crate) fn float_negation() -> &'static Arc<ScalarUDF> {
     &FUNCTION
 }
 
-/// Clears the sign of every NaN, because Arrow treats NaNs with different signs as different.
-pub(crate) fn normalize_nan(array: ArrayRef) -> ArrayRef {
-    match (array.as_primitive_opt::<Float64Type>(), array.as_primitive_opt::<Float32Type>()) {
-        (Some(doubles), _) => Arc::new(doubles.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN } else { x })),
-        (_, Some(reals)) => Arc::new(reals.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN } else { x })),
-        _ => array,
-    }
-}
-
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [of] => Ok(Arc::clone(of)),
         _ => Err(undefined_function(NORMALIZE_FLOAT, fields)),
     }
-}
-
-fn normalize_floats(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
-    Ok(normalize_nan(normalize_float_zero(&args[0])))
 }
 
 /// Returns the result field of `pg_signed(x)`. PostgreSQL has no unsigned integers, so an unsigned `x` gets a signed

@@ -16,7 +16,7 @@ pub(crate) mod datetime_ops;
 mod dialect;
 mod extract;
 mod finalizers;
-mod format;
+pub(crate) mod format;
 mod infinity;
 mod info;
 pub(crate) mod interval_compare;
@@ -30,6 +30,7 @@ pub(crate) mod numeric;
 mod objects;
 mod percentile;
 mod precision;
+mod privileges;
 mod regex_translate;
 mod regexp;
 pub mod scalar;
@@ -51,8 +52,8 @@ pub(crate) mod type_label;
 use std::sync::Arc;
 
 pub(crate) use arrays::{
-    AS_NULLABLE, ArrayLiteral, as_nullable, flatten_function, parse_array, single_element_function, text_function,
-    values_marker, vector_to_array, with_element_type,
+    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, as_nullable, flatten_function, parse_array, single_element_function,
+    text_function, values_marker, vector_to_array, with_element_type,
 };
 pub(crate) use convert::{conversion, is_conversion};
 use datafusion::common::Result;
@@ -90,6 +91,7 @@ fn all() -> Vec<ScalarUDF> {
     let lists = [
         acl::functions(),
         info::functions(),
+        privileges::functions(),
         objects::functions(),
         json::functions(),
         arrays::functions(),

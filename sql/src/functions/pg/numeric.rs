@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Decimal256Array};
+use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, Decimal128Array, Decimal256Array, PrimitiveArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Field, FieldRef, i256};
 use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
@@ -73,7 +73,10 @@ fn shape(data_type: &DataType) -> Result<NumericShape> {
 pub(crate) fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
     let wide = match array.data_type() {
         DataType::Decimal256(..) => Arc::clone(array),
-        DataType::Decimal128(_, scale) => cast(array, &DataType::Decimal256(76, *scale))?,
+        DataType::Decimal128(_, scale) => {
+            let wide: Decimal256Array = array.as_primitive::<Decimal128Type>().unary(i256::from_i128);
+            return Ok(wide.with_data_type(DataType::Decimal256(76, *scale)));
+        }
         _ => cast(array, &DataType::Decimal256(76, 0))?,
     };
     Ok(wide.as_primitive::<Decimal256Type>().clone())
@@ -202,10 +205,10 @@ impl ScalarUDFImpl for NumericOperator {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let to = args.return_type();
+        if let Some(array) = apply_128_bit(self.operator, &args.args, to)? {
+            return Ok(ColumnarValue::Array(array));
+        }
         invoke_on_arrays(&args, |arrays, rows| {
-            if let Some(array) = apply_128_bit(self.operator, arrays, to)? {
-                return Ok(array);
-            }
             let shapes = [shape(arrays[0].data_type())?, shape(arrays[1].data_type())?];
             let (left, right) = (to_unscaled(&arrays[0])?, to_unscaled(&arrays[1])?);
             let shape = shape(to)?;
@@ -221,26 +224,60 @@ impl ScalarUDFImpl for NumericOperator {
     }
 }
 
-/// Computes a sum, difference or product with 128-bit arithmetic, as a fast path for result types of at most 38 digits.
-/// Returns `None` in all other cases.
-fn apply_128_bit(operator: Operator, arrays: &[ArrayRef], to: &DataType) -> Result<Option<ArrayRef>> {
-    let DataType::Decimal128(_, scale) = to else { return Ok(None) };
-    let of = |array: &ArrayRef, scale: i8| -> Result<Decimal128Array> {
-        Ok(cast(array, &DataType::Decimal128(38, scale))?.as_primitive::<Decimal128Type>().clone())
-    };
-    let own = |array: &ArrayRef| match array.data_type() {
-        DataType::Decimal128(_, scale) => *scale,
-        _ => 0,
-    };
-    let result: Decimal128Array = match operator {
-        Operator::Plus | Operator::Minus => {
-            let (left, right) = (of(&arrays[0], *scale)?, of(&arrays[1], *scale)?);
-            let plus = operator == Operator::Plus;
-            arrow::compute::binary(&left, &right, |a, b| if plus { a.wrapping_add(b) } else { a.wrapping_sub(b) })?
+/// Computes a sum, difference or product of 128-bit operands, as a fast path for the cases that can neither overflow nor
+/// round. Returns `None` in all other cases.
+fn apply_128_bit(operator: Operator, operands: &[ColumnarValue], to: &DataType) -> Result<Option<ArrayRef>> {
+    let types = [operands[0].data_type(), operands[1].data_type()];
+    if types.iter().any(|own| matches!(own, DataType::Decimal256(..))) {
+        return Ok(None);
+    }
+    let scales = types.map(|own| if let DataType::Decimal128(_, scale) = own { scale } else { 0 });
+    match (operator, to) {
+        (Operator::Plus, DataType::Decimal128(_, scale)) => {
+            combine::<Decimal128Type>(operands, [*scale; 2], to, i128::wrapping_add)
         }
-        Operator::Multiply => {
-            let (left, right) = (of(&arrays[0], own(&arrays[0]))?, of(&arrays[1], own(&arrays[1]))?);
-            arrow::compute::binary(&left, &right, i128::wrapping_mul)?
+        (Operator::Minus, DataType::Decimal128(_, scale)) => {
+            combine::<Decimal128Type>(operands, [*scale; 2], to, i128::wrapping_sub)
+        }
+        (Operator::Multiply, DataType::Decimal128(..)) => {
+            combine::<Decimal128Type>(operands, scales, to, i128::wrapping_mul)
+        }
+        (Operator::Multiply, DataType::Decimal256(_, scale)) if *scale == scales[0] + scales[1] => {
+            combine::<Decimal256Type>(operands, scales, to, multiply_wide)
+        }
+        _ => Ok(None),
+    }
+}
+
+#[inline]
+fn multiply_wide(left: i128, right: i128) -> i256 {
+    match (i64::try_from(left), i64::try_from(right)) {
+        (Ok(left), Ok(right)) => i256::from_i128(i128::from(left) * i128::from(right)),
+        _ => i256::from_i128(left).wrapping_mul(i256::from_i128(right)),
+    }
+}
+
+/// Applies `operation` to the digits of two operands at the given scales. Returns `None` if there is no array among them,
+/// or a constant NULL.
+fn combine<T: ArrowPrimitiveType>(
+    operands: &[ColumnarValue],
+    scales: [i8; 2],
+    to: &DataType,
+    operation: impl Fn(i128, i128) -> T::Native,
+) -> Result<Option<ArrayRef>> {
+    use ColumnarValue::{Array, Scalar};
+    let [left, right] = [0, 1].map(|side| match operands[side].data_type() {
+        DataType::Decimal128(_, scale) if scale == scales[side] => Ok(operands[side].clone()),
+        _ => operands[side].cast_to(&DataType::Decimal128(38, scales[side]), None),
+    });
+    let digits = |array: ArrayRef| array.as_primitive::<Decimal128Type>().clone();
+    let result: PrimitiveArray<T> = match (left?, right?) {
+        (Array(left), Array(right)) => arrow::compute::binary(&digits(left), &digits(right), operation)?,
+        (Array(left), Scalar(ScalarValue::Decimal128(Some(right), ..))) => {
+            digits(left).unary(|left| operation(left, right))
+        }
+        (Scalar(ScalarValue::Decimal128(Some(left), ..)), Array(right)) => {
+            digits(right).unary(|right| operation(left, right))
         }
         _ => return Ok(None),
     };

@@ -128,9 +128,8 @@ fn table_size(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
 
 fn database_size(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let (context, given) = (call.context()?, text(&args[0])?);
-    let by_oid = || context.catalog.databases.values().find(|of| given.parse() == Ok(names::database_oid(of.id)));
-    let database = context.catalog.database(given).or_else(by_oid);
+    let database = names::find_database(context, given);
     let database =
         database.ok_or_else(|| to_datafusion(error!(InvalidCatalogName, "database \"{given}\" does not exist")))?;
-    Ok(context.fetched.databases.get(&database.id).copied().into())
+    Ok(context.fetched.databases.get(&database).copied().into())
 }

@@ -105,6 +105,20 @@ impl Coercer<'_> {
         })
     }
 
+    /// Resolves the marker around the array of `member < ALL(array)`. It stays if the operand is not an array.
+    pub(super) fn coerce_compared_array(&self, mut marker: ScalarFunction) -> Result<Expr> {
+        let types: Vec<_> = marker.args.iter().map(|arg| self.expr_type(arg)).collect();
+        let [Some(member), Some(array)] = types.as_slice() else { return Ok(Expr::ScalarFunction(marker)) };
+        let element = if member.is_unknown() { PgType::TEXT } else { member.pg };
+        match element.array_type() {
+            _ if list_ndims(&array.arrow) > 0 => Ok(marker.args.swap_remove(1)),
+            Some(pg) if array.is_unknown() => {
+                self.convert(marker.args.swap_remove(1), array, &ExprType { pg, arrow: pg.arrow() })
+            }
+            _ => Ok(Expr::ScalarFunction(marker)),
+        }
+    }
+
     /// Parses a literal in braces as an array of the same type as the other operand, `beside`.
     pub(super) fn parse_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
         let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));

@@ -96,7 +96,12 @@ impl Coercer<'_> {
         let is_nested = |operand: &&Expr| self.arrow_type(operand).is_some_and(|of| of.is_nested());
         let has_literals = operands.iter().any(|operand| operand.as_literal().is_some());
         let fits = |operand: &&Expr| label_of(operand).is_some() || operand.as_literal().is_some_and(is_json_literal);
-        if !operands.iter().all(fits) || has_literals && operands.iter().any(is_nested) {
+        let is_json_array = |operand: &&Expr| {
+            matches!(self.arrow_type(operand), Some(DataType::List(item)) if item.data_type().is_string())
+                && (label_of(operand).is_some() || operand.as_literal().is_some())
+        };
+        let are_comparable = operands.iter().all(fits) && !(has_literals && operands.iter().any(is_nested));
+        if !are_comparable && !operands.iter().all(is_json_array) {
             return Ok(comparison);
         }
         // A string field equals a literal with the same text, even if that text is also valid JSON, such as '10'.

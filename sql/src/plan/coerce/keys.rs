@@ -13,6 +13,7 @@ use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection};
 
 use super::Coercer;
+use super::elements::{needs_normal_form, to_normal_form};
 use super::json::build_ordering_key;
 use super::operators::call;
 use super::padding::{is_padded, unpad};
@@ -36,6 +37,7 @@ impl Coercer<'_> {
         match self.jsonb_label(&expr) {
             Some(label) => build_ordering_key(expr.unalias(), &label),
             None if self.returns_interval(&expr) => call(length_function(), vec![expr]),
+            None if self.needs_normal_form(&expr) => to_normal_form(expr),
             None => self.without_padding(expr),
         }
     }
@@ -111,7 +113,8 @@ impl Coercer<'_> {
             return Ok(None);
         }
         let is_jsonb = of.args.iter().any(|arg| self.expr_type(arg).is_some_and(|of| of.pg == PgType::JSONB));
-        if !is_jsonb && !of.args.iter().any(|arg| self.returns_interval(arg)) {
+        let compares_arrays = of.name() == "nullif" && of.args.iter().any(|arg| self.needs_normal_form(arg));
+        if !is_jsonb && !compares_arrays && !of.args.iter().any(|arg| self.returns_interval(arg)) {
             return Ok(None);
         }
         let args = self.unify_exprs("", of.args.clone())?;
@@ -124,7 +127,7 @@ impl Coercer<'_> {
             }));
         }
         let [one, other] = args.as_slice() else { return Ok(None) };
-        let same = self.coerce_binary(one.clone(), Operator::Eq, other.clone())?;
+        let same = self.compare_elements(self.coerce_binary(one.clone(), Operator::Eq, other.clone())?)?;
         let null = Expr::Literal(ScalarValue::try_from(self.arrow_type(one).unwrap_or(DataType::Null))?, None);
         let when = vec![(Box::new(same), Box::new(null))];
         Ok(Some(Expr::Case(Case { expr: None, when_then_expr: when, else_expr: Some(Box::new(one.clone())) })))
@@ -137,6 +140,7 @@ fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     let value = || group.clone().unalias();
     match TypeLabel::from_field(field).filter(TypeLabel::contains_jsonb) {
         Some(label) => Some(build_ordering_key(value(), &label)),
+        None if needs_normal_form(field.data_type()) => Some(to_normal_form(value())).filter(|key| *key != value()),
         None if is_padded(field) => Some(unpad(value())),
         None => is_interval(field.data_type()).then(|| call(length_function(), vec![value()])),
     }

@@ -32,7 +32,7 @@ const CHUNK_VALUES: usize = 1024;
 impl Coercer<'_> {
     /// Coerces `x IN (…)`, and converts a long list to a set.
     pub(super) fn coerce_in_list(&self, list: InList) -> Result<Expr> {
-        let mut list = match self.unify_list(list)? {
+        let mut list = match self.compare_elements(self.unify_list(list)?)? {
             Expr::InList(list) => list,
             other => return Ok(other),
         };

@@ -11,6 +11,7 @@
 //! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
 //! - Sums and averages of integers divide and round as numerics: [`totals`].
 //! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`].
+//! - Arrays compare by the values of their [`elements`].
 //! - Integer literals are `int4` if they fit, as in PostgreSQL, rather than `int8`.
 //! - With `division = 'double'`, `7 / 2` is 3.5. With `functions = 'tdengine'`, operators accept more operand types:
 //!   [`dialect`].
@@ -24,6 +25,7 @@ mod arrays;
 mod bytea;
 mod casts;
 mod dialect;
+mod elements;
 mod fields;
 mod json;
 mod keys;
@@ -57,7 +59,7 @@ use sqlparser::ast::BinaryOperator;
 use super::runtime::planner_pool::check_planning_cancelled;
 use super::types::ExprType;
 use crate::functions::chain;
-use crate::functions::pg::{AS_NULLABLE, as_nullable, is_conversion};
+use crate::functions::pg::{AS_NULLABLE, COMPARED_ARRAY, as_nullable, is_conversion};
 use crate::tables::PlanContext;
 use syntax::pgtype::{PG_OID, PgType};
 use syntax::pgvalue::timestamp_scalar;
@@ -232,7 +234,7 @@ impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
             let expr = self.normalize_uuid_operands(self.decode_hex_operands(expr)?)?;
-            Ok(match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
+            let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {
                     let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;
                     Transformed::yes(operators::put_column_first(operated))
@@ -276,7 +278,8 @@ impl Coercer<'_> {
                     Transformed::yes(Expr::WindowFunction(call))
                 }
                 other => Transformed::no(other),
-            })
+            };
+            coerced.map_data(|expr| self.compare_elements(expr))
         })
     }
 
@@ -345,6 +348,9 @@ impl Coercer<'_> {
         }
         if matches!(call.name(), "__query_start" | "__query_end") {
             return self.coerce_range_bounds(call);
+        }
+        if call.name() == COMPARED_ARRAY {
+            return self.coerce_compared_array(call);
         }
         if call.name() == "pg_any" {
             return self.coerce_any(call);

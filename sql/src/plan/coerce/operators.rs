@@ -75,7 +75,11 @@ pub(super) fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
 /// Builds the arithmetic `left op right` as a call that reports errors such as overflow. Uses DataFusion's plain
 /// operator if there is no such function for the operand `types`.
 fn checked_binary(left: Expr, op: Operator, right: Expr, types: [&DataType; 2]) -> Expr {
-    match checked(op, types) {
+    // The processor gives a sign to the NaN of `inf - inf` or `inf * 0`. Neither has an ordinary constant.
+    let is_ordinary =
+        |operand: &Expr| matches!(operand, Expr::Literal(ScalarValue::Float64(Some(value)), _) if value.is_normal());
+    let may_create_nan = types[0].is_floating() && !is_ordinary(&left) && !is_ordinary(&right);
+    match checked(op, types).or_else(|| chain::operator_function(op).filter(|_| may_create_nan)) {
         Some(function) => call(function, vec![left, right]),
         None => binary(left, op, right),
     }

@@ -11,14 +11,16 @@ use super::operators::call;
 use crate::functions::pg::{NORMALIZE_FLOAT, float_normalizer};
 
 impl Coercer<'_> {
-    /// Rewrites a float expression so that -0 becomes 0. Other expressions are left unchanged.
+    /// Rewrites a float or an array so that -0 becomes 0. Other expressions are left unchanged.
     pub(super) fn normalize_zero(&self, expr: &mut Expr) {
         match expr {
             Expr::Literal(value, _) if value.data_type().is_floating() => {
                 *value = normalize_float_zero_scalar(value.clone())
             }
             Expr::ScalarFunction(done) if done.name() == NORMALIZE_FLOAT => {}
-            _ if self.is_float(expr) => *expr = call(float_normalizer(), vec![std::mem::take(expr)]),
+            _ if self.is_float(expr) || self.needs_normal_form(expr) => {
+                *expr = call(float_normalizer(), vec![std::mem::take(expr)])
+            }
             _ => {}
         }
     }

@@ -221,6 +221,7 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
         }
         other => other,
     };
+    let node = filter_input_first(node)?;
     let [input] = node.inputs()[..] else { return Err(to_datafusion(unsupported_subquery())) };
     let input = Arc::new(input.clone());
     let mut work = SubqueryJoiner { rows: Arc::clone(&input), input, names };
@@ -255,6 +256,19 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
     }
     let columns = wanted.columns().into_iter().map(Expr::Column).collect();
     Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?)))
+}
+
+/// Moves the simple conditions of a filter into its input, so that its subqueries are computed only for the rows that
+/// satisfy them. These conditions also connect the tables of a FROM list.
+fn filter_input_first(node: LogicalPlan) -> Result<LogicalPlan> {
+    let LogicalPlan::Filter(filter) = &node else { return Ok(node) };
+    let is_simple =
+        |part: &Expr| !part.is_volatile() && !part.contains_outer() && !super::shared_states::has_subquery(part);
+    let (simple, rest): (Vec<_>, Vec<_>) =
+        split_conjunction_owned(filter.predicate.clone()).into_iter().partition(is_simple);
+    let (Some(simple), Some(rest)) = (conjunction(simple), conjunction(rest)) else { return Ok(node) };
+    let input = LogicalPlan::Filter(Filter::try_new(simple, Arc::clone(&filter.input))?);
+    Filter::try_new(rest, Arc::new(input)).map(LogicalPlan::Filter)
 }
 
 /// Builds the new input of a plan node, by joining each of its subqueries to the original input.

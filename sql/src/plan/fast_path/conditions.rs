@@ -6,14 +6,12 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::{Column, ScalarValue};
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
-use sqlparser::ast::{self, BinaryOperator, FunctionArguments, UnaryOperator, Value};
+use sqlparser::ast::{self, BinaryOperator, UnaryOperator, Value};
 
 use super::shape::QueryShape;
 use crate::plan::literal_type::LiteralType;
+use crate::plan::relative_time::offset_from_now;
 use crate::tables::PlanContext;
-use syntax::build::{fold_ident, fold_name_parts};
-use syntax::parser::markers::{Unit, as_duration};
-use syntax::pgvalue::TimeZone;
 
 /// Converts the WHERE conditions of a fast-path query from syntax trees to predicates for the table scan.
 pub(super) struct PredicateBinder<'a> {
@@ -56,32 +54,13 @@ impl PredicateBinder<'_> {
     fn bind_value(&self, column: &Field, expr: &ast::Expr) -> Option<Expr> {
         let value = match (literal_text(expr), column.data_type()) {
             (Some((text, quoted)), _) => LiteralType::for_column(column, quoted)?.parse(&text, self.context)?,
-            (None, DataType::Timestamp(_, zone @ Some(_))) => {
-                ScalarValue::TimestampMicrosecond(Some(self.evaluate_relative_time(expr)?), zone.clone())
-            }
+            (None, DataType::Timestamp(_, zone @ Some(_))) => ScalarValue::TimestampMicrosecond(
+                Some(offset_from_now(expr, self.context)?.checked_add(self.context.now())?),
+                zone.clone(),
+            ),
             _ => return None,
         };
         Some(Expr::Literal(value, None))
-    }
-
-    /// Evaluates `now()`, `now() - 1h` and similar expressions to microseconds since the epoch.
-    fn evaluate_relative_time(&self, expr: &ast::Expr) -> Option<i64> {
-        match expr {
-            ast::Expr::Nested(inner) => self.evaluate_relative_time(inner),
-            ast::Expr::BinaryOp { left, op, right } => {
-                let length = as_duration(right)?;
-                // Outside UTC, a day does not always have 24 hours.
-                let fixed = length.unit < Unit::Day || self.context.timezone == TimeZone::UTC;
-                let nanos = length.unit.nanos().filter(|_| fixed)?.checked_mul(length.count)?;
-                let micros = (nanos % 1000 == 0).then_some(nanos / 1000)?;
-                match op {
-                    BinaryOperator::Minus => self.evaluate_relative_time(left)?.checked_sub(micros),
-                    BinaryOperator::Plus => self.evaluate_relative_time(left)?.checked_add(micros),
-                    _ => None,
-                }
-            }
-            _ => is_now(expr).then(|| self.context.now()),
-        }
     }
 }
 
@@ -117,19 +96,5 @@ fn literal_text(expr: &ast::Expr) -> Option<(Cow<'_, str>, bool)> {
             _ => None,
         },
         _ => None,
-    }
-}
-
-/// Returns whether `expr` is `now()` or TDengine's `now`.
-fn is_now(expr: &ast::Expr) -> bool {
-    match expr {
-        ast::Expr::Identifier(ident) => ident.quote_style.is_none() && fold_ident(ident) == "now",
-        ast::Expr::Function(function) => {
-            let bare = function.filter.is_none() && function.over.is_none() && function.within_group.is_empty();
-            let none = matches!(&function.args, FunctionArguments::List(list)
-                if list.args.is_empty() && list.clauses.is_empty() && list.duplicate_treatment.is_none());
-            bare && none && fold_name_parts(&function.name) == ["now"]
-        }
-        _ => false,
     }
 }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use model::access::BACKUP;
 use model::backup::{BackupCommand, BackupOptions, RestoreCommand, ViewRewriter};
 use model::plane::{Command, Reply};
 use model::schedule::ScheduleChange;
 use model::{Precision, Result, error};
 
 use crate::session::{Session, resolve};
-use syntax::statement::{BackupSchedule, DatabaseOption, TimeBound};
+use syntax::statement::{BackupSchedule, DatabaseOption, Show, Statement, TimeBound};
 
 /// Returns the WAL_ARCHIVE URL and the ARCHIVE_INTERVAL in seconds from a statement's options. If an option is
 /// repeated, its last value counts.
@@ -18,6 +19,31 @@ pub(in crate::session) fn archive_options(given: &[DatabaseOption]) -> (Option<S
         DatabaseOption::ArchiveInterval(seconds) => (url, Some(*seconds)),
         _ => (url, interval),
     })
+}
+
+/// Checks BACKUP, SHOW BACKUPS or SHOW WAL ARCHIVE for a user who is not a superuser.
+pub(in crate::session) fn check_backup_role(session: &Session, statement: &Statement) -> Result<()> {
+    let refuse =
+        |action: &str, hint: &str| Err(error!(InsufficientPrivilege, "permission denied to {action}").with_hint(hint));
+    if !session.plane().catalog().principal(&session.current_user()).is_member_of(BACKUP) {
+        return refuse("manage backups", "A superuser can grant the role marigraph_backup");
+    }
+    let url = match statement {
+        Statement::BackUp { options, new_store, .. } if options.plain_users || *new_store => {
+            return refuse("use the backup options USERS and NEW_STORE", "Run the statement as a superuser");
+        }
+        Statement::BackUp { options: BackupOptions { url, .. }, .. } | Statement::Show(Show::Backups(url)) => url,
+        _ => return Ok(()),
+    };
+    if !session.engine.backup_urls.get().into_iter().flatten().any(|allowed| is_within(url, allowed)) {
+        return refuse("use this object store", "Use a URL at or below one in the server setting backup_urls");
+    }
+    Ok(())
+}
+
+fn is_within(url: &str, allowed: &str) -> bool {
+    let below = url.strip_prefix(allowed).and_then(|rest| rest.strip_prefix('/'));
+    url == allowed || below.is_some_and(|rest| rest.split('/').all(|part| part != ".."))
 }
 
 impl Session {

@@ -17,8 +17,9 @@ pub(in crate::session) fn apply_at_login(
 ) -> Result<()> {
     let of_database = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
     for values in of_database.map(|own| &own.settings).into_iter().chain(catalog.presets.users.get(&login.user)) {
-        // Skip settings that only another server version understands, so that they cannot prevent logins.
-        let known = |(name, value): &(&String, &String)| Settings::default().set_at_startup(name, value).is_ok();
+        // Skip revoked roles and the settings of other server versions, so that they cannot prevent logins.
+        let before = settings.clone();
+        let known = |(name, value): &(&String, &String)| before.clone().set_at_startup(name, value).is_ok();
         settings.apply_startup_values(values.iter().filter(known))?;
     }
     settings.apply_startup_values(login.parameters.iter().map(|(name, value)| (name, value)))
@@ -40,7 +41,7 @@ impl Session {
         values: Option<Vec<String>>,
     ) -> Result<String> {
         let tag = command_tag(owner.as_ref());
-        let owner = owner.unwrap_or_else(|| PresetOwner::User(self.login.user.clone()));
+        let owner = owner.unwrap_or_else(|| PresetOwner::User(self.current_user()));
         let change = match (name, values) {
             (Some(name), Some(values)) => {
                 PresetChange::Set(owner, name.clone(), Settings::validate_default(&name, &values)?)

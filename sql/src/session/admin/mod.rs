@@ -4,6 +4,8 @@ pub(super) mod backup;
 mod cluster;
 mod compact;
 pub(super) mod default_settings;
+pub(super) mod grants;
+mod passwords;
 pub(super) mod remote_wal;
 pub(super) mod replication;
 mod users;

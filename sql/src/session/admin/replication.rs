@@ -11,7 +11,6 @@ use model::{Error, Result, fail};
 use crate::session::execute::text_columns;
 use crate::session::{Parameter, Rows, Session};
 use syntax::pgtype::{OutputColumn, PgType};
-use syntax::statement::Statement;
 
 /// Returns the command tag of a replication statement.
 pub(in crate::session) const fn command_tag(order: &ReplicationCommand) -> &'static str {
@@ -39,11 +38,12 @@ impl Session {
     /// Runs SUBSCRIBE, by which another cluster sends replication requests to this one. The encoded request is the only
     /// parameter, and the response is returned as one bytea value.
     pub(in crate::session) async fn subscribe(&self, parameters: &[Parameter]) -> Result<Rows> {
-        self.check_privilege(&Statement::Subscribe)?;
         let [Parameter { value: Some(question), binary: true }] = parameters else {
             fail!(InvalidParameterValue, "SUBSCRIBE requires one bytea parameter in binary format");
         };
-        let answer: ArrayRef = match self.plane().admin(Command::Subscribe(question.to_vec())).await? {
+        let is_superuser = self.plane().catalog().principal(&self.current_user()).is_superuser();
+        let command = Command::Subscribe { request: question.to_vec(), is_superuser };
+        let answer: ArrayRef = match self.plane().admin(command).await? {
             Reply::Subscribed(answer) => Arc::new(BinaryArray::from_vec(vec![&answer])),
             other => fail!(InternalError, "unexpected reply to SUBSCRIBE: {other:?}"),
         };

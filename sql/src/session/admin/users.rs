@@ -1,11 +1,16 @@
 //! CREATE, ALTER and DROP USER.
 
+use model::access::{AccessChange, BUILT_IN_ROLES};
 use model::catalog::{CatalogChange, User};
 use model::user::UserFields;
-use model::{Result, error, fail, feature_level};
+use model::{Catalog, DataPlane, Result, error, fail, feature_level};
 
+use super::grants;
 use crate::session::Session;
 use syntax::statement::UserOptions;
+
+/// The most users and roles in a cluster that enforces privileges.
+const USERS_MAX: usize = 10_000;
 
 impl Session {
     /// Runs CREATE USER.
@@ -20,6 +25,12 @@ impl Session {
             self.notice("42710", format!("role \"{name}\" already exists, skipping"));
             return Ok("CREATE ROLE".to_owned());
         }
+        check_new_user(&catalog, name)?;
+        let mut memberships = Vec::new();
+        for role in grants::resolve_roles(self, &options.in_roles)? {
+            grants::check_supported(&catalog)?;
+            memberships.push(AccessChange::Membership { grants: true, role, member: name.to_owned() });
+        }
         let fresh = User {
             name: name.to_owned(),
             password: None,
@@ -29,8 +40,16 @@ impl Session {
             createdb: false,
             created_ms: 0,
         };
-        let user = self.user_fields(options)?.apply_to(fresh);
-        self.engine.plane.change_catalog(CatalogChange::PutUser { user, create: true }).await?;
+        let user = self.user_fields(&catalog, options)?.apply_to(fresh);
+        if memberships.is_empty() {
+            self.engine.plane.change_catalog(CatalogChange::PutUser { user, create: true }).await?;
+        } else {
+            create_member(&*self.engine.plane, user, memberships).await?;
+        }
+        if options.enabled != Some(false) && self.engine.plane.catalog().principal(name).has_default_access() {
+            let rule = "it can read and change all data until its first GRANT or REVOKE";
+            self.notice("00000", format!("user \"{name}\" has default access: {rule}"));
+        }
         Ok("CREATE ROLE".to_owned())
     }
 
@@ -40,7 +59,7 @@ impl Session {
         // The session's own user may have been dropped or disabled in the metadata that have just arrived.
         self.role(&catalog)?;
         let user = catalog.users.get(name).ok_or_else(|| error!(UndefinedObject, "role \"{name}\" does not exist"))?;
-        let fields = self.user_fields(options)?;
+        let fields = self.user_fields(&catalog, options)?;
         let change = if catalog.level >= feature_level::ALTER_USER {
             CatalogChange::AlterUser { name: name.to_owned(), created_ms: user.created_ms, fields }
         } else {
@@ -57,7 +76,7 @@ impl Session {
             self.notice("00000", format!("role \"{name}\" does not exist, skipping"));
             return Ok("DROP ROLE".to_owned());
         }
-        if name == self.login.user {
+        if name == self.login.user || name == self.current_user() {
             fail!(ObjectInUse, "current user cannot be dropped");
         }
         self.engine.plane.change_catalog(CatalogChange::DropUser { name: name.to_owned() }).await?;
@@ -65,47 +84,35 @@ impl Session {
     }
 
     /// Converts a statement's options into user fields, validating and hashing the password.
-    fn user_fields(&mut self, options: &UserOptions) -> Result<UserFields> {
-        let password = match &options.password {
-            None => None,
-            Some(None) => Some(None),
-            Some(Some(password)) if password.is_empty() && !options.pass => {
-                self.notice("00000", "empty string is not a valid password, clearing password".to_owned());
-                Some(None)
-            }
-            Some(Some(password)) => {
-                check_password(password, options.pass)?;
-                Some(Some((self.engine.scram)(password)?))
-            }
-        };
+    fn user_fields(&mut self, catalog: &Catalog, options: &UserOptions) -> Result<UserFields> {
+        let password = self.new_password(catalog, options)?;
         let UserOptions { superuser, enabled, sysinfo, createdb, .. } = *options;
         Ok(UserFields { password, superuser, enabled, sysinfo, createdb })
     }
 }
 
-/// Validates a new password. TDengine's length and complexity rules apply only if it was given with the keyword PASS
-/// (`pass`) rather than PASSWORD. Unlike in PostgreSQL, a password that the client has already hashed is rejected.
-fn check_password(password: &str, pass: bool) -> Result<()> {
-    let md5 = |hash: &str| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if password.starts_with("SCRAM-SHA-256$") || password.strip_prefix("md5").is_some_and(md5) {
-        return Err(error!(FeatureNotSupported, "pre-hashed passwords are not supported")
-            .with_hint("Send the password itself: ALTER USER … PASSWORD '…'."));
+/// Creates a user with memberships. It cannot log in before it has them, because it would have default access.
+async fn create_member(plane: &dyn DataPlane, user: User, memberships: Vec<AccessChange>) -> Result<()> {
+    plane
+        .change_catalog(CatalogChange::PutUser { user: User { enabled: false, ..user.clone() }, create: true })
+        .await?;
+    if let Err(error) = plane.change_catalog(CatalogChange::Access(memberships)).await {
+        plane.change_catalog(CatalogChange::DropUser { name: user.name }).await?;
+        return Err(error);
     }
-    if !pass {
+    plane.change_catalog(CatalogChange::PutUser { user, create: false }).await.map(drop)
+}
+
+/// Checks the name and the number of users, if privileges are enforced. Earlier releases limited neither.
+fn check_new_user(catalog: &Catalog, name: &str) -> Result<()> {
+    if !catalog.access.enforced {
         return Ok(());
     }
-    if !(8..=255).contains(&password.chars().count()) {
-        return Err(error!(InvalidParameterValue, "password must be 8 to 255 characters long")
-            .with_hint("To set a password of any length, write PASSWORD '…' instead of PASS '…'."));
+    if name.starts_with("pg_") || BUILT_IN_ROLES.contains(&name) || ["public", "none"].contains(&name) {
+        fail!(ReservedName, "role name \"{name}\" is reserved");
     }
-    let classes: [fn(char) -> bool; 4] =
-        [|c| c.is_uppercase(), |c| c.is_lowercase(), |c| c.is_numeric(), |c| !c.is_alphanumeric()];
-    if classes.iter().filter(|class| password.chars().any(**class)).count() < 3 {
-        return Err(error!(
-            InvalidParameterValue,
-            "password must contain at least three of: upper case, lower case, digits, other characters"
-        )
-        .with_hint("To set a simpler password, write PASSWORD '…' instead of PASS '…'."));
+    if catalog.users.len() >= USERS_MAX {
+        fail!(ProgramLimitExceeded, "a cluster can have at most {USERS_MAX} users and roles");
     }
     Ok(())
 }

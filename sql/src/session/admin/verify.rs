@@ -9,7 +9,6 @@ use model::{Result, fail};
 use crate::session::execute::{text_columns, text_rows};
 use crate::session::{Rows, Session};
 use syntax::pgtype::OutputColumn;
-use syntax::statement::Statement;
 
 const COLUMNS: [&str; 4] = ["db_name", "table_name", "status", "detail"];
 
@@ -21,7 +20,6 @@ pub(in crate::session) fn columns() -> Arc<[OutputColumn]> {
 impl Session {
     /// Runs VERIFY REPLICA and returns one row for each finding.
     pub(in crate::session) async fn verify_replica(&self, request: Verification) -> Result<Rows> {
-        self.check_privilege(&Statement::VerifyReplica(request.clone().into()))?;
         let findings = match self.plane().admin(Command::VerifyReplica(request)).await? {
             Reply::Findings(findings) => findings,
             other => fail!(InternalError, "unexpected reply to VERIFY REPLICA: {other:?}"),

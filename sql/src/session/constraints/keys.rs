@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::Hasher;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, RecordBatch};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch};
 use datafusion::arrow::datatypes::{DataType as Arrow, TimeUnit};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::ScalarValue;
@@ -23,6 +23,7 @@ use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::session::dml::coerce::value_at;
 use syntax::build;
+use syntax::literal::to_query_array;
 use syntax::parser::parse_expression;
 
 /// The most memory that a [`KeySet`] spends on the keys themselves. With more, the table is scanned.
@@ -111,11 +112,9 @@ impl KeyConstraint {
         for key in &self.index.keys {
             let position = if let IndexKey::Column(id) = key { Some(self.table.position(*id)?) } else { None };
             let values = position.map_or_else(|| computed.remove(0), |position| Arc::clone(rows.column(position)));
-            hash_column(
-                &values,
-                position.map(|position| self.table.relation.columns[position].data_type),
-                &mut hashers,
-            )?;
+            let stored_as = position.map(|position| self.table.relation.columns[position].data_type);
+            let decoded = stored_as.map(|stored| to_query_array(&values, &stored.query_arrow(self.table.precision())));
+            hash_column(decoded.transpose()?.as_ref().unwrap_or(&values), stored_as, &mut hashers)?;
             arrays.push(values);
         }
         computed.iter().for_each(|is_indexed| exclude_nulls(is_indexed, &mut hashers));
@@ -131,6 +130,9 @@ fn exclude_nulls(values: &ArrayRef, hashers: &mut [Option<SipHasher13>]) {
 /// Adds a value to each hash. Equal values get the same bytes, even in columns of different widths or scales.
 fn hash_column(values: &ArrayRef, stored_as: Option<DataType>, hashers: &mut [Option<SipHasher13>]) -> Result<()> {
     exclude_nulls(values, hashers);
+    if let Some(lists) = values.as_list_opt() {
+        return hash_arrays(lists, stored_as, hashers);
+    }
     let scale = match values.data_type() {
         Arrow::Decimal128(_, scale) => *scale,
         Arrow::Timestamp(TimeUnit::Millisecond, _) => 3,
@@ -152,6 +154,20 @@ fn hash_column(values: &ArrayRef, stored_as: Option<DataType>, hashers: &mut [Op
             }
             Ok(Value::Text(text)) => hash_bytes(hasher, text.as_bytes()),
             _ => hash_bytes(hasher, array_value_to_string(values, row).map_err(Error::internal)?.as_bytes()),
+        }
+    }
+    Ok(())
+}
+
+/// Adds an array to each hash, as its length and the hashes of its elements.
+fn hash_arrays(lists: &ListArray, stored_as: Option<DataType>, hashers: &mut [Option<SipHasher13>]) -> Result<()> {
+    let element_type = if let Some(DataType::Array(element)) = stored_as { Some(element.data_type()) } else { None };
+    for (elements, hasher) in lists.iter().zip(hashers).filter_map(|(elements, hasher)| elements.zip(hasher.as_mut())) {
+        let mut parts = vec![Some(SipHasher13::new()); elements.len()];
+        hash_column(&elements, element_type, &mut parts)?;
+        hasher.write(&(parts.len() as u64).to_le_bytes());
+        for part in parts {
+            hasher.write(&part.map_or([0; 16], |part| part.finish128().as_bytes()));
         }
     }
     Ok(())

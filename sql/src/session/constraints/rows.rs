@@ -164,7 +164,7 @@ impl PlainTable {
         let failures = checks.iter().map(|check| is_false(&check.expression)).collect::<Result<_>>()?;
         for (fails, check) in self.evaluate(session, failures, rows).await?.iter().zip(checks) {
             if let Some(row) = fails.as_boolean().values().set_indices().next() {
-                return Err(check_violation(self, &check.name, rows, row));
+                return Err(session.authorizer().hide_values(self, check_violation(self, &check.name, rows, row)));
             }
         }
         Ok(())

@@ -224,7 +224,11 @@ impl KeyTracker {
         let Some(constraint) = KeyConstraint::find(&catalog, id) else { return Ok(()) };
         if constraint.index.unique {
             let duplicates = self.select_keys(session, &constraint, &keys, |rows| rows > 1).await?;
-            return if duplicates.is_empty() { Ok(()) } else { Err(duplicate_key(&constraint, &duplicates)) };
+            return if duplicates.is_empty() {
+                Ok(())
+            } else {
+                Err(session.authorizer().hide_values(&constraint.table, duplicate_key(&constraint, &duplicates)))
+            };
         }
         let Some(parent) = constraint.parent(&catalog) else { return Ok(()) };
         if kind == CheckKind::AddedChild {
@@ -243,8 +247,12 @@ impl KeyTracker {
         }
         match keys {
             orphans if orphans.is_empty() => Ok(()),
-            orphans if kind == CheckKind::AddedChild => Err(missing_parent(&constraint, &parent, &orphans)),
-            orphans => Err(remaining_child(&constraint, &parent, &orphans)),
+            orphans if kind == CheckKind::AddedChild => {
+                Err(session.authorizer().hide_values(&constraint.table, missing_parent(&constraint, &parent, &orphans)))
+            }
+            orphans => {
+                Err(session.authorizer().hide_values(&parent.table, remaining_child(&constraint, &parent, &orphans)))
+            }
         }
     }
 

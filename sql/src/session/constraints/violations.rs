@@ -6,12 +6,14 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::common::ScalarValue;
 use model::error::Subject;
 use model::property::IndexKey;
+use model::schema::Column;
 use model::{Error, error};
 
 use super::keys::{KeyConstraint, KeySet};
 use super::rows::row_values;
 use crate::catalogs::names::quote_ident;
 use crate::locks::PlainTable;
+use syntax::literal::to_query_array;
 use syntax::pgvalue::scalar_text;
 
 /// The most characters of one value that an error shows.
@@ -19,8 +21,9 @@ const VALUE_CHARS_MAX: usize = 256;
 
 pub(super) fn check_violation(table: &PlainTable, name: &str, rows: &RecordBatch, row: usize) -> Error {
     let values: Vec<_> = row_values(rows).iter().flat_map(|array| ScalarValue::try_from_array(array, row)).collect();
+    let values = format_values(table, &values, table.relation.columns.iter().map(Some));
     error!(CheckViolation, "new row for relation \"{}\" violates check constraint \"{name}\"", table_name(table))
-        .with_detail(format!("Failing row contains ({}).", format_values(&values)))
+        .with_detail(format!("Failing row contains ({values})."))
         .with_subject(subject(table, name))
 }
 
@@ -67,14 +70,30 @@ fn format_key(constraint: &KeyConstraint, keys: &KeySet) -> String {
         IndexKey::Expression(text) => Some(text.clone()),
     };
     let names: Vec<String> = constraint.index.keys.iter().filter_map(name).collect();
-    let values = keys.values.values().next().map(|key| format!("=({})", format_values(key)));
+    let columns = constraint.index.keys.iter().map(|key| match key {
+        IndexKey::Column(id) => constraint.table.relation.column_by_id(*id),
+        IndexKey::Expression(_) => None,
+    });
+    let values =
+        keys.values.values().next().map(|key| format!("=({})", format_values(&constraint.table, key, columns)));
     format!("Key ({}){}", names.join(", "), values.unwrap_or_default())
 }
 
-fn format_values(values: &[ScalarValue]) -> String {
-    let format = |value| {
+/// Formats values, of which those with a column are in its stored form.
+fn format_values<'a>(
+    table: &PlainTable,
+    values: &[ScalarValue],
+    columns: impl Iterator<Item = Option<&'a Column>>,
+) -> String {
+    let decode = |value: &ScalarValue, column: Option<&Column>| {
+        let decoded = to_query_array(&value.to_array().ok()?, &column?.data_type.query_arrow(table.precision()));
+        ScalarValue::try_from_array(&decoded.ok()?, 0).ok()
+    };
+    let format = |(value, column)| {
+        let decoded = decode(value, column);
+        let value = decoded.as_ref().unwrap_or(value);
         let text = scalar_text(value, &Arc::default()).ok().flatten().unwrap_or_else(|| "null".to_owned());
         text.char_indices().nth(VALUE_CHARS_MAX).map(|(end, _)| format!("{}...", &text[..end])).unwrap_or(text)
     };
-    values.iter().map(format).collect::<Vec<_>>().join(", ")
+    values.iter().zip(columns).map(format).collect::<Vec<_>>().join(", ")
 }

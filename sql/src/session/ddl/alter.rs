@@ -10,7 +10,9 @@ use model::{Result, error, fail};
 use super::plain::expressions::uses_column;
 use super::plain::{TableEditor, check_editable};
 use super::{tags, undefined_column};
+use crate::access::Need;
 use crate::session::Session;
+use crate::session::objects::view_updates::ViewUpdates;
 use crate::session::resolve::{self, ResolvedObject, TableOrView};
 use syntax::statement::{AlterTable, TableName, Using};
 
@@ -27,8 +29,10 @@ impl Session {
         if !stable && Box::pin(crate::session::objects::alter_as_table(self, table, &changes)).await? {
             return Ok(tag.to_owned());
         }
-        let found =
-            resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table)).await?.pop().flatten();
+        let found = resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table), Need::Alter)
+            .await?
+            .pop()
+            .flatten();
         let Some(found) = found else {
             if if_exists {
                 self.notice("00000", format!("relation \"{}\" does not exist, skipping", table.name));
@@ -50,13 +54,14 @@ impl Session {
         for change in changes {
             loop {
                 // Resolve the table again, so that each change sees the result of the previous one.
-                let found = resolve::table(self.plane(), &self.name_scope(), table).await.unwrap_or(found.clone());
+                let found =
+                    resolve::table(self.plane(), &self.name_scope(), table, Need::Alter).await.unwrap_or(found.clone());
                 // Several collectors may add the same column at once.
                 let retries = matches!(change, AlterTable::AddColumn { if_not_exists: true, .. });
                 match self.alter_one(&found, table, change.clone(), stable).await {
                     Err(error) if retries && error.state() == model::SqlState::SerializationFailure => {
                         self.plane().refresh().await?;
-                        resolve::table(self.plane(), &self.name_scope(), table).await?;
+                        resolve::table(self.plane(), &self.name_scope(), table, Need::Alter).await?;
                     }
                     done => break done?,
                 }
@@ -85,10 +90,12 @@ impl Session {
         if let AlterTable::Expiry(expiry) = change {
             return self.set_lifetime(&found.database, relation.suid, relation.kind, expiry).await;
         }
+        let cascaded = list_cascaded_columns(std::slice::from_ref(&change));
         let Some(change) = self.relation_change(&relation, change)? else { return Ok(()) };
+        let views = ViewUpdates::prepare_change(self, &found.database, &relation, &change, &cascaded).await?;
         let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
         self.engine.plane.change_catalog(change).await?;
-        Ok(())
+        Box::pin(views.finish(self, &found.database, false)).await
     }
 
     async fn alter_child(
@@ -204,6 +211,15 @@ impl Session {
         }
         skips
     }
+}
+
+/// Returns the names of the columns that `actions` drop with CASCADE.
+pub(super) fn list_cascaded_columns(actions: &[AlterTable]) -> Vec<String> {
+    let names = actions.iter().filter_map(|action| match action {
+        AlterTable::DropColumn(name, options) if options.cascade => Some(name.clone()),
+        _ => None,
+    });
+    names.collect()
 }
 
 /// Returns whether only a [`TableEditor`] can run this action on `table`.

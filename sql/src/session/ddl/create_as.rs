@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
+use model::access::Privileges;
 use model::catalog::CatalogChange;
 use model::property::Property;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::types::{ElementType, IntervalFields};
 use model::{ColumnId, DataType, Result, error};
 
+use crate::access::Need;
 use crate::session::dml::bulk_write::group_by_database;
 use crate::session::dml::insert::InsertTables;
 use crate::session::objects;
@@ -23,9 +25,10 @@ impl Session {
     pub(in crate::session) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
         let CreateTableAs { mut create, names, query, no_data: empty } = of;
         let done = "CREATE TABLE AS".to_owned();
-        let is_temporary = create.table.qualifier == [model::namespace::TEMPORARY_ALIAS];
-        if is_temporary && !objects::is_supported(self, &*resolve::database(self.plane(), &self.database).await?) {
-            create.table.qualifier.clear();
+        if create.table.is_temporary()
+            && !objects::is_supported(self, &*resolve::database(self.plane(), &self.database).await?)
+        {
+            create.table.qualifier.pop();
             self.warn("01000", "TEMPORARY is ignored until all dnodes are upgraded: drop the table when you are done");
         }
         objects::place_table(self, &mut create).await?;
@@ -56,7 +59,7 @@ impl Session {
         let mut whole = self.stage_query(&target, &coming, &query, Vec::new(), &[]).await?;
         let count = whole.rows();
         self.create_table_in(create, series).await?;
-        let found = resolve::table(self.plane(), &self.name_scope(), &table).await?;
+        let found = resolve::table(self.plane(), &self.name_scope(), &table, Need::Any(Privileges::INSERT)).await?;
         let relation = found.relation()?;
         whole.assign_relation(relation.suid, relation.version)?;
         if self.has_created(relation.suid) {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use model::access::AccessChange;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
 use model::lock::{LockHolder, LockScope, WriteGuard};
 use model::plane::{Command, Reply};
@@ -17,6 +18,8 @@ use model::schema::{Relation, Table};
 use model::write::{Outcome, WriteBatch};
 use model::{Catalog, DataPlane, DatabaseId, Error, Result, Suid, VgroupId, error, fail};
 use parking_lot::Mutex;
+
+use super::pending_access::PendingAccess;
 
 /// The distance between the next id of the catalog and the provisional ids of uncommitted views.
 const PROVISIONAL_SUID_GAP: u32 = 1 << 18;
@@ -40,6 +43,7 @@ struct DdlStep {
 #[derive(Default)]
 struct OverlayState {
     steps: Vec<DdlStep>,
+    access: PendingAccess,
     /// The hidden tables that the transaction has created, including those undone by ROLLBACK TO.
     hidden: BTreeMap<Suid, DatabaseId>,
     /// The provisional ids of the views that the transaction has created.
@@ -74,6 +78,13 @@ impl OverlayState {
         duplicate
     }
 
+    /// Returns the stored catalog with the uncommitted definitions, but without the uncommitted privileges.
+    fn apply_definitions(&self, stored: &Catalog) -> Catalog {
+        let mut overlaid = stored.clone();
+        overlaid.databases.values_mut().for_each(|database| drop(self.apply(database)));
+        overlaid
+    }
+
     fn check_names(&self, stored: &Catalog) -> Result<()> {
         match stored.databases.values().find_map(|database| self.apply(&mut Arc::clone(database))) {
             Some(name) => fail!(DuplicateTable, "relation \"{name}\" already exists"),
@@ -98,7 +109,8 @@ impl SchemaOverlay {
 
     /// Returns the number of uncommitted changes.
     pub(super) fn step_count(&self) -> usize {
-        self.state.lock().steps.len()
+        let state = self.state.lock();
+        state.steps.len() + state.access.step_count()
     }
 
     /// Returns whether the transaction has created this table, so that no other session can use it.
@@ -112,18 +124,22 @@ impl SchemaOverlay {
         database: DatabaseId,
         mut edit: RelationEdit,
         savepoints: usize,
+        creator: &str,
     ) -> Result<CatalogOutcome> {
         let mut first = None;
         for relation in edit.relations.iter_mut().filter(|relation| relation.suid == Suid::NEW) {
-            self.create_hidden(database, relation).await?;
+            self.create_hidden(database, relation, creator).await?;
             first.get_or_insert(relation.suid);
         }
+        let before = self.catalog();
         let (stored, mut state) = (self.plane.catalog(), self.state.lock());
         for view in edit.views.iter_mut().filter(|view| view.suid == Suid::NEW) {
             view.suid =
                 state.new_views.last().map_or(Suid(stored.next.suid.0 + PROVISIONAL_SUID_GAP), |last| last.next());
             state.new_views.insert(view.suid);
         }
+        state.access.adopt_new_objects(&before, database, &edit, creator, savepoints);
+        state.access.trace_replaced_views(&stored, database, &edit);
         let relations = edit.relations.into_iter().map(|new| (new.suid, Definition::Relation(Arc::new(new))));
         let views = edit.views.into_iter().map(|new| (new.suid, Definition::View(Arc::new(new))));
         let all = relations.chain(views).chain(edit.dropped.into_iter().map(|suid| (suid, Definition::Dropped)));
@@ -133,15 +149,23 @@ impl SchemaOverlay {
         Ok(first.map_or(CatalogOutcome::Done, CatalogOutcome::Relation))
     }
 
+    /// Adds changes of privileges to the uncommitted changes, if they are valid.
+    pub(super) fn stage_access(&self, changes: Vec<AccessChange>, savepoints: usize) -> Result<()> {
+        Catalog::clone(&self.catalog()).change_access(&changes)?;
+        let mut state = self.state.lock();
+        state.access.push_changes(changes, savepoints);
+        state.cached = None;
+        Ok(())
+    }
+
     /// Enters a hidden copy of a new relation into the stored catalog, and gives `relation` its id.
-    async fn create_hidden(&self, database: DatabaseId, relation: &mut Relation) -> Result<()> {
+    async fn create_hidden(&self, database: DatabaseId, relation: &mut Relation, creator: &str) -> Result<()> {
         let now_us = crate::session::wall_clock_us();
         let mut hidden = Relation { name: format!(".{now_us:x}.{}", relation.name), ..relation.clone() };
         hidden.properties.extend([Property::Hidden, Property::Owner(self.owner)]);
         let edit = RelationEdit { relations: vec![hidden], ..RelationEdit::default() };
-        let CatalogOutcome::Relation(suid) =
-            self.plane.change_catalog(CatalogChange::PutRelations { database, edit }).await?
-        else {
+        let change = CatalogChange::PutRelations { database, edit }.with_creator(creator, &self.plane.catalog());
+        let CatalogOutcome::Relation(suid) = self.plane.change_catalog(change).await? else {
             return Err(Error::internal("CREATE TABLE did not return a relation"));
         };
         self.state.lock().hidden.insert(suid, database);
@@ -165,12 +189,15 @@ impl SchemaOverlay {
     pub(in crate::session) fn roll_back_to(&self, savepoints: usize) {
         let mut state = self.state.lock();
         state.steps.retain(|step| step.savepoints < savepoints);
+        state.access.roll_back_to(savepoints);
         state.cached = None;
     }
 
     /// Records that RELEASE has left only `savepoints` savepoints open.
     pub(in crate::session) fn release_to(&self, savepoints: usize) {
-        self.state.lock().steps.iter_mut().for_each(|step| step.savepoints = step.savepoints.min(savepoints));
+        let mut state = self.state.lock();
+        state.access.release_to(savepoints);
+        state.steps.iter_mut().for_each(|step| step.savepoints = step.savepoints.min(savepoints));
     }
 
     /// Returns the edits that commit the changes. Fails if they conflict with the DDL of another session.
@@ -178,6 +205,7 @@ impl SchemaOverlay {
         let stored = self.plane.refresh().await?;
         let state = self.state.lock();
         state.check_names(&stored)?;
+        state.access.apply(&mut state.apply_definitions(&stored))?;
         let mut edits = BTreeMap::new();
         for database in stored.databases.values() {
             let (mut latest, mut edit) = (state.latest(database.id), RelationEdit::default());
@@ -191,7 +219,11 @@ impl SchemaOverlay {
                         find_unchanged(&stored, new)?;
                         edit.relations.push(Relation::clone(new));
                     }
-                    Definition::View(new) => edit.views.push(View { suid, ..View::clone(new) }),
+                    Definition::View(new) => {
+                        let replaced = state.access.find_replaced_view(&stored, database.id, new)?;
+                        edit.replaced_views.extend(replaced.map(|old| (new.name.clone(), old)));
+                        edit.views.push(View { suid, ..View::clone(new) });
+                    }
                     Definition::Dropped => edit.dropped.extend(Some(suid).filter(|suid| *suid != Suid::NEW)),
                 }
             }
@@ -205,7 +237,30 @@ impl SchemaOverlay {
         // The tables may become visible even if this call fails or is cancelled, so they must not be discarded. If they
         // stay hidden, they are dropped when the session has ended.
         self.state.lock().hidden.retain(|_, id| *id != database);
-        self.plane.change_catalog(CatalogChange::PutRelations { database, edit }).await.map(drop)
+        let change = CatalogChange::PutRelations { database, edit };
+        let change = change.with_creator(self.state.lock().access.creator(), &self.plane.catalog());
+        self.plane.change_catalog(change).await.map(drop)
+    }
+
+    /// Stores the changes of privileges, after all edits have been committed.
+    pub(super) async fn commit_access(&self) -> Result<()> {
+        if !self.state.lock().access.needs_commit() {
+            return Ok(());
+        }
+        let stored = self.plane.refresh().await?;
+        let changes = {
+            let state = self.state.lock();
+            let mut view_ids = BTreeMap::new();
+            for database in stored.databases.values() {
+                for definition in state.latest(database.id).into_values() {
+                    let Definition::View(own) = definition else { continue };
+                    let committed = database.views.get(&own.name).filter(|view| view.query == own.query);
+                    view_ids.extend(committed.map(|view| (own.suid, view.suid)));
+                }
+            }
+            state.access.changes_to_commit(&stored, &view_ids)
+        };
+        self.plane.change_catalog(CatalogChange::Access(changes)).await.map(drop)
     }
 
     /// Drops the tables that were not committed, in the background.
@@ -237,8 +292,9 @@ impl DataPlane for SchemaOverlay {
         if let Some((_, overlaid)) = state.cached.as_ref().filter(|(base, _)| Arc::ptr_eq(base, &stored)) {
             return Arc::clone(overlaid);
         }
-        let mut overlaid = Catalog::clone(&stored);
-        overlaid.databases.values_mut().for_each(|database| drop(state.apply(database)));
+        let mut overlaid = state.apply_definitions(&stored);
+        // COMMIT reports a conflict with the changes of another session.
+        state.access.apply(&mut overlaid).ok();
         Arc::clone(&state.cached.insert((stored, Arc::new(overlaid))).1)
     }
 

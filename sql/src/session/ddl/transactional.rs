@@ -1,9 +1,11 @@
 //! DDL in transactions. With `postgres_tables`, changes to plain tables, views and schemas take effect at COMMIT.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use model::access::AccessChange;
 use model::catalog::{CatalogChange, CatalogOutcome};
+use model::integrity::IntegrityChange;
 use model::relations::RelationEdit;
 use model::write::WriteBatch;
 use model::{DatabaseId, Result, Suid, fail, feature_level};
@@ -26,7 +28,7 @@ impl PendingDdl {
     /// other rows in `batches`, so that a crash cannot keep the record of a migration without the migration.
     pub(in crate::session) async fn commit(self, session: &Session, batches: &mut Vec<WriteBatch>) -> Result<()> {
         let edits = self.0.prepare_commit().await?;
-        session.check_locks_uninterrupted().await?;
+        session.announce_edits(&edits.values().collect::<Vec<_>>()).await?;
         let mut has_written = false;
         let describe = |error: model::Error, has_written| if has_written { error.after_partial_write() } else { error };
         for WriteBatch { database, changes } in batches.iter_mut() {
@@ -45,7 +47,7 @@ impl PendingDdl {
             self.0.commit(database, edit).await.map_err(|error| describe(error, has_written))?;
             has_written = true;
         }
-        Ok(())
+        self.0.commit_access().await.map_err(|error| describe(error, has_written))
     }
 }
 
@@ -75,20 +77,49 @@ impl Session {
             crate::session::objects::dependents::update_sequences(current, &mut edit)?;
         }
         if !self.defers_ddl() || !self.has_properties(database) {
-            return self.engine.plane.change_catalog(CatalogChange::PutRelations { database, edit }).await;
+            return self.create_objects(CatalogChange::PutRelations { database, edit }).await;
         }
-        let owner = self.owner().await?;
-        let begin = || PendingDdl(Arc::new(SchemaOverlay::new(Arc::clone(&self.engine.plane), owner)));
-        self.pending_ddl.get_or_insert_with(begin).0.stage(database, edit, self.transaction.savepoint_count()).await
+        self.open_overlay().await?.stage(database, edit, self.transaction.savepoint_count(), &self.current_user()).await
     }
 
-    /// Fails with 40001 if another session may have written to a locked table, because a failover interrupted the lock.
-    pub(super) async fn check_locks_uninterrupted(&self) -> Result<()> {
-        if self.locks.is_in_use() {
-            self.locks.verify().await?;
-            if self.locks.guards()?.1 {
-                fail!(SerializationFailure, "a failover interrupted the schema change: run it again");
-            }
+    /// Changes grants, memberships and owners, either now or at COMMIT.
+    pub(in crate::session) async fn change_access(&mut self, changes: Vec<AccessChange>) -> Result<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        if !self.defers_ddl() {
+            return self.engine.plane.change_catalog(CatalogChange::Access(changes)).await.map(drop);
+        }
+        self.open_overlay().await?.stage_access(changes, self.transaction.savepoint_count())
+    }
+
+    async fn open_overlay(&mut self) -> Result<Arc<SchemaOverlay>> {
+        let owner = self.owner().await?;
+        let begin = || PendingDdl(Arc::new(SchemaOverlay::new(Arc::clone(&self.engine.plane), owner)));
+        Ok(Arc::clone(&self.pending_ddl.get_or_insert_with(begin).0))
+    }
+
+    /// Makes sure that `edits` commit only if no other session has written to their locked tables. If the locks were
+    /// interrupted, this fails with 40001. If they are lost later, the next writer finds the announcement.
+    pub(super) async fn announce_edits(&self, edits: &[&RelationEdit]) -> Result<()> {
+        if !self.locks.is_in_use() {
+            return Ok(());
+        }
+        let plane = &self.engine.plane;
+        let is_visible = |suid| plane.catalog().relation(suid).is_some_and(|(_, stored)| !stored.is_hidden());
+        let tables: BTreeMap<Suid, u32> = edits
+            .iter()
+            .flat_map(|edit| &edit.relations)
+            .filter(|table| self.locks.holds_exclusively(table.suid) && is_visible(table.suid))
+            .map(|table| (table.suid, table.version))
+            .collect();
+
+        if !tables.is_empty() && plane.catalog().level >= feature_level::INTEGRITY {
+            plane.change_catalog(CatalogChange::Integrity(IntegrityChange::AnnounceEdits(tables))).await?;
+        }
+        self.locks.verify().await?;
+        if self.locks.guards()?.1 {
+            fail!(SerializationFailure, "a failover interrupted the schema change: run it again");
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use model::write::{Change, WriteBatch};
 use sqlparser::ast;
 
 use super::insert::InsertTables;
+use super::restored_tags;
 use crate::session::Session;
 use crate::session::constraints::{CheckTime, check_new_rows};
 use crate::staging::{StagedRows, StagingBuffer};
@@ -52,6 +53,13 @@ impl Session {
     /// Returns the row count, which for an UPDATE excludes rows that
     /// were deleted in the meantime.
     pub(in crate::session) async fn write_staged(&mut self, mut whole: StagedRows, replaced: bool) -> Result<u64> {
+        if !replaced && self.authorizer().has_insert_condition(whole.relations())? {
+            self.authorizer().check_inserted_tags(whole.memory_batches()).await?;
+            let mut reader = whole.read_spilled();
+            while let Some(batches) = reader.next().await? {
+                self.authorizer().check_inserted_tags(&batches).await?;
+            }
+        }
         if !replaced && whole.relations().any(|suid| self.is_plain_table(suid)) {
             Box::pin(check_new_rows(self, whole.memory_batches(), Some(whole.read_spilled()))).await?;
         }
@@ -101,6 +109,9 @@ impl Session {
     /// written or, in a transaction, the number buffered for COMMIT.
     pub(super) async fn write_checked(&mut self, batches: Vec<InsertBatch>) -> Result<u64> {
         let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
+        if restored_tags::is_restore(self) {
+            Box::pin(restored_tags::warn_if_different(self, &batches)).await?;
+        }
         let mut written = 0;
         for write in group_by_database(batches) {
             written += self.write(write).await?.written;

@@ -64,8 +64,13 @@ pub(super) fn coerce(
     let cast = cast_with_options(&rounded, &to, &strict).map_err(|_| {
         error!(NumericValueOutOfRange, "value out of range for column \"{}\" of type {}", column.name, column.data_type)
     })?;
-    check_length(&cast, column)?;
-    Ok(cast)
+    match check_length(&cast, column) {
+        // The excess may be only spaces, which are dropped as in a literal.
+        Err(_) if matches!(column.data_type, DataType::CharacterVarying(_)) => {
+            parse_text(&cast, column, precision, reading)
+        }
+        checked => checked.map(|()| cast),
+    }
 }
 
 /// Rounds floats and numerics for an integer or numeric column, as PostgreSQL's assignment casts do.

@@ -9,6 +9,7 @@ use datafusion::arrow::array::{ArrayRef, Int64Array, UInt32Array};
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::compute::{interleave, take};
 use datafusion::common::ScalarValue;
+use model::access::Privileges;
 use model::catalog::Database;
 use model::schema::{Column, Relation, RelationKind};
 use model::sequence::Sequence;
@@ -120,6 +121,9 @@ impl Session {
     ) -> Result<ArrayRef> {
         let precision = database.options.precision;
         if let Some(sequence) = self.default_sequence(database, relation, column)? {
+            if relation.identity(column.id).is_none() {
+                self.authorizer().require_on_sequence(Privileges::USAGE.with(Privileges::UPDATE), &sequence).await?;
+            }
             let numbers: ArrayRef =
                 Arc::new(Int64Array::from(self.sequences.take(&sequence, rows, &|| self.plan_context()).await?));
             return self.coerce_to_column(&numbers, column, precision);

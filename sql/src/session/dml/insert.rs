@@ -7,11 +7,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
+use model::access::Privileges;
 use model::fast_hash::FastMap;
 use model::{DataType, Result, Value, error, fail};
 use sqlparser::ast::{self, Expr};
 
 use super::upsert;
+use crate::access::Need;
 use crate::compat;
 use crate::session::constraints::check_new_rows;
 use crate::session::resolve::{self, TableOrView};
@@ -148,6 +150,7 @@ impl Session {
         // The pending rows are put back only after the new rows have been added, so that a failure leaves nothing
         // behind.
         let mut open = self.pending_rows.take().unwrap_or_else(|| InsertBuffer::new(catalog, reading));
+        open.set_context(reading);
         let resolved = table.as_ref().and_then(|tables| tables.resolve(&template.table));
         identity::check_template(template, resolved)?;
         let Some(at) = known.or_else(|| open.add_template(template, resolved?)) else {
@@ -296,7 +299,7 @@ impl Session {
     /// Resolves the tables of an INSERT and locks the plain ones. A table that does not exist is left out, because USING
     /// may create it.
     pub(super) async fn resolve_insert_tables(&self, names: &[TableName]) -> Result<InsertTables> {
-        let found = resolve::tables(self.plane(), &self.name_scope(), names).await?;
+        let found = resolve::tables(self.plane(), &self.name_scope(), names, Need::Any(Privileges::INSERT)).await?;
         let mut tables = InsertTables::default();
         for (name, found) in names.iter().zip(found) {
             let Some(mut found) = found else {
@@ -307,7 +310,13 @@ impl Session {
                 continue;
             };
             if found.plain_table().is_some() {
-                found = Box::pin(self.lock_by_name(name, model::lock::LockMode::Intent, true)).await?;
+                found = Box::pin(self.lock_by_name(
+                    name,
+                    model::lock::LockMode::Intent,
+                    true,
+                    Need::Any(Privileges::INSERT),
+                ))
+                .await?;
             }
             let TableOrView::Table(table) = found.object else {
                 return Err(error!(WrongObjectType, "cannot insert into view \"{}\"", name.name).at(name.position));
@@ -361,6 +370,7 @@ impl Session {
     }
 
     async fn write_batches(&mut self, batches: Vec<InsertBatch>) -> Result<()> {
+        self.authorizer().check_inserted_tags(&batches).await?;
         if batches.iter().any(|batch| self.is_plain_table(batch.rows.suid)) {
             Box::pin(check_new_rows(self, &batches, None)).await?;
         }

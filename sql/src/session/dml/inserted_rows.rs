@@ -7,13 +7,15 @@ use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch, new_null_arr
 use datafusion::arrow::compute::{filter_record_batch, interleave_record_batch};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
+use model::access::Privileges;
 use model::schema::{Column, Relation};
-use model::write::{Change, Keys, RowBatch};
+use model::write::{Change, Keys, RowBatch, WriteBatch};
 use model::{Error, Precision, Result, TimeRange, error};
 use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
 
 use super::insert::BoundParameters;
 use super::returning::{Returning, reserve};
+use crate::access::Need;
 use crate::session::execute::{Description, declared_or_text};
 use crate::session::internal_queries::{to_strings, to_ticks};
 use crate::session::resolve::{self, ResolvedObject};
@@ -93,8 +95,9 @@ pub(super) async fn resolve_returning<'a>(
 ) -> Result<(ResolvedObject, Returning<'a>)> {
     let target = &insert.targets[0];
     let name = target.using.as_ref().map_or(&target.table, |using| &using.stable);
-    let table = resolve::table(session.plane(), &session.name_scope(), name).await?;
+    let mut table = resolve::table(session.plane(), &session.name_scope(), name, Need::Any(Privileges::INSERT)).await?;
     let qualifier = target.alias.as_ref().unwrap_or(&target.table.name);
+    session.authorizer().check_insert_clauses(insert, qualifier, &mut table).await?;
     let mut returning = Returning::new(session, &insert.returning, qualifier, &table)?;
     if target.using.is_some() {
         returning.hide_tags(table.relation()?);
@@ -130,9 +133,12 @@ async fn add_series_rows(
             locations.entry(name).or_default().insert(key, None);
         }
     }
+    let changes = batches.iter().map(|rows| Change::Rows(RowBatch::clone(rows))).collect();
+    let write = WriteBatch { database: table.database.id, changes };
+    crate::access::tags::check_returned_rows(session.plane(), &session.current_user(), &write).await?;
     let mut context = session.plan_context();
     let overlay = Arc::make_mut(&mut context).overlay.entry(relation.suid).or_default();
-    overlay.extend(batches.iter().map(|rows| Arc::new(Change::Rows(RowBatch::clone(rows)))));
+    overlay.extend(write.changes.into_iter().map(Arc::new));
     let select = covering_query(&table.database.name, relation, batches);
     let (mut stream, mut found) = (session.stream_in_context(select, Vec::new(), context).await?, Vec::new());
     while let Some(batch) = stream.try_next().await? {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array, RecordBatch};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::StreamExt;
+use model::access::Privileges;
 use model::lock::{LockMode, WaitPolicy};
 use model::write::UNCOMMITTED_ROW_ID;
 use model::{Error, Result, fail};
@@ -49,6 +50,9 @@ struct LockedTable {
 /// Runs a query and locks its rows. Returns `None` if there are no single rows to lock. Whole tables are then locked,
 /// and the caller runs the query as an ordinary one.
 pub(super) async fn run(session: &Session, query: &Query, bound: &BoundParameters<'_>) -> Result<Option<Rows>> {
+    if has_ties(query) && query.locks.iter().any(|clause| clause.nonblock == Some(NonBlock::SkipLocked)) {
+        fail!(SyntaxError, "SKIP LOCKED cannot be combined with WITH TIES");
+    }
     let first_lock = session.locks.next_number();
     let mut extended = Box::new(Query { locks: Vec::new(), ..query.clone() });
     let (tables, select) = match &mut *extended.body {
@@ -79,6 +83,13 @@ pub(super) async fn run(session: &Session, query: &Query, bound: &BoundParameter
     let (schema, stream) = (batch.schema(), futures::stream::iter([Ok(batch)]).boxed());
     locking.reserved.free();
     buffer_rows(Rows { columns, schema, stream, tag: "SELECT", binary: false }, locking.reserved).await.map(Some)
+}
+
+fn has_ties(query: &Query) -> bool {
+    match &query.limit_clause {
+        Some(LimitClause::LimitOffset { limit: Some(limit), .. }) => crate::compat::tied_count(limit).is_some(),
+        _ => query.fetch.as_ref().is_some_and(|fetch| fetch.with_ties),
+    }
 }
 
 fn options_of(clause: &ast::LockClause) -> LockOptions {
@@ -127,13 +138,18 @@ async fn lock_from_items(
 async fn find_plain_table(session: &Session, factor: &TableFactor, query: &Query) -> Result<Option<PlainTable>> {
     let TableFactor::Table { name, args: None, .. } = factor else { return Ok(None) };
     let names = names::resolve(session.plane(), query, &session.plan_context()).await?;
-    Ok(match names.get(names::SESSION_SCOPE, &build::fold_name_parts(name)) {
+    let table = match names.get(names::SESSION_SCOPE, &build::fold_name_parts(name)) {
         Some(ResolvedTable::Relation(database, relation)) => PlainTable::new(database, relation),
         _ => None,
-    })
+    };
+    if let Some(table) = &table {
+        session.authorizer().require_on_table(Privileges::UPDATE, table).await?;
+    }
+    Ok(table)
 }
 
-fn list_factors(item: &TableWithJoins) -> Vec<&TableFactor> {
+/// Returns the tables in one item of a FROM list.
+pub(super) fn list_factors(item: &TableWithJoins) -> Vec<&TableFactor> {
     let factors = std::iter::once(&item.relation).chain(item.joins.iter().map(|join| &join.relation));
     let nested = factors.flat_map(|factor| match factor {
         TableFactor::NestedJoin { table_with_joins, alias: None } => list_factors(table_with_joins),
@@ -143,7 +159,7 @@ fn list_factors(item: &TableWithJoins) -> Vec<&TableFactor> {
 }
 
 async fn lock_whole_tables(session: &Session, query: &Query, options: LockOptions) -> Result<()> {
-    session.lock_tables_of(query, options.mode, options.nonblock != Some(NonBlock::Nowait)).await
+    session.lock_tables_of(query, Privileges::UPDATE, options.mode, options.nonblock != Some(NonBlock::Nowait)).await
 }
 
 /// A query whose last columns are the row ids of `tables`.
@@ -255,9 +271,6 @@ impl LockingQuery<'_> {
             None => (None, None),
         };
         if let Some(fetch) = self.query.fetch.take() {
-            if fetch.with_ties {
-                fail!(SyntaxError, "SKIP LOCKED cannot be combined with WITH TIES");
-            }
             limit = fetch.quantity.or_else(|| Some(build::number(1)));
         }
         Ok((self.evaluate_count(offset).await?.unwrap_or(0), self.evaluate_count(limit).await?.unwrap_or(usize::MAX)))

@@ -11,6 +11,7 @@ use datafusion::arrow::array::{Array, BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use model::access::Privileges;
 use model::lock::LockMode;
 use model::schema::Column;
 use model::write::Keys;
@@ -24,6 +25,7 @@ use super::row_locker::RowLocker;
 use super::target_query::{
     assigned_columns, assigned_values, infer_assigned_parameters, qualifiers, resolve_assignments,
 };
+use crate::access::Need;
 use crate::locks::PlainTable;
 use crate::plan::PlannedQuery;
 use crate::session::internal_queries::to_ticks;
@@ -49,7 +51,14 @@ pub(in crate::session) fn describe<'a>(
     mut types: Vec<Option<PgType>>,
 ) -> BoxFuture<'a, Result<Vec<PgType>>> {
     Box::pin(async move {
-        let found = resolve::table(session.plane(), &session.name_scope(), &statement.table.name).await?;
+        let mut found = resolve::table(
+            session.plane(),
+            &session.name_scope(),
+            &statement.table.name,
+            Need::Any(Privileges::SELECT),
+        )
+        .await?;
+        session.authorizer().check_merge(statement, &mut found).await?;
         let merge = ResolvedMerge::new(statement, &found)?;
         merge.assignments.iter().for_each(|assignments| infer_assigned_parameters(assignments, &mut types));
         Ok(merge.plan(session, &types).await?.parameters)
@@ -63,7 +72,9 @@ pub(in crate::session) fn run<'a>(
     bound: &'a BoundParameters<'a>,
 ) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
-        let found = session.lock_by_name(&statement.table.name, LockMode::Intent, true).await?;
+        let mut found =
+            session.lock_by_name(&statement.table.name, LockMode::Intent, true, Need::Any(Privileges::SELECT)).await?;
+        session.authorizer().check_merge(statement, &mut found).await?;
         let merge = ResolvedMerge::new(statement, &found)?;
         let mut locker = RowLocker::new(session, merge.table.clone()).await?;
         let MergeChanges { editors, inserted } = loop {

@@ -13,6 +13,8 @@ pub(super) mod merge;
 mod modify;
 mod query_rows;
 mod range_delete;
+mod restored_tags;
+mod returned_sources;
 mod returning;
 mod row_editor;
 mod row_locker;

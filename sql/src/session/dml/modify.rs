@@ -17,6 +17,7 @@ use super::returning::Returning;
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{TargetQuery, assigned_columns, assigned_values};
+use crate::access::Need;
 use crate::error::from_datafusion;
 use crate::plan::PlannedQuery;
 use crate::session::constraints::rows::row_values;
@@ -41,12 +42,14 @@ impl Session {
     pub(in crate::session) async fn modify(
         &mut self,
         statement: &Modification,
+        need: Need,
         bound: &BoundParameters<'_>,
         cell: &PlanCell,
     ) -> Result<Outcome> {
         let empties_table = self.is_simple_delete(statement) && statement.condition.is_none();
         let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
-        let table = self.lock_by_name(&statement.table.name, mode, true).await?;
+        let mut table = self.lock_by_name(&statement.table.name, mode, true, need).await?;
+        self.authorizer().check_modification(statement, &mut table).await?;
         let (target, command) = (TargetQuery::build(self, statement, table)?, statement.command());
         let mut planned = self.reuse_or_plan(cell, &target.query, target.context(self), bound.types).await?;
         if let Some(rows) = self.try_range_delete(&target, &planned, bound).await? {

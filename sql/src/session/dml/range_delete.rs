@@ -11,6 +11,7 @@ use super::target_query::TargetQuery;
 use crate::plan::PlannedQuery;
 use crate::session::Session;
 use crate::session::internal_queries::to_ticks;
+use crate::tables::context::ReadAccess;
 use syntax::build;
 use syntax::statement::{Modification, RowAction, TargetTable};
 
@@ -64,8 +65,8 @@ impl Session {
             let tbname = Box::new(Expr::Identifier(ast::Ident::new("tbname")));
             select.selection = Some(Expr::InList { expr: tbname, list, negated: false });
         }
-        let mut rows = 0;
-        let mut found = self.stream_internal(select, Vec::new()).await?;
+        let (mut rows, context) = (0, self.plan_context().with_read_access(ReadAccess::Unchecked));
+        let mut found = self.stream_in_context(select, Vec::new(), context).await?;
         while let Some(batch) = found.try_next().await? {
             rows += to_ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)).count();
         }

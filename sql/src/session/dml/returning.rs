@@ -3,6 +3,8 @@
 //! It is evaluated completely before the write. An error in it therefore changes nothing, and its subqueries see the
 //! tables as they were before the statement. The client receives the rows only after the write has succeeded.
 
+use std::borrow::Cow;
+
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -14,12 +16,14 @@ use model::{Result, error, fail};
 use sqlparser::ast::SelectItem;
 
 use super::insert::BoundParameters;
+use super::returned_sources::{ALL_TABLES, ReturnedSources, select_all_of};
 use crate::plan::PlannedQuery;
 use crate::session::execute::Description;
 use crate::session::resolve::{ResolvedObject, TableOrView};
 use crate::session::row_query::{RowQuery, empty_table_like};
 use crate::session::{Rows, Session};
 use crate::tables::changed_rows::ChangedRowsTable;
+use syntax::build;
 use syntax::pgtype::{OutputColumn, PG_OID, PG_TYPMOD, PgType};
 
 /// The name prefix of a separator column. The query of an UPDATE or DELETE returns one separator before the columns of
@@ -28,7 +32,7 @@ pub(super) const SEPARATOR: &str = "#columns of ";
 
 /// A RETURNING clause, with the changed rows collected so far.
 pub(super) struct Returning<'a> {
-    items: &'a [SelectItem],
+    items: Cow<'a, [SelectItem]>,
     /// The written table, followed by those of FROM or USING. Each has one row for each changed row.
     query: RowQuery,
     reserved: MemoryReservation,
@@ -46,7 +50,7 @@ impl<'a> Returning<'a> {
         let (relation, precision) = (table.relation()?, table.database.options.precision);
         let rows = empty_table_like(session, &table.database, relation, qualifier);
         let reserved = session.engine.memory().query_reservation("the rows of RETURNING");
-        let mut returning = Self { items, query: RowQuery { tables: vec![rows], precision }, reserved };
+        let mut returning = Self { items: items.into(), query: RowQuery { tables: vec![rows], precision }, reserved };
         if matches!(table.object, TableOrView::Table(Table::Child(_))) {
             returning.hide_tags(relation);
         }
@@ -60,14 +64,35 @@ impl<'a> Returning<'a> {
 
     /// Lets RETURNING read the tables of `UPDATE … FROM` or `DELETE … USING`. Their columns are taken from the output
     /// of `planned`, where a [`SEPARATOR`] column marks the start of each table.
-    pub(super) fn add_sources(&mut self, planned: &PlannedQuery) {
+    pub(super) fn add_sources(&mut self, sources: &ReturnedSources, planned: &PlannedQuery) -> Result<()> {
+        self.items.to_mut().iter_mut().try_for_each(|item| sources.redirect_references(item))?;
         let outputs: Vec<_> = planned.columns.iter().zip(planned.plan.schema().fields()).collect();
         let field = |(column, field): &(&OutputColumn, &FieldRef)| typed_field(column, field.data_type());
         for group in outputs.chunk_by(|_, (next, _)| !next.name.starts_with(SEPARATOR)) {
-            if let Some(qualifier) = group[0].0.name.strip_prefix(SEPARATOR) {
-                self.query.tables.push(ChangedRowsTable::new(qualifier, group[1..].iter().map(field)));
+            let fields = group[1..].iter().map(field);
+            match group[0].0.name.strip_prefix(SEPARATOR) {
+                Some(ALL_TABLES) => self.expand_star(fields.collect()),
+                Some(qualifier) => self.query.tables.push(ChangedRowsTable::new(qualifier, fields)),
+                None => {}
             }
         }
+        Ok(())
+    }
+
+    /// Makes `*` read the table [`ALL_TABLES`], except for its first `fields`, which are the old values of the row.
+    fn expand_star(&mut self, fields: Vec<Field>) {
+        let (target, hidden_name) = (&self.query.tables[0], |index: usize| format!("#{index}"));
+        let mut star = vec![select_all_of(std::slice::from_ref(&target.qualifier))];
+        // In a join, `*` has no tags.
+        let old_values = target.target.as_ref().map_or(0, |(_, relation)| relation.columns.len());
+        for (index, field) in fields.iter().enumerate().skip(old_values) {
+            star.push(build::aliased_item(build::qualified(ALL_TABLES, &hidden_name(index)), field.name()));
+        }
+        let expand =
+            |item: &SelectItem| if let SelectItem::Wildcard(_) = item { star.clone() } else { vec![item.clone()] };
+        self.items = self.items.iter().flat_map(expand).collect();
+        let fields = fields.into_iter().enumerate().map(|(index, field)| field.with_name(hidden_name(index)));
+        self.query.tables.push(ChangedRowsTable::new(ALL_TABLES, fields));
     }
 
     /// Adds changed rows, given as one array per column. The columns of the written table come first, in the order of

@@ -11,15 +11,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
+use model::access::TagCondition;
 use model::schema::{Column, Relation};
 use model::write::WriteColumn;
 use model::{ColumnId, Precision, Result, error, fail};
-use sqlparser::ast::{self, Expr, SelectItem, SelectItemQualifiedWildcardKind, TableFactor, TableWithJoins};
+use sqlparser::ast::{self, Expr, TableFactor, TableWithJoins};
 
 use super::insert::column_type;
-use super::returning::{Returning, SEPARATOR};
+use super::returned_sources::ReturnedSources;
+use super::returning::Returning;
 use crate::plan::PlannedQuery;
 use crate::session::Session;
+use crate::session::authorize::writes::modification_need;
 use crate::session::constraints::RowChecker;
 use crate::session::constraints::rows::write_column;
 use crate::session::execute::{Description, infer_parameter_types};
@@ -28,6 +31,7 @@ use crate::session::resolve::{self, ResolvedObject};
 use crate::session::row_query::{numbered_items, stored_column_names};
 use crate::session::sequences::identity::resolve_assignment;
 use crate::tables::PlanContext;
+use crate::tables::context::{ReadAccess, mark_write_target};
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{Modification, RowAction};
@@ -53,11 +57,8 @@ impl<'a> TargetQuery<'a> {
         };
         let mut values: Vec<Expr> = key_names(&relation).iter().map(|name| build::qualified(qualifier, name)).collect();
         values.extend(assignments.iter().map(|(_, value)| value.clone()));
-        let mut returned_sources = Vec::new();
         if !statement.returning.is_empty() {
-            reject_star_over_merged_columns(statement)?;
             values.extend(stored_column_names(&relation).map(|name| build::qualified(qualifier, name)));
-            returned_sources = statement.sources.iter().flat_map(qualifiers).collect();
         } else if let Some(plain) = table.plain_table() {
             let needed = RowChecker::new(session, plain, assigned_columns(&assignments)).input_columns();
             values.extend(relation.columns.iter().map(|column| match needed.contains(&column.id) {
@@ -67,10 +68,8 @@ impl<'a> TargetQuery<'a> {
         }
         let mut select = select_from_tables(session, statement)?;
         select.projection = numbered_items(values);
-        for source in returned_sources {
-            let table = SelectItemQualifiedWildcardKind::ObjectName(vec![build::ident(&source)].into());
-            select.projection.push(build::aliased_item(build::boolean(true), format!("{SEPARATOR}{source}")));
-            select.projection.push(SelectItem::QualifiedWildcard(table, ast::WildcardAdditionalOptions::default()));
+        if !statement.returning.is_empty() {
+            select.projection.extend(ReturnedSources::new(statement).select_items());
         }
         select.selection.clone_from(&statement.condition);
         Ok(Self { statement, table, relation, assignments, query: build::query(select) })
@@ -84,7 +83,15 @@ impl<'a> TargetQuery<'a> {
     /// Returns the context in which the query is planned. It never uses follower reads.
     pub(super) fn context(&self, session: &Session) -> Arc<PlanContext> {
         let assigned = self.assignments.iter().map(|(column, _)| Some(column));
-        session.plan_context().with_target_columns(std::iter::repeat_n(None, self.key_columns()).chain(assigned))
+        let conditions: Vec<_> = self.table.conditions.iter().map(|condition| TagCondition::clone(condition)).collect();
+        let access = ReadAccess::WriteTarget(
+            self.relation.suid,
+            (!conditions.is_empty()).then_some(TagCondition::All(conditions)),
+        );
+        session
+            .plan_context()
+            .with_read_access(access)
+            .with_target_columns(std::iter::repeat_n(None, self.key_columns()).chain(assigned))
     }
 
     /// Creates an empty collector for the rows of RETURNING. Returns `None` if the statement has no such clause.
@@ -94,7 +101,7 @@ impl<'a> TargetQuery<'a> {
             return Ok(None);
         }
         let mut returning = Returning::new(session, returning, table.qualifier(), &self.table)?;
-        returning.add_sources(planned);
+        returning.add_sources(&ReturnedSources::new(self.statement), planned)?;
         Ok(Some(returning))
     }
 }
@@ -108,12 +115,15 @@ impl Session {
         declared: &[u32],
         cell: &PlanCell,
     ) -> Result<Description> {
-        let table = resolve::table(self.plane(), &self.name_scope(), &statement.table.name).await?;
+        let mut table =
+            resolve::table(self.plane(), &self.name_scope(), &statement.table.name, modification_need(statement))
+                .await?;
+        self.authorizer().check_modification(statement, &mut table).await?;
         let target = TargetQuery::build(self, statement, table)?;
         let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
         infer_assigned_parameters(&target.assignments, &mut types);
         for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
-            self.reject_multi_row_value(statement, value, &types).await?;
+            self.reject_multi_row_value(&target, value, &types).await?;
         }
         let planned = self.engine.planner.plan_query(&target.query, target.context(self), &types).await?;
         cell.store_if_reusable(&planned);
@@ -128,7 +138,7 @@ impl Session {
     /// WHERE clause, which forbids such functions.
     async fn reject_multi_row_value(
         &self,
-        statement: &Modification,
+        target: &TargetQuery<'_>,
         value: &Expr,
         types: &[Option<PgType>],
     ) -> Result<()> {
@@ -139,7 +149,8 @@ impl Session {
             return Ok(());
         }
         let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
-        match self.plan(&build::query(ast::Select { selection, ..select_from_tables(self, statement)? }), types).await {
+        let query = build::query(ast::Select { selection, ..select_from_tables(self, target.statement)? });
+        match self.engine.planner.plan_query(&query, target.context(self), types).await {
             Err(error) if error.fields().message.contains("WHERE") => {
                 Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
                     .with_hint("Move the function into a subquery, or write the rows with INSERT … SELECT"))
@@ -158,6 +169,7 @@ fn key_names(relation: &Relation) -> Vec<&str> {
 fn select_from_tables(session: &Session, statement: &Modification) -> Result<ast::Select> {
     let table = session.format_target_table(&statement.table);
     let mut select = session.internal_select(&format!("SELECT 1 FROM {table}"))?;
+    mark_write_target(&mut select.from[0].relation);
     select.from.extend_from_slice(&statement.sources);
     Ok(select)
 }
@@ -178,32 +190,6 @@ pub(super) fn qualifiers(item: &TableWithJoins) -> Vec<String> {
         _ => Vec::new(),
     };
     std::iter::once(&item.relation).chain(item.joins.iter().map(|join| &join.relation)).flat_map(names).collect()
-}
-
-/// Rejects `RETURNING *` if a join merges columns. RETURNING sees each table separately, so it would list them twice.
-fn reject_star_over_merged_columns(statement: &Modification) -> Result<()> {
-    let has_star = statement.returning.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
-    if has_star && statement.sources.iter().any(merges_columns) {
-        return Err(error!(FeatureNotSupported, "RETURNING * is not supported with JOIN … USING or NATURAL JOIN")
-            .with_hint("Qualify the columns with their tables, as in RETURNING t.*, u.name."));
-    }
-    Ok(())
-}
-
-/// Returns whether one item of a FROM list has a NATURAL join or a join with USING.
-fn merges_columns(item: &TableWithJoins) -> bool {
-    use ast::JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
-    let merges = |join: &ast::Join| match &join.join_operator {
-        Join(on) | Inner(on) | Left(on) | LeftOuter(on) | Right(on) | RightOuter(on) | FullOuter(on) => {
-            matches!(on, ast::JoinConstraint::Using(_) | ast::JoinConstraint::Natural)
-        }
-        _ => false,
-    };
-    let merges_inside = |table: &TableFactor| match table {
-        TableFactor::NestedJoin { table_with_joins, alias: None } => merges_columns(table_with_joins),
-        _ => false,
-    };
-    merges_inside(&item.relation) || item.joins.iter().any(|join| merges(join) || merges_inside(&join.relation))
 }
 
 /// Resolves a SET clause.

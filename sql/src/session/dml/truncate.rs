@@ -1,11 +1,13 @@
 //! TRUNCATE. It empties all its tables in one write, and never runs the actions of foreign keys.
 
+use model::access::Privileges;
 use model::lock::LockMode;
 use model::namespace::split_name;
 use model::write::{Change, Tables, WriteBatch};
 use model::{Result, TimeRange, error};
 
 use super::insert::BoundParameters;
+use crate::access::Need;
 use crate::locks::PlainTable;
 use crate::session::plan_cache::reuse::PlanCell;
 use crate::session::{Session, objects};
@@ -21,7 +23,11 @@ impl Session {
     ) -> Result<String> {
         let (mut plain, mut others) = (Vec::new(), Vec::new());
         for name in &names {
-            match self.lock_by_name(name, LockMode::Exclusive, true).await?.plain_table() {
+            match self
+                .lock_by_name(name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE))
+                .await?
+                .plain_table()
+            {
                 Some(table) => plain.push(table),
                 None => others.push(name.clone()),
             }
@@ -39,7 +45,13 @@ impl Session {
         }
         for name in others {
             let bound = BoundParameters { values: &[], types: &[] };
-            Box::pin(self.modify(&Modification::delete_all(name), &bound, &PlanCell::default())).await?;
+            Box::pin(self.modify(
+                &Modification::delete_all(name),
+                Need::Any(Privileges::TRUNCATE),
+                &bound,
+                &PlanCell::default(),
+            ))
+            .await?;
         }
         self.transaction.begin_single_statement();
         if restart_identity {
@@ -71,6 +83,8 @@ impl Session {
                     .with_detail(format!("Table \"{}\" references \"{}\".", child.name, parent.relation.name))
                     .with_hint("Truncate both tables in one statement, or add CASCADE."));
                 }
+                let table = PlainTable { database: parent.database.clone(), relation: child.clone() };
+                self.authorizer().require_on_table(Privileges::TRUNCATE, &table).await?;
                 tables.extend(self.lock_by_suid(child.suid, LockMode::Exclusive).await?);
             }
         }

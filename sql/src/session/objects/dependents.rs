@@ -83,21 +83,40 @@ impl DropSet {
             own.include_defaults(session, behavior)?;
         }
         for DatabaseDrop { database, edit, .. } in self.0.into_values() {
-            if !session.has_properties(database.id) && edit.relations.is_empty() {
-                for view in database.views.values() {
-                    if edit.dropped.contains(&view.suid) {
-                        session
-                            .plane()
-                            .change_catalog(CatalogChange::DropView { database: database.id, name: view.name.clone() })
-                            .await?;
-                    }
-                }
-            } else if edit != RelationEdit::default() {
-                session.put_relations(database.id, edit).await?;
-            }
+            store_drops(session, &database, edit).await?;
         }
         Ok(())
     }
+}
+
+/// Applies an edit that drops objects, in a form that all dnodes support.
+pub(super) async fn store_drops(session: &mut Session, database: &Database, edit: RelationEdit) -> Result<()> {
+    if !session.has_properties(database.id) && edit.relations.is_empty() {
+        for view in database.views.values() {
+            if edit.dropped.contains(&view.suid) {
+                session
+                    .plane()
+                    .change_catalog(CatalogChange::DropView { database: database.id, name: view.name.clone() })
+                    .await?;
+            }
+        }
+    } else if edit != RelationEdit::default() {
+        session.put_relations(database.id, edit).await?;
+    }
+    Ok(())
+}
+
+/// Returns the edit that drops `views` and the views that depend on them.
+pub(super) fn drop_views_cascade(
+    session: &mut Session,
+    database: &Arc<Database>,
+    views: &[Arc<View>],
+) -> Result<RelationEdit> {
+    let mut dropped = DropSet::default();
+    views.iter().for_each(|view| dropped.add(database, &SchemaObject::View(Arc::clone(view))));
+    let own = dropped.entry(database);
+    own.include_views(session, Some(DropBehavior::Cascade))?;
+    Ok(std::mem::take(&mut own.edit))
 }
 
 impl DatabaseDrop {
@@ -160,17 +179,16 @@ impl DatabaseDrop {
     }
 }
 
-/// Returns one of the stored `names` that a view reads.
-pub(in crate::session) fn find_source(
-    database: &Database,
-    view: &View,
-    names: &BTreeMap<String, &str>,
-) -> Option<String> {
-    // Parsing is slow, so skip a view whose text lacks the names. Quoting changes a name only at a quote.
+/// Returns false if the text of a view lacks a stored name, which is much faster to tell than parsing it.
+pub(super) fn may_contain_name(view: &View, name: &str) -> bool {
     let text = view.query.to_ascii_lowercase();
-    let occurs =
-        |name: &String| split_name(name).1.to_ascii_lowercase().split(['"', '`', '\'']).all(|part| text.contains(part));
-    if !names.keys().any(occurs) {
+    // Quoting changes a name only at a quote.
+    split_name(name).1.to_ascii_lowercase().split(['"', '`', '\'']).all(|part| text.contains(part))
+}
+
+/// Returns one of the stored `names` that a view reads.
+fn find_source(database: &Database, view: &View, names: &BTreeMap<String, &str>) -> Option<String> {
+    if !names.keys().any(|name| may_contain_name(view, name)) {
         return None;
     }
     let mut sources = list_sequences(&view.query);

@@ -8,10 +8,12 @@ pub(super) mod dependents;
 mod schemas;
 pub(super) mod sequences;
 pub(super) mod temporary;
+pub(super) mod view_updates;
 pub(super) mod views;
 
 use std::sync::Arc;
 
+use model::access::{Object, Privileges};
 use model::catalog::{Database, View};
 use model::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name, stored_name};
 
@@ -24,6 +26,7 @@ use super::ddl::plain::naming::find_indexed_table;
 use super::ddl::plain::with_explicit_properties;
 use super::internal_queries::quote_table_name;
 use super::{Session, resolve};
+use crate::access::Need;
 use crate::catalogs::names::parse_ident;
 use dependents::DropSet;
 use syntax::parser::{map_sequence_names, quote_with};
@@ -44,7 +47,7 @@ impl SchemaObject {
         table.or_else(view).or_else(|| Some(Self::Sequence(Box::new(database.sequence(stored)?.clone()))))
     }
 
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         match self {
             Self::Table(table) => &table.name,
             Self::View(view) => &view.name,
@@ -52,7 +55,20 @@ impl SchemaObject {
         }
     }
 
-    const fn kind(&self) -> ObjectKind {
+    /// Returns the object under which privileges are stored.
+    pub(super) fn access_object(&self) -> Object {
+        match self {
+            Self::Table(table) => Object::Relation(table.suid),
+            Self::View(view) => Object::Relation(view.suid),
+            Self::Sequence(sequence) => Object::Sequence(sequence.relation.suid, sequence.column),
+        }
+    }
+
+    async fn authorize(&self, session: &Session, need: Need, database: &Database) -> Result<()> {
+        session.authorizer().require(need, database, self.access_object(), self.name()).await
+    }
+
+    pub(super) const fn kind(&self) -> ObjectKind {
         match self {
             Self::Table(_) => ObjectKind::Table,
             Self::View(_) => ObjectKind::View,
@@ -66,9 +82,8 @@ pub(super) async fn run(session: &mut Session, statement: ObjectStatement) -> Re
     let tag = statement.command_tag();
     session.plane().refresh().await?;
     match statement {
-        ObjectStatement::CreateSchema { name, if_not_exists } => {
-            let name = name.unwrap_or_else(|| session.login.user.clone());
-            schemas::create(session, &name, if_not_exists).await?;
+        ObjectStatement::CreateSchema { name, owner, if_not_exists } => {
+            schemas::create(session, name, owner.as_ref(), if_not_exists).await?;
         }
         ObjectStatement::CreateSequence { name, clauses, if_not_exists } => {
             sequences::create(session, &name, &clauses, if_not_exists).await?;
@@ -92,7 +107,7 @@ pub(super) async fn run(session: &mut Session, statement: ObjectStatement) -> Re
 }
 
 /// Looks up a name in the catalog, which does not list child tables.
-async fn find(session: &Session, name: &TableName) -> Result<Option<(Arc<Database>, SchemaObject)>> {
+pub(super) async fn find(session: &Session, name: &TableName) -> Result<Option<(Arc<Database>, SchemaObject)>> {
     let scope = session.name_scope();
     match resolve::locate(session.plane(), &scope, name).await {
         Ok((database, schema)) => {
@@ -136,6 +151,7 @@ async fn drop_objects(
     let mut dropped = DropSet::default();
     for name in names {
         if let Some((database, object)) = find_target(session, kind, name, if_exists).await? {
+            object.authorize(session, Need::Drop, &database).await?;
             if matches!(&object, SchemaObject::Sequence(sequence) if sequence.identity.is_some()) {
                 return Err(error!(
                     DependentObjectsStillExist,
@@ -156,16 +172,13 @@ pub(super) async fn alter(
     object: &SchemaObject,
     action: ObjectAction,
 ) -> Result<()> {
+    object.authorize(session, Need::Alter, database).await?;
     let (schema, name) = split_name(object.name());
     let new_name = match (&action, object) {
         (ObjectAction::SetOptions(clauses), SchemaObject::Sequence(sequence)) => {
             return sequences::alter(session, database, sequence, clauses).await;
         }
         (ObjectAction::SetOptions(_), _) => fail!(WrongObjectType, "\"{name}\" is not a sequence"),
-        (ObjectAction::SetOwner, _) => {
-            report_ignored_owner(session);
-            return Ok(());
-        }
         (ObjectAction::Rename(new), _) => qualify_new_name(schema, new)?,
         (ObjectAction::SetSchema(new), _) if new == schema => return Ok(()),
         (ObjectAction::SetSchema(new), _) => {
@@ -173,6 +186,7 @@ pub(super) async fn alter(
             stored_name(new, name).into_owned()
         }
     };
+    authorize_creation(session, database, split_name(&new_name).0).await?;
     check_name_free(database, &new_name)?;
     let mut edit = RelationEdit::default();
     match object {
@@ -186,10 +200,6 @@ pub(super) async fn alter(
         }
     }
     apply_edit(session, database, edit).await
-}
-
-fn report_ignored_owner(session: &mut Session) {
-    session.notice("00000", "OWNER is accepted but has no effect".to_owned());
 }
 
 /// Checks that SET SCHEMA can move `object` into `schema`.
@@ -230,7 +240,16 @@ pub(super) async fn place_new(session: &mut Session, name: &TableName) -> Result
     if schema == TEMPORARY_ALIAS || is_temporary_schema(&schema) {
         schema = temporary::ensure_schema(session, &database).await?;
     }
+    authorize_creation(session, &database, &schema).await?;
     Ok((database, qualify_new_name(&schema, &name.name)?))
+}
+
+/// Checks that the user may put an object into a schema. Everyone may have temporary objects.
+pub(super) async fn authorize_creation(session: &Session, database: &Database, schema: &str) -> Result<()> {
+    if is_temporary_schema(schema) {
+        return Ok(());
+    }
+    session.authorizer().require_on_schema(Need::Any(Privileges::CREATE), database, schema).await
 }
 
 /// Qualifies the name of a new table with its database and schema. Outside `public`, a table is plain.
@@ -267,13 +286,10 @@ pub(super) fn check_child_name(session: &Session, name: &TableName) -> Result<()
         .map_or(Ok(()), check_time_series_schema)
 }
 
-/// Runs an ALTER TABLE that renames a view or sequence or changes its owner. Returns false for any other.
+/// Runs an ALTER TABLE that renames a view or sequence. Returns false for any other.
 pub(super) async fn alter_as_table(session: &mut Session, name: &TableName, changes: &[AlterTable]) -> Result<bool> {
-    let action = match changes {
-        [AlterTable::Rename(new)] => ObjectAction::Rename(new.clone()),
-        [AlterTable::Ignored(word)] if word == "OWNER" => ObjectAction::SetOwner,
-        _ => return Ok(false),
-    };
+    let [AlterTable::Rename(new)] = changes else { return Ok(false) };
+    let action = ObjectAction::Rename(new.clone());
     session.plane().refresh().await?;
     match find(session, name).await? {
         None | Some((_, SchemaObject::Table(_))) => Ok(false),
@@ -292,12 +308,14 @@ pub(super) async fn set_comment(
     let (database, mut edit) =
         (resolve::database_of(session.plane(), &session.name_scope(), name).await?, RelationEdit::default());
     if kind == ObjectKind::Schema {
+        session.authorizer().require_on_schema(Need::Alter, &database, &name.name).await?;
         match database.schema(&name.name) {
             Some(record) => edited(&mut edit, record).comment = comment,
             None if name.name == PUBLIC => return Ok(false),
             None => return Err(resolve::undefined_schema(&name.name)),
         }
     } else if let Some((_, SchemaObject::Sequence(own))) = find_target(session, kind, name, false).await? {
+        SchemaObject::Sequence(own.clone()).authorize(session, Need::Alter, &database).await?;
         edited(&mut edit, &own.relation).put_sequence(SequenceDefinition { comment, ..own.definition });
     }
     apply_edit(session, &database, edit).await.map(|()| true)

@@ -1,5 +1,6 @@
 //! CREATE SCHEMA, ALTER SCHEMA and DROP SCHEMA.
 
+use model::access::{AccessChange, Object, Privileges};
 use model::catalog::Database;
 use model::namespace::{PUBLIC, is_temporary_schema, split_name, stored_name};
 use model::property::Property;
@@ -9,25 +10,40 @@ use model::{Result, error, fail};
 
 use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, rename_relation, views};
+use crate::access::Need;
 use crate::catalogs::is_system_schema;
+use crate::session::admin::grants;
 use crate::session::ddl::plain::drop::check_cascade;
 use crate::session::{Session, resolve};
 use syntax::parser::{qualify_tables, requalify};
-use syntax::statement::{DropBehavior, ObjectAction, TableName};
+use syntax::statement::{DropBehavior, ObjectAction, RoleName, TableName};
 
 /// Returns the catalog record of a new schema.
 pub(super) fn new_record(name: &str) -> Relation {
     Relation { properties: vec![Property::Schema], ..super::new_record(stored_name(name, "").into_owned(), "unused") }
 }
 
-pub(super) async fn create(session: &mut Session, name: &str, if_not_exists: bool) -> Result<()> {
+pub(super) async fn create(
+    session: &mut Session,
+    name: Option<String>,
+    owner: Option<&RoleName>,
+    if_not_exists: bool,
+) -> Result<()> {
+    let name = &name.unwrap_or_else(|| grants::role_text(session, owner.unwrap_or(&RoleName::CurrentUser)));
     let database = resolve::database(session.plane(), &session.database).await?;
+    session.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
     if if_not_exists && database.has_schema(name) {
         session.notice("42P06", format!("schema \"{name}\" already exists, skipping"));
         return Ok(());
     }
     check_new_name(&database, name)?;
-    apply_edit(session, &database, RelationEdit { relations: vec![new_record(name)], ..RelationEdit::default() }).await
+    let owner = grants::owners::choose_first_owner(session, owner)?;
+    apply_edit(session, &database, RelationEdit { relations: vec![new_record(name)], ..RelationEdit::default() })
+        .await?;
+    let database = resolve::database(session.plane(), &database.name).await?;
+    let change =
+        Object::schema(&database, name).zip(owner).map(|(new, owner)| AccessChange::Owner(database.id, new, owner));
+    session.change_access(change.into_iter().collect()).await
 }
 
 fn check_new_name(database: &Database, name: &str) -> Result<()> {
@@ -58,10 +74,11 @@ pub(super) async fn alter(session: &mut Session, name: &str, action: ObjectActio
         return Err(resolve::undefined_schema(name));
     }
     let ObjectAction::Rename(new) = action else {
-        super::report_ignored_owner(session);
-        return Ok(());
+        fail!(InternalError, "ALTER SCHEMA has no action {action:?}");
     };
     check_changeable(name)?;
+    session.authorizer().require_on_schema(Need::Alter, &database, name).await?;
+    session.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
     check_new_name(&database, &new)?;
     let mut edit = RelationEdit::default();
     for relation in database.schema(name).into_iter().chain(database.relations_in(name)) {
@@ -113,6 +130,7 @@ pub(super) async fn drop(
             session.notice("00000", format!("schema \"{name}\" does not exist, skipping"));
             continue;
         };
+        session.authorizer().require_on_schema(Need::Alter, &database, name).await?;
         for member in members(&database, name) {
             let described = format!("{} {}", member.kind().noun(), member.name());
             let cascade = behavior == Some(DropBehavior::Cascade);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use model::access::Object;
+use model::access::Privileges;
 use model::catalog::Database;
 use model::namespace::split_name;
 use model::relations::RelationEdit;
@@ -9,6 +11,7 @@ use model::sequence::{Sequence, SequenceDefinition, SequenceOptions};
 use model::{Result, error, fail};
 
 use super::{apply_edit, check_name_free, check_supported, edited, new_record, place_new};
+use crate::access::Need;
 use crate::catalogs::namespaces::SequenceValues;
 use crate::session::{Session, resolve};
 use syntax::statement::{SequenceClauses, TableName};
@@ -93,13 +96,17 @@ pub(super) fn restart(session: &Session, database: &Database, sequence: &Sequenc
 /// Restarts the sequences that the columns of these tables own.
 pub(in crate::session) async fn restart_owned(session: &mut Session, tables: &[TableName]) -> Result<()> {
     for name in tables {
-        let found = resolve::table(session.plane(), &session.name_scope(), name).await?;
+        let found =
+            resolve::table(session.plane(), &session.name_scope(), name, Need::Any(Privileges::TRUNCATE)).await?;
         if !super::is_supported(session, &found.database) {
             session.warn("01000", "RESTART IDENTITY is ignored until all dnodes are upgraded");
             continue;
         }
-        let mut owned = found.database.sequences_owned_by(found.relation()?);
-        owned.try_for_each(|sequence| restart(session, &found.database, sequence, sequence.options.start))?;
+        for sequence in found.database.sequences_owned_by(found.relation()?).collect::<Vec<_>>() {
+            let object = Object::Sequence(sequence.relation.suid, sequence.column);
+            session.authorizer().require(Need::Alter, &found.database, object, &sequence.name).await?;
+            restart(session, &found.database, sequence, sequence.options.start)?;
+        }
     }
     Ok(())
 }
@@ -115,7 +122,7 @@ async fn resolve_owner(
         fail!(SyntaxError, "invalid sequence option SEQUENCE NAME");
     }
     let Some(Some((table, column))) = &clauses.owned_by else { return Ok(None) };
-    let found = resolve::table(session.plane(), &session.name_scope(), table).await?;
+    let found = resolve::table(session.plane(), &session.name_scope(), table, Need::Alter).await?;
     let relation = Arc::clone(found.relation()?);
     if relation.is_time_series() {
         fail!(WrongObjectType, "a sequence cannot be owned by the time series \"{}\"", table.name);

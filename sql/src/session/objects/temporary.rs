@@ -62,7 +62,7 @@ pub(super) async fn ensure_schema(session: &mut Session, database: &Database) ->
         let mut record = schemas::new_record(&name);
         record.properties.push(Property::Owner(owner));
         let edit = RelationEdit { relations: vec![record], ..RelationEdit::default() };
-        session.engine.plane.change_catalog(CatalogChange::PutRelations { database: database.id, edit }).await?;
+        session.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
     }
     Ok(name)
 }

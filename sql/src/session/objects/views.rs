@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use model::access::Object;
 use model::catalog::{CatalogChange, Database, View};
 use model::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name};
 use model::relations::RelationEdit;
@@ -10,9 +11,11 @@ use model::{Result, Suid, error, fail};
 
 use super::columns::bind_sequences;
 use super::{apply_edit, check_name_free, is_supported, place_new};
+use crate::access::Need;
 use crate::plan::PlannedQuery;
 use crate::session::internal_queries::parse_internal_query;
 use crate::session::{Session, resolve};
+use crate::tables::context::ReadAccess;
 use crate::tables::names::{CatalogMatch, lookup_in_catalog};
 use syntax::statement::{ColumnName, TableName};
 
@@ -24,10 +27,10 @@ pub(in crate::session) async fn create(
     mut query: String,
     or_replace: bool,
 ) -> Result<()> {
-    let planned = session.plan(&*parse_internal_query(&query)?, &[]).await?;
+    let planned = plan_definition(session, &query).await?;
     if !columns.is_empty() {
         query = syntax::parser::name_view_columns(&view.name, &query, &column_names(columns, &planned)?);
-        session.plan(&*parse_internal_query(&query)?, &[]).await?;
+        plan_definition(session, &query).await?;
     }
     let database = resolve::database_of(session.plane(), &session.name_scope(), &view).await?;
     let (query, reads_temporary) = bind_tables(session, &database, &query)?;
@@ -41,18 +44,37 @@ pub(in crate::session) async fn create(
     }
     let query = bind_sequences(session, &database, split_name(&name).0, &query)?;
     let replaced = database.views.get(&name).filter(|_| or_replace);
-    if replaced.is_none() {
-        check_name_free(&database, &name)?;
+    let (catalog, user) = (session.plane().catalog(), session.current_user());
+    let principal = catalog.principal(&user);
+    // A view reads as its owner, so it must not keep that owner for another user's query.
+    let keeps_owner = replaced.is_none_or(|old| principal.owns(database.id, &Object::Relation(old.suid)));
+    match replaced.map(|old| Object::Relation(old.suid)) {
+        None => check_name_free(&database, &name)?,
+        Some(old) => {
+            let has_grants = catalog.access.acl(database.id, &old).is_some_and(|acl| !acl.grants.is_empty());
+            session.authorizer().require(Need::Alter, &database, old, &name).await?;
+            if has_grants && !keeps_owner {
+                session.warn("01000", &format!("view \"{name}\" gets a new owner and loses its grants"));
+            }
+        }
     }
     // Unlike an edit, this change succeeds if another session replaces the view at the same time.
-    if !is_supported(session, &database) || (!session.defers_ddl() && split_name(&name).0 == PUBLIC) {
+    if !is_supported(session, &database) || (keeps_owner && !session.defers_ddl() && split_name(&name).0 == PUBLIC) {
+        let or_replace = or_replace && (replaced.is_some() || !principal.is_restricted());
         let change = CatalogChange::CreateView { database: database.id, name, query, or_replace };
-        return session.engine.plane.change_catalog(change).await.map(drop);
+        return session.create_objects(change).await.map(drop);
     }
     let mut edit = RelationEdit::default();
     edit.dropped.extend(replaced.map(|old| old.suid));
+    edit.replaced_views.extend(replaced.filter(|_| keeps_owner).map(|old| (name.clone(), old.suid)));
     edit.views.push(View { suid: Suid::NEW, name, query, created_ms: 0 });
     apply_edit(session, &database, edit).await
+}
+
+/// Plans the query of a new view. As in PostgreSQL, the owner's privileges are checked only when the view is read.
+async fn plan_definition(session: &Session, query: &str) -> Result<PlannedQuery> {
+    let context = session.plan_context().with_read_access(ReadAccess::Deferred);
+    session.engine.planner.plan_query(&*parse_internal_query(query)?, context, &[]).await
 }
 
 /// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.
@@ -74,6 +96,7 @@ fn bind_tables(session: &Session, database: &Database, query: &str) -> Result<(S
 /// Gives a view a new name or query. It also gets a new id, because replication assumes that views never change.
 pub(super) fn replace(edit: &mut RelationEdit, old: &View, name: String, query: String) {
     edit.dropped.push(old.suid);
+    edit.replaced_views.insert(name.clone(), old.suid);
     edit.views.push(View { suid: Suid::NEW, name, query, created_ms: old.created_ms });
 }
 

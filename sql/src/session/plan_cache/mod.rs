@@ -3,6 +3,7 @@
 //! A text is cached only when it is seen for the second time, so one-off queries cost nothing. Start reading at
 //! [`PlanCache::find`].
 
+mod child_names;
 pub(super) mod normalized;
 pub(super) mod reuse;
 pub(super) mod statement_cache;
@@ -48,6 +49,7 @@ pub(in crate::session) struct CachedPlan {
     pub(in crate::session) template: PlanTemplate,
     /// For each literal in the query text, in order, whether it must match exactly or is a parameter of the plan.
     pub(in crate::session) slots: Vec<LiteralSlot>,
+    child: child_names::ChildSlot,
 }
 
 impl CachedPlan {

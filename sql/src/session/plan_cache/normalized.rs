@@ -16,9 +16,10 @@ use datafusion::common::ScalarValue;
 use sqlparser::ast::{self, BinaryOperator, Expr, LimitClause, SetExpr, TableFactor, UnaryOperator};
 use tokio::time::Instant;
 
+use super::child_names::{ChildName, ChildSlot};
 use crate::plan::PlannedQuery;
 use crate::plan::literal_type::LiteralType;
-use crate::plan::template::only_scan;
+use crate::plan::template::scanned_schemas;
 use crate::session::plan_cache::{CacheLookup, CachedPlan, LiteralSlot};
 use crate::session::{Session, TransactionStatus};
 use crate::tables::PlanContext;
@@ -42,6 +43,8 @@ pub(in crate::session) struct NormalizedText {
     literals: Vec<String>,
     /// The position of each literal in the text, in characters, starting at 1.
     positions: Vec<u32>,
+    /// The name of a child table that was taken out of the key.
+    child: Option<ChildName>,
 }
 
 impl NormalizedText {
@@ -55,7 +58,7 @@ impl NormalizedText {
             return None;
         }
         let mut normalized =
-            Self { key: String::with_capacity(text.len()), literals: Vec::new(), positions: Vec::new() };
+            Self { key: String::with_capacity(text.len()), literals: Vec::new(), positions: Vec::new(), child: None };
         normalized.key.push(if options.double_quotes_are_strings { '"' } else { ' ' });
         // Literals in the SELECT list are part of the plan, so column names derived from them also match.
         normalized.key.push(if options.written_names { '(' } else { ' ' });
@@ -168,6 +171,8 @@ pub(in crate::session) struct PlanMatch {
     pub(in crate::session) values: Vec<ScalarValue>,
     /// The cache key of the statement's text.
     pub(in crate::session) key: String,
+    /// The child table to read in place of the one that the plan was built for.
+    pub(in crate::session) child: Option<String>,
 }
 
 /// A repeated query that has just been planned, and for which a reusable plan should be cached.
@@ -190,7 +195,8 @@ impl Session {
         if !settings.caches_plans() || self.status() == TransactionStatus::Failed || self.transaction.is_dirty() {
             return None;
         }
-        let normalized = NormalizedText::parse(text, settings.parser_options())?;
+        let mut normalized = NormalizedText::parse(text, settings.parser_options())?;
+        normalized.child = ChildName::extract(&mut normalized.key, self);
         match self.engine.plans.find(&normalized.key) {
             CacheLookup::Unseen | CacheLookup::Uncacheable => None,
             CacheLookup::SeenBefore => {
@@ -206,19 +212,27 @@ impl Session {
 
     /// Returns the cached plan that matches the statement found by [`Session::find_cached_query`]. If there is none,
     /// the statement must be planned normally, and its plan may then be cached.
-    pub(in crate::session) fn match_cached_plan(&mut self) -> Option<PlanMatch> {
-        let repeated = self.cache_hit.take()?;
+    pub(in crate::session) async fn match_cached_plan(&mut self) -> model::Result<Option<PlanMatch>> {
+        let Some(CacheHit { normalized, plans }) = self.cache_hit.take() else { return Ok(None) };
         let context = self.client_query_context();
-        let normalized = &repeated.normalized;
-        for known in repeated.plans.iter().filter(|known| known.template.is_valid_for(&context)) {
-            if let Some(values) = known.bind_literals(&normalized.literals, &context) {
-                return Some(PlanMatch { cached: Arc::clone(known), values, key: normalized.key.clone() });
+        let parent = match &normalized.child {
+            Some(child) => child.find_parent(self, &context).await?,
+            None => None,
+        };
+        for cached in plans.into_iter().filter(|known| known.template.is_valid_for(&context)) {
+            let child = match &cached.child {
+                ChildSlot::Fixed(own) if *own == normalized.child => None,
+                ChildSlot::AnyOf(own) if Some(*own) == parent => normalized.child.clone().map(|child| child.name),
+                _ => continue,
+            };
+            if let Some(values) = cached.bind_literals(&normalized.literals, &context) {
+                return Ok(Some(PlanMatch { cached, values, key: normalized.key, child }));
             }
         }
         if self.engine.plans.can_insert(&normalized.key) {
-            self.text_to_cache = Some(repeated.normalized);
+            self.text_to_cache = Some(normalized);
         }
-        None
+        Ok(None)
     }
 
     /// Caches a reusable plan for the last query, if its text had been seen before. Call it between messages, so that
@@ -237,10 +251,15 @@ impl Session {
 
     async fn build_cached_plan(&self, candidate: &CacheCandidate) -> Option<CachedPlan> {
         let CacheCandidate { normalized, query, offset, planned } = candidate;
-        if !planned.is_cacheable() {
+        if !planned.is_cacheable_except_for_time() {
             return None;
         }
         let planner = &self.engine.planner;
+        let to_cached = |template, slots| CachedPlan {
+            child: ChildSlot::new(normalized.child.as_ref(), &template),
+            template,
+            slots,
+        };
         let mut before = None;
         for most in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
             let Some(ParameterizedQuery { query, slots, fields, values }) =
@@ -251,20 +270,18 @@ impl Session {
             if before.as_ref() == Some(&slots) {
                 continue;
             }
-            let context = Arc::clone(&planned.context);
-            if let Ok(general) = planner.plan_parameterized(&query, context, fields).await
-                && let Some(template) = planner.build_template(&general, &values, &planned.plan)
-                && template.columns() == planned.columns
-            {
-                return Some(CachedPlan { template, slots });
+            if let Some(template) = planner.generalize(query, fields, &values, planned).await {
+                return Some(to_cached(template, slots));
             }
             before = Some(slots);
         }
         // The plan may still serve the same text with the same literals.
-        let template = planner
-            .build_template(planned, &[], &planned.plan)
-            .filter(|template| !template.is_simple() && query.locks.is_empty())?;
-        Some(CachedPlan { template, slots: normalized.literals.iter().cloned().map(LiteralSlot::Fixed).collect() })
+        let template = match planned.context.embeds_now() {
+            true => planner.generalize(query.clone(), Vec::new(), &[], planned).await,
+            false => planner.build_template(planned, &[], &planned.plan),
+        };
+        let template = template.filter(|template| !template.is_simple() && query.locks.is_empty())?;
+        Some(to_cached(template, normalized.literals.iter().cloned().map(LiteralSlot::Fixed).collect()))
     }
 }
 
@@ -290,7 +307,7 @@ struct ParameterizedQuery {
 }
 
 /// Replaces the literals in the conjuncts of a query's WHERE, and in its LIMIT, by parameters. Returns `None` unless
-/// the query reads exactly one table.
+/// its FROM clause only names tables.
 fn parameterize(
     query: &ast::Query,
     offset: u32,
@@ -298,18 +315,25 @@ fn parameterize(
     normalized: &NormalizedText,
     most: ParameterizeLevel,
 ) -> Option<ParameterizedQuery> {
-    let (table, _) = only_scan(&planned.plan)?;
-    let schema = table.schema();
+    let schemas = scanned_schemas(&planned.plan)?;
     let mut query = query.clone();
     let SetExpr::Select(select) = query.body.as_mut() else { return None };
     let plain = query.with.is_none() && query.locks.is_empty();
-    let [from] = select.from.as_slice() else { return None };
-    if !plain || !from.joins.is_empty() || !matches!(from.relation, TableFactor::Table { args: None, .. }) {
+    let tables =
+        select.from.iter().flat_map(|from| from.joins.iter().map(|join| &join.relation).chain([&from.relation]));
+    let has_only_names = tables.into_iter().all(|table| matches!(table, TableFactor::Table { args: None, .. }));
+    if !plain || schemas.is_empty() || !has_only_names {
         return None;
     }
+    // Names are not resolved here, so a column counts only if it has the same type in all tables that have it.
+    let find_column = |name: &str| {
+        let mut fields = schemas.iter().filter_map(|schema| schema.field_with_name(name).ok());
+        let describe = |field: &Field| (field.data_type().clone(), syntax::pgtype::PgType::from_field(field));
+        fields.next().filter(|first| fields.all(|other| describe(other) == describe(first)))
+    };
     let fixed = normalized.literals.iter().map(|literal| LiteralSlot::Fixed(literal.clone()));
     let mut replacing = Parameterizer {
-        column: &|name| schema.field_with_name(name).ok(),
+        column: &find_column,
         normalized,
         offset,
         level: most,

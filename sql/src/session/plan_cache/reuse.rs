@@ -97,7 +97,7 @@ impl PlanCell {
     ) -> Result<bool> {
         let Some(planned) = self.planned() else { return Ok(false) };
         let same = planned.parameters == prepared.parameters && Some(&planned.columns) == prepared.columns.as_ref();
-        Ok(same && planned.try_reuse(plane, context).await?.is_some())
+        Ok(same && planned.is_current(plane.as_ref(), &context).await?)
     }
 
     fn planned(&self) -> Option<PlannedQuery> {
@@ -125,6 +125,15 @@ impl PlanCell {
 
     fn store_plan(&self, planned: &PlannedQuery) {
         *self.0.lock() = PlanState { planned: Some(planned.clone()), ..PlanState::default() };
+    }
+
+    /// Stores a plan that contains the current time, and so is made anew for each execution until it has a template. Returns
+    /// whether that should be built now.
+    fn store_timed_plan(&self, planned: &PlannedQuery) -> bool {
+        let mut plan = self.0.lock();
+        (plan.planned, plan.template) = (Some(planned.clone()), None);
+        drop(plan);
+        self.should_build_template()
     }
 
     fn store_template(&self, template: Option<PlanTemplate>) {
@@ -192,16 +201,15 @@ impl Session {
     ) -> Result<Rows> {
         let cell = &prepared.plan;
         if self.settings.snapshot().caches_plans() {
-            let context = self.client_query_context();
             if let Some(template) = cell.template()
-                && let Some(rows) = self.run_template(&template, &values).await
+                && let Some(rows) = self.run_template(&template, &values, None).await
             {
                 let planning = self.take_planning_time() + cell.take_planning_time();
                 self.engine.plans.record_hit(None, planning);
                 return Ok(rows);
             }
             if let Some(planned) = cell.planned()
-                && let Some(planned) = planned.try_reuse(&self.engine.plane, context).await?
+                && let Some(planned) = planned.try_reuse(&self.engine.plane, self.client_query_context()).await?
             {
                 if cell.should_build_template() {
                     let planner = &self.engine.planner;
@@ -216,10 +224,14 @@ impl Session {
         }
         let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
         let planned = self.plan_client_query(query, &types).await?;
+        if !planned.context.embeds_now() || planned.large || !self.settings.snapshot().caches_plans() {
+            cell.store_plan(&planned);
+        } else if planned.is_cacheable_except_for_time() && cell.store_timed_plan(&planned) {
+            cell.store_template(Box::pin(self.engine.planner.generalize_prepared(query, &values, &planned)).await);
+        }
         let rows = self.run_planned(&planned, values).await;
         let planning = self.take_planning_time() + cell.take_planning_time();
         self.engine.plans.record_miss(planning);
-        cell.store_plan(&planned);
         rows
     }
 
@@ -248,8 +260,8 @@ impl Session {
     /// normally.
     pub(in crate::session) async fn run_cached_plan(&mut self, prepared: &PreparedStatement) -> Result<Rows> {
         let matched = prepared.plan.0.lock().matched.clone();
-        if let Some(PlanMatch { cached: known, values, key }) = matched
-            && let Some(rows) = self.run_template(&known.template, &values).await
+        if let Some(PlanMatch { cached: known, values, key, child }) = matched
+            && let Some(rows) = self.run_template(&known.template, &values, child.as_deref()).await
         {
             let planning = self.take_planning_time();
             self.engine.plans.record_hit(Some(&key), planning);
@@ -273,9 +285,9 @@ impl Session {
 
     /// Runs a reusable plan with these parameter values. Returns `None` if the statement must be planned from scratch.
     /// It also returns `None` on an error, so that the full planner reports it.
-    async fn run_template(&self, template: &PlanTemplate, values: &[ScalarValue]) -> Option<Rows> {
+    async fn run_template(&self, template: &PlanTemplate, values: &[ScalarValue], child: Option<&str>) -> Option<Rows> {
         let context = self.client_query_context();
-        let run = self.engine.planner.run_template(template, values, &context).await;
+        let run = self.engine.planner.run_template(template, values, child, &context).await;
         let (schema, stream) = run.ok().flatten()?;
         Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
     }

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use crate::plan::Planner;
 use crate::session::internal_queries::{parse_internal_query, quote_table_name, to_ticks};
 use crate::tables::PlanContext;
+use crate::tables::context::ReadAccess;
 
 /// The smallest and the largest number of values that are reserved in advance.
 const RANGE_SIZES: (u32, u32) = (32, 8192);
@@ -196,7 +197,7 @@ impl SequenceAllocator {
         let (name, table) =
             (syntax::parser::quote_with(&column.name, "\""), quote_table_name(&database.name, &table.name));
         let query = parse_internal_query(&format!("SELECT max({name}) FROM {table}"))?;
-        let planned = self.planner.plan_query(&query, context, &[]).await?;
+        let planned = self.planner.plan_query(&query, context.with_read_access(ReadAccess::Unchecked), &[]).await?;
         let batches: Vec<RecordBatch> = self.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
         Ok(to_ticks(batch.column(0))?.iter().next().flatten().filter(|largest| *largest <= options.max))

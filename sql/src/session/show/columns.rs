@@ -4,15 +4,18 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::DataType as Arrow;
+use model::access::Privileges;
 use model::catalog::Database;
 use model::{DataType, Result};
 
+use crate::access::Need;
 use crate::catalogs::names::relation_oid;
 use crate::catalogs::{describe, relations};
 use crate::session::Session;
 use crate::session::ddl::create_as;
 use crate::session::internal_queries::parse_internal_query;
 use crate::session::resolve::{self, TableOrView};
+use crate::tables::context::ReadAccess;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::TableName;
 
@@ -22,7 +25,7 @@ impl Session {
         if relations::find(name.qualifier.last().unwrap_or(&self.database), &name.name).is_some() {
             return self.describe_query(&self.database, &format!("SELECT * FROM {}", self.quoted_name(name)), "").await;
         }
-        let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
+        let found = resolve::table(self.plane(), &self.name_scope(), name, Need::Any(Privileges::ALL)).await?;
         match &found.object {
             TableOrView::Table(table) => describe::describe(table),
             TableOrView::View(view) => self.describe_query(&found.database.name, &view.query, "VIEW COL").await,
@@ -31,6 +34,7 @@ impl Session {
 
     async fn describe_query(&self, database: &str, query: &str, note: &str) -> Result<RecordBatch> {
         let mut context = self.committed_context();
+        context.read_access = ReadAccess::Unchecked;
         database.clone_into(&mut context.database);
         let catalog = Arc::clone(&context.catalog);
         let planned = self.engine.planner.plan_query(&*parse_internal_query(query)?, Arc::new(context), &[]).await?;

@@ -1,12 +1,14 @@
 //! The session's use of table locks, and the writes that rely on its locks.
 
 use futures::future::BoxFuture;
+use model::access::Privileges;
 use model::lock::LockMode;
 use model::schema::Relation;
 use model::write::{Effect, WriteBatch};
 use model::{Result, SqlState, Suid, error, fail};
 use sqlparser::ast::Query;
 
+use crate::access::Need;
 use crate::locks::PlainTable;
 use crate::session::constraints::CheckTime;
 use crate::session::constraints::keys::KeyConstraint;
@@ -34,9 +36,10 @@ impl Session {
         name: &TableName,
         mode: LockMode,
         waits: bool,
+        need: Need,
     ) -> Result<ResolvedObject> {
         loop {
-            let found = resolve::table(self.plane(), &self.name_scope(), name).await?;
+            let found = resolve::table(self.plane(), &self.name_scope(), name, need).await?;
             match found.plain_table() {
                 Some(table) if self.locks.lock_table(&table, mode, waits).await? => {}
                 _ => return Ok(found),
@@ -59,8 +62,14 @@ impl Session {
         Ok(())
     }
 
-    /// Locks all plain tables that a query reads.
-    pub(in crate::session) async fn lock_tables_of(&self, query: &Query, mode: LockMode, waits: bool) -> Result<()> {
+    /// Locks all plain tables that a query reads. The user needs one of the `wanted` privileges on each.
+    pub(in crate::session) async fn lock_tables_of(
+        &self,
+        query: &Query,
+        wanted: Privileges,
+        mode: LockMode,
+        waits: bool,
+    ) -> Result<()> {
         let mut has_new_locks = true;
         // A name may stand for another table after a wait.
         while std::mem::take(&mut has_new_locks) {
@@ -68,6 +77,7 @@ impl Session {
                 names::resolve(self.plane(), query, &self.plan_context()).await?.plain_tables().collect();
             tables.sort_by_key(|table| table.relation.suid);
             for table in tables {
+                self.authorizer().require_on_table(wanted, &table).await?;
                 has_new_locks |= self.locks.lock_table(&table, mode, waits).await?;
             }
         }
@@ -79,11 +89,17 @@ impl Session {
         if !self.transaction.is_open() {
             self.warn("25P01", "LOCK TABLE can only be used in transaction blocks");
         }
+        let changing = Privileges::UPDATE.with(Privileges::DELETE).with(Privileges::TRUNCATE);
+        let wanted = match statement.mode {
+            None => Privileges::SELECT,
+            Some(LockMode::Intent) => changing.with(Privileges::INSERT),
+            Some(_) => changing,
+        };
         for name in &statement.tables {
-            resolve::table(self.plane(), &self.name_scope(), name).await?;
+            resolve::table(self.plane(), &self.name_scope(), name, Need::Any(wanted)).await?;
             if let Some(mode) = statement.mode {
                 let query = self.table_query(name, None).await?;
-                Box::pin(self.lock_tables_of(&query, mode, !statement.nowait)).await?;
+                Box::pin(self.lock_tables_of(&query, wanted, mode, !statement.nowait)).await?;
             }
         }
         Ok("LOCK TABLE".to_owned())

@@ -47,7 +47,7 @@ impl Session {
 
 /// Returns the command name if a read-only transaction must reject the statement, or `None` if the statement changes
 /// nothing.
-pub(super) fn write_command_name(statement: &Statement) -> Option<&'static str> {
+pub(in crate::session) fn write_command_name(statement: &Statement) -> Option<&'static str> {
     Some(match statement {
         Statement::Explain { analyze: true, statement, .. } => return write_command_name(statement),
         Statement::InsertUnparsed | Statement::InsertValues | Statement::Insert(_) => "INSERT",
@@ -69,6 +69,7 @@ pub(super) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::Index(statement) => statement.command_tag(),
         Statement::Comment(..) => "COMMENT",
         Statement::CreateView { .. } => "CREATE VIEW",
+        Statement::Access(statement) => statement.command_tag(),
         Statement::Object(statement) => statement.command_tag(),
         Statement::CreateDnode { .. } => "CREATE DNODE",
         Statement::CreateMnode { .. } => "CREATE MNODE",

@@ -142,7 +142,7 @@ fn split_durations(expr: &Expr) -> Option<(&Expr, Vec<Duration>)> {
 }
 
 /// Returns "now" or "today" if `expr` is that word, with or without parentheses.
-fn clock_word(expr: &Expr) -> Option<&'static str> {
+pub(super) fn clock_word(expr: &Expr) -> Option<&'static str> {
     let name = match expr {
         Expr::Identifier(name) => name.to_string(),
         Expr::Function(Function { name, args, .. }) if has_no_arguments(args) => name.to_string(),

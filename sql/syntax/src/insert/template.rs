@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use model::schema::{Column, Table};
-use model::{Catalog, Result, error};
+use model::{Catalog, ColumnId, Result, error};
 use sqlparser::ast::{Expr, UnaryOperator, Value as Sql};
 
+use super::constants::clock_word;
 use super::stage::{RowStage, RowTarget, Slot};
 use super::{CellValue, InsertBatch, ResolvedTable};
 use crate::literal::{Literal, LiteralContext};
@@ -45,7 +46,7 @@ struct TemplateItem {
     value: TemplateValue,
 }
 
-/// A value in a template: a parameter or a literal.
+/// A value in a template: a parameter, a literal or the current time.
 #[derive(Debug, PartialEq)]
 enum TemplateValue {
     /// A parameter by its 0-based index, so `$1` is 0.
@@ -54,6 +55,8 @@ enum TemplateValue {
     Bool(bool),
     Number(String),
     Text(String),
+    /// `now` or `now()`.
+    Now,
 }
 
 /// The value of a parameter, in a form that can be stored in its column.
@@ -119,7 +122,7 @@ impl TemplateValue {
                     _ => None,
                 }
             }
-            _ => None,
+            _ => (clock_word(expr)? == "now").then_some(Self::Now),
         }
     }
 }
@@ -149,6 +152,11 @@ impl InsertBuffer {
         Arc::ptr_eq(&self.catalog, catalog)
     }
 
+    /// Sets the time and the settings with which the following rows are read.
+    pub fn set_context(&mut self, context: LiteralContext) {
+        self.stage.context = context;
+    }
+
     /// Returns the index that `add_template` assigned to this prepared INSERT, or `None` if it is not registered.
     pub fn find_template(&self, template: &Arc<InsertTemplate>) -> Option<usize> {
         self.targets.iter().position(|(known, _)| Arc::ptr_eq(known, template) || known == template)
@@ -166,7 +174,10 @@ impl InsertBuffer {
         }
         let target = self.stage.add_target(&template.table, table, None, template.columns.as_deref()).ok()?;
         let tags = target.slots.iter().any(|slot| matches!(slot, Slot::Tag(_)));
-        if tags || target.slots.len() != template.width {
+        let is_key = |slot: &Slot| self.stage.column(&target, *slot).is_some_and(|column| column.id == ColumnId::KEY);
+        let mut items = template.rows.iter().flat_map(|row| target.slots.iter().zip(&row.items));
+        let needs_cast = items.any(|(slot, item)| item.value == TemplateValue::Now && !is_key(slot));
+        if tags || needs_cast || target.slots.len() != template.width {
             return None;
         }
         self.targets.push((Arc::clone(template), target));
@@ -237,6 +248,7 @@ fn put_item<'a>(
         TemplateValue::Bool(value) => Literal::Bool(*value),
         TemplateValue::Number(digits) => Literal::Number(digits),
         TemplateValue::Text(text) => Literal::Text(text),
+        TemplateValue::Now => Literal::Text("now"),
     };
     stage.put(target, slot, literal)
 }

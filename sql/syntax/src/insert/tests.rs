@@ -374,7 +374,7 @@ fn executions_of_a_template_share_a_stage() {
 fn template_accepts_only_parameters_and_literals() {
     for text in [
         "INSERT INTO d1 VALUES ($1, $2 + 1)",
-        "INSERT INTO d1 VALUES (now, $1)",
+        "INSERT INTO d1 VALUES (now + 1s, $1)",
         "INSERT INTO d1 VALUES ($1, DEFAULT)",
         "INSERT INTO d9 USING st TAGS ('x', 1) VALUES ($1)",
         "INSERT INTO d1 VALUES ($1) d2 VALUES ($2)",

@@ -15,7 +15,7 @@ use arrow::datatypes::DataType as Arrow;
 use datafusion_common::ScalarValue;
 use model::{Error, Result, error, fail};
 
-use super::{ColumnBuilder, Literal, LiteralContext};
+use super::{ColumnBuilder, Literal, LiteralContext, normalize_nan};
 use crate::pgtype::PgType;
 use crate::pgvalue::{self, ValueSettings};
 
@@ -93,17 +93,18 @@ fn take_element<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     }
 }
 
-/// Converts stored values to `wanted`, the type under which queries see their column. Arrays become lists.
+/// Converts stored values to `wanted`, the type under which queries see their column. Arrays become lists, and all
+/// NaNs become equal.
 ///
 /// # Errors
 ///
 /// XX001 if the bytes are not arrays of that type.
 pub fn to_query_array(values: &ArrayRef, wanted: &Arrow) -> Result<ArrayRef> {
     if values.data_type() == wanted {
-        return Ok(Arc::clone(values));
+        return Ok(normalize_nan(Arc::clone(values)));
     }
     let (Some(cells), Arrow::List(item)) = (values.as_binary_opt::<i32>(), wanted) else {
-        return cast(values, wanted).map_err(Error::internal);
+        return cast(values, wanted).map(normalize_nan).map_err(Error::internal);
     };
     let damaged = || error!(DataCorrupted, "a stored array is malformed");
     let (mut elements, mut offsets) = (Vec::new(), vec![0]);
@@ -113,7 +114,7 @@ pub fn to_query_array(values: &ArrayRef, wanted: &Arrow) -> Result<ArrayRef> {
         }
         offsets.push(elements.len() as i32);
     }
-    let elements = unpack(elements, item.data_type()).ok_or_else(damaged)?;
+    let elements = unpack(elements, item.data_type()).map(normalize_nan).ok_or_else(damaged)?;
     Ok(Arc::new(ListArray::new(Arc::clone(item), OffsetBuffer::new(offsets.into()), elements, cells.nulls().cloned())))
 }
 

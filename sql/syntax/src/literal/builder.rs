@@ -532,6 +532,11 @@ impl ColumnBuilder {
         // Clients may send a character(n) value with its padding, which is not stored.
         let bytes = match self.data_type {
             DataType::Char(_) => &bytes[..bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1)],
+            // Spaces beyond the limit are dropped.
+            DataType::CharacterVarying(max) if bytes.len() > max as usize => {
+                let excess = crate::parser::scan::count_chars(bytes).saturating_sub(max as usize);
+                &bytes[..bytes.len() - bytes.iter().rev().take(excess).take_while(|byte| **byte == b' ').count()]
+            }
             _ => bytes,
         };
         let too_long = |what: String| Err(error!(StringDataRightTruncation, "value too long for type {what}"));

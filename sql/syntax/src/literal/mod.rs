@@ -8,6 +8,7 @@
 mod array;
 mod binary;
 mod builder;
+mod nan;
 mod number;
 mod rules;
 mod time;
@@ -19,6 +20,7 @@ use crate::pgvalue::{DateOrder, IntervalStyle, TimeZone};
 pub use array::to_query_array;
 pub use binary::timestamp as binary_timestamp;
 pub use builder::ColumnBuilder;
+pub use nan::normalize_nan;
 pub use number::{leading_integer, scale_overflow};
 pub(crate) use rules::is_string;
 pub use rules::{LiteralRules, radix_to_decimal};

@@ -161,7 +161,7 @@ impl Dialect for MarigraphDialect {
 
     fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
         matches!(keyword, Keyword::TOP | Keyword::VIEW | Keyword::SORT | Keyword::CLUSTER)
-            || POSTGRES.is_column_alias(keyword, parser)
+            || (*keyword != Keyword::FOR && POSTGRES.is_column_alias(keyword, parser))
     }
 
     fn supports_limit_comma(&self) -> bool {

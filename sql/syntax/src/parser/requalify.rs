@@ -54,7 +54,8 @@ pub fn requalify(query: &str, old: &str, new: &str, is_also_schema: bool) -> Res
 
 /// Quotes a name if necessary, so that it is an identifier in every context. Backticks are used, because double quotes
 /// make a string inside VALUES.
-pub(super) fn quote_if_needed(name: &str) -> String {
+#[must_use]
+pub fn quote_if_needed(name: &str) -> String {
     let is_plain = quote_name(name) == name && !ALL_KEYWORDS.contains(&name.to_ascii_uppercase().as_str());
     if is_plain { name.to_owned() } else { stored_text::quote_with(name, "`") }
 }

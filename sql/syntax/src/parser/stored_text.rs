@@ -1,12 +1,15 @@
 //! Converts the SQL text of views and defaults to and from the form that the catalog stores. Stored text is always
 //! parsed with the default (PostgreSQL) options, so it must not depend on the options of the session that wrote it.
 
+mod editor;
+
 use model::Result;
 use sqlparser::tokenizer::Token;
 
 use super::labels::Label;
 use super::{lexer, preprocess};
 use crate::statement::ParserOptions;
+pub use editor::QueryEditor;
 
 /// Converts the SQL of a view or column default to the form that the catalog stores. The user wrote `text` with the
 /// parser options `options`. The result has the same meaning with the default options.

@@ -4,7 +4,6 @@ use std::ops::ControlFlow;
 
 use model::Result;
 use sqlparser::ast::{Expr, Ident};
-use sqlparser::tokenizer::Token;
 
 use super::requalify::quote_if_needed;
 use super::stored_text::{apply_edits, quote_with};
@@ -76,14 +75,4 @@ pub fn rename_column(text: &str, old: &str, new: &str) -> Result<String> {
     let references = find_references(text)?.into_iter().filter(|(_, column)| fold_ident(column) == old);
     let edit = |(_, name): (_, Ident)| (name.span.start.column - 1, name.span.end.column - 1, quoted.clone());
     Ok(apply_edits(text, references.map(edit).collect()))
-}
-
-/// Returns whether stored SQL contains the identifier `name`.
-#[must_use]
-pub fn has_identifier(text: &str, name: &str) -> bool {
-    lexer::lex(text, ParserOptions::default()).into_iter().flatten().any(|token| match token.token {
-        Token::Word(word) if word.quote_style.is_some() => word.value == name,
-        Token::Word(word) => super::cursor::fold_case(&word.value) == name,
-        _ => false,
-    })
 }

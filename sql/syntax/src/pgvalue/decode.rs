@@ -459,8 +459,14 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
         PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => {
             ScalarValue::Int32(Some(i32::from_be_bytes(fixed_bytes(pg_type, bytes)?)))
         }
-        PgType::FLOAT4 => ScalarValue::Float32(Some(f32::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
-        PgType::FLOAT8 => ScalarValue::Float64(Some(f64::from_be_bytes(fixed_bytes(pg_type, bytes)?))),
+        PgType::FLOAT4 => {
+            let value = f32::from_be_bytes(fixed_bytes(pg_type, bytes)?);
+            ScalarValue::from(if value.is_nan() { f32::NAN } else { value })
+        }
+        PgType::FLOAT8 => {
+            let value = f64::from_be_bytes(fixed_bytes(pg_type, bytes)?);
+            ScalarValue::from(if value.is_nan() { f64::NAN } else { value })
+        }
         PgType::NUMERIC => decode_numeric(bytes)?,
         PgType::BYTEA => ScalarValue::Binary(Some(bytes.to_vec())),
         PgType::DATE => {

@@ -34,6 +34,7 @@ pub enum DatabaseOption {
     ArchiveInterval(u32),
     WalRemote(String),
     LingerMs(u32),
+    Owner(String),
     /// The name of an option that is accepted but has no effect. A NOTICE reports it.
     Ignored(String),
 }
@@ -64,7 +65,7 @@ impl DatabaseOption {
             Self::SingleStable(yes) => options.single_stable = *yes,
             Self::Comment(text) => options.comment = Some(text.clone()),
             Self::LeaderZone(_) | Self::WalArchive(_) | Self::ArchiveInterval(_) | Self::Ignored(_) => {}
-            Self::WalRemote(_) | Self::LingerMs(_) => {}
+            Self::WalRemote(_) | Self::LingerMs(_) | Self::Owner(_) => {}
         }
     }
 }

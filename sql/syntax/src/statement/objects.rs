@@ -19,6 +19,16 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
+    /// Returns the command tag of an ALTER statement for this kind.
+    pub(super) const fn alter_tag(self) -> &'static str {
+        match self {
+            Self::Schema => "ALTER SCHEMA",
+            Self::Sequence => "ALTER SEQUENCE",
+            Self::View => "ALTER VIEW",
+            Self::Table => "ALTER TABLE",
+        }
+    }
+
     /// Returns the word for this kind in messages.
     #[must_use]
     pub const fn noun(self) -> &'static str {
@@ -36,8 +46,10 @@ impl ObjectKind {
 pub enum ObjectStatement {
     /// CREATE SCHEMA.
     CreateSchema {
-        /// The schema name, or `None` for the name of the current user.
+        /// The schema name, or `None` for the name of its owner.
         name: Option<String>,
+        /// AUTHORIZATION.
+        owner: Option<super::RoleName>,
         /// IF NOT EXISTS.
         if_not_exists: bool,
     },
@@ -81,10 +93,7 @@ impl ObjectStatement {
         match self {
             Self::CreateSchema { .. } => "CREATE SCHEMA",
             Self::CreateSequence { .. } => "CREATE SEQUENCE",
-            Self::Alter { kind: ObjectKind::Schema, .. } => "ALTER SCHEMA",
-            Self::Alter { kind: ObjectKind::Sequence, .. } => "ALTER SEQUENCE",
-            Self::Alter { kind: ObjectKind::View, .. } => "ALTER VIEW",
-            Self::Alter { kind: ObjectKind::Table, .. } => "ALTER TABLE",
+            Self::Alter { kind, .. } => kind.alter_tag(),
             Self::Drop { kind: ObjectKind::Schema, .. } => "DROP SCHEMA",
             Self::Drop { kind: ObjectKind::Sequence, .. } => "DROP SEQUENCE",
             Self::Drop { kind: ObjectKind::View, .. } => "DROP VIEW",
@@ -100,8 +109,7 @@ pub enum ObjectAction {
     Rename(String),
     /// SET SCHEMA.
     SetSchema(String),
-    /// OWNER TO, which has no effect.
-    SetOwner,
+
     /// New options of a sequence.
     SetOptions(Box<SequenceClauses>),
 }
@@ -181,6 +189,14 @@ impl Statement {
             },
             _ => return false,
         };
-        name.qualifier.last().is_some_and(|schema| schema == model::namespace::TEMPORARY_ALIAS)
+        name.is_temporary()
+    }
+}
+
+impl TableName {
+    /// Returns whether the name is qualified with `pg_temp`, as the parser does for CREATE TEMPORARY.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        self.qualifier.last().is_some_and(|schema| schema == model::namespace::TEMPORARY_ALIAS)
     }
 }

@@ -45,7 +45,7 @@ pub enum AlterTable {
     Rename(String),
     /// Changes the table's time to live (TTL) or the retention period of its rows (KEEP).
     Expiry(Expiry),
-    /// An ALTER TABLE action that has no effect, such as OWNER. Holds its keyword, which a NOTICE reports.
+    /// An ALTER TABLE action that has no effect, such as SET STORAGE. Holds the name that a NOTICE reports.
     Ignored(String),
     /// ALTER COLUMN, with the column's name.
     AlterColumn(String, AlterColumn),

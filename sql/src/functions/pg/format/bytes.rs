@@ -126,7 +126,7 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
 }
 
 /// Decodes base64. White space is ignored, and the final padding is optional.
-fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
+pub(crate) fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
     let symbols = text.trim_end_matches(|c: char| c == '=' || c.is_ascii_whitespace());
     let (mut bytes, mut bits, mut count) = (Vec::new(), 0_usize, 0);
     for symbol in symbols.chars().filter(|c| !c.is_ascii_whitespace()) {

@@ -3,13 +3,18 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Result, ScalarValue};
+use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::Precision;
 
 use super::{binary, call, undefined_operator};
 use crate::error::to_datafusion;
+use crate::functions::pg::datetime_ops::DatetimeOperator;
 use crate::functions::pg::zone_function;
 use crate::functions::window::from_ticks;
 use crate::plan::coerce::times::{self, INFINITY_NANOS, out_of_range};
@@ -62,6 +67,10 @@ impl Coercer<'_> {
             }
             Some(of) if of.arrow.is_integer() => Ok(from_ticks(expr, &DataType::Timestamp(tick_unit, Some(zone)))),
             Some(ExprType { arrow: DataType::Timestamp(unit, None), .. }) => Ok(self.to_timestamptz(expr, unit)),
+            // DataFusion would truncate a computed time to the coarser unit, whereas a literal is compared exactly.
+            Some(ExprType { arrow: DataType::Timestamp(own, Some(_)), .. }) if unit_nanos(own) < unit_nanos(unit) => {
+                Ok(self.fold_time_arithmetic(&expr).unwrap_or(expr))
+            }
             Some(ExprType { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),
             Some(ExprType { arrow: DataType::Date32, .. }) => {
                 Ok(self.to_timestamptz(cast_to(expr, DataType::Timestamp(unit, None)), unit))
@@ -72,6 +81,21 @@ impl Coercer<'_> {
             }
             None => Ok(expr),
         }
+    }
+
+    /// Evaluates arithmetic on constant times and intervals, such as `now() - 1h`.
+    fn fold_time_arithmetic(&self, expr: &Expr) -> Option<Expr> {
+        let is_constant = |node: &Expr| match node {
+            Expr::ScalarFunction(call) => call.func.inner().downcast_ref::<DatetimeOperator>().is_some(),
+            other => matches!(other, Expr::Literal(..) | Expr::Cast(_) | Expr::BinaryExpr(_)),
+        };
+        if matches!(expr, Expr::Literal(..)) || expr.exists(|node| Ok(!is_constant(node))).ok()? {
+            return None;
+        }
+        let mut options = ConfigOptions::default();
+        options.execution.time_zone = Some(self.context.timezone.arrow_name());
+        let simplifier = ExprSimplifier::new(SimplifyContext::builder().with_config_options(Arc::new(options)).build());
+        simplifier.simplify(expr.clone()).ok().filter(|folded| matches!(folded, Expr::Literal(..)))
     }
 
     /// Parses a string of digits as a time since the epoch in `unit`, as INSERT does. Returns `None` for short numbers,

@@ -17,7 +17,6 @@ use super::{TableEditor, naming, with_explicit_properties};
 use crate::session::ddl::overlay::find_unchanged;
 use crate::session::dml::coerce::is_plain_text;
 use crate::session::objects::columns::SequenceBinder;
-use crate::session::objects::dependents::find_source;
 use syntax::parser::table_expression;
 use syntax::statement::{AlterColumn, ColumnSequence, Constraint};
 
@@ -139,21 +138,6 @@ impl TableEditor<'_> {
             self.table.columns.retain(|other| other.id != column.id);
         }
         Ok(())
-    }
-
-    /// Warns about the views on the table whose text has the name of a column that was dropped or renamed.
-    pub(super) fn warn_about_views(&mut self) {
-        let table = [(self.before.name.clone(), "table")].into();
-        for Column { name, .. } in self.before.columns.iter().filter(|old| self.table.column(&old.name).is_none()) {
-            for view in self.database.views.values() {
-                if table_expression::has_identifier(&view.query, name)
-                    && find_source(&self.database, view, &table).is_some()
-                {
-                    self.session
-                        .warn("01000", &format!("view {} names column \"{name}\" and may fail without it", view.name));
-                }
-            }
-        }
     }
 
     /// Runs RENAME COLUMN.

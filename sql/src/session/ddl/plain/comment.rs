@@ -6,10 +6,11 @@ use model::relations::RelationEdit;
 use model::schema::{Relation, Table};
 
 use super::{TableEditor, check_editable, index};
+use crate::access::Need;
 use crate::session::ddl::undefined_column;
 use crate::session::resolve::TableOrView;
 use crate::session::{Session, objects, resolve};
-use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, Statement, TableName};
+use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, TableName};
 
 /// Runs COMMENT ON and returns its command tag.
 pub(in crate::session) async fn run(
@@ -28,7 +29,7 @@ pub(in crate::session) async fn run(
         }
         CommentTarget::Column(table, column) => comment_on_column(session, &table, &column, text).await?,
         CommentTarget::Constraint(table, name) => {
-            let found = resolve::table(session.plane(), &session.name_scope(), &table).await?;
+            let found = resolve::table(session.plane(), &session.name_scope(), &table, Need::Alter).await?;
             let mut editor = TableEditor::open(session, &found.database, found.relation()?).await?;
             editor.set_comment(editor.find_constraint(&name)?, text);
             editor.finish().await?;
@@ -42,7 +43,6 @@ pub(in crate::session) async fn run(
             None => index::skip_missing(session, &name),
         },
         CommentTarget::Database(name) => {
-            session.check_privilege(&Statement::AlterDatabase { name: name.clone(), options: Vec::new() })?;
             session.alter_database(&name, &[DatabaseOption::Comment(text.unwrap_or_default())]).await?;
         }
         CommentTarget::Object(kind, name) => {
@@ -60,7 +60,7 @@ fn skip_comment(session: &mut Session) {
 }
 
 async fn comment_on_column(session: &mut Session, table: &TableName, name: &str, text: Option<String>) -> Result<()> {
-    let found = resolve::table(session.plane(), &session.name_scope(), table).await?;
+    let found = resolve::table(session.plane(), &session.name_scope(), table, Need::Alter).await?;
     match &found.object {
         TableOrView::Table(Table::Relation(old)) if check_editable(session, &found.database, old).is_ok() => {
             let mut editor = TableEditor::open(session, &found.database, old).await?;

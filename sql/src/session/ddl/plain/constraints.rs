@@ -1,6 +1,7 @@
 //! Adds, changes and drops the constraints of a plain table.
 
 use datafusion::arrow::datatypes::DataType as Arrow;
+use model::access::Privileges;
 use model::namespace::is_temporary_schema;
 use model::property::{Check, Deferral, ForeignKey, Generated, Index, IndexKey, Property};
 use model::schema::Relation;
@@ -9,6 +10,7 @@ use model::{ColumnId, Precision, Result, Suid, error, fail};
 use super::TableEditor;
 use super::drop::drop_reference;
 use super::expressions::ExpressionRole;
+use crate::access::Need;
 use crate::session::resolve;
 use syntax::parser::table_expression::referenced_columns;
 use syntax::statement::{ColumnName, Constraint, ConstraintKind, DropOptions, Reference};
@@ -242,7 +244,8 @@ impl TableEditor<'_> {
         if scope.path.find(schema, &parent.name, is_own) == Some(true) {
             return Ok(self.table.clone());
         }
-        let found = resolve::table(session.plane(), &session.name_scope(), parent).await?;
+        let found =
+            resolve::table(session.plane(), &session.name_scope(), parent, Need::Any(Privileges::REFERENCES)).await?;
         if is_temporary_schema(found.relation()?.schema_name()) != is_temporary_schema(self.table.schema_name()) {
             fail!(InvalidTableDefinition, "a foreign key cannot connect a temporary and a permanent table");
         }

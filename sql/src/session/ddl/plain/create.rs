@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use model::access::Privileges;
 use model::catalog::{CatalogOutcome, Database};
 use model::namespace::{PUBLIC, stored_name};
 use model::property::{Index, Property};
@@ -10,6 +11,7 @@ use model::schema::{Relation, RelationKind};
 use model::{DatabaseId, Result, SqlState};
 
 use super::{TableEditor, with_explicit_properties};
+use crate::access::Need;
 use crate::session::{Session, resolve};
 use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, OnCommit, TableName};
 
@@ -68,7 +70,7 @@ pub(in crate::session::ddl) async fn create_table(
     editor.add_constraints(constraints).await?;
     match editor.finish().await {
         Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !session.defers_ddl() => {
-            resolve::table(session.plane(), &session.name_scope(), &name)
+            resolve::table(session.plane(), &session.name_scope(), &name, Need::Nothing)
                 .await
                 .map(|_| CatalogOutcome::Existed)
                 .or(Err(error))
@@ -96,7 +98,13 @@ impl TableEditor<'_> {
 
     /// Appends the columns of a LIKE clause, with the parts that it includes.
     async fn copy_table(&mut self, like: &LikeClause) -> Result<()> {
-        let found = resolve::table(self.session.plane(), &self.session.name_scope(), &like.source).await?;
+        let found = resolve::table(
+            self.session.plane(),
+            &self.session.name_scope(),
+            &like.source,
+            Need::Any(Privileges::SELECT),
+        )
+        .await?;
         let (mut source, mut ids) = (with_explicit_properties(found.relation()?), BTreeMap::new());
         let includes = |part: &str| like.including.contains(&part);
         for mut column in source.columns.iter().chain(&source.tags).cloned() {

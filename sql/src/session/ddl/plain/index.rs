@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use model::access::Object;
 use model::catalog::Database;
 use model::property::{Index, IndexKey, Property};
 use model::schema::Relation;
@@ -12,6 +13,7 @@ use super::constraints::{column_names, resolve_columns};
 use super::expressions::ExpressionRole;
 use super::naming::find_indexed_table;
 use super::{TableEditor, check_editable};
+use crate::access::Need;
 use crate::session::{Session, resolve};
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::parse_expression;
@@ -43,7 +45,7 @@ pub(in crate::session) async fn run(session: &mut Session, statement: IndexState
     Ok(tag.to_owned())
 }
 
-/// Returns the table that has the named index, and its database.
+/// Returns the table that has the named index, and its database. The user must be allowed to alter it.
 pub(super) async fn find_table(session: &Session, index: &TableName) -> Result<Option<(Arc<Database>, Relation)>> {
     session.plane().refresh().await?;
     let scope = session.name_scope();
@@ -51,11 +53,10 @@ pub(super) async fn find_table(session: &Session, index: &TableName) -> Result<O
         Err(error) if error.state() == model::SqlState::InvalidSchemaName => return Ok(None),
         located => located?,
     };
-    Ok(scope
-        .path
-        .find(schema, &index.name, |stored| find_indexed_table(&database, stored))
-        .cloned()
-        .map(|table| (database, table)))
+    let found = scope.path.find(schema, &index.name, |stored| find_indexed_table(&database, stored)).cloned();
+    let Some(table) = found else { return Ok(None) };
+    scope.authorizer.require(Need::Alter, &database, Object::Relation(table.suid), &table.name).await?;
+    Ok(Some((database, table)))
 }
 
 /// Reports an unknown index. That is no error, because earlier releases and time series do not store their indexes.
@@ -65,7 +66,7 @@ pub(super) fn skip_missing(session: &mut Session, index: &TableName) {
 
 async fn create_index(session: &mut Session, create: CreateIndex) -> Result<()> {
     let CreateIndex { name, table, unique, if_not_exists, method, keys, included, predicate } = create;
-    let found = resolve::table(session.plane(), &session.name_scope(), &table).await?;
+    let found = resolve::table(session.plane(), &session.name_scope(), &table, Need::Alter).await?;
     if !unique && check_editable(session, &found.database, found.relation()?).is_err() {
         session.notice("00000", format!("an index on \"{}\" would have no effect, skipping", table.name));
         return Ok(());

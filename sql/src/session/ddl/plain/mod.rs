@@ -10,6 +10,7 @@ pub(super) mod expressions;
 pub(in crate::session) mod index;
 pub(in crate::session) mod naming;
 mod rows;
+mod validator;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use model::{ColumnId, Result, Suid, error, fail, feature_level};
 
 use super::undefined_column;
 use crate::session::Session;
+use crate::session::objects::view_updates::ViewUpdates;
 use syntax::statement::{AlterTable, Expiry};
 
 /// One statement's changes to the definition of a plain table.
@@ -109,12 +111,15 @@ impl<'a> TableEditor<'a> {
         if self.session.defers_ddl() && self.stored_table()?.has_original_nullability() {
             self.update_stored_table(None).await?;
         }
-        let mut expiries = Vec::new();
+        let (mut expiries, cascaded) = (Vec::new(), super::alter::list_cascaded_columns(&actions));
         for action in actions {
             self.apply(action, &mut expiries).await?;
         }
-        self.finish().await?;
-        self.warn_about_views();
+        let mut views =
+            ViewUpdates::prepare(self.session, &self.database, &self.before, &self.table, &cascaded).await?;
+        let (edit, is_deferred) = (views.take_edit(self.session, &self.database)?, self.session.defers_ddl());
+        self.finish_with(edit).await?;
+        views.finish(self.session, &self.database, is_deferred).await?;
         for expiry in expiries {
             self.session.set_lifetime(&self.database, self.table.suid, self.table.kind, expiry).await?;
         }
@@ -142,7 +147,11 @@ impl<'a> TableEditor<'a> {
             AlterTable::RenameConstraint(old, new) => self.rename_property(self.find_constraint(&old)?, new)?,
             AlterTable::ValidateConstraint(name) => self.validate_constraint(&name).await?,
             AlterTable::AlterConstraint(name, deferral) => self.set_deferral(&name, deferral)?,
-            AlterTable::Rename(name) => self.rename_table(&name).await?,
+            AlterTable::Rename(name) => {
+                crate::session::objects::authorize_creation(self.session, &self.database, self.table.schema_name())
+                    .await?;
+                self.rename_table(&name).await?;
+            }
             AlterTable::Comment(text) => {
                 model::schema::check_comment(&text)?;
                 self.table.comment = Some(text).filter(|text| !text.is_empty());
@@ -162,16 +171,24 @@ impl<'a> TableEditor<'a> {
 
     /// Checks the existing rows, and stores the new definitions.
     async fn finish(&mut self) -> Result<CatalogOutcome> {
+        self.finish_with(RelationEdit::default()).await
+    }
+
+    /// Runs [`Self::finish`], and stores the changes to `views` in the same edit.
+    async fn finish_with(&mut self, views: RelationEdit) -> Result<CatalogOutcome> {
         if self.table.columns.is_empty() {
             fail!(InvalidTableDefinition, "a table needs at least one column");
         }
         if self.table.suid != Suid::NEW && !(self.unchecked_columns.is_empty() && self.unchecked_constraints.is_empty())
         {
             self.check_existing_rows().await?;
-            self.session.check_locks_uninterrupted().await?;
         }
         let relations = [&self.table].into_iter().chain(self.related.values()).cloned().collect();
-        self.session.put_relations(self.database.id, RelationEdit { relations, ..RelationEdit::default() }).await
+        let edit = RelationEdit { relations, ..views };
+        if !self.session.defers_ddl() {
+            self.session.announce_edits(&[&edit]).await?;
+        }
+        self.session.put_relations(self.database.id, edit).await
     }
 
     /// Locks another table and adds it to the edit. Its version rises, so that its writers notice the change. Returns

@@ -15,9 +15,11 @@ use model::{Error, Result, error, fail};
 
 use super::TableEditor;
 use super::constraints::{check_key_types, column_names};
+use crate::locks::PlainTable;
 use crate::plan::PlannedQuery;
 use crate::session::dml::coerce::is_plain_text;
 use crate::session::internal_queries::{parse_internal_query, quote_table_name, to_ticks};
+use crate::tables::context::ReadAccess;
 
 /// Quotes an identifier.
 pub(super) fn quote(name: &str) -> String {
@@ -44,6 +46,10 @@ impl TableEditor<'_> {
         target: Option<&Column>,
     ) -> Result<PlannedQuery> {
         let mut context = self.session.plan_context().with_target_columns([target].into_iter());
+        // Only the check of a foreign key reads two tables, and it needs no SELECT privilege on the other one.
+        if tables.len() > 1 {
+            context = context.with_read_access(ReadAccess::Unchecked);
+        }
         let catalog = Arc::make_mut(&mut Arc::make_mut(&mut context).catalog);
         if let Some(database) = catalog.databases.get_mut(&self.database.name).map(Arc::make_mut) {
             let numbered =
@@ -87,11 +93,27 @@ impl TableEditor<'_> {
 
     /// Checks the rows against the constraints and columns that the statement has added or changed.
     pub(super) async fn check_existing_rows(&self) -> Result<()> {
-        let (table, database) = (self.local_name(), self.edited_database());
         let is_unchecked = |id: u32| self.unchecked_constraints.contains(&id);
-        for Column { id, name, nullable, .. } in &self.table.columns {
+        self.check_own_constraints(&|column| self.unchecked_columns.contains(&column.id), &is_unchecked).await?;
+        let database = self.edited_database();
+        for (child, key) in database.references_to(&self.table) {
+            if is_unchecked(key.parent_key) {
+                self.check_references(&database, &child, &key).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the rows against some of the table's NOT NULL columns, and against some of its constraints, chosen by id.
+    pub(super) async fn check_own_constraints(
+        &self,
+        is_unchecked_column: &(dyn Fn(&Column) -> bool + Sync),
+        is_unchecked: &(dyn Fn(u32) -> bool + Sync),
+    ) -> Result<()> {
+        let (table, database) = (self.local_name(), self.edited_database());
+        for column @ Column { name, nullable, .. } in &self.table.columns {
             if !nullable
-                && self.unchecked_columns.contains(id)
+                && is_unchecked_column(column)
                 && self.has_row_where(&format!("{} IS NULL", quote(name))).await?
             {
                 fail!(NotNullViolation, "column \"{name}\" of relation \"{table}\" contains null values");
@@ -109,11 +131,6 @@ impl TableEditor<'_> {
         }
         for key in self.table.foreign_keys().filter(|key| is_unchecked(key.id)).collect::<Vec<_>>() {
             self.check_references(&database, &self.table, key).await?;
-        }
-        for (child, key) in database.references_to(&self.table) {
-            if is_unchecked(key.parent_key) {
-                self.check_references(&database, &child, &key).await?;
-            }
         }
         Ok(())
     }
@@ -162,7 +179,7 @@ impl TableEditor<'_> {
             equal.join(" AND ")
         );
         let Some(row) = self.find_row(&query, &[child, &parent]).await? else { return Ok(()) };
-        Err(error!(
+        let violation = error!(
             ForeignKeyViolation,
             "insert or update on table \"{}\" violates foreign key constraint \"{}\"", child.name, key.name
         )
@@ -170,7 +187,9 @@ impl TableEditor<'_> {
             "Key ({})=({row}) is not present in table \"{}\".",
             names.join(", "),
             parent.name
-        )))
+        ));
+        let table = PlainTable { database: Arc::clone(&self.database), relation: Arc::new(child.clone()) };
+        Err(self.session.authorizer().hide_values(&table, violation))
     }
 
     /// Stores `column` as a hidden column, and sets it in every row to `expression` over the columns of `source`, or to

@@ -4,11 +4,14 @@ use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
 use super::constraint::{deferral, expression, is_table_constraint, storage_parameters, table_constraint};
+use super::grant;
 use super::type_names::data_type;
 use super::types::{column_definition, compression};
 use super::{database, dnode, objects, reject_cluster_ddl, reject_object, replica, user};
 use crate::parser::cursor::Cursor;
-use crate::statement::{AlterColumn, AlterTable, ColumnName, DropBehavior, DropOptions, ObjectKind, Statement};
+use crate::statement::{
+    AccessStatement, AlterColumn, AlterTable, ColumnName, DropBehavior, DropOptions, ObjectKind, SetOwner, Statement,
+};
 
 /// Parses an ALTER statement of any kind.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -20,6 +23,8 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("USER" | "ROLE") => user::alter(cursor),
         Some("INDEX") => super::index::alter(cursor),
         Some("REPLICA") => replica::alter(cursor),
+        Some("DEFAULT") if cursor.eat_all(&["DEFAULT", "PRIVILEGES"]) => grant::default_privileges(cursor),
+        Some("SYSTEM") if cursor.eat_all(&["SYSTEM", "SET", "PRIVILEGES"]) => grant::enforcement(cursor),
         Some("CLUSTER") if cursor.is(1, "WAL_ARCHIVE") || cursor.is(1, "ARCHIVE_INTERVAL") => {
             super::backup::archive_cluster(cursor)
         }
@@ -40,11 +45,17 @@ fn table(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is(0, "SET") && cursor.is(1, "SCHEMA") {
         return objects::alter_action(cursor, ObjectKind::Table, table, if_exists);
     }
-    let mut changes = Vec::new();
+    let (mut changes, mut owner) = (Vec::new(), None);
     loop {
-        change(cursor, &table.name, &mut changes)?;
+        if cursor.eat_all(&["OWNER", "TO"]) {
+            owner = Some(grant::role_name(cursor)?);
+        } else {
+            change(cursor, &table.name, &mut changes)?;
+        }
         if cursor.at_end() {
-            return Ok(Statement::AlterTable { table, changes, stable, if_exists });
+            let Some(owner) = owner else { return Ok(Statement::AlterTable { table, changes, stable, if_exists }) };
+            let statement = SetOwner { kind: ObjectKind::Table, stable, name: table, owner, if_exists, changes };
+            return Ok(AccessStatement::SetOwner(statement).into());
         }
         cursor.eat_token(&Token::Comma);
     }
@@ -67,12 +78,6 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
             AlterTable::Comment(cursor.string()?)
         }
         "TTL" | "KEEP" => AlterTable::Expiry(super::table::expiry(cursor)?),
-        "OWNER" => {
-            cursor.skip();
-            cursor.expect("TO")?;
-            cursor.identifier()?;
-            AlterTable::Ignored(word)
-        }
         "ALTER" if cursor.eat_all(&["ALTER", "CONSTRAINT"]) => {
             AlterTable::AlterConstraint(cursor.identifier()?, deferral(cursor)?)
         }

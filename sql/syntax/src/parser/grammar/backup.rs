@@ -106,7 +106,11 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     with_options(cursor, |cursor| option(cursor, &mut order))?;
     order.follow |= cursor.eat("FOLLOW");
     if order.follow
-        && (order.database.is_some() || time.is_some() || order.backup.is_some() || order.options.skip_damaged)
+        && (order.database.is_some()
+            || time.is_some()
+            || order.backup.is_some()
+            || order.options.skip_damaged
+            || order.skip_privileges)
     {
         return Err(error!(
             InvalidParameterValue,
@@ -127,10 +131,12 @@ fn option(cursor: &mut Cursor<'_>, order: &mut RestoreCommand) -> Result<()> {
         order.backup = Some(cursor.string()?);
     } else if cursor.eat("DAMAGED") {
         order.options.skip_damaged = two_valued_option(cursor, "DAMAGED", ["skip", "fail"])?;
+    } else if cursor.eat("PRIVILEGES") {
+        order.skip_privileges = two_valued_option(cursor, "PRIVILEGES", ["skip", "restore"])?;
     } else if cursor.eat("CLUSTER") {
         order.cluster = Some(cluster_id(cursor)?);
     } else if let Some(table) = &mut order.table {
-        let hint = "Valid options for RESTORE TABLE are BACKUP, CHILD_PREFIX, CLUSTER and DAMAGED";
+        let hint = "Valid options for RESTORE TABLE are BACKUP, CHILD_PREFIX, CLUSTER, DAMAGED and PRIVILEGES";
         cursor.expect("CHILD_PREFIX").map_err(|error| error.with_hint(hint))?;
         cursor.eat_token(&Token::Eq);
         table.child_prefix = Some(cursor.string()?);
@@ -139,9 +145,9 @@ fn option(cursor: &mut Cursor<'_>, order: &mut RestoreCommand) -> Result<()> {
             Some(DatabaseOption::Replica(replica)) => order.options.replica = Some(replica),
             Some(DatabaseOption::KeepMinutes(keep)) => order.options.keep_minutes = Some(keep),
             _ => {
-                return Err(cursor
-                    .unexpected()
-                    .with_hint("Valid options for RESTORE are BACKUP, CLUSTER, DAMAGED, KEEP and REPLICA"));
+                return Err(cursor.unexpected().with_hint(
+                    "Valid options for RESTORE are BACKUP, CLUSTER, DAMAGED, KEEP, PRIVILEGES and REPLICA",
+                ));
             }
         }
     }

@@ -13,7 +13,7 @@ use sqlparser::tokenizer::Token;
 
 use crate::parser::cursor::Cursor;
 use crate::parser::markers::{Duration, Unit};
-use crate::statement::{DatabaseOption, Statement, TimeBound};
+use crate::statement::{AccessStatement, DatabaseOption, Statement, TimeBound};
 
 /// The description of a database option whose value is an integer.
 struct NumberOption {
@@ -66,7 +66,6 @@ const NUMBER_OPTIONS: &[NumberOption] = &[
 
 /// PostgreSQL's options and obsolete TDengine options, which accept any value and have no effect.
 const IGNORED_OPTIONS: &[&str] = &[
-    "OWNER",
     "TEMPLATE",
     "LOCALE",
     "LC_COLLATE",
@@ -136,8 +135,11 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.expect("TO")?;
         return Ok(Statement::RenameDatabase(name, cursor.identifier()?));
     }
-    if cursor.is_any(&["OWNER", "REFRESH"]) {
-        return Err(cursor.unsupported("ALTER DATABASE with OWNER or REFRESH"));
+    if cursor.eat_all(&["OWNER", "TO"]) {
+        return Ok(AccessStatement::SetDatabaseOwner(name, super::grant::role_name(cursor)?).into());
+    }
+    if cursor.is(0, "REFRESH") {
+        return Err(cursor.unsupported("ALTER DATABASE with REFRESH"));
     }
     if cursor.at_end() {
         return Err(cursor.unexpected());
@@ -205,7 +207,18 @@ pub(super) fn kill(cursor: &mut Cursor<'_>) -> Result<Statement> {
 fn options(cursor: &mut Cursor<'_>, alter: bool) -> Result<Vec<DatabaseOption>> {
     let mut options = Vec::new();
     while !cursor.at_end() {
-        options.push(option(cursor, alter)?);
+        if alter || !cursor.eat("OWNER") {
+            options.push(option(cursor, alter)?);
+            continue;
+        }
+        cursor.eat_token(&Token::Eq);
+        if !cursor.eat("DEFAULT") {
+            options.push(DatabaseOption::Owner(if cursor.is_name(0) {
+                cursor.identifier()?
+            } else {
+                cursor.string()?
+            }));
+        }
     }
     // ALTER may change only one of the two, so the session also checks them against the database's current values.
     let keep = options.iter().find_map(|option| match option {

@@ -10,6 +10,7 @@ mod copy;
 mod database;
 mod dnode;
 mod dump;
+mod grant;
 mod index;
 mod insert;
 mod modify;
@@ -63,10 +64,14 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "LOCK" => compound::lock_tables(cursor),
         "COMMENT" => comment::comment(cursor),
         "COPY" => copy::copy(cursor),
+        "CREATE" if grant::is_dumped_policy(cursor) => grant::dumped_policy(cursor),
+        "DROP" if cursor.is(1, "OWNED") => grant::drop_owned(cursor),
         "CREATE" => create(cursor),
         "ALTER" => alter::alter(cursor),
         "DROP" => alter::drop(cursor),
         "TRUNCATE" => alter::truncate(cursor),
+        "GRANT" | "REVOKE" => grant::grant(cursor),
+        "REASSIGN" => grant::reassign_owned(cursor),
         "USE" => database::use_database(cursor),
         "FLUSH" | "COMPACT" | "TRIM" => database::maintenance(cursor),
         "KILL" if cursor.is(1, "COMPACT") => database::kill(cursor),
@@ -216,10 +221,8 @@ fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statem
                 format!("{word} {what} is not supported {reason}").trim_end().to_owned(),
             ))
         }
-        "GRANT" | "REVOKE" | "KILL" | "DO" | "CALL" | "IMPORT" | "LOAD" | "REFRESH" | "REASSIGN" | "SECURITY"
-        | "PAUSE" | "RESUME" | "RELOAD" | "RECOVER" => {
-            Statement::Other(UnimplementedStatement::Refuse(format!("{word} is not supported")))
-        }
+        "KILL" | "DO" | "CALL" | "IMPORT" | "LOAD" | "REFRESH" | "SECURITY" | "PAUSE" | "RESUME" | "RELOAD"
+        | "RECOVER" => Statement::Other(UnimplementedStatement::Refuse(format!("{word} is not supported"))),
         _ => return Err(cursor.unexpected()),
     };
     skip_rest(cursor);

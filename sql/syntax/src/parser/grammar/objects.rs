@@ -6,11 +6,11 @@ use model::sequence::Identity;
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
-use super::{alter, table, type_names};
+use super::{alter, grant, table, type_names};
 use crate::parser::cursor::Cursor;
 use crate::statement::{
-    ColumnSequence, ObjectAction, ObjectKind, ObjectStatement, OnCommit, Overriding, SequenceClauses, Statement,
-    TableName,
+    AccessStatement, ColumnSequence, ObjectAction, ObjectKind, ObjectStatement, OnCommit, Overriding, SequenceClauses,
+    SetOwner, Statement, TableName,
 };
 
 /// Parses CREATE TABLE, STABLE, VIEW or SEQUENCE, starting at the optional keyword TEMPORARY.
@@ -63,14 +63,12 @@ pub(super) fn on_commit(cursor: &mut Cursor<'_>) -> Result<Option<OnCommit>> {
 pub(super) fn create_schema(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("SCHEMA")?;
     let if_not_exists = cursor.if_not_exists();
-    let mut name = if cursor.is(0, "AUTHORIZATION") { None } else { Some(cursor.identifier()?) };
-    if cursor.eat("AUTHORIZATION") && cursor.eat_any(&["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"]).is_none() {
-        name.get_or_insert(cursor.identifier()?);
-    }
+    let name = if cursor.is(0, "AUTHORIZATION") { None } else { Some(cursor.identifier()?) };
+    let owner = cursor.eat("AUTHORIZATION").then(|| grant::role_name(cursor)).transpose()?;
     if cursor.is_any(&["CREATE", "GRANT"]) {
         return Err(cursor.unsupported("CREATE SCHEMA with schema elements").with_hint("Use separate statements."));
     }
-    Ok(Statement::Object(Box::new(ObjectStatement::CreateSchema { name, if_not_exists })))
+    Ok(Statement::Object(Box::new(ObjectStatement::CreateSchema { name, owner, if_not_exists })))
 }
 
 fn object_kind(cursor: &mut Cursor<'_>) -> Result<ObjectKind> {
@@ -78,7 +76,7 @@ fn object_kind(cursor: &mut Cursor<'_>) -> Result<ObjectKind> {
     kinds.into_iter().find(|(word, _)| cursor.eat(word)).map(|(_, kind)| kind).ok_or_else(|| cursor.unexpected())
 }
 
-fn object_name(cursor: &mut Cursor<'_>, kind: ObjectKind) -> Result<TableName> {
+pub(super) fn object_name(cursor: &mut Cursor<'_>, kind: ObjectKind) -> Result<TableName> {
     match kind {
         ObjectKind::Schema => {
             Ok(TableName { position: cursor.position(), name: cursor.identifier()?, qualifier: Vec::new() })
@@ -105,8 +103,9 @@ pub(super) fn alter_action(
     let action = if cursor.eat_all(&["RENAME", "TO"]) {
         ObjectAction::Rename(cursor.identifier()?)
     } else if cursor.eat_all(&["OWNER", "TO"]) {
-        cursor.identifier()?;
-        ObjectAction::SetOwner
+        let owner = grant::role_name(cursor)?;
+        let statement = SetOwner { kind, stable: false, name, owner, if_exists, changes: Vec::new() };
+        return Ok(AccessStatement::SetOwner(statement).into());
     } else if kind != ObjectKind::Schema && cursor.eat_all(&["SET", "SCHEMA"]) {
         ObjectAction::SetSchema(cursor.identifier()?)
     } else if kind == ObjectKind::Sequence && !cursor.at_end() {

@@ -29,7 +29,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is(0, "SESSION") && cursor.is(1, "AUTHORIZATION") {
         if cursor.is(2, "DEFAULT") {
             super::skip_rest(cursor);
-            return Ok(Statement::Accepted("SET"));
+            return Ok(Statement::Set { name: "role".to_owned(), values: None, local: false });
         }
         return Err(cursor.unsupported("SET SESSION AUTHORIZATION"));
     }
@@ -198,7 +198,7 @@ pub(super) fn reset(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return Ok(Statement::Reset("timezone".to_owned()));
     }
     if cursor.eat_all(&["SESSION", "AUTHORIZATION"]) {
-        return Ok(Statement::Accepted("RESET"));
+        return Ok(Statement::Reset("role".to_owned()));
     }
     Ok(Statement::Reset(setting_name(cursor)?))
 }

@@ -11,7 +11,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let if_not_exists = cursor.if_not_exists();
     let name = cursor.identifier()?;
     cursor.eat("WITH");
-    let mut options = options(cursor)?;
+    let mut options = options(cursor, true)?;
     if role && options.enabled.is_none() {
         // As in PostgreSQL, a role cannot log in unless LOGIN is specified.
         options.enabled = Some(false);
@@ -44,7 +44,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.at_end() {
         return Err(cursor.unexpected());
     }
-    let options = options(cursor)?;
+    let options = options(cursor, false)?;
     Ok(Statement::AlterUser { name, options })
 }
 
@@ -56,7 +56,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::DropUser { name, if_exists })
 }
 
-fn options(cursor: &mut Cursor<'_>) -> Result<UserOptions> {
+fn options(cursor: &mut Cursor<'_>, creates: bool) -> Result<UserOptions> {
     let mut options = UserOptions::default();
     while let Some(word) = cursor.word_ahead() {
         let position = cursor.position();
@@ -84,6 +84,9 @@ fn options(cursor: &mut Cursor<'_>) -> Result<UserOptions> {
             "NOLOGIN" => options.enabled = Some(false),
             "SUPERUSER" => options.superuser = Some(true),
             "NOSUPERUSER" => options.superuser = Some(false),
+            "IN" if creates && cursor.eat_any(&["ROLE", "GROUP"]).is_some() => {
+                options.in_roles.extend(cursor.list(super::grant::role_name)?)
+            }
             // These options describe how every user already behaves.
             "INHERIT" | "NOCREATEROLE" | "NOREPLICATION" | "NOBYPASSRLS" => {}
             "NOINHERIT" | "CREATEROLE" | "REPLICATION" | "BYPASSRLS" | "CONNECTION" | "VALID" | "IN" | "ROLE"

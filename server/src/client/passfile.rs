@@ -6,16 +6,18 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::client::Address;
+use super::Address;
 
 /// The password file, if there is one.
 #[derive(Clone)]
-pub(super) struct Passfile(Option<PathBuf>);
+pub(crate) struct Passfile(Option<PathBuf>);
 
 /// The parsed lines of a password file.
-pub(super) struct Passwords(Vec<Entry>);
+#[derive(Clone, Default)]
+pub(crate) struct Passwords(Vec<Entry>);
 
 /// One line of a password file.
+#[derive(Clone)]
 struct Entry {
     /// Host, port, database and user. None is `*`, which matches anything.
     keys: [Option<String>; 4],
@@ -24,13 +26,13 @@ struct Entry {
 
 impl Passfile {
     /// Creates the handle, and checks that the file can be read and parsed.
-    pub(super) fn open(path: Option<PathBuf>) -> Result<Self, String> {
+    pub(crate) fn open(path: Option<PathBuf>) -> Result<Self, String> {
         let file = Self(path);
         file.read().map(|_| file)
     }
 
     /// Reads the file. Having no file is equivalent to the line `*:*:*:*:`, which gives every user an empty password.
-    pub(super) fn read(&self) -> Result<Passwords, String> {
+    pub(crate) fn read(&self) -> Result<Passwords, String> {
         let Some(path) = &self.0 else { return Passwords::parse("*:*:*:*:") };
         let passwords = read_private(path).and_then(|text| Passwords::parse(&text));
         passwords.map_err(|reason| format!("cannot use the password file {}: {reason}", path.display()))
@@ -61,7 +63,7 @@ impl Passwords {
     }
 
     /// Returns the password of the first line that matches.
-    pub(super) fn find(&self, server: &Address, database: &str, user: &str) -> Option<&str> {
+    pub(crate) fn find(&self, server: &Address, database: &str, user: &str) -> Option<&str> {
         let port = server.port.to_string();
         let wanted = [server.host.as_str(), &port, database, user];
         let matches = |entry: &&Entry| {

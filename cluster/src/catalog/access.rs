@@ -1,0 +1,85 @@
+//! Records the owners of new objects, and removes the owners and grants of dropped objects and users.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::access::{AccessChange, DatabaseAccess, EVERYONE, Object, ROOT, RoleAccess};
+use model::catalog::CatalogChange;
+use model::partner::PartnerChange;
+use model::recovery::RecoveryChange;
+use model::replication::ReplicationChange;
+use model::{Catalog, feature_level};
+
+use super::recovery::restores;
+
+/// Gives owners and grants to the objects that `change` has created.
+pub(super) fn adopt_new_objects(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, creator: Option<&str>) {
+    let (creator, mut replaced) = (creator.unwrap_or(ROOT), BTreeMap::new());
+    let id = match change {
+        _ if catalog.level < feature_level::PRIVILEGES => return,
+        CatalogChange::CreateDatabase { name, .. } if old.database(name).is_none() => {
+            return catalog.access.set_creator(old.next.database, Object::Database, creator);
+        }
+        CatalogChange::CreateRelation { database, .. } => database,
+        CatalogChange::CreateView { database, name, .. } => {
+            let before = old.database_by_id(*database).and_then(|database| database.views.get(name));
+            replaced.extend(before.map(|view| (name.clone(), view.suid)));
+            database
+        }
+        CatalogChange::PutRelations { database, edit } => {
+            replaced.clone_from(&edit.replaced_views);
+            database
+        }
+        _ => return,
+    };
+    if let Some((before, after)) = old.database_by_id(*id).zip(catalog.database_by_id(*id).cloned()) {
+        catalog.access.adopt_new_objects(before, &after, creator, &replaced);
+    }
+}
+
+/// Removes what refers to dropped users and objects, so that a later one of the same name inherits nothing.
+///
+/// A standby keeps all that its source has, because its users may be created later. The name of a restricted user
+/// whose account a restore could not bring back stays restricted.
+pub(super) fn prune(old: &Catalog, catalog: &mut Catalog) {
+    let is_standby = catalog.is_standby();
+    let has_other_users = old.is_standby() || old.users.keys().ne(catalog.users.keys());
+    let mut access = std::mem::take(&mut catalog.access);
+    if !is_standby && (has_other_users || !Arc::ptr_eq(&old.access.roles, &access.roles)) {
+        Arc::make_mut(&mut access.roles).retain(|name, own| {
+            own.member_of.retain(|role| catalog.has_role(role));
+            if name != EVERYONE && !catalog.has_role(name) {
+                *own = RoleAccess { restricted: own.restricted && !old.has_role(name), ..RoleAccess::default() };
+            }
+            *own != RoleAccess::default()
+        });
+    }
+    access.databases.retain(|id, own| {
+        let Some(database) = catalog.database_by_id(*id) else {
+            return restores(catalog).any(|(_, restore)| restore.slice.database.id == *id);
+        };
+        let is_unchanged = old.database_by_id(*id).is_some_and(|before| Arc::ptr_eq(before, database))
+            && old.access.databases.get(id).is_some_and(|before| Arc::ptr_eq(before, own));
+        if !is_standby && (has_other_users || !is_unchanged) {
+            Arc::make_mut(own).prune(database, catalog);
+        }
+        **own != DatabaseAccess::default()
+    });
+    catalog.access = access;
+}
+
+/// Returns whether `change` sets `privileges` to `enforced`, by a statement or as a copy from another cluster.
+pub(crate) fn enforces_privileges(change: &CatalogChange) -> bool {
+    match change {
+        CatalogChange::Access(all) => all.contains(&AccessChange::Enforce(true)),
+        CatalogChange::Recovery(change) => {
+            matches!(&**change, RecoveryChange::UsersWithAccess(_, saved, _) if saved.enforced)
+        }
+        CatalogChange::Replication(change) => match &**change {
+            ReplicationChange::Partner(PartnerChange::MergeAccess(theirs)) => theirs.enforced.1,
+            ReplicationChange::Partner(PartnerChange::MergeSchemaWithAccess(_, step)) => step.access.enforced.1,
+            _ => false,
+        },
+        _ => false,
+    }
+}

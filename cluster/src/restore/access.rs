@@ -1,0 +1,144 @@
+//! Decides which of the saved privileges a restore brings back, and reports what it leaves out.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use model::access::transfer::ClusterAccess;
+use model::access::{Access, AccessChange, Acl, DatabaseAccess, EVERYONE, Object, Permission, Privileges};
+use model::backup::RestoreCommand;
+use model::catalog::User;
+use model::recovery::RecoveryChange;
+use model::schema::Relation;
+use model::{Catalog, ColumnId, DatabaseId};
+
+use crate::catalog::recovery::is_empty_initial_database;
+
+/// Returns the change that imports users and their rights, in a form that older dnodes know if no rights are involved.
+pub(crate) fn import_change(
+    catalog: &Catalog,
+    users: Option<Vec<User>>,
+    access: ClusterAccess,
+    time_ms: i64,
+) -> Option<RecoveryChange> {
+    if access == ClusterAccess::default() && !catalog.access.enforced && catalog.access.roles.is_empty() {
+        return users.map(|users| RecoveryChange::Users(users, time_ms));
+    }
+    Some(RecoveryChange::UsersWithAccess(users, access, time_ms))
+}
+
+/// Returns the cluster-wide rights that `order` imports together with the accounts `users`. Even without its grants, a
+/// restricted user stays restricted.
+pub(super) fn select_cluster_access(
+    catalog: &Catalog,
+    order: &RestoreCommand,
+    saved: &ClusterAccess,
+    users: &[User],
+) -> ClusterAccess {
+    let mut selected = ClusterAccess { enforced: catalog.access.enforced, ..ClusterAccess::default() };
+    match (&order.database, order.skip_privileges) {
+        (Some(_), true) => {}
+        (Some(_), false) => selected.restrict(saved.restricted_users().filter(|name| catalog.has_role(name))),
+        (None, true) => selected.restrict(saved.restricted_users().filter(|name| !catalog.has_role(name))),
+        (None, false) if catalog.databases.values().all(|own| is_empty_initial_database(own)) => {
+            selected = saved.clone()
+        }
+        (None, false) => selected.roles = saved.roles.clone(),
+    }
+    if saved.enforced && !selected.enforced {
+        selected.restrict(users.iter().map(|user| &user.name).filter(|name| !catalog.has_role(name)));
+    }
+    selected
+}
+
+/// Gives users the conditions of the roles that they had in the backup but lack here, as far as those narrowed a grant on
+/// the whole database. That grant would otherwise open the tables of other tenants.
+pub(super) fn keep_narrowing_conditions(catalog: &Catalog, saved: &ClusterAccess, restored: &mut Arc<DatabaseAccess>) {
+    let source = Access { roles: Arc::clone(&saved.roles), ..Access::default() };
+    let (id, mut target) = (catalog.next.database, catalog.clone());
+    target.access.databases.insert(id, Arc::clone(restored));
+    for user in saved.roles.keys() {
+        let principal = target.principal(user);
+        let is_wide = |one: &Privileges| principal.granted_permission(*one, id, &Object::Contents) == Permission::Full;
+        let wide = Privileges::ALL.iter().map(|(one, _)| one).filter(is_wide).fold(Privileges::NONE, Privileges::with);
+        for role in
+            source.roles_of(user).into_iter().filter(|role| wide != Privileges::NONE && !principal.is_member_of(role))
+        {
+            for acl in Arc::make_mut(restored).acls.values_mut() {
+                let conditional = acl.grants.get(role).map(|grant| grant.conditional.clone()).unwrap_or_default();
+                for (condition, held) in conditional.into_iter().filter(|(_, held)| held.overlaps(wide)) {
+                    acl.grants.entry(user.clone()).or_default().conditional.push((condition, held.within(wide)));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the owners and grantees in these lists.
+pub(crate) fn named_roles<'a>(acls: impl Iterator<Item = &'a Acl>) -> BTreeSet<String> {
+    acls.flat_map(|acl| acl.owner.iter().chain(acl.grants.keys())).cloned().collect()
+}
+
+fn list_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let quoted: Vec<_> = names.map(|name| format!("\"{name}\"")).collect();
+    (!quoted.is_empty()).then(|| quoted.join(", "))
+}
+
+/// Returns the notices about an import that turned the catalog `before` into `after`, and had rights for `named`.
+pub(crate) fn describe_import(before: &Catalog, after: &Catalog, named: &BTreeSet<String>) -> Vec<String> {
+    let missing = list_names(named.iter().filter(|name| *name != EVERYONE && !after.has_role(name)));
+    let has_lost = |name: &&String| before.principal(name).has_default_access() && after.access.is_restricted(name);
+    let mode = if after.access.enforced { "now" } else { "no longer" };
+    let notes = [
+        missing.map(|names| format!("skipped the grants and ownerships of users that do not exist here: {names}")),
+        list_names(before.users.keys().filter(has_lost)).map(|names| format!("default access has ended for {names}")),
+        (before.access.enforced != after.access.enforced)
+            .then(|| format!("privileges are {mode} enforced, as in the source")),
+    ];
+    notes.into_iter().flatten().collect()
+}
+
+/// Returns the changes that give the restored table `target` the saved owner and grants of `source`, and the roles that
+/// those name.
+pub(super) fn table_changes(
+    catalog: &Catalog,
+    saved: &DatabaseAccess,
+    source: &Relation,
+    (database, target): (DatabaseId, &Relation),
+) -> (Vec<AccessChange>, BTreeSet<String>) {
+    let translate = |id: ColumnId| {
+        let name = &source.columns.iter().chain(&source.tags).find(|column| column.id == id)?.name;
+        target.columns.iter().chain(&target.tags).find(|column| column.name == *name).map(|column| column.id)
+    };
+    let (old, new) = (Object::Relation(source.suid), Object::Relation(target.suid));
+    let owner = [&old, &Object::Database].into_iter().find_map(|object| saved.acls.get(object)?.owner.clone());
+    let mut named: BTreeSet<String> = owner.iter().cloned().collect();
+    let owner = owner.filter(|owner| catalog.has_role(owner));
+    let mut changes = Vec::from_iter(owner.map(|owner| AccessChange::Owner(database, new.clone(), owner)));
+    let sequences = source.columns.iter().filter_map(|column| {
+        Some((Object::Sequence(source.suid, column.id), Object::Sequence(target.suid, translate(column.id)?)))
+    });
+    for (old, new) in sequences.chain([(old, new)]) {
+        // Creating the table has given it the default privileges.
+        for grantee in catalog.access.acl(database, &new).into_iter().flat_map(|acl| acl.grants.keys()).cloned() {
+            let (privileges, object) = (Privileges::ALL, Some((database, new.clone())));
+            changes.push(AccessChange::Privileges { grants: false, privileges, object, condition: None, grantee });
+        }
+        let all = saved.acls.get(&old).map(|acl| acl.grants.clone()).unwrap_or_default();
+        named.extend(all.keys().cloned());
+        for (grantee, grant) in all.into_iter().filter(|(name, _)| name == EVERYONE || catalog.has_role(name)) {
+            let whole = (grant.privileges != Privileges::NONE).then_some((None, grant.privileges));
+            for (mut condition, privileges) in
+                grant.conditional.into_iter().map(|(own, held)| (Some(own), held)).chain(whole)
+            {
+                // No tag has the id of the key, so a condition on a dropped tag still matches nothing.
+                condition
+                    .iter_mut()
+                    .flat_map(|own| own.tags_mut())
+                    .for_each(|tag| *tag = translate(*tag).unwrap_or(ColumnId::KEY));
+                let (object, grantee) = (Some((database, new.clone())), grantee.clone());
+                changes.push(AccessChange::Privileges { grants: true, privileges, object, condition, grantee });
+            }
+        }
+    }
+    (changes, named)
+}

@@ -1,0 +1,114 @@
+//! Checks the privileges of a user on one object.
+//!
+//! Queries call an [`AccessCheck`] when they are lowered, so a cached plan needs no further check. Other statements
+//! state their [`Need`] when they resolve a name.
+
+mod missing;
+pub(crate) mod tags;
+
+use model::access::{Object, Permission, Privileges, TagCondition};
+use model::catalog::Database;
+use model::namespace::split_name;
+use model::schema::ChildTable;
+use model::sequence::Sequence;
+use model::{Catalog, DataPlane, Result, SqlState, error};
+
+pub(crate) use missing::MissingPrivileges;
+
+/// The right that a statement needs on an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Need {
+    /// None: the statement only tests whether the name is taken, or has been authorized already.
+    Nothing,
+    /// At least one of these privileges.
+    Any(Privileges),
+    /// Ownership, or MANAGE.
+    Alter,
+    /// The same, or ownership of the object's schema.
+    Drop,
+}
+
+/// Checks the rights of one user in one version of the catalog.
+pub(crate) struct AccessCheck<'a> {
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) user: &'a str,
+    /// Receives what only default access allows.
+    pub(crate) missing: &'a MissingPrivileges,
+}
+
+impl AccessCheck<'_> {
+    /// Checks a right on the object with this stored `name`. Returns the condition that limits it to some child tables.
+    ///
+    /// # Errors
+    ///
+    /// `InsufficientPrivilege`.
+    pub(crate) fn require(
+        &self,
+        need: Need,
+        database: &Database,
+        object: &Object,
+        name: &str,
+    ) -> Result<Option<TagCondition>> {
+        let (principal, (schema, local)) = (self.catalog.principal(self.user), split_name(name));
+        let owns_schema =
+            || Object::schema(database, schema).is_some_and(|schema| principal.owns(database.id, &schema));
+        let wanted = match need {
+            Need::Nothing => return Ok(None),
+            Need::Drop if owns_schema() => return Ok(None),
+            Need::Alter | Need::Drop => Privileges::MANAGE,
+            Need::Any(wanted) => wanted,
+        };
+        let noun = || match object {
+            Object::Relation(_) if database.views.contains_key(name) => "view",
+            Object::Relation(_) => "table",
+            Object::Sequence(..) => "sequence",
+            Object::Schema(_) => "schema",
+            Object::Database | Object::Contents | Object::Defaults { .. } => "database",
+        };
+        match (principal.granted_permission(wanted, database.id, object), need) {
+            (Permission::Full, _) => Ok(None),
+            _ if principal.has_default_access() => {
+                self.missing.record(self.user, database.id, object, wanted);
+                Ok(None)
+            }
+            (Permission::Conditional(condition), Need::Any(_)) => Ok(Some(condition)),
+            (_, Need::Any(_)) => Err(error!(InsufficientPrivilege, "permission denied for {} {local}", noun())),
+            _ => Err(error!(InsufficientPrivilege, "must be owner of {} {local}", noun())),
+        }
+    }
+
+    /// Checks that the user has one of the `wanted` privileges on a sequence.
+    pub(crate) fn require_on_sequence(&self, wanted: Privileges, sequence: &Sequence) -> Result<()> {
+        let (suid, column) = sequence.key();
+        let dropped = || error!(UndefinedTable, "relation \"{}\" does not exist", sequence.name);
+        let (database, _) = self.catalog.relation(suid).ok_or_else(dropped)?;
+        self.require(Need::Any(wanted), database, &Object::Sequence(suid, column), &sequence.name).map(drop)
+    }
+
+    /// Returns whether a child table is outside all conditions of the user. It must then appear not to exist.
+    pub(crate) fn is_hidden(&self, database: &Database, child: &ChildTable) -> bool {
+        let object = Object::Relation(child.parent.suid);
+        match self.catalog.principal(self.user).permission(Privileges::ALL, database.id, &object) {
+            Permission::Conditional(condition) => !tags::matches(&condition, &child.parent, &child.tags),
+            Permission::Denied | Permission::Full => false,
+        }
+    }
+}
+
+/// Checks that a child table is within the `condition` of a privilege on its super table.
+pub(crate) fn check_child(condition: Option<&TagCondition>, child: &ChildTable) -> Result<()> {
+    if condition.is_some_and(|condition| !tags::matches(condition, &child.parent, &child.tags)) {
+        return Err(error!(InsufficientPrivilege, "permission denied for table {}", child.name));
+    }
+    Ok(())
+}
+
+/// Runs `check`, and after a refusal once more on the newest catalog. A GRANT therefore holds at once on all dnodes.
+pub(crate) async fn retry_refusal<T>(plane: &dyn DataPlane, check: impl Fn() -> Result<T>) -> Result<T> {
+    match check() {
+        Err(error) if error.state() == SqlState::InsufficientPrivilege && plane.no_leader_error().is_none() => {
+            plane.refresh().await.map_or(Err(error), |_| check())
+        }
+        outcome => outcome,
+    }
+}

@@ -1,0 +1,44 @@
+//! Removes casts that only widen a value for its comparison with a literal, by narrowing the literal instead. A scan can
+//! then use the comparison. DataFusion does this for other types, but not for dates and 256-bit decimals.
+
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr, lit};
+
+use super::rule_wrapper::{Rule, wrap_rule};
+
+/// Extends DataFusion's simplification of filters.
+pub(super) fn narrow_literals(rule: Rule) -> Rule {
+    wrap_rule(rule, "simplify_expressions", |rule, plan, config| {
+        rule.rewrite(plan, config)?.transform_data(|plan| {
+            let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
+            let schema = filter.input.schema().clone();
+            let rewrite = |expr| Ok(remove_cast(&expr, &schema).map_or(Transformed::no(expr), Transformed::yes));
+            plan.map_expressions(|predicate| predicate.transform_up(rewrite))
+        })
+    })
+}
+
+fn remove_cast(comparison: &Expr, schema: &DFSchema) -> Option<Expr> {
+    use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | NotEq | Lt | LtEq | Gt | GtEq), right }) = comparison else {
+        return None;
+    };
+    let (cast, op, literal) = match (&**left, &**right) {
+        (Expr::Cast(cast), Expr::Literal(literal, _)) => (cast, *op, literal),
+        (Expr::Literal(literal, _), Expr::Cast(cast)) => (cast, op.swap()?, literal),
+        _ => return None,
+    };
+    let (narrow, wide) = (cast.expr.get_type(schema).ok()?, cast.field.data_type());
+    let is_lossless = match (&narrow, wide) {
+        (DataType::Date32, DataType::Timestamp(TimeUnit::Microsecond, None)) => true,
+        (&DataType::Decimal128(digits, scale), &DataType::Decimal256(wide_digits, wide_scale)) => {
+            (0..=i16::from(wide_digits) - i16::from(digits)).contains(&(i16::from(wide_scale) - i16::from(scale)))
+        }
+        _ => false,
+    };
+    let is_exact = |narrowed: &ScalarValue| narrowed.cast_to(wide).is_ok_and(|back| back == *literal);
+    let narrowed = is_lossless.then(|| literal.cast_to(&narrow))?.ok().filter(is_exact)?;
+    Some(binary_expr((*cast.expr).clone(), op, lit(narrowed)))
+}

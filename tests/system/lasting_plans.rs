@@ -1,0 +1,106 @@
+//! Tests that cached plans outlast unrelated changes of the catalog, other child tables and the passing of time.
+
+use tests::raw::{RawClient, bind, execute, parse, sync};
+use tests::{Options, Server};
+
+use crate::memory::metric;
+use crate::privileges::run_all;
+
+const SETUP: &str =
+    "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT); CREATE STABLE n (ts TIMESTAMP, v DOUBLE) TAGS (site INT);
+    INSERT INTO m (tbname, ts, v, site) SELECT 'm' || i, now(), i, i FROM generate_series(0, 9) AS g (i);
+    INSERT INTO n0 USING n TAGS (0) VALUES (now, 0.5); CREATE TABLE k (name TEXT PRIMARY KEY, site INT);
+    INSERT INTO k SELECT 'k' || i, i FROM generate_series(0, 9) AS g (i)";
+
+/// Returns the rows or the error of a statement.
+fn answer(client: &mut RawClient, sql: &str) -> String {
+    let responses = client.query(sql);
+    responses
+        .iter()
+        .filter_map(|line| line.strip_prefix("row ").or_else(|| line.strip_prefix("error ")?.get(..5)))
+        .collect()
+}
+
+#[tokio::test]
+async fn plans_outlast_unrelated_changes() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let client = &mut RawClient::connect(server.port, "postgres");
+    run_all(client, SETUP);
+    run_all(client, "PREPARE recent (int) AS SELECT v FROM m WHERE site = $1 AND ts > now() - interval '1 hour'");
+    for (sql, expected) in [
+        ("SELECT 1", "1"),
+        ("SELECT last_row(v) FROM m#", "#"),
+        ("SELECT tbname, site FROM postgres.m# WHERE ts BETWEEN now - 1d AND now()", "m#|#"),
+        ("SELECT v FROM m WHERE site = # ORDER BY ts DESC LIMIT 1", "#"),
+        ("SELECT site FROM k WHERE name = 'k#'", "#"),
+        ("SELECT v FROM m JOIN k ON k.site = m.site WHERE name = 'k#' AND ts > now - 1h", "#"),
+        ("EXECUTE recent (#)", "#"),
+    ] {
+        for number in (0..8).map(|number: u8| number.to_string()) {
+            run_all(client, "CREATE TABLE other (id SERIAL); DROP TABLE other");
+            let misses = metric(&server, "marigraph_plan_cache_misses_total");
+            assert_eq!(answer(client, &sql.replace('#', &number)), expected.replace('#', &number), "{sql}");
+            assert!(
+                &*number < "3" || metric(&server, "marigraph_plan_cache_misses_total") == misses,
+                "{sql} was planned again"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn plans_follow_the_changes_that_concern_them() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let client = &mut RawClient::connect(server.port, "postgres");
+    run_all(client, SETUP);
+    run_all(
+        client,
+        "CREATE SCHEMA s; SET search_path = s, public; CREATE VIEW w AS SELECT 1 AS v FROM m1; CREATE USER ann",
+    );
+    for (change, sql, expected) in [
+        ("", "SELECT v FROM m1", "1"),
+        ("", "SELECT v FROM n0", "0.5"),
+        ("DROP TABLE m2", "SELECT v FROM m2", "42P01"),
+        ("CREATE TABLE s.m3 AS SELECT 7 AS v", "SELECT v FROM m3", "7"),
+        ("", "SELECT m4.v FROM m4", "4"),
+        ("", "SELECT m4.v FROM m5", "42P01"),
+        ("", "SELECT count(*) FROM m WHERE ts <= now()", "9"),
+        ("INSERT INTO m6 VALUES (now, 1)", "SELECT count(*) FROM m WHERE ts <= now()", "10"),
+        ("", "SELECT count(*) FROM k", "10"),
+        ("CREATE TABLE s.k (v INT)", "SELECT count(*) FROM k", "0"),
+        ("", "SELECT v FROM w", "1"),
+        ("CREATE OR REPLACE VIEW w AS SELECT 2 AS v FROM m1", "SELECT v FROM w", "2"),
+        ("GRANT READ ON m TO ann; SET ROLE ann", "SELECT v FROM m4", "4"),
+        (
+            "RESET ROLE; REVOKE READ ON m FROM ann; GRANT READ ON m WITH site = 1 TO ann; SET ROLE ann",
+            "SELECT v FROM m1",
+            "1",
+        ),
+        ("", "SELECT v FROM m4", "42P01"),
+    ] {
+        run_all(client, change);
+        (0..4).for_each(|_| assert_eq!(answer(client, sql), expected, "{change}: {sql}"));
+    }
+}
+
+#[tokio::test]
+async fn prepared_insert_stores_the_time_of_each_transaction() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let client = &mut RawClient::connect(server.port, "postgres");
+    run_all(client, "CREATE DATABASE d PRECISION 'us'");
+    run_all(client, "CREATE TABLE d.e (ts TIMESTAMP, v INT, note TEXT)");
+    for (name, note) in [("key", "NULL"), ("text", "now()")] {
+        client.exchange(&[parse(name, &format!("INSERT INTO d.e VALUES (now(), $1, {note})"), &[]), sync()].concat());
+        for value in ["1", "2"] {
+            run_all(client, "BEGIN");
+            client.exchange(&[bind("", name, &[value]), execute("", 0), sync()].concat());
+            let now = answer(client, "SELECT now()");
+            run_all(client, "COMMIT");
+            let stored = format!("SELECT v FROM d.e WHERE ts = '{now}' AND coalesce(note, '{now}') = '{now}'");
+            assert_eq!(answer(client, &stored), value, "{name}");
+        }
+    }
+}

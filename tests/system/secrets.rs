@@ -1,0 +1,168 @@
+//! Tests stored passwords, password files, and the rules for passwords and dnodes while privileges are enforced.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use tempfile::{NamedTempFile, tempdir};
+use tests::raw::RawClient;
+use tests::{Options, Server, column, free_port, root, sqlstate, wait_for};
+
+use crate::logins::log_in;
+use crate::released::unpack;
+use crate::restore::run;
+
+const ENFORCE: &str = "ALTER SYSTEM SET privileges = 'enforced'";
+
+/// Creates a file that only its owner can read.
+fn private_file(text: &str) -> NamedTempFile {
+    let mut file = NamedTempFile::new().expect("a file");
+    file.write_all(text.as_bytes()).expect("written");
+    file
+}
+
+/// Waits until `text` returns something that contains `wanted`.
+async fn wait_for_text(wanted: &str, mut text: impl FnMut() -> String) {
+    let found = async {
+        while !text().contains(wanted) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    assert!(tokio::time::timeout(Duration::from_secs(60), found).await.is_ok(), "no {wanted:?} in {}", text());
+}
+
+async fn assert_start_fails(data: &Path, options: &Options, reason: &str) {
+    let server = Server::spawn(data, options);
+    wait_for_text(reason, || server.log()).await;
+}
+
+#[tokio::test]
+async fn psql_changes_a_password_without_sending_it() {
+    let (folder, typed) = (tempdir().expect("a folder"), private_file("typed twice\ntyped twice\n"));
+    let server = Server::start(folder.path(), &Options::default()).await;
+    run(&server.connect("postgres").await, "CREATE USER ann").await;
+    // Without a controlling terminal, psql reads the password from its standard input.
+    let output = Command::new("setsid")
+        .args(["-w", "psql", "-X", "-c", "\\password", &format!("postgresql://ann@127.0.0.1:{}/postgres", server.port)])
+        .stdin(typed.reopen().expect("opened"))
+        .output()
+        .expect("psql can be run");
+    assert!(output.status.success(), "{output:?}");
+    log_in(&server, "ann", "typed twice").await.expect("the new password works");
+    assert_eq!(log_in(&server, "ann", "other").await.err().as_deref(), Some("28P01"));
+}
+
+#[tokio::test]
+async fn no_file_holds_a_value_that_suffices_to_log_in() {
+    let folder = tempdir().expect("a folder");
+    let (data, store) = (folder.path().join("data"), folder.path().join("store"));
+    let mut server = Server::start(&data, &Options::default().set(&format!("backup_dir={}", store.display()))).await;
+    let client = server.connect("postgres").await;
+    run(&client, "CREATE USER ann PASSWORD 'a long secret'").await;
+    run(&client, &format!("BACKUP CLUSTER TO 'file://{}/b' WITH (USERS = 'plain')", store.display())).await;
+    assert!(server.stop().await.success());
+    let script = root().join("tests/system/stored_passwords.py");
+    let output = Command::new("python3").arg(script).arg(folder.path()).arg("a long secret").output().expect("runs");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "data StoredKey\nstore StoredKey\n", "{output:?}");
+}
+
+#[tokio::test]
+async fn users_of_released_directories_keep_a_password_and_default_access() {
+    for version in ["c9b4cb0", "7503629"] {
+        let folder = tempdir().expect("a folder");
+        unpack(&root().join("tests/data/released").join(version).join("killed.tar.zst"), folder.path());
+        // These settings apply only to a new cluster.
+        let options = Options::default().set("privileges=enforced").set("root_password_file=missing");
+        let server = Server::start(folder.path(), &options).await;
+        let mut admin = RawClient::connect(server.port, "postgres");
+        let mut alerts = || admin.query("SHOW ALERTS").concat();
+        wait_for_text("privileges are not enforced", &mut alerts).await;
+        assert!(!alerts().contains("suffices to log in"), "the passwords are converted");
+        assert_eq!(log_in(&server, "ann", "wrong").await.err().as_deref(), Some("28P01"));
+        admin.query("ALTER USER ann PASSWORD 'known'");
+        let ann = log_in(&server, "ann", "known").await.expect("ann can log in");
+        for statement in
+            ["SELECT count(*) FROM a.meters", "DELETE FROM shop", "DROP TABLE many", "ALTER USER ann PASSWORD NULL"]
+        {
+            run(&ann, statement).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn settings_protect_a_cluster_from_its_first_start() {
+    let (folder, port, file) = (tempdir().expect("a folder"), free_port(), private_file("\n"));
+    let options = Options::default().dnode(port, None).set("privileges=enforced").set("password_length_min=10");
+    let (options, data) =
+        (options.set(&format!("root_password_file={}", file.path().display())), folder.path().join("1"));
+    assert_start_fails(&data, &options, "a password must not be empty").await;
+    std::fs::write(&file, "root secret\n").expect("written");
+    let mut server = Server::start(&data, &options).await;
+    assert_eq!(log_in(&server, "root", "wrong").await.err().as_deref(), Some("28P01"));
+    let admin = log_in(&server, "root", "root secret").await.expect("root has the password");
+    run(&admin, "CREATE USER ann PASSWORD 'a'; CREATE TABLE t (n int); ALTER USER root PASSWORD 'changed'").await;
+
+    let ann = log_in(&server, "ann", "a").await.expect("a superuser may set any password");
+    assert_eq!(sqlstate(&ann, "SELECT * FROM t").await, "42501");
+    let long = format!("'{}'", "x".repeat(1025));
+    for (password, state) in [("NULL", "42501"), ("''", "42501"), ("'äöü456789'", "22023"), (&long, "54000")] {
+        assert_eq!(sqlstate(&ann, &format!("ALTER USER ann PASSWORD {password}")).await, state, "{password}");
+    }
+    run(&ann, "ALTER USER ann PASSWORD '1234567890'").await;
+
+    server.stop().await;
+    let server = Server::start(&data, &options).await;
+    let admin = log_in(&server, "root", "changed").await.expect("the file sets only the first password");
+    let (second_port, second_data) = (free_port(), folder.path().join("2"));
+    let second = Options::default().dnode(second_port, Some(port));
+    assert_start_fails(&second_data, &second, "is not authorised to join").await;
+    run(&admin, &format!("CREATE DNODE '127.0.0.1:{second_port}'")).await;
+    log_in(&Server::start(&second_data, &second).await, "ann", "1234567890").await.expect("the dnode has joined");
+}
+
+#[tokio::test]
+async fn enforced_privileges_need_the_same_token_on_all_dnodes() {
+    let (folder, port, second_port) = (tempdir().expect("a folder"), free_port(), free_port());
+    let options = Options::default().dnode(port, None).set("join_token=right");
+    let first = Server::start(&folder.path().join("1"), &options).await;
+    let (admin, data) = (first.connect("postgres").await, folder.path().join("2"));
+    let with_token = |token| Options::default().dnode(second_port, Some(port)).set(&format!("join_token={token}"));
+    Server::start(&data, &with_token("right")).await.stop().await;
+    assert_eq!(sqlstate(&admin, ENFORCE).await, "55000");
+
+    let mut second = Server::start(&data, &with_token("wrong")).await;
+    let refusal = RawClient::connect(second.port, "postgres").query(ENFORCE).concat();
+    assert!(refusal.contains("different values of join_token"), "{refusal}");
+    second.stop().await;
+
+    let mut second = Server::start(&data, &with_token("right")).await;
+    let client = second.connect("postgres").await;
+    run(&client, ENFORCE).await;
+    run(&client, "CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await;
+    assert_eq!(column(&client, "SELECT n FROM t").await, ["1"]);
+    second.stop().await;
+    assert_start_fails(&data, &with_token("wrong"), "different values of join_token").await;
+}
+
+#[tokio::test]
+async fn a_replica_takes_its_password_from_the_passfile() {
+    let (folder, file) = (tempdir().expect("a folder"), private_file("elsewhere:*:*:root:secret\n"));
+    let source = Server::start(&folder.path().join("source"), &Options::default()).await;
+    let setup = "CREATE DATABASE d VGROUPS 1; CREATE USER ann PASSWORD 'hers'; ALTER USER root PASSWORD 'secret'";
+    run(&source.connect("postgres").await, setup).await;
+    let options = Options::default().set(&format!("replica_passfile={}", file.path().display()));
+    let sink = Server::start(&folder.path().join("sink"), &options.env("PGPASSWORD", "secret")).await;
+    let (mut admin, host) = (RawClient::connect(sink.port, "postgres"), format!("127.0.0.1:{}", source.port));
+    let create = format!("CREATE REPLICA r FROM '{host}' DATABASE d WITH (USERS)");
+    let refusal = admin.query(&create).concat();
+    assert!(refusal.contains("password missing"), "{refusal}");
+
+    std::fs::write(&file, format!("{host}:*:root:secret\n")).expect("written");
+    let response = admin.query(&create).concat();
+    assert!(response.contains("CREATE REPLICA") && !response.contains("replica_passfile"), "{response}");
+    wait_for(&sink.connect("postgres").await, "SELECT count(*) FROM pg_user WHERE usename = 'ann'", 1).await;
+    log_in(&sink, "ann", "hers").await.expect("the password is replicated");
+    let response = admin.query(&format!("ALTER REPLICA r SET (SOURCE = 'postgresql://root:secret@{host}')")).concat();
+    assert!(response.contains("replica_passfile") && !response.contains("secret"), "{response}");
+}
