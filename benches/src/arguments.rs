@@ -29,9 +29,11 @@ pub(crate) enum Mode {
     Keys,
     Archive,
     Walks,
+    Small,
+    Tpch,
 }
 
-const MODES: [(&str, Mode); 21] = [
+const MODES: [(&str, Mode); 23] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -53,6 +55,8 @@ const MODES: [(&str, Mode); 21] = [
     ("keys", Mode::Keys),
     ("archive", Mode::Archive),
     ("walks", Mode::Walks),
+    ("small", Mode::Small),
+    ("tpch", Mode::Tpch),
 ];
 
 const HELP: &str = "\
@@ -78,6 +82,8 @@ bench [MODE] [OPTIONS]
   memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
   keys          lookups by key and inserts in a small and a large plain table
+  small         single INSERTs, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
+  tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
   --shape S        cpu, devops, iot or meters (cpu)
@@ -92,14 +98,15 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain, keys: rows per run (4000000)
+  --rows N         cardinality, plain, keys, small: rows per run (4000000)
+  --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      flat: hours of data; history and latest: days (1,12,168)
   --instances N    instances of each query, each with different hosts and times (10)
-  --seconds N      scan and points: how long each query is repeated (2)
-  --against FILE   suite and points: next to this other build of the server instead of PostgreSQL
+  --seconds N      scan, points and small: how long each query is repeated (2)
+  --against FILE   suite and points: next to this other build of the server instead of PostgreSQL; small and tpch: next to both
   --no-peer        without PostgreSQL
-  --embedded       suite, scan, walks, year and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
+  --embedded       suite, scan, walks, tpch, year and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them
   --report FILE    appends the report to this file
   --wait           suite: leave the server running at the end, to look at it";
@@ -125,6 +132,7 @@ pub(crate) struct Arguments {
     pub(crate) steps: Vec<i64>,
     pub(crate) instances: usize,
     pub(crate) seconds: usize,
+    pub(crate) scale: f64,
     pub(crate) against: Option<PathBuf>,
     pub(crate) peer: bool,
     pub(crate) embedded: bool,
@@ -171,6 +179,7 @@ impl Arguments {
             steps: vec![1, 12, 168],
             instances: 10,
             seconds: 2,
+            scale: 0.5,
             against: None,
             peer: true,
             embedded: false,
@@ -224,6 +233,13 @@ impl Arguments {
             "--steps" => self.steps = parse_list(&value()?, parse_hours)?,
             "--instances" => self.instances = parse_positive(&value()?)?,
             "--seconds" => self.seconds = parse_positive(&value()?)?,
+            "--scale" => {
+                self.scale = value()?
+                    .parse()
+                    .ok()
+                    .filter(|scale| (0.01..=100.0).contains(scale))
+                    .ok_or("--scale must be from 0.01 to 100")?
+            }
             "--report" => self.report = Some(PathBuf::from(value()?)),
             "--against" => self.against = Some(resolve_binary(&value()?)?),
             "--no-peer" => self.peer = false,

@@ -87,6 +87,8 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Memory => "Memory use with large queries",
         Mode::Walks => "Streaming window functions and joins by time",
         Mode::Plain => "Plain tables by time",
+        Mode::Small => "Small statements",
+        Mode::Tpch => "TPC-H",
         Mode::Keys => "Plain tables by key",
     }
 }
@@ -106,6 +108,8 @@ async fn run_mode(arguments: &Arguments, report: &mut Report) -> bool {
         Mode::Points => return modes::points::run(arguments, report).await,
         Mode::Memory => return modes::memory::run(arguments, report).await,
         Mode::Walks => return modes::walks::run(arguments, report).await,
+        Mode::Small => modes::small::run(arguments, report).await,
+        Mode::Tpch => return modes::tpch::run(arguments, report).await,
         Mode::Keys => modes::keys::run(arguments, report).await,
         Mode::Plain => return modes::plain::run(arguments, report).await,
         Mode::Latency => modes::latency::run(arguments, report).await,

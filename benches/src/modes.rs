@@ -18,7 +18,9 @@ pub(crate) mod points;
 pub(crate) mod recovery;
 pub(crate) mod scan;
 pub(crate) mod size;
+pub(crate) mod small;
 pub(crate) mod suite;
+pub(crate) mod tpch;
 pub(crate) mod walks;
 pub(crate) mod year;
 

@@ -99,6 +99,15 @@ impl Peer {
         if arguments.peer { Some(Self::Postgres(Postgres::start().await)) } else { None }
     }
 
+    /// Starts the other build and PostgreSQL, as far as the command line selects them.
+    pub(crate) async fn start_all(arguments: &Arguments, database_options: &str) -> Vec<Self> {
+        let mut peers = Vec::from_iter(Self::start(arguments, database_options).await);
+        if arguments.against.is_some() && arguments.peer {
+            peers.push(Self::Postgres(Postgres::start().await));
+        }
+        peers
+    }
+
     /// Opens `clients` connections to the peer and returns them as a benchmark subject.
     pub(crate) async fn connect(&self, clients: usize) -> BenchSubject {
         match self {

@@ -4,6 +4,7 @@
 
 mod devops;
 mod iot;
+pub(crate) mod tpch;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;

@@ -84,6 +84,8 @@ fn query_modes_finish() {
         ("dnodes --hosts 30 --instances 1", "All engines gave the same answers"),
         ("walks --hosts 4 --hours 1 --form binary", "WINDOW JOIN"),
         ("plain --rows 5000 --instances 2", "plain / series"),
+        ("small --hosts 10 --rows 1000 --seconds 1 --no-peer", "each synced"),
+        ("tpch --scale 0.01 --instances 1", "All engines gave the same answers"),
         ("keys --rows 2000 --instances 1", "large / small"),
         ("memory --hosts 30 --hours 1 --form binary", "join with itself"),
     ]);

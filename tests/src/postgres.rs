@@ -17,7 +17,8 @@ pub struct Postgres {
 }
 
 /// Finds a program on the PATH, or among those of PostgreSQL 15 that Debian does not put there.
-pub(crate) fn find_program(name: &str) -> PathBuf {
+#[must_use]
+pub fn find_program(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let debian = ["/usr/lib/postgresql/15/bin"].map(PathBuf::from);
     let found = std::env::split_paths(&path).chain(debian).map(|folder| folder.join(name)).find(|file| file.is_file());

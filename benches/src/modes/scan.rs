@@ -34,13 +34,20 @@ struct Scan {
 const MINUTES: [&str; 2] = ["_wstart, max(usage_user)", "date_trunc('minute', ts), max(usage_user)"];
 const BY_MINUTES: [&str; 2] = ["INTERVAL(1m) ORDER BY 1", "GROUP BY 1 ORDER BY 1"];
 
-const SCANS: [Scan; 6] = [
+const SCANS: [Scan; 7] = [
     Scan {
         name: "sum, statistics off",
         hour: false,
         off: Some("block_statistics"),
         columns: ["sum(usage_user)"; 2],
         tail: [""; 2],
+    },
+    Scan {
+        name: "sum with a condition",
+        hour: false,
+        off: Some("block_statistics"),
+        columns: ["sum(usage_user)"; 2],
+        tail: ["WHERE usage_system < 50"; 2],
     },
     Scan {
         name: "max, statistics off",

@@ -1,0 +1,115 @@
+//! Measures the small statements that applications send all day, with pgbench and one client, next to PostgreSQL.
+
+use std::process::Command;
+
+use tests::postgres::find_program;
+
+use crate::arguments::Arguments;
+use crate::data::Dialect;
+use crate::report::{Report, format_count};
+use crate::servers::{BenchSubject, DATABASE, MarigraphServer, Peer};
+
+/// The number of runs of each statement. The servers take turns, and the median counts.
+const TURNS: usize = 3;
+
+const INSERT: &str = "INSERT INTO events VALUES (now(), :row)";
+const NEWEST: &str = "SELECT ts, v FROM readings WHERE device = :device ORDER BY ts DESC LIMIT 1";
+const LOOKUP: &str = "SELECT name, balance FROM accounts WHERE id = :row";
+
+/// The name, pgbench's query mode, whether each commit is synced, and the text of each statement.
+const STATEMENTS: [(&str, &str, bool, &str); 7] = [
+    ("SELECT 1", "simple", false, "SELECT 1"),
+    ("newest row by tag", "prepared", false, NEWEST),
+    ("newest row by tag", "simple", false, NEWEST),
+    ("lookup by primary key", "prepared", false, LOOKUP),
+    ("lookup by primary key", "simple", false, LOOKUP),
+    ("INSERT, no sync", "prepared", false, INSERT),
+    ("INSERT, each synced", "prepared", true, INSERT),
+];
+
+/// Runs the mode. It panics if a statement fails or returns a wrong row.
+pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
+    let options = arguments.database_options();
+    let (server, peers) =
+        (MarigraphServer::start(arguments, &options).await, Peer::start_all(arguments, &options).await);
+    let mut subjects = vec![server.connect("ours", 1).await];
+    for peer in &peers {
+        subjects.push(peer.connect(1).await);
+    }
+    for subject in &subjects {
+        load_tables(subject, arguments).await;
+    }
+    let mut rows = Vec::new();
+    for (name, mode, is_synced, sql) in STATEMENTS {
+        let mut rates = vec![[0.0; TURNS]; subjects.len()];
+        for turn in 0..TURNS {
+            for (subject, rates) in subjects.iter().zip(&mut rates) {
+                set_durability(subject, is_synced).await;
+                rates[turn] = run_pgbench(subject, mode, sql, arguments);
+            }
+        }
+        rates.iter_mut().for_each(|rates| rates.sort_by(f64::total_cmp));
+        let medians: Vec<f64> = rates.iter().map(|rates| rates[TURNS / 2]).collect();
+        let mut row = vec![format!("{name}, {mode}"), format_count(medians[0])];
+        row.extend(
+            medians[1..].iter().flat_map(|theirs| [format_count(*theirs), format!("{:.2}", medians[0] / theirs)]),
+        );
+        rows.push(row);
+    }
+    let mut head = vec!["statements per second", "ours"];
+    head.extend(subjects[1..].iter().flat_map(|peer| [peer.name.as_str(), "ours / peer"]));
+    report.table(&head, &rows);
+}
+
+async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
+    let (devices, rows) = (arguments.hosts, arguments.rows);
+    let (readings, events) = match subject.dialect {
+        Dialect::Marigraph => (
+            "CREATE STABLE readings (ts timestamp, v int) TAGS (device int)",
+            "CREATE TABLE events (ts timestamp, v int)",
+        ),
+        _ => (
+            "CREATE TABLE readings (tbname text, ts timestamptz, v int, device int, PRIMARY KEY (device, ts))",
+            "CREATE TABLE events (ts timestamptz, v int); CREATE INDEX ON events (ts)",
+        ),
+    };
+    let numbers = format!("generate_series(0, {rows} - 1) AS g (n)");
+    let reading = format!("'d' || n % {devices}, to_timestamp(1451606400 + n / {devices} * 10), n, n % {devices}");
+    for sql in [
+        readings,
+        events,
+        "CREATE TABLE accounts (id int PRIMARY KEY, name text, balance bigint)",
+        &format!("INSERT INTO readings (tbname, ts, v, device) SELECT {reading} FROM {numbers}"),
+        &format!("INSERT INTO accounts SELECT n, 'account ' || n, n * 7 FROM {numbers} ORDER BY n"),
+    ] {
+        subject.run(sql).await;
+    }
+    subject.flush_and_compact().await;
+    let newest = subject.query_number(&NEWEST.replace("ts, v", "v").replace(":device", "0")).await;
+    let balance = subject.query_number(&LOOKUP.replace("name, ", "").replace(":row", "1")).await;
+    assert_eq!((newest as usize, balance), ((rows - 1) / devices * devices, 7.0), "{}", subject.name);
+}
+
+async fn set_durability(subject: &BenchSubject, is_synced: bool) {
+    let sql = match (subject.dialect, is_synced) {
+        (Dialect::Marigraph, true) => format!("ALTER DATABASE {DATABASE} WAL_LEVEL 2 WAL_FSYNC_PERIOD 0"),
+        (Dialect::Marigraph, false) => format!("ALTER DATABASE {DATABASE} WAL_LEVEL 1"),
+        _ => format!("ALTER DATABASE postgres SET synchronous_commit = {is_synced}"),
+    };
+    subject.run(&sql).await;
+}
+
+/// Returns the statements per second.
+fn run_pgbench(subject: &BenchSubject, mode: &str, sql: &str, arguments: &Arguments) -> f64 {
+    let script = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+    let (devices, rows) = (arguments.hosts, arguments.rows);
+    let text = format!("\\set device random(0, {devices} - 1)\n\\set row random(0, {rows} - 1)\n{sql}\n");
+    std::fs::write(&script, text).expect("the script can be written");
+    let mut pgbench = Command::new(find_program("pgbench"));
+    pgbench.args(["-n", "-h", "127.0.0.1", "-U", "root", "-p", &subject.port.to_string(), "-M", mode]);
+    pgbench.args(["-T", &arguments.seconds.to_string(), "-f"]).arg(script.path()).arg(subject.database());
+    let output = pgbench.output().expect("pgbench can be run");
+    assert!(output.status.success(), "{}: {sql}: {}", subject.name, String::from_utf8_lossy(&output.stderr));
+    let summary = String::from_utf8_lossy(&output.stdout);
+    summary.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok()).expect("a rate")
+}
