@@ -89,13 +89,16 @@ impl Coercer<'_> {
             Expr::ScalarFunction(call) => call.func.inner().downcast_ref::<DatetimeOperator>().is_some(),
             other => matches!(other, Expr::Literal(..) | Expr::Cast(_) | Expr::BinaryExpr(_)),
         };
-        if matches!(expr, Expr::Literal(..)) || expr.exists(|node| Ok(!is_constant(node))).ok()? {
+        let is_foldable = |expr: &Expr| !expr.exists(|node| Ok(!is_constant(node))).unwrap_or(true);
+        if matches!(expr, Expr::Literal(..)) || !is_foldable(expr) {
             return None;
         }
+        // Its casts may not be coerced yet, and DataFusion's would ignore the session's time zone.
+        let expr = Some(self.rewrite(expr.clone()).ok()?.data).filter(is_foldable)?;
         let mut options = ConfigOptions::default();
         options.execution.time_zone = Some(self.context.timezone.arrow_name());
         let simplifier = ExprSimplifier::new(SimplifyContext::builder().with_config_options(Arc::new(options)).build());
-        simplifier.simplify(expr.clone()).ok().filter(|folded| matches!(folded, Expr::Literal(..)))
+        simplifier.simplify(expr).ok().filter(|folded| matches!(folded, Expr::Literal(..)))
     }
 
     /// Parses a string of digits as a time since the epoch in `unit`, as INSERT does. Returns `None` for short numbers,
