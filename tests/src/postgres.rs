@@ -110,8 +110,11 @@ impl Postgres {
 impl Drop for Postgres {
     fn drop(&mut self) {
         // An immediate shutdown: the postmaster ends its children, which a kill -9 would leave behind.
-        let _ = Command::new("kill").args(["-QUIT", &self.child.id().to_string()]).status();
-        let _ = self.child.wait();
+        // Under a background job it ignores the signal until it has installed its handler.
+        while matches!(self.child.try_wait(), Ok(None)) {
+            let _ = Command::new("kill").args(["-QUIT", &self.child.id().to_string()]).status();
+            std::thread::park_timeout(Duration::from_millis(50));
+        }
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 }
