@@ -290,6 +290,7 @@ impl FakeState {
                     }
                 }
             }
+            Change::Watch(_) => panic!("this plane has no watchers"),
             Change::DeleteKeys { suid, ordinals, names, keys } => {
                 for (row, key) in keys.iter().enumerate() {
                     let name = &names[ordinals.get(row).map_or(0, |at| *at as usize)];

@@ -6,6 +6,7 @@ use model::{Catalog, Suid, feature_level};
 
 pub(super) fn apply(catalog: &mut Catalog, change: &IntegrityChange) -> CatalogOutcome {
     match change {
+        IntegrityChange::UnsyncedRestart => {}
         IntegrityChange::AnnounceEdits(tables) => {
             for (suid, version) in tables {
                 // A delayed announcement must not replace that of a newer version.

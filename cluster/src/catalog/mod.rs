@@ -20,6 +20,7 @@ pub(crate) mod relation_edit;
 pub(crate) mod replication;
 mod serial;
 pub(crate) mod split;
+mod streams;
 mod users;
 
 use std::sync::Arc;
@@ -127,7 +128,9 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
 
 /// Updates the state that depends on the rest of the catalog, after `change` has turned `catalog` into `next`.
 fn after_change(catalog: &Catalog, next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<()> {
+    streams::after_change(catalog, next, change, stamp_ms)?;
     recovery::after_change(catalog, next, stamp_ms);
+    streams::after_restores(catalog, next, stamp_ms)?;
     recovery::remote_wal::check(catalog, next)?;
     presets::after_change(catalog, next, stamp_ms);
     replication::after_change(catalog, next, change, stamp_ms);

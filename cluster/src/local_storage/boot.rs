@@ -17,6 +17,11 @@ pub(crate) struct BootState {
 }
 
 impl BootState {
+    /// Returns whether the machine has crashed while the log may have had unsynced entries.
+    pub(crate) fn may_have_lost_entries(&self) -> bool {
+        self.record.lock().may_have_lost_entries(FsyncPolicy::Never)
+    }
+
     /// Returns `true` if the operating system has not rebooted since the dnode's previous start. Writes that were not
     /// fsynced have then survived in the page cache.
     pub(crate) fn is_same_machine_boot(&self) -> bool {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use model::catalog::Vgroup;
 use model::command::{Operation, Stamp};
 use model::schema::{Relation, RelationKind};
+use model::watch::{WatchAction, WatchOp};
 use model::{Sid, Suid, VgroupId};
 use tokio::time::Instant;
 
@@ -44,7 +45,10 @@ impl CleanupProgress {
             return;
         }
         let Some(vgroup) = catalog.vgroups.get(&id) else { return };
-        if !compared && service.drop_orphan_relations(replica, vgroup).await {
+        if !compared
+            && service.drop_orphan_relations(replica, vgroup).await
+            && service.end_orphan_watchers(replica, vgroup).await
+        {
             self.relations.insert(id, (term, catalog.index));
         }
         if !searched {
@@ -61,6 +65,24 @@ impl CleanupProgress {
 }
 
 impl MaintenanceService {
+    /// Removes the watchers of dropped streams and topics. Returns `true` if there were none.
+    async fn end_orphan_watchers(&self, replica: &Replica, vgroup: &Vgroup) -> bool {
+        let Ok(mut watchers) = replica.shard.vnode().map(|vnode| vnode.list_watchers()) else { return false };
+        if watchers.iter().all(|(id, _)| self.context.catalog().has_watcher(id)) {
+            return true;
+        }
+        // The stream may be newer than this dnode's catalog.
+        let Ok(catalog) = self.router.refresh().await else { return false };
+        watchers.retain(|(id, _)| !catalog.has_watcher(id));
+        for (watcher, epoch) in watchers {
+            let end = Operation::Watch(WatchOp { watcher, hashes: vgroup.hashes(), action: WatchAction::End(epoch) });
+            if let Err(error) = self.propose_cleanup(replica, vgroup, vec![BatchStep::new(end, Vec::new())]).await {
+                tracing::warn!(vgroup = %replica.id(), %error, "could not remove an orphaned watcher");
+            }
+        }
+        false
+    }
+
     /// Deletes a vgroup's data of relations that are no longer in the catalog, which remains if a crash interrupted a
     /// DROP. Returns `true` only if it found nothing to delete.
     async fn drop_orphan_relations(&self, replica: &Replica, vgroup: &Vgroup) -> bool {

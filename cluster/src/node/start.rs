@@ -54,6 +54,7 @@ impl Node {
         self.vnodes.reconcile().await;
         self.clock
             .check_clock_at_startup(self.vnodes.replicas().iter().filter_map(|replica| replica.last_stamp()).max());
+        self.report_unsynced_restart().await;
         self.finish_crash_recovery()?;
         self.spawn_services();
         self.create_initial_database().await?;
@@ -110,6 +111,18 @@ impl Node {
             self.configure_new_cluster().await?;
         }
         self.confirm_identity()
+    }
+
+    /// Restarts the streams after a machine crash, because their sources and targets may have lost different writes.
+    async fn report_unsynced_restart(&self) {
+        if !self.storage.boot.may_have_lost_entries() || self.context.catalog().streams().is_empty() {
+            return;
+        }
+        let change = CatalogChange::Integrity(model::integrity::IntegrityChange::UnsyncedRestart);
+        while let Err(error) = self.router.commit_change(change.clone()).await {
+            tracing::warn!(%error, "waiting to restart the streams after a machine crash");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
     }
 
     /// Sets the feature level, the enforcement of privileges and root's password, before any client or dnode is served.

@@ -81,6 +81,11 @@ impl DataPlane for Plane {
     }
 
     async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
+        if matches!(batch.changes.last(), Some(model::write::Change::Watch(_))) {
+            // Lost progress is only done again, so it need not wait for a remote WAL or for the other site.
+            self.changes.writable_catalog()?;
+            return Box::pin(self.router.execute_write(batch)).await;
+        }
         self.links.write(batch).await
     }
 
@@ -102,6 +107,10 @@ impl DataPlane for Plane {
 
     fn notifications(&self) -> Option<Arc<dyn NotificationBus>> {
         Some(self.notifications.clone())
+    }
+
+    fn is_leader(&self, vgroup: VgroupId) -> bool {
+        self.router.is_leader(vgroup)
     }
 
     fn clock_lead_ms(&self) -> i64 {

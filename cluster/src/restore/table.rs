@@ -247,7 +247,7 @@ impl TableRestorer<'_> {
     /// Creates a relation with the definition of `source`. Its SERIAL columns continue from the values in the backup.
     async fn create_relation(&mut self, source: &Relation, name: &str) -> Result<Arc<Relation>> {
         let position = |id: &ColumnId| u16::try_from(source.columns.iter().position(|column| column.id == *id)?).ok();
-        let change = if source.properties.is_empty() && (source.is_time_series() || !name.contains('.')) {
+        let change = if source.is_time_series() || (source.properties.is_empty() && !name.contains('.')) {
             CatalogChange::CreateRelation {
                 database: self.database.id,
                 name: name.to_owned(),

@@ -17,7 +17,7 @@ pub(super) fn split_by_vgroup(catalog: &Catalog, batch: WriteBatch) -> Result<BT
         fail!(InvalidCatalogName, "database {} does not exist", batch.database);
     };
     let ends = database.vgroups.iter().map(|id| (catalog.vgroups[id].hash_end, *id)).collect();
-    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new() };
+    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
     for change in batch.changes {
         shares.add(change)?;
     }
@@ -36,7 +36,7 @@ pub(super) fn reroute_batch(
     let own = |of: &&Vgroup| old.hash_begin <= of.hash_begin && of.hash_end <= old.hash_end;
     let now = database.vgroups.iter().map(|id| &catalog.vgroups[id]).filter(own);
     let ends = now.map(|vgroup| (vgroup.hash_end, vgroup.id)).collect();
-    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new() };
+    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
     // Encode and decode the batch, so that its columns contain only its own rows.
     let part = EntryBatch::decode(&part.encode()).map_err(model::Error::internal)?;
     for step in part.steps {
@@ -85,6 +85,7 @@ fn step_to_change(step: BatchStep) -> Result<Change> {
             names: into_strings(names),
             keys,
         },
+        Operation::Watch(operation) => Change::Watch(operation),
         Operation::ReaderAck(_) | Operation::SourcePosition(_) | Operation::Replication(_) => {
             fail!(InternalError, "unexpected operation in a client write: {operation:?}")
         }
@@ -98,12 +99,15 @@ struct ShardRouter<'a> {
     /// vgroup, as in [`Catalog::vgroup_of`].
     hash_ends: Vec<(u32, VgroupId)>,
     steps: BTreeMap<VgroupId, Vec<BatchStep>>,
+    /// The check that goes before each vgroup's steps, if a stream's runner is writing.
+    fence: Option<BatchStep>,
 }
 
 impl ShardRouter<'_> {
     fn add(&mut self, change: Change) -> Result<()> {
         match change {
             Change::Rows(rows) => self.route_rows(rows)?,
+            Change::Watch(operation) => self.route_watch(operation),
             Change::CreateTables { suid, tables, if_not_exists } => self.route_creates(suid, tables, if_not_exists)?,
             Change::DropTables { suid, names } => {
                 for (vgroup, names) in self.group_by_vgroup(names) {
@@ -139,7 +143,7 @@ impl ShardRouter<'_> {
     }
 
     fn push(&mut self, vgroup: VgroupId, operation: Operation, names: Vec<Name>) {
-        self.steps.entry(vgroup).or_default().push(BatchStep::new(operation, names));
+        self.steps_mut(vgroup).push(BatchStep::new(operation, names));
     }
 
     fn broadcast(&mut self, operation: &Operation) {
@@ -242,7 +246,7 @@ impl ShardRouter<'_> {
             columns: rows.columns,
         };
         let step = BatchStep { operation: Operation::Write(chunk), names, selection: picked };
-        self.steps.entry(vgroup).or_default().push(step);
+        self.steps_mut(vgroup).push(step);
     }
 
     fn route_key_deletes(&mut self, suid: Suid, ordinals: &[u32], names: &[String], keys: &[i64]) -> Result<()> {
@@ -267,6 +271,23 @@ impl ShardRouter<'_> {
             );
         }
         Ok(())
+    }
+
+    fn route_watch(&mut self, operation: model::watch::WatchOp) {
+        let (hashes, step) = (operation.hashes, BatchStep::new(Operation::Watch(operation), Vec::new()));
+        if step.is_fence() {
+            self.fence = Some(step);
+            return;
+        }
+        let [first, last] =
+            [hashes.first, hashes.last].map(|hash| self.hash_ends.partition_point(|(end, _)| *end < hash));
+        for at in first..self.hash_ends.len().min(last + 1) {
+            self.steps_mut(self.hash_ends[at].1).push(step.clone());
+        }
+    }
+
+    fn steps_mut(&mut self, vgroup: VgroupId) -> &mut Vec<BatchStep> {
+        self.steps.entry(vgroup).or_insert_with(|| self.fence.iter().cloned().collect())
     }
 }
 
@@ -341,7 +362,7 @@ mod tests {
             views: BTreeMap::new(),
             vgroups: Vec::new(),
         };
-        let mut shares = ShardRouter { database: &database, hash_ends: ends, steps: BTreeMap::new() };
+        let mut shares = ShardRouter { database: &database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
         for (vgroup, rows, picked) in partition_rows(batch, &vgroups).expect("covered") {
             shares.push_rows(vgroup, rows, Some(picked), false);
         }

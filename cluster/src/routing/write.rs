@@ -62,6 +62,11 @@ enum Attempt {
 }
 
 impl Router {
+    /// Returns whether this dnode's replica leads `vgroup`.
+    pub(crate) fn is_leader(&self, vgroup: VgroupId) -> bool {
+        self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.is_leader())
+    }
+
     /// Writes a batch to all vgroups concerned, concurrently and with backpressure. Returns the outcome for each
     /// vgroup.
     pub(crate) async fn execute_write(&self, batch: WriteBatch) -> Result<Outcome> {
@@ -110,8 +115,7 @@ impl Router {
         shares: BTreeMap<VgroupId, Vec<BatchStep>>,
         guards: &[WriteGuard],
     ) -> Result<Outcome> {
-        let led_here = |vgroup: &VgroupId| self.vnodes.replica(*vgroup).is_some_and(|own| own.group.is_leader());
-        let (here, there): (Vec<_>, Vec<_>) = shares.into_iter().partition(|(vgroup, _)| led_here(vgroup));
+        let (here, there): (Vec<_>, Vec<_>) = shares.into_iter().partition(|(vgroup, _)| self.is_leader(*vgroup));
         here.iter().try_for_each(|(_, steps)| self.storage.check_disk_space(steps))?;
         let bytes =
             |shares: &[(VgroupId, Vec<BatchStep>)]| shares.iter().map(|(_, steps)| estimate_bytes(steps)).sum::<u64>();
@@ -399,6 +403,7 @@ fn rejection_error(vgroup: VgroupId, rejection: Rejection) -> Error {
         Rejection::TableExists(name) => error!(DuplicateTable, "table \"{name}\" already exists"),
         Rejection::OtherRelation(name) => error!(DuplicateTable, "table \"{name}\" exists in another super table"),
         Rejection::NoTable(name) => error!(UndefinedTable, "table \"{name}\" does not exist"),
+        Rejection::Fenced => error!(SerializationFailure, "the stream or consumer group was taken over or dropped"),
         Rejection::Forgotten => outcome_unknown(vgroup, "The write is too old: its outcome is no longer recorded"),
     }
 }

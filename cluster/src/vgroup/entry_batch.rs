@@ -11,6 +11,7 @@ use arrow::datatypes::DataType as Arrow;
 use bytes::Bytes;
 use model::Name;
 use model::command::{Chunk, Operation, Stamp, TableCreation, Target};
+use model::watch::{WatchAction, WatchOp};
 use model::write::{Keys, WriteColumn};
 use serde::{Deserialize, Serialize};
 use storage::entry::{Item, Rows, encode_items};
@@ -51,6 +52,11 @@ impl BatchStep {
     /// Creates a step for `operation` on the tables in `names`. If the operation is a write, all its rows are selected.
     pub(crate) fn new(operation: Operation, names: Vec<Name>) -> Self {
         Self { operation, names, selection: None }
+    }
+
+    /// Returns whether this step checks the generation of a stream's runner. Every entry of its write must repeat it.
+    pub(crate) fn is_fence(&self) -> bool {
+        matches!(&self.operation, Operation::Watch(WatchOp { action: WatchAction::Fence(_), .. }))
     }
 
     /// Returns whether `names` has an entry for every table that the operation refers to. A step that fails this check
@@ -119,10 +125,12 @@ pub(crate) fn split_into_entries(steps: Vec<BatchStep>, bytes_max: usize) -> Vec
     let mut parts = Vec::new();
     let mut open = Vec::new();
     let mut open_bytes = 0;
+    let fence = steps.first().filter(|step| step.is_fence()).cloned();
     for step in steps.into_iter().flat_map(|step| split_step(step, bytes_max)) {
         let bytes = step_bytes(&step);
         if !open.is_empty() && open_bytes + bytes > bytes_max {
             parts.push(std::mem::take(&mut open));
+            open.extend(fence.clone());
             open_bytes = 0;
         }
         open_bytes += bytes;
@@ -229,7 +237,7 @@ fn step_bytes(step: &BatchStep) -> usize {
         Operation::DropTables { names, .. } => names.iter().map(|name| name.len() + 8).sum(),
         Operation::DeleteKeys { keys, .. } => keys.len() * 12,
         Operation::DropRelation { .. } | Operation::SetTags { .. } | Operation::DeleteRange { .. } => 64,
-        Operation::ReaderAck(_) | Operation::SourcePosition(_) | Operation::Replication(_) => 64,
+        Operation::ReaderAck(_) | Operation::SourcePosition(_) | Operation::Replication(_) | Operation::Watch(_) => 64,
     }
 }
 
@@ -320,6 +328,14 @@ pub(crate) mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn every_entry_of_a_fenced_write_is_fenced() {
+        let watcher = model::watch::WatcherId { source: Suid(2), owner: Suid(1), group: None };
+        let fence = WatchOp { watcher, hashes: model::pair::HashRange::ALL, action: WatchAction::Fence(1) };
+        let parts = split_into_entries(vec![BatchStep::new(Operation::Watch(fence), Vec::new()), step(1000, 3)], 5000);
+        assert!(parts.len() > 2 && parts.iter().all(|part| part[0].is_fence()));
     }
 
     #[test]

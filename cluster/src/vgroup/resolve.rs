@@ -156,6 +156,7 @@ fn resolve_step(
         | Operation::SetTags { .. }
         | Operation::ReaderAck(_)
         | Operation::SourcePosition(_)
+        | Operation::Watch(_)
         | Operation::Replication(_)) => other.clone(),
     }))
 }

@@ -138,6 +138,8 @@ pub enum Operation {
     SourcePosition(SourcePosition),
     /// Applies changes from the partner cluster, or records the state of a replication link.
     Replication(ReplicationOp),
+    /// Changes or checks a watcher.
+    Watch(crate::watch::WatchOp),
 }
 
 /// Identifies a reader of a vgroup's log, such as a WAL archiver or a standby. If the reader copies entries into
@@ -276,4 +278,6 @@ pub enum Rejection {
     /// The write is a retry that arrived too late: the vnode no longer remembers whether its sequence number was
     /// applied.
     Forgotten,
+    /// The watcher has ended, or another runner or consumer holds it.
+    Fenced,
 }

@@ -78,6 +78,8 @@ levels! {
     INTEGRITY "0.3.0",
     /// Owners, roles and grants, and stored passwords that do not suffice to log in.
     PRIVILEGES "0.3.0",
+    /// Streams, materialized views and topics, with the watchers that vnodes keep for them.
+    STREAMS "0.3.0",
 }
 
 /// The newest feature level that this version supports.

@@ -31,4 +31,6 @@ pub enum IntegrityChange {
         /// The error message, if the validation failed.
         failure: Option<String>,
     },
+    /// A dnode may have lost the unsynced end of its log, so streams must check their results.
+    UnsyncedRestart,
 }

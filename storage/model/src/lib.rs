@@ -40,10 +40,12 @@ pub mod schema;
 pub mod sequence;
 pub mod sqlstate;
 pub mod stores;
+pub mod stream;
 pub mod time;
 pub mod types;
 pub mod user;
 pub mod verification;
+pub mod watch;
 pub mod write;
 
 pub use catalog::Catalog;

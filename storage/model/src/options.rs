@@ -136,7 +136,7 @@ impl DatabaseOptions {
     #[must_use]
     pub fn retention_cutoff(&self, now_ms: i64) -> i64 {
         let floor_ms = now_ms.saturating_sub(i64::from(self.keep_minutes[2]) * 60_000);
-        floor_ms.saturating_mul(self.precision.ticks_per_second() / 1000)
+        self.precision.ms_to_ticks(floor_ms)
     }
 
     /// Returns DURATION, the length of a time partition, in the database's timestamp unit (ms, us or ns).

@@ -65,6 +65,9 @@ pub struct HashRange {
 }
 
 impl HashRange {
+    /// The hashes of all tables.
+    pub const ALL: Self = Self { first: 0, last: u32::MAX };
+
     /// Returns whether the hash of this table name is in the range.
     #[must_use]
     pub fn contains_table(self, name: &str) -> bool {

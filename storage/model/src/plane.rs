@@ -112,6 +112,11 @@ pub trait DataPlane: Send + Sync {
         0
     }
 
+    /// Returns whether this dnode leads `vgroup`. Around a failover, two dnodes may both believe that.
+    fn is_leader(&self, _vgroup: VgroupId) -> bool {
+        false
+    }
+
     /// Runs an administrative command.
     ///
     /// # Errors

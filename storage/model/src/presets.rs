@@ -168,6 +168,6 @@ impl Catalog {
         let floor = database.options.retention_cutoff(now_ms);
         let Some(Lifetime::KeepMinutes(minutes)) = self.presets.lifetime(database.id, suid) else { return floor };
         let own_ms = now_ms.saturating_sub(i64::from(minutes) * MINUTE_MS);
-        floor.max(own_ms.saturating_mul(database.options.precision.ticks_per_second() / 1000))
+        floor.max(database.options.precision.ms_to_ticks(own_ms))
     }
 }

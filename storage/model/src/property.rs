@@ -37,6 +37,10 @@ pub enum Property {
     Schema,
     /// A standalone sequence, or the sequence of a SERIAL or identity column.
     Sequence(crate::sequence::SequenceDefinition),
+    /// The stream that writes this super table.
+    Stream(Arc<crate::stream::StreamDefinition>),
+    /// The relation is the record of a topic, and has no rows.
+    Topic(Arc<crate::stream::SourceQuery>),
 }
 
 impl Property {
@@ -45,6 +49,7 @@ impl Property {
     pub const fn level(&self) -> u32 {
         match self {
             Self::Schema | Self::Sequence(_) => feature_level::SCHEMAS,
+            Self::Stream(_) | Self::Topic(_) => feature_level::STREAMS,
             _ => feature_level::TABLE_PROPERTIES,
         }
     }
@@ -64,6 +69,7 @@ impl Property {
             Self::HiddenColumn(column) => vec![&mut column.id],
             Self::Sequence(sequence) => vec![&mut sequence.column],
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
+            Self::Stream(_) | Self::Topic(_) => Vec::new(),
         }
     }
 
@@ -293,6 +299,18 @@ impl Relation {
     #[must_use]
     pub fn owner(&self) -> Option<Owner> {
         properties!(self, Owner).next().copied()
+    }
+
+    /// Returns the stream that writes this table.
+    #[must_use]
+    pub fn stream(&self) -> Option<&Arc<crate::stream::StreamDefinition>> {
+        properties!(self, Stream).next()
+    }
+
+    /// Returns the query of the topic that this relation stands for.
+    #[must_use]
+    pub fn topic(&self) -> Option<&Arc<crate::stream::SourceQuery>> {
+        properties!(self, Topic).next()
     }
 
     /// Returns whether the table's CREATE TABLE is not committed yet.

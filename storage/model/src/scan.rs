@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Field, Schema, SchemaRef};
-use futures_core::Stream;
+use futures::Stream;
 use serde::{Deserialize, Serialize};
 
 use crate::aggregate::AggregateRequest;
@@ -51,6 +51,10 @@ pub enum ScanRequest {
     Aggregate(AggregateRequest),
     /// Looks up rows of a plain table by key. Requires [`crate::feature_level::KEY_LOOKUPS`].
     Keyed(KeyedRequest),
+    /// The state of watchers, with one encoded item per row.
+    Watchers(crate::watch::WatchQuery),
+    /// The rows that a round of a consumer group has taken.
+    Taken(crate::watch::TakenRowsRequest),
 }
 
 /// A type without values. A variant that holds it cannot be constructed or decoded.

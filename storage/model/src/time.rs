@@ -32,6 +32,18 @@ impl Precision {
         1_000_000_000 / self.ticks_per_second()
     }
 
+    /// Converts milliseconds to ticks, saturating at the ends of the range.
+    #[must_use]
+    pub const fn ms_to_ticks(self, ms: i64) -> i64 {
+        ms.saturating_mul(self.ticks_per_second() / 1000)
+    }
+
+    /// Converts ticks to milliseconds, rounding down.
+    #[must_use]
+    pub const fn ticks_to_ms(self, ticks: i64) -> i64 {
+        ticks.div_euclid(self.ticks_per_second() / 1000)
+    }
+
     /// Returns the precision as it is written in SQL: `ms`, `us` or `ns`.
     #[must_use]
     pub const fn name(self) -> &'static str {

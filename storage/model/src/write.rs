@@ -78,6 +78,8 @@ pub enum Change {
         /// For each row to delete, its timestamp, or its row id in a plain table.
         keys: Vec<i64>,
     },
+    /// Changes or checks a watcher. A fence applies to all later changes of the batch.
+    Watch(crate::watch::WatchOp),
 }
 
 impl Change {
@@ -92,6 +94,7 @@ impl Change {
             | Self::SetTags { suid, .. }
             | Self::DeleteRange { suid, .. }
             | Self::DeleteKeys { suid, .. } => *suid,
+            Self::Watch(operation) => operation.watcher.owner,
         }
     }
 }

@@ -35,6 +35,7 @@ pub(super) enum HeadOperation<C> {
     ReaderAck(ReaderAck),
     SourcePosition(SourcePosition),
     Replication(ReplicationOp),
+    Watch(model::watch::WatchOp),
 }
 
 /// Describes a batch of written rows (a [`Chunk`](model::command::Chunk)) in the header of a log entry. The row data
@@ -207,6 +208,7 @@ impl<C> HeadOperation<C> {
             Operation::ReaderAck(heard) => Self::ReaderAck(heard),
             Operation::SourcePosition(arrived) => Self::SourcePosition(arrived),
             Operation::Replication(pair) => Self::Replication(pair),
+            Operation::Watch(operation) => Self::Watch(operation),
         })
     }
 
@@ -227,6 +229,7 @@ impl<C> HeadOperation<C> {
             Self::ReaderAck(heard) => Operation::ReaderAck(heard),
             Self::SourcePosition(arrived) => Operation::SourcePosition(arrived),
             Self::Replication(pair) => Operation::Replication(pair),
+            Self::Watch(operation) => Operation::Watch(operation),
         })
     }
 }

@@ -31,9 +31,10 @@ use crate::Corrupt;
 use buffers::{BufferReader, BufferWriter};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format version of log entries. It is written only for entries that need it: those with the replication
-/// operations `ApplyChecked`, `RaiseFloor` or `AcceptClockLead`.
-const FORMAT: u8 = 6;
+/// The newest format version of log entries. It is written only for entries that need it: those with `Watch`.
+const FORMAT: u8 = 7;
+/// The format version for the replication operations `ApplyChecked`, `RaiseFloor` and `AcceptClockLead`.
+const FORMAT_CHECKED: u8 = 6;
 /// The format version that a log entry needs for the active-active replication operations `Begin`, `End`, `Confirm` and
 /// `Apply`.
 const FORMAT_PAIRED: u8 = 5;
@@ -73,7 +74,8 @@ impl<'a> Item<'a> {
                 | ReplicationOp::Confirm { .. }
                 | ReplicationOp::Apply(_),
             )) => FORMAT_PAIRED,
-            Self::Other(Operation::Replication(_)) => FORMAT,
+            Self::Other(Operation::Replication(_)) => FORMAT_CHECKED,
+            Self::Other(Operation::Watch(_)) => FORMAT,
             Self::Other(operation) if operation.is_bookmark() => FORMAT_BOOKMARKED,
             _ => FORMAT_PLAIN,
         }

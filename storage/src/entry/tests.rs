@@ -257,7 +257,7 @@ fn entries_of_the_second_format_are_read() {
 #[test]
 fn newer_entry_format_is_rejected() {
     let mut bytes = encode(&entry(Vec::new())).to_vec();
-    bytes[0] = 7;
+    bytes[0] = 8;
     let error = decode(Bytes::from(bytes)).unwrap_err();
-    assert_eq!(error.to_string(), "log entry has format version 7, but this server supports only versions up to 6");
+    assert_eq!(error.to_string(), "log entry has format version 8, but this server supports only versions up to 7");
 }

@@ -105,7 +105,7 @@ impl Vnode {
         store.ingest(&taken.collect::<Result<Vec<_>, _>>()?)?;
         read_meta(&*store, meta)?;
         let mut batch = MetaBatch::default();
-        meta::put_identity(&mut batch, options, meta::is_paired(&*store)?);
+        meta::put_identity(&mut batch, options, meta::find_format(&*store)?);
         store.write_meta(batch)
     }
 

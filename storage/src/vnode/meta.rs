@@ -16,14 +16,18 @@ use crate::vnode::keys;
 use crate::vnode::pair::histories::History;
 use crate::vnode::state::State;
 use crate::vnode::tombstones::Tombstones;
+use crate::vnode::watchers::Watchers;
 use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
 use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format version of vnode metadata. It is written only for vnodes with active-active replication, which
-/// adds the record types `Y` (replication state) and `V` (table histories).
-const FORMAT: u32 = 4;
+/// The newest format version of vnode metadata. It is written only for vnodes with watchers (record type `X`).
+const FORMAT: u32 = 5;
+
+/// The metadata format version of vnodes with active-active replication, which adds the record types `Y` (replication
+/// state) and `V` (table histories).
+const FORMAT_PAIRED: u32 = 4;
 
 /// The metadata format version of vnodes that store the positions of log readers (record type `L`) or the relation ids
 /// from before a restore (record type `N`).
@@ -101,6 +105,10 @@ pub(crate) struct Changes {
     /// The active-active replication state, if any. The flag is true if it changed since the last flush.
     pairing: (bool, Option<ReplicationState>),
     histories: Vec<(Arc<str>, Option<History>)>,
+    /// The watchers, if they have changed.
+    watchers: Option<Watchers>,
+    /// The format version to write if an optional record has changed.
+    format: u32,
     counters: Counters,
 }
 
@@ -118,6 +126,8 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
         bookmarks: dirty.bookmarks.then(|| state.bookmarks.clone()),
         pairing: (dirty.pairing, state.pairing.clone()),
         histories: state.histories.take_changes(),
+        watchers: state.watchers.take_changes(),
+        format: choose_format(state.pairing.is_some(), !state.watchers.is_empty()),
         counters: counters(state),
     }
 }
@@ -144,8 +154,11 @@ impl Changes {
         }
         put_retries(&mut batch, self.retries);
         let (changed, pairing) = self.pairing;
-        if changed || self.bookmarks.is_some() {
-            put_identity(&mut batch, options, pairing.is_some());
+        if changed || self.bookmarks.is_some() || self.watchers.is_some() {
+            put_identity(&mut batch, options, self.format);
+        }
+        if let Some(watchers) = &self.watchers {
+            put_or_delete(&mut batch, b'X', &[], Some(watchers).filter(|all| !all.is_empty()));
         }
         if let Some(bookmarks) = &self.bookmarks {
             put_or_delete(&mut batch, b'L', &[], Some(bookmarks));
@@ -162,23 +175,29 @@ impl Changes {
     }
 }
 
-/// Adds to `batch` the record with the vnode's [`Identity`] and metadata format version. The version is [`FORMAT`] if
-/// the vnode uses active-active replication (`paired`), and [`FORMAT_BOOKMARKED`] otherwise.
-pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, paired: bool) {
-    batch.put(
-        keys::meta(b'F', &[]),
-        Identity::from_options(options).encode(if paired { FORMAT } else { FORMAT_BOOKMARKED }),
-    );
+/// Writes the identity record, which holds the format version.
+pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, format: u32) {
+    batch.put(keys::meta(b'F', &[]), Identity::from_options(options).encode(format));
 }
 
-/// Returns whether the store belongs to a vnode with active-active replication.
-pub(crate) fn is_paired(store: &dyn BlockStore) -> Result<bool, Halt> {
-    let mut paired = false;
+/// Returns the lowest format version that holds bookmarks and these records.
+const fn choose_format(is_paired: bool, is_watched: bool) -> u32 {
+    match (is_paired, is_watched) {
+        (_, true) => FORMAT,
+        (true, false) => FORMAT_PAIRED,
+        (false, false) => FORMAT_BOOKMARKED,
+    }
+}
+
+/// Returns the lowest format version that holds bookmarks and the records in `store`.
+pub(crate) fn find_format(store: &dyn BlockStore) -> Result<u32, Halt> {
+    let (mut is_paired, mut is_watched) = (false, false);
     store.visit_meta(&mut |key, _| {
-        paired = key == b"Y";
-        Ok(!paired)
+        is_paired |= key == b"Y";
+        is_watched |= key == b"X";
+        Ok(true)
     })?;
-    Ok(paired)
+    Ok(choose_format(is_paired, is_watched))
 }
 
 /// Sets a metadata key, or deletes it if `value` is `None`.
@@ -285,7 +304,8 @@ pub(crate) fn split_batch(
                 put_or_delete(&mut batch, b'L', &[], Some(&bookmarks));
                 format = format.max(FORMAT_BOOKMARKED);
             }
-            Some(b'Y') => format = FORMAT,
+            Some(b'X') => format = FORMAT,
+            Some(b'Y') => format = format.max(FORMAT_PAIRED),
             Some(b'S') => {
                 let series: Series = decode(place, key, value)?;
                 if !options.owns(&series.name) {
@@ -325,7 +345,7 @@ pub(crate) fn remap_batch(
         aliases = before.after_restore(suids, runs.iter().copied(), next);
         put_or_delete(&mut batch, b'N', &[], Some(&aliases));
     }
-    put_identity(&mut batch, options, is_paired(store)?);
+    put_identity(&mut batch, options, find_format(store)?);
     put_or_delete(&mut batch, b'L', &[], Some(&adoption.bookmarks));
     Ok((batch, aliases))
 }
@@ -350,6 +370,10 @@ fn remap_suids(
                 if let Some(new) = suids.get(&Suid(u32::from_be_bytes(fixed_bytes(place, suid)?))) {
                     moved.put(keys::meta(*letter, &new.0.to_be_bytes()), value.to_vec());
                 }
+            }
+            Some((b'X', _)) => {
+                let watchers: Watchers = decode(place, key, value)?;
+                put_or_delete(batch, b'X', &[], Some(&watchers.remap(suids)).filter(|all| !all.is_empty()));
             }
             Some((b'S', sid)) => {
                 let series: Series = decode(place, key, value)?;
@@ -428,6 +452,7 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
             state.retries.load(request, outcome);
         }
         b'V' => state.histories.load(String::from_utf8_lossy(rest).into(), decode(place, key, value)?),
+        b'X' => state.watchers = decode(place, key, value)?,
         b'Y' => state.pairing = Some(decode(place, key, value)?),
         b'W' => {
             let floor: LowWatermark = decode(place, key, value)?;

@@ -22,6 +22,7 @@ mod split;
 mod state;
 mod tombstones;
 mod values;
+mod watchers;
 mod write;
 
 #[cfg(test)]

@@ -49,6 +49,8 @@ pub(crate) struct State {
     /// The row id that the next inserted row will get, for each plain (relational) table.
     pub(crate) row_ids: BTreeMap<Suid, i64>,
     pub(crate) retries: RetryTable,
+    /// The changes that streams and consumer groups have yet to process.
+    pub(crate) watchers: crate::vnode::watchers::Watchers,
     /// The parts of the state that changed since the last flush began, and so must be written by the next one.
     pub(crate) dirty: DirtyState,
     tables: TableIndex,
@@ -133,6 +135,10 @@ impl State {
 
     /// Adds a table, or replaces the table with the same sid, and marks it for the next flush.
     pub(crate) fn put_series(&mut self, series: Series) {
+        if let Some(old) = self.tables.by_sid(series.sid).filter(|old| old.visible_tags().ne(series.visible_tags())) {
+            self.watchers.record_former_table(old);
+            self.watchers.record_range(series.suid, Some(&[series.sid]), TimeRange::ALL);
+        }
         self.dirty.sids.insert(series.sid);
         self.load_series(series);
     }
@@ -148,6 +154,7 @@ impl State {
     /// Removes the table with this sid, if it exists, and marks the drop for the next flush.
     pub(crate) fn remove_series(&mut self, sid: u32) {
         let Some(series) = self.tables.remove(sid) else { return };
+        self.watchers.record_former_table(&series);
         if let Some(list) = self.relations.get_mut(&series.suid) {
             list.remove(sid);
         }
@@ -164,6 +171,7 @@ impl State {
 
     /// Drops all tables of a relation and rejects further writes to it. Returns the number of dropped tables.
     pub(crate) fn drop_relation(&mut self, suid: Suid) -> u64 {
+        self.watchers.remove_source(suid);
         let sids: Vec<u32> = self.relation(suid).iter().map(|series| series.sid).collect();
         sids.iter().for_each(|sid| self.remove_series(*sid));
         self.relations.remove(&suid);

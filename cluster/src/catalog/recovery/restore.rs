@@ -121,6 +121,7 @@ fn reassign_suids(catalog: &mut Catalog, restore: &mut Restore) {
     };
     slice.database.relations.values_mut().for_each(|relation| renew(&mut Arc::make_mut(relation).suid));
     slice.database.views.values_mut().for_each(|view| renew(&mut Arc::make_mut(view).suid));
+    crate::catalog::streams::remap_sources(&mut slice.database, suids);
     let serials =
         slice.numbers.serials.iter().filter_map(|(suid, column, next)| Some((*suids.get(suid)?, *column, *next)));
     slice.numbers = IdCounters { suid: catalog.next.suid, serials: serials.collect() };

@@ -27,7 +27,7 @@ impl PropertyMerge {
         mapping: &BTreeMap<ColumnId, ColumnId>,
         is_copy: bool,
     ) -> Option<Self> {
-        if own.properties.is_empty() && theirs.properties.is_empty() {
+        if own.is_time_series() || (own.properties.is_empty() && theirs.properties.is_empty()) {
             return None;
         }
         let [mut own, mut theirs] = [own, theirs].map(|relation| Relation {

@@ -40,7 +40,12 @@ impl SourceSchema {
     pub(crate) fn for_sink(catalog: &Catalog, database: &Arc<Database>, sink: RemoteDatabase) -> Self {
         let paired = catalog.replication.pairs.get(&database.id).filter(|paired| paired.other == sink);
         let twins = paired.and_then(|paired| Some(paired.inbound.as_ref()?.mappings.clone())).unwrap_or_default();
-        Self { cluster: catalog.cluster_id, index: catalog.index, database: Arc::clone(database), mappings: twins }
+        Self {
+            cluster: catalog.cluster_id,
+            index: catalog.index,
+            database: crate::catalog::streams::without_streams(database),
+            mappings: twins,
+        }
     }
 
     /// Returns the ids of the source cluster and its database.

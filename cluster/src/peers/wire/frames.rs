@@ -67,6 +67,7 @@ fn overlay_mut(request: &mut ScanRequest) -> Option<&mut Overlay> {
         ScanRequest::Aggregate(aggregate) => Some(&mut aggregate.rows.overlay),
         ScanRequest::Keyed(keyed) => Some(&mut keyed.rows.overlay),
         ScanRequest::Tags(_) | ScanRequest::Statistics(_) | ScanRequest::Reserved(_) => None,
+        ScanRequest::Watchers(_) | ScanRequest::Taken(_) => None,
     }
 }
 
@@ -89,6 +90,7 @@ pub(super) fn unpack(packed: PackedScan) -> io::Result<(VgroupId, ScanRequest)> 
 
 fn pack_change(change: &Change) -> io::Result<PackedChange> {
     Ok(match change.clone() {
+        Change::Watch(_) => return Err(io::Error::other("a transaction cannot change a watcher")),
         Change::Rows(rows) => PackedChange::Rows {
             suid: rows.suid,
             version: rows.version,

@@ -190,6 +190,7 @@ impl State {
             ),
         };
         self.count_delete(suid);
+        self.watchers.record_range(suid, sids.as_deref(), range);
         self.change_tombstones(suid, |tombstones| match sids.as_deref() {
             Some([sid]) if range.min == range.max => tombstones.delete_key(*sid, range.min, version),
             sids => tombstones.delete_range(sids, range, version, version),
@@ -230,6 +231,7 @@ impl Inner {
                 state.assign_row_ids(chunk.suid, usize::try_from(more).unwrap_or(0));
             }
             (taken, latest) = (taken + rows.rows() as u64, latest.max(rows.version_max));
+            state.watchers.record_rows(chunk.suid, &rows);
             self.active.push(chunk.suid, rows, options.precision);
         }
         for delete in &page.deletes {

@@ -24,6 +24,7 @@ use crate::vnode::read::time_merge::TimeMerge;
 use crate::vnode::read::view::View;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::values::array_of;
+use crate::vnode::watchers::change_set::{ChangeSet, merge_ranges};
 use crate::vnode::write::registry::{self, SeriesList, SeriesPart, TableAttribute};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
@@ -47,6 +48,8 @@ impl Vnode {
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
             ScanRequest::Keyed(request) => Box::new(self.scan_keys(request)?),
+            ScanRequest::Watchers(query) => Box::new(self.query_watchers(&query).into_iter().map(Ok)),
+            ScanRequest::Taken(request) => Box::new(self.scan_taken(request)),
         };
         Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
     }
@@ -98,6 +101,17 @@ impl Vnode {
         let mut scan = RowsScan::new(input, request.rows, Some(keys));
         scan.steps.restrict_to(&candidates.ranges);
         Ok(scan)
+    }
+
+    /// Starts a scan of the rows that a round of a consumer group has taken.
+    fn scan_taken(&self, request: model::watch::TakenRowsRequest) -> RowsScan {
+        let taken = self.inner.read().state.watchers.taken(&request.watcher, request.round).unwrap_or_default();
+        let mut input = self.prepare_scan(&request.rows);
+        input.series = SeriesFilter::Set(input.sids().into_iter().filter(|sid| taken.has_table(*sid)).collect());
+        let ranges: Vec<_> = merge_ranges(&[&taken], request.rows.range).into_iter().map(|(range, _)| range).collect();
+        let mut scan = RowsScan::new(input, request.rows, None);
+        scan.steps.restrict_to(&ranges);
+        RowsScan { taken: Some(taken), ..scan }
     }
 
     fn scan_tags(&self, request: TagsRequest) -> impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<> {
@@ -224,6 +238,8 @@ struct RowsScan {
     conditions: Arc<Conditions>,
     /// In a lookup, the keys of the rows to return. Their columns come first in `wanted`.
     keys: Option<KeySet>,
+    /// The changes whose rows a consumer group reads.
+    taken: Option<Arc<ChangeSet>>,
     schema: SchemaRef,
     tables: TableLookup,
     relation: Arc<model::schema::Relation>,
@@ -295,6 +311,7 @@ impl RowsScan {
             order: request.order,
             filters,
             merge: None,
+            taken: None,
             schema: request.schema(),
             output: request.output,
             wanted,
@@ -327,13 +344,25 @@ impl RowsScan {
             if picks.rows == 0 && !picks.paused {
                 let is_first = self.merge.take().is_none();
                 let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? else { return Ok(None) };
-                self.merge = Some(start_merge(&self.prepared, &wanted, &self.filters, &self.conditions, self.order)?);
+                self.merge = Some(match (&self.taken, self.order) {
+                    (None, order) => start_merge(&self.prepared, &wanted, &self.filters, &self.conditions, order)?,
+                    // Taken rows are told by their versions, which a source that filters does not decode.
+                    (Some(_), Order::Any | Order::SeriesTime) => {
+                        Merge::Series(SeriesMerge::new(self.prepared.view.sources(&wanted)?))
+                    }
+                    (Some(_), order) => {
+                        Merge::Time(start_time_merge(&self.prepared, &wanted, &[], &Arc::default(), order)?)
+                    }
+                });
                 // Conditions can exclude step after step, and the scan must stay cancellable.
                 picks.paused = !is_first && !self.conditions.is_empty();
             }
             looked += picks.rows;
             self.apply_conditions(&mut picks);
             self.apply_keys(&mut picks);
+            if let Some(taken) = &self.taken {
+                picks.retain(&taken.mask(&picks.sids(), &picks.keys(), &picks.versions()));
+            }
             if picks.rows > 0 || picks.paused || looked >= YIELD_AFTER_ROWS {
                 break picks;
             }
@@ -423,10 +452,20 @@ fn start_merge(
         let sources = prepared.view.filtering_sources(wanted, filters, conditions, more)?;
         return Ok(Merge::Series(SeriesMerge::new(sources)));
     }
-    let descending = order == Order::TimeDescending;
+    start_time_merge(prepared, wanted, filters, conditions, order).map(Merge::Time)
+}
+
+fn start_time_merge(
+    prepared: &ScanInput,
+    wanted: &Arc<ScanSpec>,
+    filters: &[ColumnFilter],
+    conditions: &Arc<Conditions>,
+    order: Order,
+) -> Result<TimeMerge, Halt> {
+    let (more, descending) = (&prepared.overlay.chunks, order == Order::TimeDescending);
     let pieces = prepared.view.lazy_segments(wanted, filters, conditions, more, descending)?;
     let pause = if conditions.is_empty() { 0 } else { YIELD_AFTER_BLOCKS };
-    Ok(Merge::Time(TimeMerge::new(pieces, descending).with_pause_after(pause)))
+    Ok(TimeMerge::new(pieces, descending).with_pause_after(pause))
 }
 
 /// Converts keys to an array: timestamps if the relation has a key column, and row ids otherwise.

@@ -37,6 +37,7 @@ enum Step {
     DeleteKeys { suid: Suid, sids: Vec<u32>, keys: Vec<i64> },
     Replication(ReplicationOp),
     ApplyPage(IncomingPage, Vec<Chunk>),
+    Watch(model::watch::WatchOp),
 }
 
 /// Validates the operations of an entry against the state as it will be after the steps planned so far.
@@ -132,6 +133,11 @@ impl Planner<'_> {
             Operation::Write(chunk) => self.write(chunk),
             // Bookmarks are applied separately, even if the rest of the entry is rejected.
             Operation::ReaderAck(_) | Operation::SourcePosition(_) => Ok(()),
+            Operation::Watch(operation) => {
+                self.state.watchers.check(operation, self.version)?;
+                self.steps.push(Step::Watch(operation.clone()));
+                Ok(())
+            }
             Operation::Replication(change) => {
                 self.steps.push(Step::Replication(change.clone()));
                 Ok(())
@@ -336,6 +342,7 @@ impl Inner {
     /// Executes a plan, and returns the outcome of its entry.
     pub(crate) fn execute_plan(&mut self, plan: Plan, options: &VnodeOptions) -> ApplyOutcome {
         let version = plan.version;
+        self.state.watchers.begin_entry(version);
         for step in plan.steps {
             self.execute_step(step, version, options);
         }
@@ -344,18 +351,20 @@ impl Inner {
 
     fn execute_step(&mut self, step: Step, version: u64, options: &VnodeOptions) {
         let state = &mut self.state;
-        if !matches!(step, Step::Replication(_) | Step::ApplyPage(..)) {
+        if !matches!(step, Step::Replication(_) | Step::ApplyPage(..) | Step::Watch(_)) {
             state.record_local_change(version, matches!(step, Step::DeleteRange { .. } | Step::DeleteKeys { .. }));
         }
         match step {
             Step::Replication(change) => state.apply_link_op(&change, options.hashes()),
             Step::ApplyPage(incoming, rows) => self.apply_page(&incoming, rows, options),
+            Step::Watch(operation) => state.watchers.apply(operation),
             Step::Create(series) => {
                 state.record_table_event(&series.name, TableEvent::Created, version);
                 state.next_sid = state.next_sid.max(series.sid + 1);
                 state.put_series(series);
             }
             Step::Rows { suid, chunk } => {
+                state.watchers.record_rows(suid, &chunk);
                 let active: &mut Memtable = &mut self.active;
                 active.push(suid, chunk, options.precision);
             }
@@ -385,10 +394,12 @@ impl Inner {
             }
             Step::DeleteRange { suid, sids, range } => {
                 state.count_delete(suid);
+                state.watchers.record_range(suid, sids.as_deref(), range);
                 state.delete_range(suid, sids.as_deref(), range, version);
             }
             Step::DeleteKeys { suid, sids, keys } => {
                 state.count_delete(suid);
+                state.watchers.record_deleted_keys(suid, &sids, &keys);
                 state.change_tombstones(suid, |tombstones| {
                     for (sid, key) in sids.iter().zip(&keys) {
                         tombstones.delete_key(*sid, *key, version);

@@ -28,6 +28,11 @@ pub(crate) struct Series {
 }
 
 impl Series {
+    /// Returns the tags that queries can read, without the TTL and the comment.
+    pub(crate) fn visible_tags(&self) -> impl Iterator<Item = &(ColumnId, Value)> {
+        self.tags.iter().filter(|(id, _)| !model::schema::ChildTable::is_hidden_tag(*id))
+    }
+
     /// Returns the value of a tag, which is NULL if it is not set.
     pub(crate) fn tag(&self, id: ColumnId) -> &Value {
         match self.tags.binary_search_by_key(&id, |(tag, _)| *tag) {

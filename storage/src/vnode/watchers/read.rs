@@ -1,0 +1,111 @@
+//! Answers queries about watchers, and proposes how much a round should take.
+
+use arrow::array::RecordBatch;
+use model::TimeRange;
+use model::watch::{PollOptions, Round, SliceLimits, TableChange, WatchQuery, WatcherId, WatcherSummary, encode_items};
+
+use super::change_set::{ChangedRange, RangeList, merge_ranges};
+use crate::vnode::Vnode;
+use crate::vnode::read::view::View;
+use crate::vnode::write::registry::Series;
+
+impl Vnode {
+    /// Lists the watchers with their epochs.
+    #[must_use]
+    pub fn list_watchers(&self) -> Vec<(WatcherId, i64)> {
+        self.inner.read().state.watchers.by_id.iter().map(|(id, watcher)| (id.clone(), watcher.epoch)).collect()
+    }
+
+    pub(crate) fn query_watchers(&self, query: &WatchQuery) -> Vec<RecordBatch> {
+        match query {
+            WatchQuery::List(source) => {
+                let ids = self.list_watchers().into_iter().filter(|(id, _)| id.source == *source);
+                encode_items(
+                    &ids.filter_map(|(id, _)| self.summarize_watcher(&id, PollOptions::default())).collect::<Vec<_>>(),
+                )
+            }
+            WatchQuery::Poll(id, options) => encode_items(self.summarize_watcher(id, *options).as_slice()),
+            WatchQuery::Taken(id, round) => encode_items(&self.list_taken(id, *round)),
+        }
+    }
+
+    fn summarize_watcher(&self, id: &WatcherId, options: PollOptions) -> Option<WatcherSummary> {
+        let inner = self.inner.read();
+        let watcher = inner.state.watchers.by_id.get(id)?;
+        let sets = [&watcher.pending, &*watcher.taken];
+        let ranges = || sets.into_iter().flat_map(|set| set.ranges()).map(|(range, _)| range);
+        let due_ms = |range: &ChangedRange| {
+            let due = options.delay.map_or(i64::MIN, |delay| range.times.min.saturating_add(delay));
+            range.changed_ms.max(self.options.precision.ticks_to_ms(due))
+        };
+        let mut summary = WatcherSummary {
+            id: id.clone(),
+            epoch: watcher.epoch,
+            round: watcher.round,
+            lease_end_ms: watcher.lease_end_ms,
+            oldest: ranges().map(|range| range.times.min).min(),
+            oldest_requested: ranges().filter(|range| range.is_requested).map(|range| range.times.min).min(),
+            due_since_ms: ranges().map(due_ms).min(),
+            slice: None,
+            tables: inner.state.relation(id.source).len() as u64,
+            failure: watcher.failure.clone(),
+        };
+        if let Some(limits) = options.slice {
+            let changed = merge_ranges(&sets, limits.due);
+            drop(inner);
+            summary.slice = (!changed.is_empty()).then(|| choose_slice(&self.view(id.source), &changed, limits));
+        }
+        Some(summary)
+    }
+
+    fn list_taken(&self, id: &WatcherId, round: Round) -> Vec<TableChange> {
+        let inner = self.inner.read();
+        let (taken, tables) =
+            (inner.state.watchers.taken(id, round).unwrap_or_default(), inner.state.relation(id.source));
+        drop(inner);
+        let describe = |table: Option<&Series>, ranges: &RangeList| TableChange {
+            name: table.map(|table| table.name.to_string()),
+            tags: table.into_iter().flat_map(Series::visible_tags).cloned().collect(),
+            ranges: ranges.0.iter().map(|range| range.times).collect(),
+        };
+        // A missing table is recorded as a former table, or belongs to the other half of a split.
+        let current = taken.sorted_tables().into_iter().filter_map(|(sid, ranges)| Some((tables.get(sid)?, ranges)));
+        let all = current.chain(taken.former_tables.iter().map(|(table, ranges)| (table, ranges)));
+        let shared = (!taken.shared.0.is_empty()).then(|| describe(None, &taken.shared));
+        all.map(|(table, ranges)| describe(Some(table), ranges)).chain(shared).collect()
+    }
+}
+
+/// Returns the largest slice at one end of the due times that is within the limits. It has at least one change.
+fn choose_slice(view: &View, changed: &[(TimeRange, u64)], limits: SliceLimits) -> TimeRange {
+    let all_tables = view.list.len().max(1) as f64;
+    let fits = |slice: TimeRange| {
+        let parts = changed.iter().filter(|(range, _)| range.overlaps(slice)).map(|(range, tables)| {
+            let share = if limits.reads_all_tables { 1.0 } else { (*tables as f64 / all_tables).min(1.0) };
+            estimate_rows(view, range.intersect(slice)) * share
+        });
+        parts.sum::<f64>() <= limits.rows as f64
+    };
+    if fits(limits.due) {
+        return limits.due;
+    }
+    let (oldest, newest) = (changed[0].0.min, changed[changed.len() - 1].0.max);
+    let (mut inside, mut outside) = if limits.is_newest_first { (newest, oldest) } else { (oldest, newest) };
+    let cut = |at| {
+        if limits.is_newest_first { TimeRange { min: at, ..limits.due } } else { TimeRange { max: at, ..limits.due } }
+    };
+    while inside.abs_diff(outside) > 1 {
+        let middle = inside.midpoint(outside);
+        if fits(cut(middle)) { inside = middle } else { outside = middle }
+    }
+    cut(inside)
+}
+
+/// Estimates the rows of all tables within `times`.
+fn estimate_rows(view: &View, times: TimeRange) -> f64 {
+    let length = |range: TimeRange| range.max.abs_diff(range.min) as f64 + 1.0;
+    let chunks = view.chunks.iter().filter(|chunk| chunk.key_range.overlaps(times));
+    let unflushed =
+        chunks.map(|chunk| chunk.rows() as f64 * length(chunk.key_range.intersect(times)) / length(chunk.key_range));
+    view.estimate_stored_rows(times) as f64 + unflushed.sum::<f64>()
+}
