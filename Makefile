@@ -55,13 +55,13 @@ quick: setup          ## Checks formatting and structure, and runs the unit test
 random: setup-test    ## Checks STATEMENTS (100000) random queries from SEED (a new one) on; ORACLE=postgres or optimizer chooses one of the two.
 	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(QUICK_TEST) --workspace --test cli --test system -- random:: --nocapture
 
-# cluster, pair or store; empty means all three.
+# cluster, pair, store or stream; empty means all.
 KIND    ?=
 SEEDS   ?= 0..2000
 MINUTES ?= 600
 SIMULATE = $(CARGO) test -q --workspace --features marigraph/failpoints --lib simulation::nothing_is_lost_in_a_$(KIND) -- --nocapture
 
-simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or SEED=n) of one KIND (cluster, pair, store) or all, for up to MINUTES (600).
+simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or SEED=n) of one KIND (cluster, pair, store, stream) or all, for up to MINUTES (600).
 	@SEEDS=$(SEEDS) MINUTES=$(MINUTES) $(SIMULATE)
 
 chaos: setup          ## The same with others each time, until MINUTES are over; a failure prints the command that repeats it.

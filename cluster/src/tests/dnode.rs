@@ -185,7 +185,7 @@ pub(super) fn read_vnode(vnode: &Vnode, relation: &Arc<Relation>) -> Result<Vec<
     Ok(found)
 }
 
-fn tuples(batch: &RecordBatch) -> Vec<(String, i64, f64)> {
+pub(super) fn tuples(batch: &RecordBatch) -> Vec<(String, i64, f64)> {
     let (names, values) = (batch.column(0).as_string::<i32>(), batch.column(2).as_primitive::<Float64Type>());
     let keys = batch.column(1).as_primitive::<TimestampMillisecondType>();
     let value = |row| if values.is_null(row) { f64::NAN } else { values.value(row) };

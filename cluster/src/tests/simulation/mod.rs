@@ -29,6 +29,8 @@ pub(crate) mod rules;
 mod run;
 mod sites;
 mod store;
+mod stream_history;
+mod stream_runner;
 mod system;
 mod trace;
 mod transactions;
@@ -73,10 +75,12 @@ enum Kind {
     Pair,
     /// A database with a remote log or an archive.
     Store,
+    /// A stream with rival runners, in one cluster or on both sites of a pair.
+    Stream,
 }
 
 impl Kind {
-    const ALL: [Self; 3] = [Self::Cluster, Self::Pair, Self::Store];
+    const ALL: [Self; 4] = [Self::Cluster, Self::Pair, Self::Store, Self::Stream];
 
     /// Returns the name that `make simulate KIND=…` uses.
     fn name(self) -> String {
@@ -87,7 +91,7 @@ impl Kind {
     fn seeds(self) -> Range<u64> {
         match self {
             Self::Cluster => 0..50,
-            Self::Pair | Self::Store => 0..4,
+            Self::Pair | Self::Store | Self::Stream => 0..4,
         }
     }
 
@@ -96,6 +100,7 @@ impl Kind {
             Self::Cluster => run::run(seed, directory),
             Self::Pair => sites::run(seed, directory, pair_history::run_history),
             Self::Store => sites::run(seed, directory, archive_history::run_history),
+            Self::Stream => sites::run(seed, directory, stream_history::run_history),
         }
     }
 }
@@ -261,6 +266,11 @@ fn nothing_is_lost_in_a_pair() {
 #[test]
 fn nothing_is_lost_in_a_store() {
     simulate_all(Kind::Store);
+}
+
+#[test]
+fn nothing_is_lost_in_a_stream() {
+    simulate_all(Kind::Stream);
 }
 
 #[test]

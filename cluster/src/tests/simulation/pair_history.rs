@@ -94,15 +94,7 @@ impl<'a> PairHistory<'a> {
             let options = DatabaseOptions { vgroups, replica, wal_level, wal_fsync_period_ms: 0, ..Default::default() };
             sites.create_database(site, options)?;
         }
-        for (sink, source) in [(partner, victim), (victim, partner)] {
-            let create = ReplicationCommand::Create {
-                name: Some(REPLICA.to_owned()),
-                url: Url(source.url()),
-                databases: vec![DATABASE.to_owned()],
-                options: vec![Alteration::Mode(mode)],
-            };
-            sites.run_command(sink, &Command::Replication(create))?;
-        }
+        link_both_ways(sites, victim, partner, mode)?;
         Ok(Self { sites, victim, partner, mode })
     }
 
@@ -355,4 +347,18 @@ impl<'a> PairHistory<'a> {
             Some(format!("{site}: {reason}"))
         })
     }
+}
+
+/// Makes two sites replicate the database to each other.
+pub(super) fn link_both_ways(sites: &mut Sites, first: Site, second: Site, mode: Mode) -> SimResult {
+    for (sink, source) in [(second, first), (first, second)] {
+        let create = ReplicationCommand::Create {
+            name: Some(REPLICA.to_owned()),
+            url: Url(source.url()),
+            databases: vec![DATABASE.to_owned()],
+            options: vec![Alteration::Mode(mode)],
+        };
+        sites.run_command(sink, &Command::Replication(create))?;
+    }
+    Ok(())
 }
