@@ -145,7 +145,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     publish_settings(&engine, &config, data_mode);
     engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::SessionObserver>);
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
-    let validator = spawn_validator(&engine, &node);
+    let tasks = spawn_sql_tasks(&engine, &node);
     let serving = tokio::spawn(wire::serve(ports.pg, shared, watching.clone()));
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
@@ -162,7 +162,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     };
-    validator.abort();
+    drop(tasks);
     let told = Instant::now();
     // A second signal skips the clean shutdown. No acknowledged write is lost, because the log is replayed at the next
     // start.
@@ -187,10 +187,20 @@ fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> 
     settings
 }
 
-/// Starts the task that validates plain tables.
-fn spawn_validator(engine: &Arc<Engine>, node: &Arc<Node>) -> tokio::task::JoinHandle<()> {
-    let node = Arc::clone(node);
-    tokio::spawn(Arc::clone(engine).run_validator(move |message| node.set_alert("validation", message)))
+/// Starts the tasks that validate plain tables and run streams. They end when the result is dropped.
+fn spawn_sql_tasks(engine: &Arc<Engine>, node: &Arc<Node>) -> tokio::task::JoinSet<()> {
+    let (mut tasks, for_validator, for_streams) = (tokio::task::JoinSet::new(), Arc::clone(node), Arc::clone(node));
+    tasks.spawn(Arc::clone(engine).run_validator(move |message| for_validator.set_alert("validation", message)));
+    tasks.spawn(Arc::clone(engine).run_streams(move |health| publish_stream_health(&for_streams, &health)));
+    tasks
+}
+
+fn publish_stream_health(node: &Node, health: &sql::session::StreamHealth) {
+    metrics::gauge!("marigraph_streams_unhealthy").set(health.problems.len() as f64);
+    metrics::gauge!("marigraph_stream_lag_seconds").set(health.stream_lag_ms as f64 / 1000.0);
+    metrics::gauge!("marigraph_consumer_lag_seconds").set(health.consumer_lag_ms as f64 / 1000.0);
+    metrics::counter!("marigraph_stream_results_total").absolute(health.results);
+    node.set_alert("streams", (!health.problems.is_empty()).then(|| health.problems.join("; ")));
 }
 
 /// Passes the process-level settings to the SQL engine, for SHOW.

@@ -62,7 +62,7 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 20] = [
+const COUNTERS: [(&str, &str); 21] = [
     (crate::audit::LOST_METRIC, "Records that could not be written to the audit log."),
     ("marigraph_pg_login_failures_total", "Failed logins because of a wrong password or an unknown user."),
     ("marigraph_pg_statements_total", "Statements that were started."),
@@ -86,14 +86,18 @@ const COUNTERS: [(&str, &str); 20] = [
     ("storage_merges_total", "Completed compactions."),
     ("storage_merged_rows_total", "Rows written by compactions."),
     ("storage_merged_bytes_total", "Bytes of data files (runs) written by compactions."),
+    ("marigraph_stream_results_total", "Result rows that streams have computed, whether they changed or not."),
     ("wal_writes", "Write operations on the write-ahead log (WAL)."),
     ("wal_written_bytes", "Bytes written to the write-ahead log (WAL)."),
     ("wal_segments_released", "WAL segments that were released for reuse."),
 ];
 
 /// The names and descriptions of the gauges.
-const GAUGES: [(&str, &str); 13] = [
+const GAUGES: [(&str, &str); 16] = [
     ("marigraph_pg_connections", "Open connections of PostgreSQL clients."),
+    ("marigraph_streams_unhealthy", "Streams and consumer groups of this dnode that need attention."),
+    ("marigraph_stream_lag_seconds", "The longest that a due change has waited for a stream of this dnode."),
+    ("marigraph_consumer_lag_seconds", "The longest that a row has waited for a consumer group of this dnode."),
     ("marigraph_memory_bytes", "Memory used by each component. The label part=resident is the whole process."),
     ("marigraph_memory_limit_bytes", "Memory limit of each component."),
     ("marigraph_large_queries", "Memory-intensive queries that are running or waiting for admission."),

@@ -60,7 +60,11 @@ impl AccessCheck<'_> {
         };
         let noun = || match object {
             Object::Relation(_) if database.views.contains_key(name) => "view",
-            Object::Relation(_) => "table",
+            Object::Relation(suid) => match database.relations.get_by_suid(*suid) {
+                Some(record) if record.topic().is_some() => "topic",
+                Some(target) if target.stream().is_some_and(|stream| stream.name == name) => "stream",
+                _ => "table",
+            },
             Object::Sequence(..) => "sequence",
             Object::Schema(_) => "schema",
             Object::Database | Object::Contents | Object::Defaults { .. } => "database",

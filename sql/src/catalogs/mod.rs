@@ -40,6 +40,8 @@ pub(crate) mod show_create;
 mod show_tests;
 pub(crate) mod sizes;
 pub mod static_rows;
+pub(crate) mod stream_status;
+mod streams;
 pub mod tdengine;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -36,6 +36,7 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "pg_cursors" => super::session_objects::list_cursors(context, rows),
         "pg_prepared_statements" => super::session_objects::list_statements(context, rows),
         "pg_tables" => classes::add_tables(context, rows),
+        "pg_matviews" => super::streams::add_materialized_views(context, rows),
         "pg_views" => classes::add_views(context, rows),
         "pg_indexes" => constraints::add_index_definitions(context, rows),
         "pg_stat_all_tables" | "pg_stat_user_tables" => classes::add_table_statistics(context, rows),

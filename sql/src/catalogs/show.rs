@@ -65,7 +65,7 @@ pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<St
         }
         Show::Streams(name) => {
             let db = quote_literal(&require_database(context, name)?);
-            format!("SELECT * FROM information_schema.ins_streams WHERE source_db = {db}")
+            format!("SELECT * FROM information_schema.ins_streams WHERE {db} IN (source_db, target_db)")
         }
         Show::Indexes(_) => system_table_query("indexes")?,
         Show::VnodesOn(id) => format!("{} ORDER BY vgroup_id", dnode_query(context, "ins_vnodes", *id)?),
@@ -154,6 +154,7 @@ fn system_table_query(thing: &str) -> Result<String> {
             format!("information_schema.ins_{thing}")
         }
         "functions" => return Ok("SELECT name FROM information_schema.ins_functions".into()),
+        "tsmas" => "information_schema.ins_streams WHERE kind = 'TSMA'".into(),
         "user privileges" => "information_schema.ins_user_privileges".into(),
         "system databases" => "(VALUES ('information_schema'), ('performance_schema')) AS own (name)".into(),
         "queries" | "connections" | "apps" | "consumers" => format!("performance_schema.perf_{thing}"),

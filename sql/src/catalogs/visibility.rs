@@ -13,7 +13,7 @@ use super::relations::SystemRelation;
 use crate::access::tags;
 
 /// The `ins_*` and `perf_*` tables that every user may read. Each must filter its rows by the user's rights.
-const FILTERED_TABLES: [&str; 11] = [
+const FILTERED_TABLES: [&str; 14] = [
     "ins_databases",
     "ins_stables",
     "ins_tables",
@@ -22,24 +22,17 @@ const FILTERED_TABLES: [&str; 11] = [
     "ins_views",
     "ins_indexes",
     "ins_compacts",
+    "ins_topics",
+    "ins_subscriptions",
+    "ins_streams",
     "perf_connections",
     "perf_queries",
     "perf_keywords",
 ];
 
 /// The further tables that a user with SYSINFO 0 may read, unless the user is restricted.
-const TABLES_WITHOUT_SYSINFO: [&str; 10] = [
-    "ins_qnodes",
-    "ins_snodes",
-    "ins_topics",
-    "ins_subscriptions",
-    "ins_streams",
-    "ins_functions",
-    "perf_apps",
-    "perf_consumers",
-    "pg_authid",
-    "pg_shadow",
-];
+const TABLES_WITHOUT_SYSINFO: [&str; 7] =
+    ["ins_qnodes", "ins_snodes", "ins_functions", "perf_apps", "perf_consumers", "pg_authid", "pg_shadow"];
 
 /// Checks that `user` may read these columns of a system table. `None` means all columns.
 pub(crate) fn check_access(

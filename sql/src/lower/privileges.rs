@@ -18,6 +18,9 @@ impl Lowering<'_> {
     /// Checks that the query may read a table. Returns the condition that limits it to some child tables.
     pub(super) fn authorize_read(&self, written: &ObjectName, table: &ResolvedTable) -> Result<Option<TagCondition>> {
         let (database, suid, name) = match table {
+            ResolvedTable::Relation(_, record) if record.topic().is_some() => {
+                fail!(WrongObjectType, "\"{}\" is a topic: read it with CONSUME", record.name)
+            }
             ResolvedTable::Relation(database, relation) => (database, relation.suid, &relation.name),
             ResolvedTable::Child(database, child) => (database, child.parent.suid, &child.name),
             ResolvedTable::View(database, view, _) if database.views.contains_key(&view.name) => {

@@ -137,6 +137,7 @@ impl Session {
         if !self.plane().catalog().principal(&self.current_user()).owns(database.id, &Object::Database) {
             fail!(InsufficientPrivilege, "must be owner of database {name}");
         }
+        super::streams::dependents::check_database_drop(&self.plane().catalog(), &database)?;
         self.engine.plane.change_catalog(CatalogChange::DropDatabase { database: database.id }).await?;
         Ok(done)
     }

@@ -19,7 +19,7 @@ use super::authorize::statements::authorize;
 use super::authorize::writes::modification_need;
 use super::dml::insert::{BoundParameters, column_type};
 use super::dml::{compound, merge};
-use super::{Outcome, Parameter, PreparedStatement, Rows, Session, objects};
+use super::{Outcome, Parameter, PreparedStatement, Rows, Session, objects, streams};
 use crate::access::Need;
 use crate::copy::CopyIn;
 use crate::plan::{ExplainOptions, PlannedQuery};
@@ -154,6 +154,7 @@ impl Session {
                 Ok((Vec::new(), self.describe_cursor(cursor).map(|(columns, _)| columns)))
             }
             Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::admin::replication::subscribe_columns()))),
+            Statement::Consume(consume) => Box::pin(streams::consume::describe(self, consume, given)).await,
             Statement::VerifyReplica(_) => Ok((Vec::new(), Some(super::admin::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(self.setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
@@ -261,6 +262,7 @@ impl Session {
             }
             Statement::Merge(statement) => return merge::run(self, statement, &bound).await,
             Statement::Compound(statement) => return compound::run(self, statement, &bound).await,
+            Statement::Consume(consume) => return Box::pin(streams::consume::run(self, consume, &bound)).await,
             _ => {}
         }
         let statement = prepared.parsed.statement.clone();
@@ -360,6 +362,7 @@ impl Session {
                 Ok("CREATE MNODE".to_owned())
             }
             Statement::Access(statement) => Box::pin(super::admin::grants::run(self, *statement)).await,
+            Statement::Stream(statement) => Box::pin(streams::run(self, *statement)).await,
             Statement::Object(statement) => Box::pin(objects::run(self, *statement)).await,
             Statement::CreateUser { name, options, if_not_exists } => {
                 self.create_user(&name, &options, if_not_exists).await

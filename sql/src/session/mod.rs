@@ -19,6 +19,7 @@ mod role;
 mod row_query;
 mod sequences;
 mod show;
+mod streams;
 pub mod summary;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ use tokio::time::Instant;
 
 pub use cursor::NamedStatement;
 pub use plan_cache::PlanCounts;
+pub use streams::StreamHealth;
 pub use txn::transaction::BUFFERED_BYTES_MAX;
 
 use crate::catalogs::{SessionObserver, Variables};

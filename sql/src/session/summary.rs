@@ -105,6 +105,7 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
         Statement::Deallocate(_) => (Read, "DEALLOCATE"),
         Statement::Discard(_) => (Read, "DISCARD"),
         Statement::Channel(_) => (Read, "LISTEN/NOTIFY"),
+        Statement::Consume(_) => (Read, "CONSUME"),
         Statement::Subscribe => (Read, "SUBSCRIBE"),
         Statement::Accepted(tag) | Statement::Other(UnimplementedStatement::Accept(tag)) => (Read, tag),
         Statement::Access(statement) => (Definition, statement.command_tag()),
@@ -292,6 +293,8 @@ impl ObjectNames {
             | Statement::Comment(CommentTarget::Table(name) | CommentTarget::Column(name, _), _)
             | Statement::Comment(CommentTarget::Constraint(name, _) | CommentTarget::Index(name), _)
             | Statement::Comment(CommentTarget::Object(_, name), _) => self.add_tables([name]),
+            Statement::Stream(statement) => self.add_tables(statement.names()),
+            Statement::Consume(consume) => self.add_tables([&consume.topic]),
             Statement::Object(statement) => match &**statement {
                 ObjectStatement::CreateSchema { name, owner, .. } => {
                     self.add(name);

@@ -200,7 +200,11 @@ pub(crate) async fn resolve_table(
         };
         let missing = context.catalogs.as_ref().map(|own| Arc::clone(&own.missing_privileges)).unwrap_or_default();
         let check = AccessCheck { catalog: &context.catalog, user: &context.user, missing: &missing };
-        matches!(check.require(Need::Any(Privileges::SELECT), database, &Object::Relation(relation.suid), ""), Ok(None))
+        relation.is_table()
+            && matches!(
+                check.require(Need::Any(Privileges::SELECT), database, &Object::Relation(relation.suid), ""),
+                Ok(None)
+            )
     };
     match lookup_in_catalog(&context.catalog, &context.database, &fold_name_parts(name), &context.search_path)? {
         CatalogMatch::Table(ResolvedTable::Relation(database, relation)) => {

@@ -14,6 +14,7 @@ mod modify;
 mod objects;
 mod options;
 mod recovery;
+pub mod streams;
 mod table;
 
 use model::connection::CancelScope;
@@ -378,6 +379,10 @@ pub enum Statement {
     Subscribe,
     /// VERIFY REPLICA, which compares this cluster's data with that of the cluster it replicates from.
     VerifyReplica(Box<model::verification::Verification>),
+    /// A statement that manages streams, materialized views or topics.
+    Stream(Box<streams::StreamStatement>),
+    /// CONSUME.
+    Consume(Box<streams::Consume>),
 }
 
 /// A statement that administers dnodes, mnodes, vgroup placement or running work.

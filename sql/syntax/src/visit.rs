@@ -56,7 +56,7 @@ macro_rules! trees {
     )+};
 }
 
-trees!(Query, Box<Query>, Expr, Option<Expr>, Vec<SelectItem>, Vec<OrderByExpr>, SelectItem, TableWithJoins);
+trees!(Select, Query, Box<Query>, Expr, Option<Expr>, Vec<SelectItem>, Vec<OrderByExpr>, SelectItem, TableWithJoins);
 
 /// Adapts any visitor to the type `Break = ()`, so that all visitors can share one compiled traversal. If the inner
 /// visitor stops early, its `ControlFlow::Break` value is saved here for the caller.

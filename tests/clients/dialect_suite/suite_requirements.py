@@ -1,6 +1,6 @@
 """Enables the optional parts of SQLAlchemy's dialect suite that PostgreSQL 15 passes.
 
-Materialized views stay off: the shared fixture of the reflection tests would create one, and Marigraph has none.
+Materialized views stay off: the shared fixture of the reflection tests would create one of a plain table.
 """
 
 from sqlalchemy.testing import exclusions

@@ -85,6 +85,7 @@ impl Authorizer<'_> {
             }
             (condition, _) => found.conditions.extend(condition?),
         }
+        super::streams::dependents::check_use(need, &found)?;
         Ok(Some(found))
     }
 

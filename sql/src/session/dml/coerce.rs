@@ -27,7 +27,7 @@ use syntax::pgvalue::{self, ValueSettings};
 /// # Errors
 ///
 /// `NumericValueOutOfRange`, `StringDataRightTruncation`, `DatatypeMismatch`, or an error from parsing text.
-pub(super) fn coerce(
+pub(in crate::session) fn coerce(
     values: &ArrayRef,
     column: &Column,
     precision: Precision,

@@ -32,6 +32,8 @@ struct DatabaseDrop {
     tables: Vec<Arc<Relation>>,
     /// The kind of each dropped object, by its stored name.
     names: BTreeMap<String, &'static str>,
+    /// Whether the drop bypasses an open transaction, as all DDL of time series does.
+    is_immediate: bool,
 }
 
 impl DropSet {
@@ -41,6 +43,7 @@ impl DropSet {
             edit: RelationEdit::default(),
             tables: Vec::new(),
             names: BTreeMap::new(),
+            is_immediate: false,
         };
         self.0.entry(database.id).or_insert_with(new)
     }
@@ -71,6 +74,14 @@ impl DropSet {
         self.entry(database).names.insert(name.to_owned(), "table");
     }
 
+    /// Adds the table of a materialized view or TSMA.
+    pub(in crate::session) fn add_time_series(&mut self, database: &Arc<Database>, table: &Relation) {
+        self.add_name(database, &table.name);
+        let own = self.entry(database);
+        own.edit.dropped.push(table.suid);
+        own.is_immediate = true;
+    }
+
     /// Drops the objects, after dealing with their dependents as `behavior` says.
     pub(in crate::session) async fn execute(
         mut self,
@@ -82,8 +93,21 @@ impl DropSet {
             own.include_views(session, behavior)?;
             own.include_defaults(session, behavior)?;
         }
-        for DatabaseDrop { database, edit, .. } in self.0.into_values() {
-            store_drops(session, &database, edit).await?;
+        let mut dependents = crate::session::streams::dependents::Dependents::default();
+        for own in self.0.values_mut() {
+            dependents.add(session, &own.database, &own.names, &mut own.edit, behavior)?;
+        }
+        Box::pin(dependents.drop_all(session)).await?;
+        for DatabaseDrop { database, edit, is_immediate, .. } in self.0.into_values() {
+            if is_immediate {
+                session
+                    .engine
+                    .plane
+                    .change_catalog(CatalogChange::PutRelations { database: database.id, edit })
+                    .await?;
+            } else {
+                store_drops(session, &database, edit).await?;
+            }
         }
         Ok(())
     }

@@ -65,7 +65,8 @@ impl SchemaObject {
     }
 
     async fn authorize(&self, session: &Session, need: Need, database: &Database) -> Result<()> {
-        session.authorizer().require(need, database, self.access_object(), self.name()).await
+        session.authorizer().require(need, database, self.access_object(), self.name()).await?;
+        super::streams::dependents::check_not_materialized(database, self.name())
     }
 
     pub(super) const fn kind(&self) -> ObjectKind {
@@ -330,7 +331,7 @@ pub(super) fn qualify_new_name(schema: &str, name: &str) -> Result<String> {
 }
 
 /// Fails if a table, view, sequence or index has this stored name.
-fn check_name_free(database: &Database, stored: &str) -> Result<()> {
+pub(super) fn check_name_free(database: &Database, stored: &str) -> Result<()> {
     if SchemaObject::find(database, stored).is_some() || find_indexed_table(database, stored).is_some() {
         fail!(DuplicateTable, "relation \"{}\" already exists", split_name(stored).1);
     }
@@ -350,7 +351,7 @@ fn check_supported(session: &Session, database: &Database) -> Result<()> {
 }
 
 /// Returns the plain table without rows that represents a schema or a standalone sequence.
-fn new_record(stored: String, column: &str) -> Relation {
+pub(super) fn new_record(stored: String, column: &str) -> Relation {
     let mut record = Relation::new(stored, RelationKind::Plain);
     record.columns.push(Column::new(record.next_column, column, DataType::BigInt));
     record.next_column = record.next_column.next();

@@ -51,6 +51,7 @@ pub(in crate::session) async fn create(
     match replaced.map(|old| Object::Relation(old.suid)) {
         None => check_name_free(&database, &name)?,
         Some(old) => {
+            crate::session::streams::dependents::check_not_materialized(&database, &name)?;
             let has_grants = catalog.access.acl(database.id, &old).is_some_and(|acl| !acl.grants.is_empty());
             session.authorizer().require(Need::Alter, &database, old, &name).await?;
             if has_grants && !keeps_owner {

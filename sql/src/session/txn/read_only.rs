@@ -70,6 +70,8 @@ pub(in crate::session) fn write_command_name(statement: &Statement) -> Option<&'
         Statement::Comment(..) => "COMMENT",
         Statement::CreateView { .. } => "CREATE VIEW",
         Statement::Access(statement) => statement.command_tag(),
+        Statement::Stream(statement) => statement.command_tag(),
+        Statement::Consume(_) => "CONSUME",
         Statement::Object(statement) => statement.command_tag(),
         Statement::CreateDnode { .. } => "CREATE DNODE",
         Statement::CreateMnode { .. } => "CREATE MNODE",

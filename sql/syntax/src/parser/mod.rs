@@ -26,6 +26,7 @@ mod select_clauses;
 pub mod split;
 mod standard_clauses;
 mod stored_text;
+mod stream_text;
 pub mod table_expression;
 #[cfg(test)]
 mod tests;
@@ -88,6 +89,13 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     let mut tokens = lexer::lex(text, *options)?;
     let rows_are_long = preprocess::check_depth(&tokens)? >= chains::LONG_CHAIN_MIN;
     preprocess::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
+    if grammar::is_stream_statement(&tokens) {
+        // These keep their queries as text, so none of the rewrites applies.
+        let dialect = MarigraphDialect::new(tokens.len());
+        let mut cursor = Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels::Labels::default());
+        cursor.compound_command = None;
+        return stack::with_large_stack(|| read(&mut cursor));
+    }
     let labels =
         if options.written_names { labels::Labels::from_tokens(text, &tokens) } else { labels::Labels::default() };
     locking::simplify_locking_clauses(&mut tokens);

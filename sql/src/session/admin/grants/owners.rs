@@ -92,7 +92,9 @@ fn plan_owner(session: &Session, target: &AccessTarget, owner: &RoleName) -> Res
     let owner = resolve_own_role(session, &RoleName::Named(owner))?;
     check_creation_right(session, target, &owner)?;
     let sequences = target.table().into_iter().flat_map(|table| database.sequences_owned_by(table));
-    let objects = sequences.map(|own| Object::Relation(own.relation.suid)).chain([target.object.clone()]);
+    let materialized = database.materialized_table(&target.name).filter(|_| target.noun == "view");
+    let records = sequences.map(|own| &own.relation).chain(materialized);
+    let objects = records.map(|record| Object::Relation(record.suid)).chain([target.object.clone()]);
     Ok(objects.map(|object| AccessChange::Owner(database.id, object, owner.clone())).collect())
 }
 

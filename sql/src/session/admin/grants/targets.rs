@@ -47,6 +47,9 @@ impl AccessTarget {
             return Self::find_schema(session, &name.name).await;
         }
         let Some((database, found)) = objects::find(session, name).await? else {
+            if let Some(topic) = crate::session::streams::topics::find(session, name).await? {
+                return Ok(Self::of_object(topic.database, &SchemaObject::Table(topic.record)));
+            }
             resolve::table(session.plane(), &session.name_scope(), name, Need::Alter).await?;
             return Err(error!(FeatureNotSupported, "a child table has the owner and privileges of its super table")
                 .with_hint("To select child tables, use GRANT … ON super_table WITH tag = value TO …."));

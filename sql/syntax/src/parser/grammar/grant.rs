@@ -140,7 +140,12 @@ fn privilege(cursor: &mut Cursor<'_>) -> Result<PrivilegeName> {
     if cursor.eat_all(&["ALL", "PRIVILEGES"]) || cursor.eat("ALL") {
         return Ok(PrivilegeName::All);
     }
-    let aliases = [(Privileges::SELECT, "READ"), (Privileges::TEMPORARY, "TEMP"), (Privileges::MANAGE, "ALTER")];
+    let aliases = [
+        (Privileges::SELECT, "READ"),
+        (Privileges::SELECT, "SUBSCRIBE"),
+        (Privileges::TEMPORARY, "TEMP"),
+        (Privileges::MANAGE, "ALTER"),
+    ];
     let single = Privileges::ALL.iter().chain(aliases).map(|(own, word)| (PrivilegeName::Single(own), word));
     let mut names = single.chain([(PrivilegeName::Write, "WRITE"), (PrivilegeName::Execute, "EXECUTE")]);
     names.find(|(_, word)| cursor.eat(word)).map(|(name, _)| name).ok_or_else(|| cursor.unexpected())
@@ -158,7 +163,7 @@ fn targets(cursor: &mut Cursor<'_>) -> Result<Vec<GrantTarget>> {
     let kind = match cursor.word_ahead().filter(|_| has_kind).as_deref() {
         None => return cursor.list(table_or_wildcard),
         Some("DATABASE") => None,
-        Some("TABLE" | "STABLE") => Some(ObjectKind::Table),
+        Some("TABLE" | "STABLE" | "TOPIC") => Some(ObjectKind::Table),
         Some("SEQUENCE") => Some(ObjectKind::Sequence),
         Some("SCHEMA") => Some(ObjectKind::Schema),
         Some(word) if word == "PARAMETER" || super::UNSUPPORTED_OBJECTS.contains(&word) => {

@@ -20,7 +20,10 @@ mod replica;
 mod schedule;
 mod session;
 mod show;
+mod stream;
+mod stream_definition;
 mod table;
+mod topic;
 mod type_names;
 mod types;
 mod user;
@@ -31,6 +34,7 @@ use super::cursor::Cursor;
 use crate::statement::{Statement, UnimplementedStatement};
 
 pub(crate) use insert::insert;
+pub(super) use stream::is_stream_statement;
 
 /// Parses one complete statement, and fails if any tokens follow it.
 ///
@@ -57,6 +61,8 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
     match word.as_str() {
         "SELECT" | "WITH" | "VALUES" | "TABLE" => query::query(cursor),
         "EXPLAIN" => query::explain(cursor),
+        _ if is_stream_statement(cursor.upcoming_tokens()) => stream::statement(cursor, &word),
+        "CONSUME" => topic::consume(cursor),
         "INSERT" => Ok(Statement::Insert(Box::new(insert::insert(cursor)?))),
         "DELETE" => modify::delete(cursor),
         "UPDATE" => modify::update(cursor),

@@ -1,0 +1,134 @@
+//! Reads the progress of streams and consumer groups from the vnodes. It does not ask the runners, so one that is stuck
+//! or missing shows as lag.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::pair::HashRange;
+use model::stream::{Stream, Topic, Trigger};
+use model::watch::{PollOptions, RunnerFailure, WatcherSummary};
+use model::{DataPlane, Error, Result, VgroupId, error};
+
+/// A stream with more lag than this needs attention.
+const LAG_MS_MAX: i64 = 5 * 60_000;
+/// How long the status waits for vgroups.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a stream is doing. `docs/streams.md` explains each state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StreamState {
+    Running,
+    Starting,
+    Lagging,
+    Failing,
+    Paused,
+    Manual,
+    Standby,
+    Suspended,
+    Unavailable,
+}
+
+impl StreamState {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Starting => "starting",
+            Self::Lagging => "lagging",
+            Self::Failing => "failing",
+            Self::Paused => "paused",
+            Self::Manual => "manual",
+            Self::Standby => "standby",
+            Self::Suspended => "suspended",
+            Self::Unavailable => "unavailable",
+        }
+    }
+
+    pub(crate) const fn needs_attention(self) -> bool {
+        matches!(self, Self::Lagging | Self::Failing | Self::Suspended | Self::Unavailable)
+    }
+}
+
+/// The progress of a stream.
+pub(crate) struct StreamStatus {
+    pub(crate) state: StreamState,
+    /// How long the oldest due change has waited.
+    pub(crate) lag_ms: Option<i64>,
+    /// The oldest time with an unprocessed change, in ticks.
+    pub(crate) oldest_pending: Option<i64>,
+    pub(crate) failure: Option<RunnerFailure>,
+}
+
+impl StreamStatus {
+    pub(crate) async fn fetch_all(plane: &Arc<dyn DataPlane>, streams: &[Stream], now_ms: i64) -> Vec<Self> {
+        let mut fetches = Vec::new();
+        for stream in streams {
+            fetches.push(Self::fetch(plane, stream, now_ms));
+        }
+        futures::future::join_all(fetches).await
+    }
+
+    async fn fetch(plane: &Arc<dyn DataPlane>, stream: &Stream, now_ms: i64) -> Self {
+        let unknown = |state, error: Option<Error>| {
+            let failure = error.map(|error| RunnerFailure { error: error.into(), time_ms: now_ms, is_resolved: false });
+            Self { state, lag_ms: None, oldest_pending: None, failure }
+        };
+        if plane.catalog().is_standby() {
+            return unknown(StreamState::Standby, None);
+        }
+        if let Err(error) = stream.source(&plane.catalog()) {
+            return unknown(StreamState::Suspended, Some(error));
+        }
+        let status = tokio::time::timeout(FETCH_TIMEOUT, Self::ask_vnodes(plane, stream, now_ms)).await;
+        let status = status.unwrap_or_else(|_| Err(error!(CannotConnectNow, "a vgroup of the stream does not answer")));
+        status.unwrap_or_else(|error| unknown(StreamState::Unavailable, Some(error)))
+    }
+
+    async fn ask_vnodes(plane: &Arc<dyn DataPlane>, stream: &Stream, now_ms: i64) -> Result<Self> {
+        let definition = &stream.definition;
+        let closing = definition
+            .window
+            .length
+            .saturating_add(stream.database.options.precision.ms_to_ticks(definition.watermark_ms));
+        let (delay, allowed_ms) = match definition.trigger {
+            Trigger::WindowClose => (Some(closing), 0),
+            Trigger::MaxDelay(delay_ms) => (None, delay_ms),
+            Trigger::AtOnce | Trigger::Manual => (None, 0),
+        };
+        let vgroups = stream.source_client(plane)?.poll(HashRange::ALL, PollOptions { delay, slice: None }).await?;
+        let failure = stream.last_failure(plane).await?;
+        let begun: Vec<_> = vgroups
+            .iter()
+            .filter_map(|(_, state)| state.as_ref())
+            .filter(|state| state.epoch >= definition.epoch)
+            .collect();
+        // An epoch is the time at which it began.
+        let start_lag_ms = (begun.len() < vgroups.len()).then_some((now_ms - definition.epoch).max(0));
+        let lag_ms = begun.iter().map(|state| lag_ms(state, now_ms - allowed_ms)).chain(start_lag_ms).max();
+        let state = match definition.trigger {
+            _ if definition.is_paused => StreamState::Paused,
+            _ if failure.as_ref().is_some_and(|failure| !failure.is_resolved) => StreamState::Failing,
+            Trigger::Manual => StreamState::Manual,
+            _ if lag_ms > Some(LAG_MS_MAX) => StreamState::Lagging,
+            _ if start_lag_ms.is_some() => StreamState::Starting,
+            _ => StreamState::Running,
+        };
+        Ok(Self { state, lag_ms, oldest_pending: begun.iter().filter_map(|state| state.oldest).min(), failure })
+    }
+}
+
+/// Returns how long the oldest due change of a watcher has waited in one vgroup.
+pub(crate) fn lag_ms(watcher: &WatcherSummary, now_ms: i64) -> i64 {
+    watcher.due_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).max(0))
+}
+
+/// Returns the state of a topic's consumer groups in each vgroup.
+pub(crate) async fn list_groups(plane: &Arc<dyn DataPlane>, topic: &Topic) -> Result<Vec<(VgroupId, WatcherSummary)>> {
+    // The groups have ended with the source.
+    let Ok(client) = topic.group_client(plane, "") else { return Ok(Vec::new()) };
+    let all = client
+        .list()
+        .await?
+        .into_iter()
+        .flat_map(|(vgroup, watchers)| watchers.into_iter().map(move |watcher| (vgroup.id, watcher)));
+    Ok(all.filter(|(_, watcher)| watcher.id.owner == topic.record.suid).collect())
+}

@@ -1,0 +1,174 @@
+//! Finds the windows that a change affects, and the rows that those windows contain. A window is known by its start.
+
+use datafusion::common::ScalarValue;
+use model::stream::WindowExtent;
+use model::{Precision, Result, TimeRange, error, fail};
+use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
+
+use super::source::refuse;
+use super::{cast_to_time, evaluate, evaluate_time};
+use crate::functions::grid::IntervalWindows;
+use crate::session::Session;
+use syntax::build;
+use syntax::parser::markers::{Duration, Unit, WindowClauses};
+use syntax::pgvalue::TimeZone;
+
+/// The most windows that contain one row.
+const OVERLAPPING_WINDOWS_MAX: i64 = 100;
+const DAY_MS: i64 = 86_400_000;
+/// More than daylight saving time moves a clock.
+const CLOCK_CHANGE_MS: i64 = 3 * 3_600_000;
+
+/// The windows of a stream.
+pub(super) struct Grid {
+    /// Their exact bounds. Without these, every window that is near enough to a change is computed.
+    windows: Option<IntervalWindows>,
+    pub(super) extent: WindowExtent,
+    /// How far before its start a window may have rows, where local times repeat.
+    pub(super) slack: i64,
+}
+
+impl Grid {
+    /// Returns the grid of a query without windows, in which each row stands for itself.
+    pub(super) const fn of_rows(precision: Precision) -> Self {
+        Self {
+            windows: None,
+            extent: WindowExtent { length: 1, step: precision.ms_to_ticks(60_000), overlap: 0 },
+            slack: 0,
+        }
+    }
+
+    /// Returns the grid of an INTERVAL clause.
+    pub(super) fn of_interval(
+        width: Duration,
+        clauses: &WindowClauses,
+        zone: TimeZone,
+        precision: Precision,
+    ) -> Result<Self> {
+        let sliding = clauses.sliding.unwrap_or(width);
+        let offset = clauses.offset.map(|offset| offset.to_string()).unwrap_or_default();
+        let windows =
+            IntervalWindows::parse(&width.to_string(), &offset, &sliding.to_string(), &zone.name(), precision.unit())?;
+        let ticks = |length: Duration, month_days: i64| match length.months() {
+            Some(months) => precision.ms_to_ticks(months * month_days * DAY_MS),
+            None => length.ticks(precision).unwrap_or(i64::MAX),
+        };
+        if (ticks(width, 31) - 1) / ticks(sliding, 31) >= OVERLAPPING_WINDOWS_MAX {
+            fail!(
+                ProgramLimitExceeded,
+                "SLIDING is too short: a row can be in at most {OVERLAPPING_WINDOWS_MAX} windows of a stream"
+            );
+        }
+        let is_local = width.unit >= Unit::Day && zone != TimeZone::UTC;
+        let length = ticks(width, 31).saturating_add(if is_local { precision.ms_to_ticks(CLOCK_CHANGE_MS) } else { 0 });
+        let step = ticks(sliding, 28);
+        let overlap = match windows.fixed_step() {
+            _ if sliding == width => 0,
+            Some(step) => length - step,
+            None => length,
+        };
+        Ok(Self { windows: Some(windows), extent: WindowExtent { length, step, overlap }, slack: 0 })
+    }
+
+    /// Returns the grid of a stream whose query has INTERVAL.
+    pub(super) fn of_stream(stream: &model::stream::Stream) -> Result<Self> {
+        let query = &stream.definition.query;
+        let clauses =
+            syntax::parser::markers::Markers::take(&mut super::source::parse_select(&query.text)?).unwrap_or_default();
+        let mut settings = crate::settings::Settings::default();
+        settings.apply_startup_values(query.settings.iter().map(|(name, value)| (name, value)))?;
+        let width = clauses.interval.ok_or_else(|| model::Error::internal("the stream has no INTERVAL"))?;
+        Self::of_interval(width, &clauses, settings.zone(), stream.database.options.precision)
+    }
+
+    /// Returns the grid of a call of `time_bucket`, `date_bin` or `date_trunc`.
+    pub(super) async fn of_buckets(session: &Session, mut call: ast::Function, precision: Precision) -> Result<Self> {
+        let name = build::fold_name_parts(&call.name).pop().unwrap_or_default();
+        let (width, has_options) = match &mut list_arguments(&mut call)[..] {
+            [width, time, options @ ..] => {
+                **time = cast_to_time(build::text("2000-01-01 00:00:00+00"));
+                (width.clone(), !options.is_empty())
+            }
+            _ => return Err(refuse("a bucket without a time")),
+        };
+        let anchor = match evaluate_time(session, Some(&Expr::Function(call)), precision).await {
+            Err(error) if error.state() != model::SqlState::UndefinedColumn => return Err(error),
+            anchor => anchor.ok().flatten().ok_or_else(|| refuse("buckets whose width or origin is not constant"))?,
+        };
+        let width = match build::as_string_literal(&width).filter(|_| name == "date_trunc") {
+            Some(unit) if unit.to_ascii_lowercase().starts_with('q') => build::text("3 months"),
+            Some(unit) => build::text(&format!("1 {unit}")),
+            None => width,
+        };
+        let width =
+            evaluate(session, build::cast(width, ast::DataType::Interval { fields: None, precision: None })).await?;
+        let ScalarValue::IntervalMonthDayNano(Some(width)) = width else { return Err(refuse("this bucket width")) };
+        if width.nanoseconds % precision.nanos_per_tick() != 0 {
+            return Err(refuse("buckets that are not a whole number of the database's ticks"));
+        }
+        let days = i64::from(width.months) * 31 + i64::from(width.days);
+        let step = precision
+            .ms_to_ticks(days.saturating_mul(DAY_MS))
+            .saturating_add(width.nanoseconds / precision.nanos_per_tick());
+        let is_local = match name.as_str() {
+            "date_trunc" => has_options || session.settings().zone() != TimeZone::UTC,
+            other => other == "time_bucket" && has_options,
+        };
+        let windows = match is_local || width.months != 0 {
+            true => None,
+            false => {
+                Some(IntervalWindows::parse(&step.to_string(), "", "", "UTC", precision.unit())?.align_to(anchor)?)
+            }
+        };
+        // Below a day, `date_trunc` only subtracts less than its unit.
+        let slack =
+            if is_local && (days > 0 || name != "date_trunc") { precision.ms_to_ticks(CLOCK_CHANGE_MS) } else { 0 };
+        Ok(Self { windows, extent: WindowExtent { length: step.saturating_add(slack), step, overlap: 0 }, slack })
+    }
+
+    /// Returns a range with the starts of all windows that a recorded change affects.
+    pub(super) fn affected_starts(&self, changed: TimeRange) -> TimeRange {
+        match &self.windows {
+            Some(windows) => TimeRange {
+                min: windows.floor(changed.min).unwrap_or(i64::MIN),
+                max: windows.next(changed.max).map_or(i64::MAX, |next| next - 1),
+            },
+            None => TimeRange {
+                min: changed.min.saturating_sub(self.extent.length - 1),
+                max: changed.max.saturating_add(self.slack),
+            },
+        }
+    }
+
+    /// Returns a range with all rows of the windows that start within `starts`.
+    pub(super) fn contained_rows(&self, starts: TimeRange) -> TimeRange {
+        let end =
+            self.windows.as_ref().filter(|_| self.extent.overlap == 0).and_then(|windows| windows.end(starts.max));
+        let max = end.map_or(starts.max.saturating_add(self.extent.length - 1), |end| end - 1);
+        TimeRange { min: starts.min.saturating_sub(self.slack), max }
+    }
+
+    /// Widens a round's slice, so that the next round does not compute the same windows again.
+    pub(super) fn widen_slice(&self, slice: TimeRange) -> TimeRange {
+        self.affected_starts(slice).hull(self.contained_rows(slice))
+    }
+
+    /// Returns the times whose changes affect only windows that have ended at `tick`.
+    pub(super) fn closed_at(&self, tick: i64) -> Result<TimeRange> {
+        let first_open = self.windows.as_ref().and_then(|windows| windows.earliest_start(tick));
+        let first_open =
+            first_open.ok_or_else(|| error!(FeatureNotSupported, "this trigger needs a query with INTERVAL"))?;
+        Ok(TimeRange { min: i64::MIN, max: first_open - 1 })
+    }
+}
+
+/// Returns the values of a call's arguments, named or not.
+pub(super) fn list_arguments(call: &mut ast::Function) -> Vec<&mut Expr> {
+    let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
+    let values = list.args.iter_mut().filter_map(|argument| {
+        let (FunctionArg::Named { arg, .. } | FunctionArg::ExprNamed { arg, .. } | FunctionArg::Unnamed(arg)) =
+            argument;
+        if let FunctionArgExpr::Expr(value) = arg { Some(value) } else { None }
+    });
+    values.collect()
+}

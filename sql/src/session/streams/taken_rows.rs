@@ -1,0 +1,90 @@
+//! Lets an ordinary query read only the rows of one batch of a consumer group.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::StreamExt;
+use model::catalog::{CatalogChange, CatalogOutcome};
+use model::pair::HashRange;
+use model::plane::{Command, Reply};
+use model::scan::{RowStream, ScanRequest};
+use model::schema::Table;
+use model::watch::{Round, TakenRowsRequest, WatchClient};
+use model::write::{Outcome, WriteBatch};
+use model::{Catalog, DataPlane, DatabaseId, Result, VgroupId, fail};
+
+/// Identifies a batch, which is one round in one vgroup. Clients see it as `_batch`.
+#[derive(Clone, Copy)]
+pub(super) struct BatchId {
+    pub(super) hashes: HashRange,
+    pub(super) round: Round,
+}
+
+impl BatchId {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let bits = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32)?;
+        let hashes = HashRange { first: (bits >> 96) as u32, last: (bits >> 64) as u32 };
+        (hashes.first <= hashes.last).then_some(Self { hashes, round: Round { generation: 0, number: bits as u64 } })
+    }
+}
+
+impl fmt::Display for BatchId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}{:08x}{:016x}", self.hashes.first, self.hashes.last, self.round.number)
+    }
+}
+
+/// A read-only view of the cluster in which the topic's table has only the rows of one batch.
+pub(super) struct TakenRowsPlane {
+    pub(super) group: WatchClient,
+    pub(super) batch: BatchId,
+}
+
+#[async_trait]
+impl DataPlane for TakenRowsPlane {
+    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
+        // Hashes decide, because both halves of a split vgroup have the round.
+        let is_outside =
+            self.catalog().vgroups.get(&vgroup).is_some_and(|own| own.hashes().intersect(self.batch.hashes).is_none());
+        let request = match request {
+            _ if is_outside => return Ok(futures::stream::empty().boxed()),
+            ScanRequest::Rows(rows) => ScanRequest::Taken(TakenRowsRequest {
+                rows,
+                watcher: self.group.watcher.clone(),
+                round: self.batch.round,
+            }),
+            ScanRequest::Tags(_) | ScanRequest::Statistics(_) => request,
+            _ => fail!(InternalError, "the query of a topic must read plain rows"),
+        };
+        self.group.plane.scan(vgroup, request).await
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.group.plane.catalog()
+    }
+
+    fn clock_lead_ms(&self) -> i64 {
+        self.group.plane.clock_lead_ms()
+    }
+
+    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
+        self.group.plane.lookup(database, names).await
+    }
+
+    async fn refresh(&self) -> Result<Arc<Catalog>> {
+        self.group.plane.refresh().await
+    }
+
+    async fn change_catalog(&self, _: CatalogChange) -> Result<CatalogOutcome> {
+        fail!(InternalError, "the query of a topic cannot change the catalog")
+    }
+
+    async fn write(&self, _: WriteBatch) -> Result<Outcome> {
+        fail!(InternalError, "the query of a topic cannot write")
+    }
+
+    async fn admin(&self, command: Command) -> Result<Reply> {
+        self.group.plane.admin(command).await
+    }
+}

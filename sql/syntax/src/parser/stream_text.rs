@@ -1,0 +1,75 @@
+//! Rewrites the spellings that TDengine allows only in a stream's query.
+
+use model::{Result, error, fail};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::preprocess::is_word;
+use super::stored_text::apply_edits;
+use super::{cursor, lexer};
+use crate::statement::ParserOptions;
+
+/// The names of TDengine 3.3.7 for the properties of a window, and their ordinary spellings.
+const WINDOW_PLACEHOLDERS: [(&str, &str); 3] =
+    [("_TWSTART", "_wstart"), ("_TWEND", "_wend"), ("_TWDURATION", "_wduration")];
+
+fn replace(first: &TokenWithSpan, last: &TokenWithSpan, new: &str) -> (u64, u64, String) {
+    (first.span.start.column - 1, last.span.end.column - 1, new.to_owned())
+}
+
+/// Replaces `%%trows` with `source`, `%%n` with a key, and `%%tbname` and `_twstart` with their ordinary spellings.
+pub(super) fn expand_placeholders(text: &str, source: Option<&str>, keys: &[String]) -> Result<String> {
+    let (tokens, mut edits, mut reads_rows) = (lexer::lex(text, ParserOptions::default())?, Vec::new(), false);
+    for (at, token) in tokens.iter().enumerate() {
+        if let Some((_, new)) = WINDOW_PLACEHOLDERS.iter().find(|(old, _)| is_word(token, old)) {
+            edits.push(replace(token, token, new));
+        } else if let Some(name) = tokens.get(at + 1).filter(|_| token.token.to_string() == "%%") {
+            reads_rows |= is_word(name, "TROWS");
+            let new = match name.token.to_string().to_ascii_lowercase().as_str() {
+                "trows" => source,
+                "tbname" => Some("tbname"),
+                number => {
+                    number.parse::<usize>().ok().and_then(|number| keys.get(number.checked_sub(1)?)).map(String::as_str)
+                }
+            };
+            edits.push(replace(
+                token,
+                name,
+                new.ok_or_else(|| error!(SyntaxError, "unknown placeholder %%{}", name.token))?,
+            ));
+        }
+    }
+    if source.is_some() && !reads_rows {
+        fail!(FeatureNotSupported, "in this form of CREATE STREAM, the query must read FROM %%trows");
+    }
+    Ok(apply_edits(text, edits))
+}
+
+/// Removes the aliases from `PARTITION BY tbname name, …`. Also returns the alias of each key, or else its last word.
+pub(super) fn remove_partition_aliases(query: &str) -> Result<(String, Vec<String>)> {
+    let tokens = lexer::lex(query, ParserOptions::default())?;
+    let start = tokens.windows(2).position(|pair| is_word(&pair[0], "PARTITION") && is_word(&pair[1], "BY"));
+    let rest = &tokens[start.map_or(tokens.len(), |start| start + 2)..];
+    let end =
+        rest.iter().position(|token| token.token == Token::EOF || is_word(token, "INTERVAL")).unwrap_or(rest.len());
+    let (mut depth, mut edits, mut names) = (0, Vec::new(), Vec::new());
+    for key in rest[..end].split(|token| {
+        depth += i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);
+        depth == 0 && token.token == Token::Comma
+    }) {
+        let [value @ .., alias @ TokenWithSpan { token: Token::Word(word), .. }] = key else {
+            names.push(String::new());
+            continue;
+        };
+        match value {
+            [.., keyword] if is_word(keyword, "AS") => edits.push(replace(keyword, alias, "")),
+            _ if ["END", "ISNULL", "NOTNULL"].iter().any(|keyword| is_word(alias, keyword)) => {}
+            [column @ TokenWithSpan { token: Token::Word(_), .. }] if !is_word(column, "NOT") => {
+                edits.push(replace(alias, alias, ""))
+            }
+            [.., TokenWithSpan { token: Token::RParen, .. }] => edits.push(replace(alias, alias, "")),
+            _ => {}
+        }
+        names.push(if word.quote_style.is_some() { word.value.clone() } else { cursor::fold_case(&word.value) });
+    }
+    Ok((apply_edits(query, edits), names))
+}

@@ -1,0 +1,175 @@
+//! The statements about streams, materialized views, TSMAs and topics.
+
+use model::DataType;
+use model::stream::{StreamKind, Trigger};
+use sqlparser::ast::Expr;
+
+use super::{DropBehavior, Statement, TableName};
+
+/// The query of a CREATE statement. It is parsed when the statement runs, in the same way as it is later.
+#[derive(Clone, Debug, Default)]
+pub struct QueryText {
+    /// The SELECT, in the form in which queries are stored.
+    pub text: String,
+    /// Its position in the statement.
+    pub position: u32,
+}
+
+/// Any of the statements that create a stream.
+#[derive(Clone, Debug, Default)]
+pub struct CreateStream {
+    /// Which statement it was.
+    pub kind: StreamKind,
+    /// The name of the stream.
+    pub name: TableName,
+    /// Whether an existing stream of this name is no error.
+    pub if_not_exists: bool,
+    /// The table after INTO, or else the name.
+    pub target: TableName,
+    /// The query.
+    pub query: QueryText,
+    /// New names for the first columns of the query.
+    pub columns: Vec<String>,
+    /// The names and types for the grouping keys, if TAGS gives them.
+    pub tags: Vec<(String, DataType)>,
+    /// The prefix and suffix that SUBTABLE puts around `tbname`.
+    pub affixes: Option<(String, String)>,
+    /// The trigger, unless it is the default.
+    pub trigger: Option<Trigger>,
+    /// WATERMARK.
+    pub watermark_ms: i64,
+    /// Whether existing rows are processed.
+    pub fills_history: bool,
+    /// Whether the statement waits for that.
+    pub waits: bool,
+    /// The time before which windows are final.
+    pub since: Option<Expr>,
+    /// The options that ask to skip late or updated rows, which count anyway.
+    pub ignored_options: Vec<String>,
+    /// Whether this is a TSMA on another TSMA. The query's text then lacks its select list, which is that of the other.
+    pub is_recursive: bool,
+}
+
+/// What a statement does with an existing stream.
+#[derive(Clone, Debug)]
+pub enum StreamAction {
+    /// PAUSE or STOP.
+    Pause,
+    /// RESUME or START.
+    Resume,
+    /// Waits until the results include all earlier writes.
+    Refresh,
+    /// Computes the windows between two optional times again.
+    Recalculate(Box<[Option<Expr>; 2]>),
+    /// ALTER … SET (since = …), and whether it has FORCE.
+    SetSince(Box<Expr>, bool),
+    /// DROP.
+    Drop(Option<DropBehavior>),
+}
+
+/// A statement that manages streams, materialized views or topics.
+#[derive(Clone, Debug)]
+pub enum StreamStatement {
+    /// CREATE STREAM, TSMA or MATERIALIZED VIEW.
+    Create(Box<CreateStream>),
+    /// A statement about existing streams.
+    Control {
+        /// Their kind.
+        kind: StreamKind,
+        /// Their names. Only DROP takes several.
+        names: Vec<TableName>,
+        /// Whether missing ones are skipped.
+        if_exists: bool,
+        /// What is done with each.
+        action: StreamAction,
+    },
+    /// CREATE TOPIC.
+    CreateTopic {
+        /// The name.
+        name: TableName,
+        /// Whether an existing topic of this name is no error.
+        if_not_exists: bool,
+        /// The query.
+        query: QueryText,
+    },
+    /// DROP TOPIC or DROP CONSUMER GROUP.
+    DropTopic {
+        /// The topic.
+        name: TableName,
+        /// The consumer group, if only that is dropped.
+        group: Option<String>,
+        /// Whether a missing topic or group is skipped.
+        if_exists: bool,
+    },
+}
+
+impl StreamStatement {
+    /// Returns the command tag.
+    #[must_use]
+    pub fn command_tag(&self) -> &'static str {
+        match self {
+            Self::Create(create) => match create.kind {
+                StreamKind::Stream => "CREATE STREAM",
+                StreamKind::Tsma => "CREATE TSMA",
+                StreamKind::View => "CREATE MATERIALIZED VIEW",
+            },
+            Self::Control { kind, action, .. } => match (action, kind) {
+                (StreamAction::Pause, _) => "PAUSE STREAM",
+                (StreamAction::Resume, _) => "RESUME STREAM",
+                (StreamAction::Recalculate(_), _) => "RECALCULATE STREAM",
+                (StreamAction::Refresh, StreamKind::View) => "REFRESH MATERIALIZED VIEW",
+                (StreamAction::Refresh, _) => "REFRESH STREAM",
+                (StreamAction::SetSince(..), StreamKind::View) => "ALTER MATERIALIZED VIEW",
+                (StreamAction::SetSince(..), _) => "ALTER STREAM",
+                (StreamAction::Drop(_), StreamKind::Stream) => "DROP STREAM",
+                (StreamAction::Drop(_), StreamKind::Tsma) => "DROP TSMA",
+                (StreamAction::Drop(_), StreamKind::View) => "DROP MATERIALIZED VIEW",
+            },
+            Self::CreateTopic { .. } => "CREATE TOPIC",
+            Self::DropTopic { group: None, .. } => "DROP TOPIC",
+            Self::DropTopic { .. } => "DROP CONSUMER GROUP",
+        }
+    }
+
+    /// Returns the names of the streams or of the topic.
+    #[must_use]
+    pub fn names(&self) -> &[TableName] {
+        match self {
+            Self::Create(create) => std::slice::from_ref(&create.name),
+            Self::Control { names, .. } => names,
+            Self::CreateTopic { name, .. } | Self::DropTopic { name, .. } => std::slice::from_ref(name),
+        }
+    }
+}
+
+impl From<StreamStatement> for Statement {
+    fn from(statement: StreamStatement) -> Self {
+        Self::Stream(Box::new(statement))
+    }
+}
+
+/// A text that a statement contains or takes as a parameter.
+#[derive(Clone, Debug)]
+pub enum TextArgument {
+    /// The text. NULL is empty.
+    Literal(String),
+    /// The number of a parameter, from 1.
+    Parameter(u16),
+}
+
+/// A CONSUME statement.
+#[derive(Clone, Debug)]
+pub struct Consume {
+    /// The topic.
+    pub topic: TableName,
+    /// The consumer group.
+    pub group: TextArgument,
+    /// The batch to confirm first, unless it is empty.
+    pub after: TextArgument,
+    /// Whether a new group receives the stored rows too.
+    pub is_from_earliest: bool,
+    /// How long to wait for rows.
+    pub wait_ms: i64,
+    /// How long the consumer has to confirm the batch.
+    pub timeout_ms: i64,
+}
