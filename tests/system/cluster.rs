@@ -47,7 +47,7 @@ impl Cluster {
         self.data.path().join(at.to_string())
     }
 
-    async fn start_dnode(&self, at: usize) -> Server {
+    pub(crate) async fn start_dnode(&self, at: usize) -> Server {
         Server::start(Path::new(&self.directory(at)), &self.options[at]).await
     }
 }

@@ -35,6 +35,15 @@ pub fn generate(seed: u64) -> Query {
     Query { sql, is_ordered: grammar.is_ordered, is_tdengine }
 }
 
+/// Returns a random number below `bound`, and advances the state of a splitmix64 generator.
+pub const fn random_below(state: &mut u64, bound: usize) -> usize {
+    *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+    let mut mixed = *state;
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    ((mixed ^ (mixed >> 31)) % bound as u64) as usize
+}
+
 /// The state of the query that is being generated. Each production is a method, named after what it produces.
 struct Grammar {
     state: u64,
@@ -44,13 +53,9 @@ struct Grammar {
 }
 
 impl Grammar {
-    /// Returns a random number below `bound`, using splitmix64.
+    /// Returns a random number below `bound`.
     fn below(&mut self, bound: usize) -> usize {
-        self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("below a usize")
+        random_below(&mut self.state, bound)
     }
 
     fn pick<T: Copy>(&mut self, of: &[T]) -> T {

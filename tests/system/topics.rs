@@ -1,0 +1,133 @@
+//! Tests consumer groups, with the Python and Java consumers of the manual.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tests::{Options, Server, column, root};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+use tokio_postgres::Client;
+
+use crate::backup::{Site, run};
+use crate::manual::code_blocks;
+use crate::replication::{ClusterPair, wait_caught_up};
+
+const SCHEMA: &str = "CREATE STABLE meters (ts TIMESTAMP, voltage INT) TAGS (site INT);
+    CREATE TOPIC hot AS SELECT ts, tbname, voltage FROM meters WHERE voltage > 240";
+
+/// Writes one row for each voltage, spread over several tables and vgroups.
+async fn insert(client: &Client, voltages: std::ops::Range<i32>) {
+    let rows = format!(
+        "'m' || n % 7, 1, to_timestamp(1767225600 + n), n FROM generate_series({}, {}) AS g (n)",
+        voltages.start,
+        voltages.end - 1
+    );
+    run(client, &format!("INSERT INTO meters (tbname, site, ts, voltage) SELECT {rows}")).await;
+}
+
+/// Runs a consumer of the manual, and kills it once `seen` has `count` voltages.
+async fn consume_until(language: &str, server: &Server, folder: &Path, seen: &mut BTreeSet<i32>, count: usize) {
+    let page = std::fs::read_to_string(root().join("docs/topics.md")).expect("the page");
+    let (_, program) = code_blocks(&page).into_iter().find(|(word, _)| word == language).expect("an example");
+    let program = program
+        .replace("5433/plant", &format!("{}/d", server.port))
+        .replace("'30s'", "'2s'")
+        .replace("alarms", language);
+    let (interpreter, flags, file) = match language {
+        "java" => ("java".into(), &["-cp", "/usr/share/java/postgresql.jar"][..], folder.join("Alarms.java")),
+        _ => (root().join("target/venv/bin/python3"), &["-u"][..], folder.join("alarms.py")),
+    };
+    std::fs::write(&file, program).expect("written");
+    let mut consumer = Command::new(interpreter)
+        .args(flags)
+        .arg(file)
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("it starts");
+    let (mut lines, mut is_killed) = (BufReader::new(consumer.stdout.take().expect("piped")).lines(), false);
+    while let Some(line) = tokio::time::timeout(Duration::from_secs(120), lines.next_line())
+        .await
+        .expect("no row is missing")
+        .expect("text")
+    {
+        // The kill can cut the last line.
+        seen.extend(line.strip_suffix(" V").and_then(|line| line.rsplit(' ').next()?.parse::<i32>().ok()));
+        if seen.len() >= count && !std::mem::replace(&mut is_killed, true) {
+            consumer.kill().await.expect("killed");
+        }
+    }
+    assert!(is_killed, "the consumer has failed");
+}
+
+#[tokio::test]
+async fn killed_consumers_miss_no_row_at_either_site_of_a_pair() {
+    let (pair, folder) = (ClusterPair::start(&Options::default()).await, tempfile::tempdir().expect("a folder"));
+    let both = pair.link_both_ways(SCHEMA).await;
+    let mut consumers: Vec<_> = ["python", "java"]
+        .into_iter()
+        .flat_map(|language| [0, 1].map(|site| (language, site, BTreeSet::new())))
+        .collect();
+    // A batch is larger than a pipe, so the first kill comes in the middle of one.
+    insert(&both[0], 0..15_000).await;
+    wait_caught_up(&both).await;
+    for (language, site, seen) in &mut consumers {
+        consume_until(language, &pair.servers[*site], folder.path(), seen, 10).await;
+        assert!(seen.len() < 10_000);
+    }
+    insert(&both[0], 15_000..16_000).await;
+    insert(&both[1], 16_000..17_000).await;
+    let expected: BTreeSet<i32> = (241..17_000).collect();
+    for (language, site, seen) in &mut consumers {
+        consume_until(language, &pair.servers[*site], folder.path(), seen, expected.len()).await;
+        assert!(*seen == expected, "{language} at site {site}");
+    }
+}
+
+/// Consumes and confirms all rows that are not lent out, and returns their voltages.
+async fn drain(client: &Client, mut batch: Option<String>) -> Vec<i32> {
+    let mut voltages = Vec::new();
+    loop {
+        let rows = client.query("CONSUME hot GROUP g AFTER $1", &[&batch]).await.expect("a batch");
+        voltages.extend(rows.iter().map(|row| row.get::<_, i32>("voltage")));
+        batch = rows.first().map(|row| row.get("_batch"));
+        if batch.is_none() {
+            voltages.sort_unstable();
+            return voltages;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_group_keeps_its_position_through_compaction_a_kill_a_split_and_a_restore() {
+    let site = Site::new();
+    let mut server = site.start("one", &[]).await;
+    run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1").await;
+    let client = server.connect("d").await;
+    run(&client, SCHEMA).await;
+    insert(&client, 300..400).await;
+    assert_eq!(drain(&client, None).await, [0; 0], "a group starts at the latest row");
+    // The updated rows end up in one block with older rows that lie between them.
+    run(&client, "UPDATE meters SET voltage = voltage + 1000 WHERE voltage IN (310, 324)").await;
+    run(&client, "DELETE FROM meters WHERE voltage = 350").await;
+    run(&client, "FLUSH DATABASE d; COMPACT DATABASE d").await;
+    server.kill();
+    server = site.start("one", &[]).await;
+    let client = server.connect("d").await;
+    assert_eq!(drain(&client, None).await, [1310, 1324]);
+
+    insert(&client, 400..420).await;
+    let lent = column(&client, "CONSUME hot GROUP g TIMEOUT 1h").await.pop();
+    insert(&client, 420..440).await;
+    assert_eq!(drain(&client, None).await, [0; 0], "a vgroup lends one batch at a time");
+    let vgroups = "FROM information_schema.ins_vgroups WHERE db_name = 'd'";
+    run(&client, &format!("SPLIT VGROUP {}", column(&client, &format!("SELECT vgroup_id {vgroups}")).await[0])).await;
+    tests::wait_for(&client, &format!("SELECT count(*) {vgroups}"), 2).await;
+    run(&client, "BACKUP DATABASE d TO ''").await;
+    run(&client, "RESTORE DATABASE d FROM '' AS copy").await;
+    for client in [client, server.connect("copy").await] {
+        assert_eq!(drain(&client, lent.clone()).await, Vec::from_iter(420..440));
+    }
+}
