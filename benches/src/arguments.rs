@@ -31,9 +31,10 @@ pub(crate) enum Mode {
     Walks,
     Small,
     Tpch,
+    Streams,
 }
 
-const MODES: [(&str, Mode); 23] = [
+const MODES: [(&str, Mode); 24] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -57,6 +58,7 @@ const MODES: [(&str, Mode); 23] = [
     ("walks", Mode::Walks),
     ("small", Mode::Small),
     ("tpch", Mode::Tpch),
+    ("streams", Mode::Streams),
 ];
 
 const HELP: &str = "\
@@ -84,12 +86,13 @@ bench [MODE] [OPTIONS]
   keys          lookups by key and inserts in a small and a large plain table
   small         single INSERTs, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
+  streams       what a stream costs ingest, its delay, a late row, and memory while it fills --days of history
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
   --shape S        cpu, devops, iot or meters (cpu)
   --hosts N        hosts, trucks or meters that report (4000; flat and answers 100)
   --hours N        hours of data, a row of each every ten seconds (1; scan 3, latency 2, memory and walks 12)
-  --days N         year: days of data, a row of each host every two minutes (365)
+  --days N         year: days of data, a row of each host every two minutes; streams: of 1 % of the hosts (365)
   --clients N,…    concurrent connections that load or query (1; ingest 1,4,50; points 1,8; latency 4; year 2)
   --batch N        rows of an INSERT, of a COPY, or between two Syncs (INSERT and prepared 1000, COPY 10000; year 40000)
   --form F,…       insert, prepared, csv, binary: only these; queries of the suite need binary (all; latency insert,binary)

@@ -88,6 +88,7 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Walks => "Streaming window functions and joins by time",
         Mode::Plain => "Plain tables by time",
         Mode::Small => "Small statements",
+        Mode::Streams => "Streams",
         Mode::Tpch => "TPC-H",
         Mode::Keys => "Plain tables by key",
     }
@@ -108,6 +109,7 @@ async fn run_mode(arguments: &Arguments, report: &mut Report) -> bool {
         Mode::Points => return modes::points::run(arguments, report).await,
         Mode::Memory => return modes::memory::run(arguments, report).await,
         Mode::Walks => return modes::walks::run(arguments, report).await,
+        Mode::Streams => modes::streams::run(arguments, report).await,
         Mode::Small => modes::small::run(arguments, report).await,
         Mode::Tpch => return modes::tpch::run(arguments, report).await,
         Mode::Keys => modes::keys::run(arguments, report).await,

@@ -86,6 +86,7 @@ fn query_modes_finish() {
         ("plain --rows 5000 --instances 2", "plain / series"),
         ("small --hosts 10 --rows 1000 --seconds 1 --no-peer", "each synced"),
         ("tpch --scale 0.01 --instances 1", "All engines gave the same answers"),
+        ("streams --hosts 10 --days 2 --form binary --instances 1", "one late row"),
         ("keys --rows 2000 --instances 1", "large / small"),
         ("memory --hosts 30 --hours 1 --form binary", "join with itself"),
     ]);
