@@ -33,7 +33,11 @@ impl SmallDisk {
         let zeros = vec![0; 1 << 20];
         while rest > 0 {
             let now = rest.min(zeros.len() as u64) as usize;
-            std::io::Write::write_all(&mut &file, &zeros[..now]).expect("there is room for it");
+            match std::io::Write::write_all(&mut &file, &zeros[..now]) {
+                // The server has used some of the space since it was measured.
+                Err(error) if error.kind() == std::io::ErrorKind::StorageFull => break,
+                written => written.expect("the filler file can be written"),
+            }
             rest -= now as u64;
         }
         ballast
