@@ -11,10 +11,10 @@ use model::{DataPlane, Error, Result, VgroupId, error};
 
 /// A stream with more lag than this needs attention.
 const LAG_MS_MAX: i64 = 5 * 60_000;
-/// How long the status waits for vgroups.
+/// The timeout for fetching a status from vgroups.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a stream is doing. `docs/streams.md` explains each state.
+/// The state of a stream. `docs/streams.md` explains each state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamState {
     Running,
@@ -51,7 +51,7 @@ impl StreamState {
 /// The progress of a stream.
 pub(crate) struct StreamStatus {
     pub(crate) state: StreamState,
-    /// How long the oldest due change has waited.
+    /// The age of the oldest change that is due.
     pub(crate) lag_ms: Option<i64>,
     /// The oldest time with an unprocessed change, in ticks.
     pub(crate) oldest_pending: Option<i64>,

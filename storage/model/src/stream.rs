@@ -85,11 +85,11 @@ pub struct WindowExtent {
     pub length: i64,
     /// Changes at most this far apart are recorded as one range.
     pub step: i64,
-    /// How far a change is extended into the past, to reach the starts of all overlapping windows.
+    /// The distance by which a change is extended into the past, to reach the starts of all overlapping windows.
     pub overlap: i64,
 }
 
-/// How the child tables of a target are named. Both sites of a pair must choose the same names.
+/// The naming rule for a target's child tables. Both sites of a pair must choose the same names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildNaming {
     /// The original name of the target, which is hashed together with the tags.
@@ -131,7 +131,7 @@ pub struct StreamDefinition {
     pub source: Suid,
     /// When changed windows are computed.
     pub trigger: Trigger,
-    /// How long after its end a window closes.
+    /// The delay between a window's end and its closing.
     pub watermark_ms: i64,
     /// The size of the windows.
     pub window: WindowExtent,

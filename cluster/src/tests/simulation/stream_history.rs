@@ -24,7 +24,7 @@ use crate::tests::dnode::create;
 
 const CONVERGENCE_MS: u64 = 40_000;
 
-/// What happens between the edits, besides the rivalry.
+/// An event between edits, in addition to the competing runners.
 #[derive(Clone, Copy, Debug)]
 enum Episode {
     Nothing,

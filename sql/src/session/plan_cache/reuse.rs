@@ -127,8 +127,8 @@ impl PlanCell {
         *self.0.lock() = PlanState { planned: Some(planned.clone()), ..PlanState::default() };
     }
 
-    /// Stores a plan that contains the current time, and so is made anew for each execution until it has a template. Returns
-    /// whether that should be built now.
+    /// Stores a plan that contains the current time. Each execution is planned again until the plan has a template.
+    /// Returns whether to build the template now.
     fn store_timed_plan(&self, planned: &PlannedQuery) -> bool {
         let mut plan = self.0.lock();
         (plan.planned, plan.template) = (Some(planned.clone()), None);

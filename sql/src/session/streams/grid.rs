@@ -24,7 +24,7 @@ pub(super) struct Grid {
     /// Their exact bounds. Without these, every window that is near enough to a change is computed.
     windows: Option<IntervalWindows>,
     pub(super) extent: WindowExtent,
-    /// How far before its start a window may have rows, where local times repeat.
+    /// The margin before a window's start that can hold its rows when local times repeat.
     pub(super) slack: i64,
 }
 

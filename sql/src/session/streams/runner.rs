@@ -30,7 +30,7 @@ const ROUND_ROWS: std::ops::RangeInclusive<u64> = 1000..=1_000_000;
 /// Rounds take fewer rows while they have more results than this.
 const ROUND_RESULTS_MAX: u64 = 100_000;
 
-/// What the runners of a dnode share.
+/// The state shared by the stream runners of a dnode.
 pub(super) struct RunnerPool {
     pub(super) engine: Arc<Engine>,
     /// The permits to run a round.

@@ -15,7 +15,7 @@ use syntax::parser::markers::Markers;
 /// The only tag of a target whose query has no grouping keys.
 const CONSTANT_TAG: &str = "group_id";
 
-/// How a query groups its rows by time.
+/// The kind of time grouping in a query.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Windowing {
     Interval,

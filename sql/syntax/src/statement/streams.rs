@@ -50,7 +50,7 @@ pub struct CreateStream {
     pub is_recursive: bool,
 }
 
-/// What a statement does with an existing stream.
+/// An action on an existing stream.
 #[derive(Clone, Debug)]
 pub enum StreamAction {
     /// PAUSE or STOP.
@@ -80,7 +80,7 @@ pub enum StreamStatement {
         names: Vec<TableName>,
         /// Whether missing ones are skipped.
         if_exists: bool,
-        /// What is done with each.
+        /// The action to apply to each stream.
         action: StreamAction,
     },
     /// CREATE TOPIC.
@@ -168,8 +168,8 @@ pub struct Consume {
     pub after: TextArgument,
     /// Whether a new group receives the stored rows too.
     pub is_from_earliest: bool,
-    /// How long to wait for rows.
+    /// The maximum time to wait for rows.
     pub wait_ms: i64,
-    /// How long the consumer has to confirm the batch.
+    /// The timeout for the consumer to confirm the batch.
     pub timeout_ms: i64,
 }

@@ -37,7 +37,7 @@ pub struct WatchOp {
     pub watcher: WatcherId,
     /// The vgroups that it is sent to. Unlike their ids, this stays valid through a split.
     pub hashes: HashRange,
-    /// What it does.
+    /// The action to apply.
     pub action: WatchAction,
 }
 
@@ -50,14 +50,14 @@ pub struct Round {
     pub number: u64,
 }
 
-/// What a [`WatchOp`] does. An entry is rejected as a whole if the condition of an action does not hold.
+/// The action of a [`WatchOp`]. An entry is rejected as a whole if the condition of an action does not hold.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum WatchAction {
     /// Creates the watcher, or moves it to a later epoch. Repeating it changes nothing.
     Begin {
         /// The epoch of the stream, or 0 for a consumer group.
         epoch: i64,
-        /// How changes are recorded.
+        /// The window extent used to record changes.
         window: WindowExtent,
         /// Whether all stored rows become pending.
         has_history: bool,
@@ -72,7 +72,7 @@ pub enum WatchAction {
         round: Round,
         /// The times whose pending changes it takes.
         slice: TimeRange,
-        /// How long no other round may start.
+        /// The duration of the lease, during which no other round may start.
         lease_ms: i64,
     },
     /// Ends the current round and forgets its changes.
@@ -100,10 +100,10 @@ pub enum WatchQuery {
     Taken(WatcherId, Round),
 }
 
-/// What a poll computes.
+/// The parameters of a poll.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct PollOptions {
-    /// How many ticks after its time a row is due. `None` means at once.
+    /// The delay in ticks from a row's timestamp until it is due. `None` means at once.
     pub delay: Option<i64>,
     /// The slice to propose for the next round.
     pub slice: Option<SliceLimits>,
