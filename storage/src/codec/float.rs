@@ -255,9 +255,11 @@ fn decode_decimal<T: Float>(reader: &mut Reader<'_>, total: usize, values: &mut 
     let mut digits = [0_i64; VECTOR_ROWS];
     let digits = digits.get_mut(..values.len()).ok_or_else(|| reader.damaged("a vector is too long"))?;
     int::decode_first(reader, total, digits)?;
-    for (value, digits) in values.iter_mut().zip(digits) {
-        *value = unscaled(*digits, scale);
-    }
+    let pairs = values.iter_mut().zip(digits);
+    super::simd::vectorize(
+        #[inline(always)]
+        move || pairs.for_each(|(value, digits)| *value = unscaled(*digits, scale)),
+    );
     for position in positions.as_chunks::<2>().0 {
         let bits = take_bits::<T>(&mut raw)?;
         let position = usize::from(u16::from_le_bytes(*position));

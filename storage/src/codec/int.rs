@@ -478,6 +478,8 @@ fn encode_runs(values: &[i64], runs: usize, out: &mut Vec<u8>) {
 }
 
 fn decode_runs(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrupt> {
+    /// Runs up to this length are written without a loop, and the next run overwrites the excess.
+    const SHORT_RUN: usize = 8;
     reader.u8()?;
     let runs = reader.varint_up_to(values.len())?;
     if runs == 0 {
@@ -494,9 +496,11 @@ fn decode_runs(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrup
         let taken = std::mem::take(&mut rest);
         let length = usize::try_from(*length).ok().filter(|length| *length <= taken.len());
         let Some(length) = length else { return Err(reader.damaged("run lengths exceed the vector length")) };
-        let (run, after) = taken.split_at_mut(length);
-        run.fill(*head);
-        rest = after;
+        match taken.first_chunk_mut::<SHORT_RUN>() {
+            Some(run) if length <= SHORT_RUN => run.fill(*head),
+            _ => taken[..length].fill(*head),
+        }
+        rest = &mut taken[length..];
     }
     if rest.is_empty() { Ok(()) } else { Err(reader.damaged("run lengths add up to less than the vector length")) }
 }

@@ -101,7 +101,10 @@ impl Keys {
     #[must_use]
     pub fn slice(&self, rows: Range<usize>) -> Cow<'_, [i64]> {
         match self {
-            Self::Even { .. } => Cow::Owned(rows.map(|row| self.at(row)).collect()),
+            Self::Even { first, step, rows: total } => {
+                assert!(rows.end <= *total, "rows {rows:?} are outside a block of {total} rows");
+                Cow::Owned(rows.map(|row| first.wrapping_add(step.wrapping_mul(row as i64))).collect())
+            }
             Self::Decoded { start, keys } => Cow::Borrowed(&keys[rows.start - start..rows.end - start]),
         }
     }

@@ -61,35 +61,32 @@ fn pack_lanes(values: &[u64; VECTOR_ROWS], width: usize, out: &mut Vec<u8>) {
 
 #[inline(always)]
 fn unpack_lanes(packed: &[u8], width: usize, values: &mut [i64]) {
-    let words = packed.as_chunks::<8>().0;
+    let words = packed.as_chunks::<8>().0.as_chunks::<LANES>().0;
     let (steps, rest) = values.as_chunks_mut::<LANES>();
     for (step, target) in steps.iter_mut().enumerate() {
-        unpack_step(words, width, step, target);
+        *target = unpack_step(words, width, step);
     }
     if !rest.is_empty() {
-        let mut last = [0; LANES];
-        unpack_step(words, width, steps.len(), &mut last);
-        rest.copy_from_slice(&last[..rest.len()]);
+        rest.copy_from_slice(&unpack_step(words, width, steps.len())[..rest.len()]);
     }
 }
 
-/// Unpacks the 16 values that start at index `16 * step` into `target`. `words` holds 16 interleaved bit streams
-/// (lanes), and each lane supplies one value.
+/// Unpacks the 16 values that start at index `16 * step`. `words` holds 16 interleaved bit streams (lanes), and each
+/// lane supplies one value. The result is built locally, because stores that might overlap `words` are not vectorized.
 #[inline(always)]
-fn unpack_step(words: &[[u8; 8]], width: usize, step: usize, target: &mut [i64; LANES]) {
+fn unpack_step(words: &[[[u8; 8]; LANES]], width: usize, step: usize) -> [i64; LANES] {
     let mask = u64::MAX >> (64 - width);
     let (word, shift) = (step * width / 64, step * width % 64);
-    let (low, high) = words[word * LANES..].split_at(LANES);
+    let mut values = [0; LANES];
+    for (value, low) in values.iter_mut().zip(&words[word]) {
+        *value = (u64::from_le_bytes(*low) >> shift & mask) as i64;
+    }
     if shift + width > 64 {
-        for ((value, low), high) in target.iter_mut().zip(low).zip(&high[..LANES]) {
-            let (low, high) = (u64::from_le_bytes(*low), u64::from_le_bytes(*high));
-            *value = ((low >> shift | high << (64 - shift)) & mask) as i64;
-        }
-    } else {
-        for (value, low) in target.iter_mut().zip(low) {
-            *value = (u64::from_le_bytes(*low) >> shift & mask) as i64;
+        for (value, high) in values.iter_mut().zip(&words[word + 1]) {
+            *value |= (u64::from_le_bytes(*high) << (64 - shift) & mask) as i64;
         }
     }
+    values
 }
 
 fn pack_stream(values: &[u64], width: u32, out: &mut Vec<u8>) {

@@ -60,7 +60,7 @@ impl NumericAverage {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn add_checked(sum: &mut i256, value: i256) -> Result<()> {
     let overflow = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
     *sum = sum.checked_add(value).ok_or_else(overflow)?;

@@ -34,12 +34,16 @@ const BLOCKS_PER_STEP: usize = if cfg!(test) { 2 } else { 16 };
 /// The number of matching rows at which a [`FilteringSource`] stops examining further blocks and returns the rows as
 /// one batch.
 const ROWS_PER_STEP: usize = if cfg!(test) { 20 } else { 2048 };
+/// Inexact filters that pass this share of a block are not applied, because selecting the rows costs more than it saves.
+const UNSELECTIVE_PERCENT: usize = 80;
 
 /// The conditions of a scan. A row must satisfy all of them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Conditions {
     /// Each filter condition, paired with the index in [`ScanSpec::columns`] of the column that it tests.
     list: Vec<(usize, ColumnFilter)>,
+    /// Whether rows that fail must be dropped. Otherwise the caller tests them again.
+    is_exact: bool,
 }
 
 impl Conditions {
@@ -63,14 +67,17 @@ impl Conditions {
                     .is_some_and(|column| filter::is_filtered_by_row(column.data_type))
         };
         let all = request.conditions.iter().chain(request.filters.iter().filter(is_usable));
-        Self { list: all.map(|filter| (place(filter), filter.clone())).collect() }
+        Self {
+            list: all.map(|filter| (place(filter), filter.clone())).collect(),
+            is_exact: !request.conditions.is_empty(),
+        }
     }
 
     /// Returns the bounds of `keys` for a scan of their column. A key of several columns gets none, because different
     /// versions of a row can supply its parts.
     pub(crate) fn for_key(keys: &KeySet) -> Self {
         let is_usable = matches!(&keys.columns[..], [column] if filter::is_filtered_by_row(column.data_type));
-        Self { list: keys.bounds().into_iter().enumerate().filter(|_| is_usable).collect() }
+        Self { list: keys.bounds().into_iter().enumerate().filter(|_| is_usable).collect(), is_exact: false }
     }
 
     /// Returns whether there are no conditions.
@@ -234,6 +241,9 @@ impl MatchCollector {
             if mask.count_set_bits() == 0 {
                 return Ok(());
             }
+        }
+        if !self.conditions.is_exact && mask.count_set_bits() * 100 >= span.len() * UNSELECTIVE_PERCENT {
+            mask = ranges_to_mask(&ranges, &span);
         }
         let parts = selected_vectors(&mask, &span);
         for (at, picked) in self.columns.iter_mut().enumerate() {

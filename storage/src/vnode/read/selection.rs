@@ -30,7 +30,10 @@ impl RowSelection {
         let values = &values[self.rows.start - offset..self.rows.end - offset];
         match &self.selected {
             None => picked.extend_from_slice(values),
-            Some(kept) => picked.extend(kept.iter().map(|row| values[*row as usize - self.rows.start])),
+            Some(kept) => {
+                let start = self.rows.start;
+                picked.extend(kept.iter().map(move |row| values[*row as usize - start]));
+            }
         }
     }
 }
@@ -137,9 +140,9 @@ fn append_validity(nulls: &mut NullBufferBuilder, valid: &BooleanBuffer, offset:
 pub(crate) fn integer_array(longs: Vec<i64>, nulls: Option<NullBuffer>, wanted: Arrow) -> ArrayRef {
     let rows = longs.len();
     let buffer = match wanted.primitive_width() {
-        Some(1) => Buffer::from_vec(longs.into_iter().map(|long| long as i8).collect::<Vec<_>>()),
-        Some(2) => Buffer::from_vec(longs.into_iter().map(|long| long as i16).collect::<Vec<_>>()),
-        Some(4) => Buffer::from_vec(longs.into_iter().map(|long| long as i32).collect::<Vec<_>>()),
+        Some(1) => Buffer::from_vec(longs.iter().map(|long| *long as i8).collect::<Vec<_>>()),
+        Some(2) => Buffer::from_vec(longs.iter().map(|long| *long as i16).collect::<Vec<_>>()),
+        Some(4) => Buffer::from_vec(longs.iter().map(|long| *long as i32).collect::<Vec<_>>()),
         _ => Buffer::from_vec(longs),
     };
     array(wanted, rows, buffer, nulls)
