@@ -5,6 +5,7 @@
 //! therefore costs time, but never changes the result.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use arrow::array::{Array, ArrayRef};
 use model::TimeRange;
@@ -23,6 +24,9 @@ use crate::vnode::write::memtable::{MemChunk, as_type};
 
 /// A large run needs no index if its statistics leave at most this many blocks, as they do for ascending keys.
 const SEARCHED_BLOCKS_MAX: usize = 4;
+/// Indexing this many rows takes about as long as one such search. Once the searches of a run have cost as much as its
+/// index would, it gets one if no other index has to be evicted.
+const ROWS_PER_LOOKUP: usize = 1024;
 /// A memtable chunk with fewer rows is searched without an index.
 const INDEXED_ROWS_MIN: usize = 16;
 /// Row ids that are at most this far apart are read as one range, so that a block is not decoded once for each row.
@@ -101,7 +105,11 @@ impl KeySearch<'_> {
         blocks.retain(|block| self.may_have_keys(block));
         let bytes = KeyIndex::bytes_for(rows);
         let has_many_blocks = blocks.len() > SEARCHED_BLOCKS_MAX;
-        let needs_index = has_many_blocks || (is_small && !blocks.is_empty());
+        let is_frequent = || {
+            run.unindexed_lookups.fetch_add(1, Ordering::Relaxed) >= rows / ROWS_PER_LOOKUP
+                && run.cache.has_key_index_room(bytes)
+        };
+        let needs_index = has_many_blocks || (!blocks.is_empty() && (is_small || is_frequent()));
         if needs_index && self.index_bytes + bytes <= run.cache.key_index_capacity() {
             return self.search_run_index(run, rows, &run.cache.reserve_key_index(id, bytes));
         }

@@ -94,6 +94,11 @@ impl HeaderCache {
         self.capacity / 100 * KEY_INDEX_PERCENT
     }
 
+    /// Returns whether a key index of this size fits beside the existing ones.
+    pub(crate) fn has_key_index_room(&self, bytes: usize) -> bool {
+        self.contents.lock().key_indexes.bytes() + bytes <= self.key_index_capacity()
+    }
+
     /// Returns the slot of a key index, or `None` on a cache miss.
     pub(crate) fn find_key_index(&self, id: &IndexId) -> Option<Arc<IndexSlot>> {
         self.contents.lock().key_indexes.get(id)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 
 use model::{ColumnId, DataType, Suid, TimeRange};
@@ -129,6 +130,8 @@ pub(crate) struct Run {
     store: Arc<dyn BlockStore>,
     pub(crate) cache: Arc<HeaderCache>,
     pub(crate) cache_id: CacheId,
+    /// The number of lookups by key that have searched the blocks without an index.
+    pub(crate) unindexed_lookups: AtomicUsize,
     place: String,
     /// The ids of the series with rows in this run, loaded at first use so that scans of other series can skip the run.
     /// It holds `None` if the header cache's memory budget had no room for them.
@@ -156,7 +159,19 @@ impl Run {
         let place = format!("{place}: run {number} of bucket {bucket}");
         let (store, cache_id, cache) = (Arc::clone(store), cache.register_run(), Arc::clone(cache));
         let (series, columns) = (OnceLock::new(), Mutex::default());
-        Arc::new(Self { bucket, number, header, stored_suids: None, store, cache, cache_id, place, series, columns })
+        Arc::new(Self {
+            bucket,
+            number,
+            header,
+            stored_suids: None,
+            store,
+            cache,
+            cache_id,
+            unindexed_lookups: AtomicUsize::new(0),
+            place,
+            series,
+            columns,
+        })
     }
 
     /// Opens all run files of a store, reading only their headers. Runs numbered below `inherited` were taken over in a

@@ -215,3 +215,11 @@ fn indexes_stay_within_the_cache() {
         assert!(bench.env.unindexed_tables().is_empty());
     }
 }
+
+#[test]
+fn frequent_lookups_of_an_ascending_key_get_an_index() {
+    let bench = large_table(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+    bench.vnode().flush().expect("flush");
+    let lookups: Vec<_> = (0..5).map(|number| measure(&bench, &[1], number * 500)).collect();
+    assert_eq!((lookups[0], lookups[4]), ((1, 1, 1), (0, 1, 1)));
+}
