@@ -19,15 +19,16 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
 };
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use model::aggregate::{Aggregate, AggregateRequest, SUM_DIGITS, SeriesKey, Windows};
-use model::scan::{ScanRequest, Series};
+use model::scan::{ScanRequest, Series, cell_bytes};
 use model::{ColumnId, DataPlane, VgroupId, error};
 
 use super::boilerplate::plan_methods;
 use super::scan::ScanTargets;
-use super::vgroup_read;
+use super::{rebatch, vgroup_read};
 use crate::error::to_datafusion;
+use crate::memory::query_context::check_row_width;
 
 /// Describes how one output column is computed from a column of the vgroups' response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +79,7 @@ impl VgroupAggregateExec {
     pub(crate) fn has_local_groups(&self) -> bool {
         let [(_, request), ..] = &self.requests[..] else { return false };
         let one_vgroup = self.requests.len() == 1 && request.series.is_empty();
-        one_vgroup || request.series.contains(&SeriesKey::TableName)
+        one_vgroup || (request.series.contains(&SeriesKey::TableName) && !request.groups_by_text())
     }
 
     /// Returns the vgroup that each partition reads.
@@ -114,10 +115,10 @@ impl VgroupAggregateExec {
 impl VgroupAggregateExec {
     /// Returns whether the vgroups compute only first and last values, without time windows.
     pub(crate) fn reads_only_end_rows(&self) -> bool {
-        use model::aggregate::Function::{First, Last, LastRow};
         self.requests.iter().all(|(_, request)| {
             request.windows.is_none()
-                && request.aggregates.iter().all(|own| matches!(own.function, First | Last | LastRow))
+                && !request.groups_by_text()
+                && request.aggregates.iter().all(|own| own.function.selects_row())
         })
     }
 }
@@ -139,6 +140,7 @@ impl DisplayAs for VgroupAggregateExec {
         };
         let of = |one: &Aggregate| format!("{}({})", format!("{:?}", one.function).to_lowercase(), name(one.column));
         write!(f, ", states=[{}]", request.aggregates.iter().map(of).collect::<Vec<_>>().join(", "))?;
+        request.text_keys().try_for_each(|id| write!(f, ", by {}", name(id)))?;
         match &request.windows {
             Some(Windows::Fixed { step, offset: 0 }) => write!(f, ", windows={step}")?,
             Some(Windows::Fixed { step, offset }) => write!(f, ", windows={step}+{offset}")?,
@@ -159,22 +161,27 @@ impl DisplayAs for VgroupAggregateExec {
 impl ExecutionPlan for VgroupAggregateExec {
     plan_methods!(name = "VgroupAggregateExec", properties, leaf, no_expressions, metrics);
 
-    fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (vgroup, request) = self.requests[partition].clone();
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let (schema, parts) = (self.schema(), Arc::clone(&self.state_columns));
+        // Text keys can be of any width, so their batches are limited like those of a scan.
+        let batch_rows = request.groups_by_text().then(|| context.session_config().batch_size());
         let request = (vgroup, ScanRequest::Aggregate(request));
         let groups = vgroup_read::read_vgroup(Arc::clone(&self.plane), request, &self.metrics, partition);
         let output = Arc::clone(&schema);
         let batches = groups.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
+            if let Some(batch_rows) = batch_rows {
+                check_row_width(cell_bytes(&batch), batch.num_rows(), batch_rows)?;
+            }
             let column = |(at, part): (usize, &StateColumn)| part.compute(&batch, schema.field(at).data_type());
             let columns = parts.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
             Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
         });
-        // A scan step that has not found a group yet returns an empty batch.
-        let batches = batches.try_filter(|batch| futures::future::ready(batch.num_rows() > 0));
+        // This also drops the empty batch of a scan step that has not found a group yet.
+        let batches = rebatch::split_batches(batches, batch_rows.unwrap_or(usize::MAX));
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
     }
 }

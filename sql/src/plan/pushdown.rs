@@ -225,6 +225,9 @@ impl PartialAggregate<'_> {
             last_cache: session.pushdown.last_cache,
         };
         let request = requests_of(rows);
+        if request.groups_by_text() && request.aggregates.iter().any(|aggregate| aggregate.function.selects_row()) {
+            return None;
+        }
         let places = ResponseLayout { series: request.series.len(), states: request.state_offsets() };
         let mut parts: Vec<StateColumn> = keys.iter().map(|key| places.key_column(*key)).collect();
         parts.extend(wanted.into_iter().flatten().map(|state| places.state_column(state)));
@@ -291,7 +294,7 @@ fn to_storage_value(literal: &ScalarValue) -> Option<Value> {
 /// One grouping key of an aggregation that is pushed down.
 #[derive(Clone, Copy)]
 enum GroupKey {
-    /// Grouping by the tag or table name at this index in [`AggregateRequest::series`].
+    /// Grouping by the tag, table name or text column at this index in [`AggregateRequest::series`].
     Series(usize),
     Window,
 }
@@ -337,6 +340,7 @@ impl RequestBuilder<'_> {
         let key = match self.scan_output(expr)? {
             Output::Tag(id) => SeriesKey::Tag(id),
             Output::TableName => SeriesKey::TableName,
+            Output::Column(id) if self.can_group_by(id) => SeriesKey::Text(id),
             _ => return None,
         };
         let known = self.series.iter().position(|known| *known == key);
@@ -344,6 +348,15 @@ impl RequestBuilder<'_> {
             self.series.push(key);
             self.series.len() - 1
         })))
+    }
+
+    /// Returns whether the vgroups can group by a column. Its values must be equal exactly if their bytes are.
+    fn can_group_by(&self, id: ColumnId) -> bool {
+        let data_type = self.rows.relation.column_by_id(id).map(|column| column.data_type);
+        matches!(
+            data_type,
+            Some(DataType::Text | DataType::Varchar(_) | DataType::NChar(_) | DataType::CharacterVarying(_))
+        ) && self.scan.plane().catalog().level >= model::feature_level::TEXT_GROUPS
     }
 
     /// Returns the time windows into which `call` groups the timestamp key.

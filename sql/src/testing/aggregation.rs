@@ -20,6 +20,7 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
     rows.output.extend(request.series.iter().map(|key| match key {
         SeriesKey::Tag(id) => Output::Tag(*id),
         SeriesKey::TableName => Output::TableName,
+        SeriesKey::Text(id) => Output::Column(*id),
     }));
     rows.output.extend(request.aggregates.iter().map(|one| Output::Column(one.column)));
     let read = scan_rows(inner, vgroup, &rows);

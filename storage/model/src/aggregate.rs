@@ -22,7 +22,7 @@ pub struct AggregateRequest {
     /// The scan that supplies the rows to aggregate. Its `output`, `filters`, `order` and `limit` are ignored. Rows
     /// that fail one of its `conditions` are skipped, and groups without rows are not returned.
     pub rows: RowsRequest,
-    /// The table attributes to group by. If empty, rows of different tables may be in one group.
+    /// The keys to group by. Without a tag or the table name, rows of different tables may be in one group.
     pub series: Vec<SeriesKey>,
     /// The time windows to group by. `None` puts all times in one group.
     pub windows: Option<Windows>,
@@ -38,13 +38,16 @@ pub struct AggregateRequest {
     pub last_cache: bool,
 }
 
-/// A table attribute by which rows are grouped.
+/// A table attribute or column by which rows are grouped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SeriesKey {
     /// The value of a tag.
     Tag(ColumnId),
     /// The table name.
     TableName,
+    /// The value of a text column. It cannot be combined with `First`, `Last` or `LastRow`, and requires
+    /// [`crate::feature_level::TEXT_GROUPS`].
+    Text(ColumnId),
 }
 
 /// Consecutive time windows without gaps.
@@ -100,6 +103,12 @@ pub const fn supports_exact_filter(data_type: DataType) -> bool {
 }
 
 impl Function {
+    /// Returns whether the function chooses a row by its time.
+    #[must_use]
+    pub const fn selects_row(self) -> bool {
+        matches!(self, Self::First | Self::Last | Self::LastRow)
+    }
+
     /// Returns whether the function can aggregate values of this type.
     #[must_use]
     pub const fn supports(self, data_type: DataType) -> bool {
@@ -135,6 +144,17 @@ impl Windows {
 }
 
 impl AggregateRequest {
+    /// Returns the text columns among the keys.
+    pub fn text_keys(&self) -> impl Iterator<Item = ColumnId> {
+        self.series.iter().filter_map(|key| if let SeriesKey::Text(id) = key { Some(*id) } else { None })
+    }
+
+    /// Returns whether a text column is among the keys.
+    #[must_use]
+    pub fn groups_by_text(&self) -> bool {
+        self.text_keys().next().is_some()
+    }
+
     /// Returns the schema of the result: the columns of `series` in order, the window start as a timestamp, and the
     /// partial states of each aggregate.
     ///
@@ -165,6 +185,7 @@ impl AggregateRequest {
                     Field::new(&tag.name, tag.data_type.arrow(precision), true)
                 }
                 SeriesKey::TableName => Field::new("tbname", Arrow::Utf8, false),
+                SeriesKey::Text(id) => Field::new(format!("text{}", id.0), Arrow::Utf8, true),
             });
         }
         if self.windows.is_some() {

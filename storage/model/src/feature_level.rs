@@ -80,6 +80,8 @@ levels! {
     PRIVILEGES "0.3.0",
     /// Streams, materialized views and topics, with the watchers that vnodes keep for them.
     STREAMS "0.3.0",
+    /// Vgroups group rows by text columns, with `SeriesKey::Text`.
+    TEXT_GROUPS "0.3.0",
 }
 
 /// The newest feature level that this version supports.

@@ -1,11 +1,11 @@
-//! Decodes a text column without expanding its dictionaries. A condition is then tested once for each distinct value,
-//! and only the rows that pass are copied.
+//! Decodes a text column without expanding its dictionaries. A condition or a group is then decided once for each
+//! distinct value, and only the rows that pass are copied.
 
 use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, StringArray};
+use arrow::array::{Array, ArrayRef, StringArray};
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 
 use crate::codec::bytes::Reader;
@@ -44,6 +44,33 @@ impl CodedTexts {
         })
     }
 
+    /// Gives each row of an array its own entry.
+    pub(crate) fn from_array(texts: &StringArray) -> Self {
+        let mut entries = text::Values::with_capacity(texts.len() + 1);
+        std::iter::once(None).chain(texts).for_each(|text| entries.push(text.unwrap_or_default().as_bytes()));
+        Self {
+            entries,
+            codes: (1..=texts.len() as i64).collect(),
+            valid: texts.nulls().map(|nulls| nulls.inner().clone()),
+        }
+    }
+
+    /// Returns the number of entries. Several of them may have the same value.
+    pub(crate) fn count_entries(&self) -> usize {
+        self.entries.count()
+    }
+
+    /// Returns the number of a row's entry, which is 0 for NULL.
+    #[inline]
+    pub(crate) fn code(&self, row: usize) -> usize {
+        if self.valid.as_ref().is_none_or(|valid| valid.value(row)) { self.codes[row] as usize } else { 0 }
+    }
+
+    /// Returns the value of an entry.
+    pub(crate) fn entry(&self, code: usize) -> Option<&[u8]> {
+        (code > 0).then(|| &self.entries.bytes[self.entries.range(code)])
+    }
+
     /// Returns a bitmap of the rows whose value passes `test`.
     pub(crate) fn test(&self, test: impl Fn(&[u8]) -> bool) -> BooleanBuffer {
         let passes: Vec<bool> =
@@ -56,8 +83,7 @@ impl CodedTexts {
     pub(crate) fn select(self, rows: impl Iterator<Item = usize> + Clone) -> Result<ArrayRef, Corrupt> {
         let nulls: Option<NullBuffer> =
             self.valid.as_ref().map(|valid| rows.clone().map(|row| valid.value(row)).collect());
-        let code = |row| if self.valid.as_ref().is_none_or(|valid| valid.value(row)) { self.codes[row] } else { 0 };
-        let codes: Vec<i64> = rows.map(code).collect();
+        let codes: Vec<i64> = rows.map(|row| self.code(row) as i64).collect();
         let (mut values, invalid) =
             (text::Values::with_capacity(codes.len()), || Corrupt::damaged("text column", "invalid values"));
         values

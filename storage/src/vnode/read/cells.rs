@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::array::{Array, ArrayRef, AsArray, Float32Array, Float64Array, Int64Array, UInt32Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType as Arrow, Float32Type, Float64Type, Int64Type};
 use model::scan::ColumnFilter;
@@ -135,6 +135,25 @@ impl<'a> ColumnView<'a> {
             Self::Doubles(values, _) => Self::Doubles(values, Some(valid)),
             Self::AllNull | Self::Array(_) => self,
         }
+    }
+
+    /// Copies the cells of `rows` into an array. Returns `None` if the whole column is NULL.
+    pub(crate) fn gather(self, rows: &UInt32Array) -> Option<ArrayRef> {
+        let positions = || rows.values().iter().map(|row| *row as usize);
+        let nulls = self.valid().map(|valid| positions().map(|row| valid.value(row)).collect());
+        Some(match self {
+            Self::AllNull => return None,
+            Self::Longs(values, _) => {
+                Arc::new(Int64Array::new(positions().map(move |row| values[row]).collect(), nulls))
+            }
+            Self::Singles(values, _) => {
+                Arc::new(Float32Array::new(positions().map(move |row| values[row]).collect(), nulls))
+            }
+            Self::Doubles(values, _) => {
+                Arc::new(Float64Array::new(positions().map(move |row| values[row]).collect(), nulls))
+            }
+            Self::Array(array) => arrow::compute::take(array, rows, None).expect("the rows are in the array"),
+        })
     }
 
     /// Returns whether the cell in `row` has a value.

@@ -187,6 +187,23 @@ pub(super) fn check(
     }
 }
 
+/// Adds the text column to the keys of `request`, whose groups have these `rows`, and checks the result.
+pub(super) fn check_text_groups(
+    bench: &TestVnode,
+    request: &AggregateRequest,
+    rows: &BTreeMap<Vec<String>, Vec<&Vec<String>>>,
+) {
+    let mut request = request.clone();
+    request.series.insert(0, SeriesKey::Text(B));
+    request.aggregates.retain(|aggregate| !aggregate.function.selects_row());
+    let mut groups: BTreeMap<Vec<String>, Vec<&Vec<String>>> = BTreeMap::new();
+    for (group, row) in rows.iter().flat_map(|(group, rows)| rows.iter().map(move |row| (group, row))) {
+        groups.entry(std::iter::once(&row[column_index(B)]).chain(group).cloned().collect()).or_default().push(row);
+    }
+    let groups = groups.into_iter().map(|(group, rows)| (group, expected(&request.aggregates, &rows))).collect();
+    check(&bench.batches(ScanRequest::Aggregate(request.clone())), &request, &groups, None, "by text");
+}
+
 fn width(one: Aggregate) -> usize {
     match one.function {
         Function::Sum if one.column == C => 2,

@@ -427,6 +427,9 @@ fn check_groups(
             group.extend(windows.as_ref().map(|_| by_window(windows, line)));
             expected.entry(group).or_default().push(line);
         }
+        if statistics {
+            aggregates::check_text_groups(bench, &wanted, &expected);
+        }
         let expected: BTreeMap<Vec<String>, Vec<String>> = expected
             .into_iter()
             .map(|(group, lines)| (group, aggregates::expected(&wanted.aggregates, &lines)))

@@ -8,37 +8,38 @@
 mod ends;
 mod extremes;
 mod groups;
+mod output;
 mod states;
+mod text_groups;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array};
+use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::cast;
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows};
+use model::aggregate::{Aggregate, AggregateRequest, Function, Windows};
 use model::scan::{ColumnFilter, Order};
 use model::{ColumnId, DataType, TimeRange, Value};
 
 use crate::block::Keys;
+use crate::codec::CodedTexts;
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::ends::EndSearch;
 use crate::vnode::read::aggregate::groups::{GroupSpan, Groups};
 use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, RangeEnd, Rows};
+use crate::vnode::read::aggregate::text_groups::TextGroups;
 use crate::vnode::read::cells::{CellBuffer, ColumnView, widen_to_i64};
 use crate::vnode::read::filter::{self, BlockMatch};
 use crate::vnode::read::merge::{MergedRows, SeriesMerge};
 use crate::vnode::read::readahead::ReadaheadBuffer;
-use crate::vnode::read::scan::{ScanInput, TableLookup, batch};
+use crate::vnode::read::scan::{ScanInput, TableLookup};
 use crate::vnode::read::segment::{ChunkCache, ScanColumn, ScanSpec, SeriesFilter, wanted_series};
 use crate::vnode::read::steps::{ScanSteps, split_range};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
-/// The number of groups at which an aggregation returns its partial results and starts afresh, to bound its memory.
-const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
 /// The number of rows examined in one step. A scan can be cancelled between steps.
 const STEP_ROWS: usize = 1 << 20;
 /// Reading one block header counts as this many rows towards [`STEP_ROWS`], the work limit of one step.
@@ -70,6 +71,10 @@ pub(super) struct Aggregation {
     /// The columns, series and time range of the part of the scan that is being read.
     wanted: Arc<ScanSpec>,
     groups: Groups,
+    /// The subdivision of `groups` by text keys. If there is one, `states` belong to its groups.
+    text_groups: Option<TextGroups>,
+    /// For each text key, the index of its column in `wanted.columns`.
+    text_columns: Vec<usize>,
     states: Vec<AggregateStates>,
     /// For each aggregate, the index of its input column in `wanted.columns`. `None` if it reads the row key
     /// (timestamp), or no column as in `count(*)`.
@@ -81,7 +86,7 @@ pub(super) struct Aggregation {
     needs_keys: bool,
     /// Whether all aggregates need only the newest rows of each series.
     newest_only: bool,
-    /// The decoded columns of the current block. The buffers are reused for every block.
+    /// The decoded columns of the current block, without those that are only text keys. The buffers are reused.
     cells: Vec<CellBuffer>,
     spans: Vec<GroupSpan>,
     disjoint_blocks: std::vec::IntoIter<(Arc<Run>, Arc<Block>)>,
@@ -138,7 +143,10 @@ impl Aggregation {
         }
         let of = |filter: &ColumnFilter| Aggregate { function: Function::Count, column: filter.column };
         let conditions = &request.rows.conditions;
-        let filters = conditions.iter().map(|filter| place(filter.column, request.data_type(of(filter)))).collect();
+        let filters: Vec<usize> =
+            conditions.iter().map(|filter| place(filter.column, request.data_type(of(filter)))).collect();
+        let text_columns: Vec<usize> = request.text_keys().map(|id| place(id, DataType::Text)).collect();
+        let decoded_columns = places.iter().flatten().chain(&filters).max().map_or(0, |last| last + 1);
         let tombstones = prepared.tombstones();
         let range = request.rows.range;
         let wanted = ScanSpec { columns, series: prepared.series.clone(), range, tombstones };
@@ -147,14 +155,17 @@ impl Aggregation {
         let looks_at_keys = states.iter().any(AggregateStates::needs_keys)
             || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
         let mut aggregation = Self {
-            groups: Groups::new(!request.series.is_empty(), request.windows.clone()),
+            groups: Groups::new(request.series.len() > text_columns.len(), request.windows.clone()),
+            text_groups: TextGroups::new(text_columns.len()),
+            text_columns,
             tables: prepared.tables(),
             steps: ScanSteps::new(prepared.series.clone(), range, Order::Any),
             searches: Vec::new(),
-            cells: wanted.columns.iter().map(|_| CellBuffer::default()).collect(),
+            cells: (0..decoded_columns).map(|_| CellBuffer::default()).collect(),
             wanted: Arc::new(wanted),
             needs_keys: looks_at_keys,
             newest_only: request.windows.is_none()
+                && !request.groups_by_text()
                 && states.iter().all(|states| states.end() == Some(RangeEnd::Newest)),
             spans: Vec::new(),
             states,
@@ -182,6 +193,7 @@ impl Aggregation {
             return Ok(());
         }
         match (&self.request.windows, self.request.newest) {
+            _ if self.text_groups.is_some() => {}
             (Some(Windows::Fixed { step, .. }), Some(wanted)) => self.newest = self.start_newest_pass(wanted, *step)?,
             (Some(_), _) => {}
             (None, _) => {
@@ -322,7 +334,7 @@ impl Aggregation {
         Ok(match self.advance()? {
             StepOutcome::End => None,
             StepOutcome::Pending => Some(arrow::array::RecordBatch::new_empty(self.request.schema())),
-            StepOutcome::Groups => Some(self.emit()),
+            StepOutcome::Groups => Some(self.emit()?),
         })
     }
 
@@ -349,7 +361,7 @@ impl Aggregation {
         }
         let mut rows = 0;
         // A pass that may have to be repeated must not emit groups early.
-        while rows < STEP_ROWS && (self.groups.len() < GROUPS_MAX || self.newest.is_some()) {
+        while rows < STEP_ROWS && (!self.is_full() || self.newest.is_some()) {
             if let Some((run, block)) = self.disjoint_blocks.next() {
                 let mut ahead = std::mem::take(&mut self.readahead);
                 let looked = self.aggregate_block(&run, &block, &mut ahead);
@@ -370,7 +382,7 @@ impl Aggregation {
                 return Ok(StepOutcome::Groups);
             }
         }
-        let many = self.groups.len() >= GROUPS_MAX && self.newest.is_none();
+        let many = self.is_full() && self.newest.is_none();
         Ok(if many { StepOutcome::Groups } else { StepOutcome::Pending })
     }
 
@@ -380,20 +392,12 @@ impl Aggregation {
         if self.newest_only && self.is_outdated(block) {
             return Ok(1);
         }
-        let verdicts: Vec<BlockMatch> = if self.request.statistics {
-            self.filters
-                .iter()
-                .zip(&self.request.rows.conditions)
-                .map(|(at, filter)| self.match_statistics(block, *at, filter))
-                .collect()
-        } else {
-            vec![BlockMatch::Some; self.filters.len()]
-        };
+        let verdicts = self.match_statistics(block);
         if verdicts.contains(&BlockMatch::None) {
             return Ok(1);
         }
         let whole_block = verdicts.iter().all(|verdict| *verdict == BlockMatch::All);
-        if self.request.statistics && whole_block && self.aggregate_header(block) {
+        if self.request.statistics && whole_block && self.text_groups.is_none() && self.aggregate_header(block) {
             return Ok(1);
         }
         let next = self.disjoint_blocks.as_slice().iter().take_while(|(of, _)| Arc::ptr_eq(of, run));
@@ -433,7 +437,14 @@ impl Aggregation {
             }
         }
         let keys = if self.needs_keys { keys.slice(span.clone()) } else { Cow::default() };
-        self.update_states(&stretches, &keys, &columns, mask.as_ref());
+        let read_texts = |at: &usize| match header.column(self.wanted.columns[*at].id) {
+            Some(column) => {
+                header.decode_texts(column, chunks.get(column.chunk(), &mut read)?, span.clone()).map_err(corrupt)
+            }
+            None => Ok(CodedTexts::from_array(&StringArray::new_null(span.len()))),
+        };
+        let texts = self.text_columns.iter().map(read_texts).collect::<Result<Vec<_>, _>>()?;
+        self.add_rows(&stretches, &keys, &columns, &texts, mask.as_ref());
         (self.spans, self.cells) = (stretches, cells);
         Ok(span.len())
     }
@@ -445,11 +456,16 @@ impl Aggregation {
         of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
     }
 
-    /// Determines from a block's statistics whether none, some or all of its rows satisfy `filter`. `at` is the index
-    /// of the filtered column in `self.wanted.columns`.
-    fn match_statistics(&self, block: &Block, at: usize, filter: &ColumnFilter) -> BlockMatch {
-        let column = block.header.column(self.wanted.columns[at].id);
-        filter::match_statistics(filter, column.map(|column| &column.statistics), block.header.rows)
+    /// Determines from a block's statistics whether none, some or all of its rows satisfy each condition.
+    fn match_statistics(&self, block: &Block) -> Vec<BlockMatch> {
+        if !self.request.statistics {
+            return vec![BlockMatch::Some; self.filters.len()];
+        }
+        let decide = |filter: &ColumnFilter| {
+            let column = block.header.column(filter.column);
+            filter::match_statistics(filter, column.map(|column| &column.statistics), block.header.rows)
+        };
+        self.request.rows.conditions.iter().map(decide).collect()
     }
 
     /// Applies the conditions of the request to the (series id, row range) pairs in `rows`. `cells` holds the decoded
@@ -525,7 +541,8 @@ impl Aggregation {
     fn aggregate_merged(&mut self, picks: &MergedRows) {
         let cells = |(at, want): (usize, &ScanColumn)| widen_to_i64(&picks.column(at, want).values, want.data_type);
         let cells: Vec<ArrayRef> = self.wanted.columns.iter().enumerate().map(cells).collect();
-        let cells: Vec<ColumnView<'_>> = cells.iter().map(ColumnView::from_array).collect();
+        let texts: Vec<_> = self.text_columns.iter().map(|at| CodedTexts::from_array(cells[*at].as_string())).collect();
+        let cells: Vec<ColumnView<'_>> = cells[..self.cells.len()].iter().map(ColumnView::from_array).collect();
         let (sids, keys) = (picks.sids(), picks.keys());
         let mut rows = Vec::new();
         let mut start = 0;
@@ -541,7 +558,25 @@ impl Aggregation {
         for (sid, rows) in rows {
             self.groups.split_rows(sid, rows, &keys, &mut stretches);
         }
-        self.update_states(&stretches, &keys.slice(keys.rows()), &cells, mask.as_ref());
+        self.add_rows(&stretches, &keys.slice(keys.rows()), &cells, &texts, mask.as_ref());
+    }
+
+    /// Calls [`Self::update_states`], after sorting the rows by their text keys if there are any.
+    fn add_rows(
+        &mut self,
+        spans: &[GroupSpan],
+        keys: &[i64],
+        cells: &[ColumnView<'_>],
+        texts: &[CodedTexts],
+        mask: Option<&BooleanBuffer>,
+    ) {
+        let Some(text_groups) = &mut self.text_groups else { return self.update_states(spans, keys, cells, mask) };
+        let (rows, spans) = text_groups.regroup(spans, mask, texts);
+        let keys: Vec<i64> = rows.values().iter().map_while(|row| keys.get(*row as usize).copied()).collect();
+        let arrays: Vec<_> = cells.iter().map(|column| column.gather(&rows)).collect();
+        let cells: Vec<_> =
+            arrays.iter().map(|array| array.as_ref().map_or(ColumnView::AllNull, ColumnView::from_array)).collect();
+        self.update_states(&spans, &keys, &cells, None);
     }
 
     /// Adds rows to the states of all aggregates. `keys` may be empty if no aggregate needs them. Rows outside `mask`
@@ -553,52 +588,14 @@ impl Aggregation {
         cells: &[ColumnView<'_>],
         mask: Option<&BooleanBuffer>,
     ) {
+        let groups = self.count_groups();
         for (at, states) in self.states.iter_mut().enumerate() {
-            states.resize(self.groups.len());
-
+            states.resize(groups);
             let cells = self.columns[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);
             let valid = mask.map(|mask| cells.valid().map_or_else(|| mask.clone(), |valid| valid & mask));
             let cells = valid.as_ref().map_or(cells, |valid| cells.with_valid(valid));
             states.update(&Rows { spans: stretches, keys, cells });
         }
-    }
-
-    /// Returns the states of all groups as a batch, and clears the groups.
-    fn emit(&mut self) -> arrow::array::RecordBatch {
-        let precision = self.request.rows.precision;
-        let relation = &self.request.rows.relation;
-        let rows = self.groups.len();
-        let sids = &self.groups.sids;
-        let mut columns: Vec<ArrayRef> = Vec::new();
-        for key in &self.request.series {
-            columns.push(match key {
-                SeriesKey::Tag(id) => self.tables.tags(sids, *id, relation, precision),
-                SeriesKey::TableName => self.tables.names(sids),
-            });
-        }
-        if self.groups.has_windows() {
-            let starts: ArrayRef = Arc::new(Int64Array::from(self.groups.starts.clone()));
-            let wanted = DataType::Timestamp.arrow(precision);
-            columns.push(cast(&starts, &wanted).expect("a timestamp is an integer"));
-        }
-        columns.extend(self.emit_states());
-        self.groups.clear();
-        batch(&self.request.schema(), columns, rows)
-    }
-}
-
-impl Aggregation {
-    fn emit_states(&mut self) -> Vec<ArrayRef> {
-        if let Some(search) = self.searches.last_mut() {
-            search.record_complete(&self.groups.sids, &self.states);
-        }
-        let (rows, precision) = (self.groups.len(), self.request.rows.precision);
-        let mut columns = Vec::new();
-        for states in &mut self.states {
-            states.resize(rows);
-            columns.extend(states.emit(precision));
-        }
-        columns
     }
 }
 

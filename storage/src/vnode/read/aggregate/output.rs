@@ -1,0 +1,70 @@
+//! Builds the result batches of an aggregation.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use arrow::compute::cast;
+use model::DataType;
+use model::aggregate::SeriesKey;
+
+use super::Aggregation;
+use super::text_groups::TextGroups;
+use crate::halt::Halt;
+use crate::vnode::read::scan::batch;
+
+/// The number of groups at which an aggregation returns its partial results and starts afresh, to bound its memory.
+const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
+/// The same limit for the size of the text keys.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
+impl Aggregation {
+    pub(super) fn count_groups(&self) -> usize {
+        self.text_groups.as_ref().map_or(self.groups.len(), TextGroups::len)
+    }
+
+    /// Returns whether the groups should be emitted before more rows are read.
+    pub(super) fn is_full(&self) -> bool {
+        self.count_groups() >= GROUPS_MAX
+            || self.text_groups.as_ref().is_some_and(|groups| groups.estimate_bytes() >= TEXT_BYTES_MAX)
+    }
+
+    /// Returns the keys and states of all groups, and clears the groups.
+    pub(super) fn emit(&mut self) -> Result<RecordBatch, Halt> {
+        let states = self.emit_states();
+        let (mut sids, mut starts) = (std::mem::take(&mut self.groups.sids), std::mem::take(&mut self.groups.starts));
+        self.groups.clear();
+        let mut texts = Vec::new();
+        if let Some(text_groups) = &mut self.text_groups {
+            let parents;
+            (parents, texts) = text_groups.emit()?;
+            (sids, starts) = parents.iter().map(|group| (sids[*group as usize], starts[*group as usize])).unzip();
+        }
+        let (relation, precision) = (&self.request.rows.relation, self.request.rows.precision);
+        let key_column = |key: &SeriesKey| match key {
+            SeriesKey::Tag(id) => self.tables.tags(&sids, *id, relation, precision),
+            SeriesKey::TableName => self.tables.names(&sids),
+            SeriesKey::Text(_) => texts.remove(0),
+        };
+        let mut columns: Vec<ArrayRef> = self.request.series.iter().map(key_column).collect();
+        if self.groups.has_windows() {
+            let starts: ArrayRef = Arc::new(Int64Array::from(starts));
+            columns.push(cast(&starts, &DataType::Timestamp.arrow(precision)).expect("a timestamp is an integer"));
+        }
+        columns.extend(states);
+        Ok(batch(&self.request.schema(), columns, sids.len()))
+    }
+
+    /// Returns the states of all groups, and clears them.
+    pub(super) fn emit_states(&mut self) -> Vec<ArrayRef> {
+        if let Some(search) = self.searches.last_mut() {
+            search.record_complete(&self.groups.sids, &self.states);
+        }
+        let (rows, precision) = (self.count_groups(), self.request.rows.precision);
+        let mut columns = Vec::new();
+        for states in &mut self.states {
+            states.resize(rows);
+            columns.extend(states.emit(precision));
+        }
+        columns
+    }
+}
