@@ -503,7 +503,8 @@ impl RelationTable {
                 requests.push((vgroup, ScanRequest::Rows(self.rows_request(&wanted, &chosen, limit, series))));
             }
         }
-        let name = self.single_table.clone().unwrap_or_else(|| self.relation.series().to_owned());
+        let child = self.single_table.as_ref().filter(|_| self.relation.kind == RelationKind::Super);
+        let name = child.unwrap_or(&self.relation.name).clone();
         let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
