@@ -23,6 +23,7 @@ mod grafana;
 mod hosts;
 mod join_order;
 mod key_lookups;
+mod large_scans;
 mod large_statements;
 mod large_values;
 mod lasting_plans;

@@ -11,6 +11,7 @@ mod machine;
 mod pending_deletes;
 pub(crate) mod replica;
 mod resolve;
+mod scan;
 mod shard;
 pub(crate) mod witness;
 

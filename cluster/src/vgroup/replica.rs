@@ -1,22 +1,20 @@
 //! A vgroup's replica on this dnode, which proposes writes and serves reads.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
-use futures::stream;
 use model::catalog::Vgroup;
 use model::command::{ApplyOutcome, COUNTER_BITS, Operation, ReaderAck, Rejection, Stamp};
 use model::lock::LeaseId;
 use model::presets::Ttl;
-use model::scan::{RowStream, ScanRequest, cell_bytes};
+use model::scan::{RowStream, ScanRequest};
 use model::{DatabaseId, Suid, VgroupId};
 use storage::Halt;
 use storage::entry::{Item, encode_items};
-use storage::vnode::{Batches, Compaction, SeriesInfo, Vnode};
+use storage::vnode::{Compaction, SeriesInfo, Vnode};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -32,16 +30,6 @@ use crate::raft::group::{Group, PendingProposal, ProposeError};
 use crate::raft::log_store::NORMAL;
 use crate::raft::types::ApplyResult;
 use crate::world::{Clock, run_blocking};
-
-/// The number of rows that one blocking task of a scan produces, so that the thread switch is worth its cost.
-const SCAN_TASK_ROWS: usize = 65_536;
-/// The same for the first task, which keeps the client waiting.
-const FIRST_TASK_ROWS: usize = 4096;
-/// The byte limit for one blocking task of a scan. Each scan holds this much in memory, and prefetches as much again.
-const SCAN_TASK_BYTES: usize = 1 << 20;
-/// A scan stops reading ahead if one read returns more than this many bytes, so that very wide rows do not use too much
-/// memory.
-const PREFETCH_BYTES_MAX: usize = 4 * SCAN_TASK_BYTES;
 
 /// The bytes left unused in each log entry of a database that replicates to another cluster. The other cluster adds a
 /// row's table and version when it logs the row, and the result must still fit in one entry.
@@ -491,8 +479,7 @@ impl Replica {
         Ok(vnode.lookup(names).into_iter().map(|found| found.map(to_found_table)).collect())
     }
 
-    /// Starts a scan that sees all writes acknowledged before the call. Blocking tasks produce the batches one task
-    /// ahead of the consumer, so an idle scan occupies no thread.
+    /// Starts a scan that sees all writes acknowledged before the call.
     pub(crate) async fn scan(&self, request: ScanRequest) -> Result<RowStream, ReplicaError> {
         self.read_barrier().await?;
         self.scan_applied(request).await
@@ -500,14 +487,7 @@ impl Replica {
 
     /// Starts a scan of this replica's applied state, which may be stale.
     pub(crate) async fn scan_applied(&self, request: ScanRequest) -> Result<RowStream, ReplicaError> {
-        let vnode = self.shard.vnode().map_err(ReplicaError::from)?;
-        if let Some(batches) = vnode.try_quick_scan(&request) {
-            return Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))));
-        }
-        let opened = run_blocking(move || vnode.scan(request).map(|scan| read_batches(scan, FIRST_TASK_ROWS))).await;
-        let opened = opened.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))?;
-        let made = opened.map_err(ReplicaError::from)?;
-        Ok(Box::pin(stream::unfold(PrefetchingScan::new(made), PrefetchingScan::next)))
+        super::scan::start_scan(self.shard.vnode()?, request).await
     }
 
     /// Flushes all applied data to disk.
@@ -528,74 +508,6 @@ impl Replica {
     pub(crate) async fn stop(&self) {
         self.group.stop().await;
         self.shard.close();
-    }
-}
-
-/// The output of one blocking task of a scan.
-struct ScanOutput {
-    batches: VecDeque<Result<RecordBatch, Halt>>,
-    /// The remainder of the scan, or `None` if it is complete.
-    rest: Option<Batches>,
-}
-
-/// Reads batches until the row or byte limit of one blocking task is reached. A small scan completes in the first call.
-fn read_batches(mut rest: Batches, rows_max: usize) -> ScanOutput {
-    let mut batches = VecDeque::new();
-    let (mut rows, mut bytes) = (0, 0);
-    loop {
-        match rest.next() {
-            None => return ScanOutput { batches, rest: None },
-            Some(batch) => {
-                // An empty batch follows a lot of work without output. Return, because the consumer may be gone.
-                let enough = batch.as_ref().map_or(true, |batch| batch.num_rows() == 0);
-                rows += batch.as_ref().map_or(0, RecordBatch::num_rows);
-                bytes += batch.as_ref().map_or(0, RecordBatch::get_array_memory_size);
-                batches.push_back(batch);
-                if enough || rows >= rows_max || bytes >= SCAN_TASK_BYTES {
-                    return ScanOutput { batches, rest: Some(rest) };
-                }
-            }
-        }
-    }
-}
-
-/// The state of a running scan, which prefetches one blocking task ahead of its consumer.
-struct PrefetchingScan {
-    buffered: VecDeque<Result<RecordBatch, Halt>>,
-    prefetch: Option<tokio::task::JoinHandle<ScanOutput>>,
-    /// The unread part of the scan while prefetching is paused. It is paused when rows are so wide that reading ahead
-    /// would take too much memory.
-    rest: Option<Batches>,
-}
-
-impl PrefetchingScan {
-    fn new(made: ScanOutput) -> Self {
-        let wide = made.batches.iter().flatten().map(cell_bytes).sum::<usize>() > PREFETCH_BYTES_MAX;
-        let (ahead, rest) = if wide { (None, made.rest) } else { (made.rest, None) };
-        Self {
-            buffered: made.batches,
-            prefetch: ahead.map(|rest| run_blocking(move || read_batches(rest, SCAN_TASK_ROWS))),
-            rest,
-        }
-    }
-
-    async fn next(mut self) -> Option<(model::Result<RecordBatch>, Self)> {
-        loop {
-            if let Some(batch) = self.buffered.pop_front() {
-                if batch.is_err() {
-                    self = Self { buffered: VecDeque::new(), prefetch: None, rest: None };
-                }
-                return Some((batch.map_err(halt_to_error), self));
-            }
-            let next = self
-                .prefetch
-                .take()
-                .or_else(|| self.rest.take().map(|rest| run_blocking(move || read_batches(rest, SCAN_TASK_ROWS))));
-            match next?.await {
-                Ok(made) => self = Self::new(made),
-                Err(error) => return Some((Err(model::Error::internal(error)), self)),
-            }
-        }
     }
 }
 

@@ -45,6 +45,7 @@ use crate::halt::Halt;
 use crate::kv::BlockStore;
 use crate::vnode::read::last_cache::LastCache;
 use crate::vnode::read::layers::VersionGaps;
+pub use crate::vnode::read::parts::ScanParts;
 pub use crate::vnode::read::resolve::{ResolvedKeys, ResolvedRange};
 pub use crate::vnode::runs::compaction::{Compaction, Progress};
 use crate::vnode::runs::flush::FrozenMemtable;

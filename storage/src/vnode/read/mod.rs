@@ -11,6 +11,7 @@ pub(crate) mod last_cache;
 pub(crate) mod layers;
 pub(crate) mod merge;
 pub(crate) mod overlay;
+pub(crate) mod parts;
 pub(crate) mod predicate_pushdown;
 mod quick;
 pub(crate) mod readahead;

@@ -160,10 +160,10 @@ impl Vnode {
 
 /// A scan that keeps its vnode alive. Code that waits until all references to the vnode are gone therefore also waits
 /// for the scan to end.
-struct PinnedScan {
-    batches: Batches,
+pub(super) struct PinnedScan {
+    pub(super) batches: Batches,
     /// Keeps the vnode alive during the scan. It is declared after `batches`, so that the scan is dropped first.
-    _vnode: Option<Arc<Vnode>>,
+    pub(super) _vnode: Option<Arc<Vnode>>,
 }
 
 impl Iterator for PinnedScan {
@@ -225,7 +225,7 @@ impl ScanInput {
 }
 
 /// A running scan that returns rows in batches.
-struct RowsScan {
+pub(super) struct RowsScan {
     prepared: ScanInput,
     steps: ScanSteps,
     order: Order,
@@ -290,7 +290,7 @@ impl TableLookup {
 }
 
 impl RowsScan {
-    fn new(prepared: ScanInput, request: RowsRequest, keys: Option<KeySet>) -> Self {
+    pub(super) fn new(prepared: ScanInput, request: RowsRequest, keys: Option<KeySet>) -> Self {
         let mut columns = keys.as_ref().map_or_else(Vec::new, |keys| keys.columns.clone());
         for output in &request.output {
             if let Output::Column(id) = output

@@ -111,3 +111,28 @@ fn an_unfinished_scan_holds_no_run_outside_its_range() {
     assert_eq!(newest.strong_count(), 0, "the merged run is freed");
     assert_eq!(first + scan.sum::<usize>(), 10);
 }
+
+#[test]
+fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
+    let mut bench = store_history(StorageEnv::in_memory(), Path::new("/memory/vnode"), 20);
+    let write = |bench: &mut TestVnode, value: usize| {
+        let keys: Vec<i64> = (-50..2200).step_by(value + 7).collect();
+        let rows = vec![[Cell::Int(value as i32), Cell::Null, Cell::Null]; keys.len()];
+        bench.apply(vec![chunk(SUID, vec![Target::Create(creation("a", 0).into())], Vec::new(), keys, &rows)]);
+    };
+    for (part_rows, range) in [(1, TimeRange::ALL), (7, TimeRange { min: 13, max: 1900 }), (40, TimeRange::ALL)] {
+        write(&mut bench, part_rows);
+        let request = ScanRequest::Rows(RowsRequest { range, ..select_rows(Some("a"), Order::SeriesTime) });
+        let (expected, mut parts) = (bench.scan(request.clone()), bench.vnode().divide_scan(&request).expect("parts"));
+        write(&mut bench, part_rows + 1);
+        bench.vnode().flush().expect("flush");
+        bench.vnode().run_compactions(true).expect("merge");
+        let parts: Vec<_> = std::iter::from_fn(|| parts.next_part(part_rows).expect("a part")).collect();
+        assert!(parts.len() > 3, "{} parts of {part_rows} rows", parts.len());
+        let rows: Vec<_> = parts.into_iter().flatten().flat_map(|batch| super::lines(&batch.expect("rows"))).collect();
+        assert_eq!(rows, expected);
+    }
+    for function in [Function::Last, Function::Sum] {
+        assert!(bench.vnode().divide_scan(&aggregate(Some("a"), &[function], Vec::new())).is_none(), "{function:?}");
+    }
+}
