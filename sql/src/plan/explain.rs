@@ -53,12 +53,7 @@ impl Planner {
         let mut rows = None;
         if options.analyze {
             // Do not let the query restart, so that the statistics of all operators come from a single run.
-            let mut stream = self.run_with_slot(
-                Arc::clone(&plan),
-                state.task_ctx(),
-                planned.context.deadline,
-                QuerySlot::non_blocking(),
-            )?;
+            let mut stream = self.run_with_slot(Arc::clone(&plan), state.task_ctx(), QuerySlot::non_blocking())?;
             let mut count = 0;
             while let Some(batch) = stream.next().await {
                 count += batch?.num_rows();

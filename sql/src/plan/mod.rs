@@ -302,7 +302,7 @@ impl Planner {
         let (state, plan) = self.build_physical(planned, values.clone(), true).await?;
         let schema = plan.schema();
         let joins = rules::spills::has_hash_join(&plan);
-        let mut stream = self.run_plan(plan, state.task_ctx(), planned.context.deadline)?;
+        let mut stream = self.run_plan(plan, state.task_ctx())?;
         if !joins && !splitting {
             return Ok((schema, stream));
         }
@@ -312,21 +312,17 @@ impl Planner {
                 drop(stream);
                 let (state, plan) = self.build_physical(planned, values, false).await?;
                 let schema = plan.schema();
-                return Ok((schema, self.run_plan(plan, state.task_ctx(), planned.context.deadline)?));
+                return Ok((schema, self.run_plan(plan, state.task_ctx())?));
             }
             first => first,
         };
         Ok((schema, futures::stream::iter(first).chain(stream).boxed()))
     }
 
-    /// Runs a physical plan on the query thread pool.
-    fn run_plan(
-        &self,
-        plan: Arc<dyn ExecutionPlan>,
-        tasks: Arc<TaskContext>,
-        deadline: Option<Instant>,
-    ) -> Result<RowStream> {
-        self.run_with_slot(plan, tasks, deadline, QuerySlot::default())
+    /// Runs a physical plan on the query thread pool. The rows have no deadline, because each statement that fetches
+    /// some has its own timeout.
+    fn run_plan(&self, plan: Arc<dyn ExecutionPlan>, tasks: Arc<TaskContext>) -> Result<RowStream> {
+        self.run_with_slot(plan, tasks, QuerySlot::default())
     }
 
     /// Runs a physical plan on the query thread pool. `slot` tracks the query in admission control, which decides when
@@ -335,7 +331,6 @@ impl Planner {
         &self,
         plan: Arc<dyn ExecutionPlan>,
         tasks: Arc<TaskContext>,
-        deadline: Option<Instant>,
         slot: QuerySlot,
     ) -> Result<RowStream> {
         let threads = self.threads.clone().unwrap_or_else(Handle::current);
@@ -346,7 +341,7 @@ impl Planner {
         let stream =
             spawn_stream(rules::coalesce::coalesce_rows(running.into_stream()), slot, &threads, self.memory.clone());
         // Fuse the stream, because a cursor may be fetched again after its end.
-        Ok(stream_with_deadline(stream, deadline).fuse().boxed())
+        Ok(stream.fuse().boxed())
     }
 
     /// Builds the physical plan with the parameter values filled in. Without `hash_joins`, it uses sort-merge joins
@@ -491,26 +486,8 @@ fn register_functions(state: &mut datafusion::execution::context::SessionState) 
 async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T>>) -> Result<T> {
     match deadline {
         None => work.await,
-        Some(deadline) => tokio::time::timeout_at(deadline, work).await.map_err(|_| timeout_error())?,
+        Some(deadline) => tokio::time::timeout_at(deadline, work)
+            .await
+            .map_err(|_| model::error!(QueryCanceled, "canceling statement due to statement timeout"))?,
     }
-}
-
-fn timeout_error() -> model::Error {
-    model::error!(QueryCanceled, "canceling statement due to statement timeout")
-}
-
-/// Wraps a stream of rows so that it fails with a statement timeout when `deadline` passes.
-fn stream_with_deadline(stream: RowStream, deadline: Option<Instant>) -> RowStream {
-    let Some(deadline) = deadline else { return stream };
-    Box::pin(futures::stream::unfold(Some(stream), move |stream| async move {
-        let mut stream = stream?;
-        if Instant::now() >= deadline {
-            return Some((Err(timeout_error()), None));
-        }
-        match tokio::time::timeout_at(deadline, stream.next()).await {
-            Ok(Some(batch)) => Some((batch, Some(stream))),
-            Ok(None) => None,
-            Err(_) => Some((Err(timeout_error()), None)),
-        }
-    }))
 }

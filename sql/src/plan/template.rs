@@ -324,10 +324,10 @@ impl Planner {
         };
         let schema = plan.schema();
         if runs_inline {
-            return Ok(Some((schema, inline::run(&plan, tasks, context.deadline)?)));
+            return Ok(Some((schema, inline::run(&plan, tasks)?)));
         }
         let joins = has_hash_join(&plan);
-        let mut stream = self.run_plan(plan, tasks, context.deadline)?;
+        let mut stream = self.run_plan(plan, tasks)?;
         if joins {
             stream = match stream.next().await {
                 // When planned from scratch, the query can fall back to sort-merge joins.

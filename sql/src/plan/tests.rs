@@ -242,20 +242,6 @@ async fn redundant_parameter_cast_is_removed() {
 }
 
 #[tokio::test]
-async fn a_statement_ends_at_its_deadline() {
-    let f = Fixture::new();
-    let mut context = f.context.clone();
-    context.deadline = Some(tokio::time::Instant::now());
-    let query = parse("SELECT count(*) FROM meters a, meters b").expect("the SQL is right");
-    let planned = f.planner.plan_query(&query, Arc::new(context), &[]).await.expect("planning is not bounded");
-    let error = match f.planner.execute(&planned, Vec::new()).await {
-        Err(error) => error,
-        Ok((_, stream)) => stream.try_collect::<Vec<_>>().await.expect_err("its time is up"),
-    };
-    assert_eq!(error.state().code(), "57014");
-}
-
-#[tokio::test]
 async fn explain_shows_rows_and_pushed_down_filters() {
     let mut f = Fixture::new();
     let leaf = async |list: &str, leaf: &str| {

@@ -72,19 +72,23 @@ impl Cursor {
         count: Option<u64>,
         keep: Option<&MemoryReservation>,
     ) -> Result<(Vec<RecordBatch>, u64)> {
+        // A fetch that fails or is cancelled loses rows, so the cursor must not continue after it.
+        let failure = || Err(error!(ObjectNotInPrerequisiteState, "the cursor cannot be used after a failed FETCH"));
+        let mut stream = std::mem::replace(self.stream.get_mut(), futures::stream::repeat_with(failure).boxed());
+        let mut rest = self.rest.take();
         let mut left = count.unwrap_or(u64::MAX);
         let (mut taken, mut rows) = (Vec::new(), 0);
         while left > 0 {
-            let batch = match self.rest.take() {
+            let batch = match rest.take() {
                 Some(batch) => batch,
-                None => match self.stream.get_mut().next().await {
+                None => match stream.next().await {
                     Some(batch) => batch?,
                     None => break,
                 },
             };
             let here = (batch.num_rows() as u64).min(left) as usize;
             if here < batch.num_rows() {
-                self.rest = Some(batch.slice(here, batch.num_rows() - here));
+                rest = Some(batch.slice(here, batch.num_rows() - here));
             }
             rows += here as u64;
             left -= here as u64;
@@ -94,6 +98,7 @@ impl Cursor {
                 taken.push(batch);
             }
         }
+        (*self.stream.get_mut(), self.rest) = (stream, rest);
         Ok((taken, rows))
     }
 }

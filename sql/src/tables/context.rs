@@ -162,7 +162,7 @@ pub struct PlanContext {
     /// planner copies it and sets the copy's catalog version to the statement's. If this is `None`, the planner builds
     /// the state from the other fields.
     pub catalogs: Option<Arc<CatalogContext>>,
-    /// The time at which the statement is cancelled with 57014.
+    /// The time at which planning is cancelled with 57014.
     pub deadline: Option<Instant>,
     /// The SQL text of the statement, for error positions. Empty if unknown.
     pub text: Arc<str>,

@@ -35,7 +35,6 @@ use model::Result;
 use model::scan::RowStream;
 use model::schema::Table;
 use sqlparser::ast;
-use tokio::time::Instant;
 
 use super::pushdown::{PartialAggregate, PushdownOptions, TopK};
 use super::{Planner, output, with_deadline};
@@ -56,7 +55,6 @@ type Plan = Arc<dyn ExecutionPlan>;
 pub(crate) struct FastPathPlan {
     plan: Plan,
     tasks: Arc<TaskContext>,
-    deadline: Option<Instant>,
     /// The columns of the result.
     pub(crate) columns: Arc<[OutputColumn]>,
 }
@@ -101,7 +99,7 @@ impl Planner {
             let plan = maker.build(&asked).await.map_err(crate::error::from_datafusion)?;
             let Some(plan) = plan else { return Ok(None) };
             let columns = output::describe_columns(plan.schema().fields());
-            Ok(Some(FastPathPlan { plan, tasks: state.task_ctx(), deadline: context.deadline, columns }))
+            Ok(Some(FastPathPlan { plan, tasks: state.task_ctx(), columns }))
         };
         with_deadline(context.deadline, making).await
     }
@@ -113,7 +111,7 @@ impl Planner {
     /// Fails as [`Planner::execute`] does.
     pub(crate) fn run_fast_path(&self, direct: FastPathPlan) -> Result<(SchemaRef, RowStream)> {
         let schema = direct.plan.schema();
-        Ok((schema, self.run_plan(direct.plan, direct.tasks, direct.deadline)?))
+        Ok((schema, self.run_plan(direct.plan, direct.tasks)?))
     }
 }
 

@@ -14,7 +14,6 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use futures::StreamExt;
 use model::scan::{RowStream, ScanRequest};
 use model::{Error, Result};
-use tokio::time::Instant;
 
 use crate::error::from_datafusion;
 use crate::exec::aggregate::VgroupAggregateExec;
@@ -65,12 +64,8 @@ pub(in crate::plan) fn has_cheap_expressions(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns the rows of a light plan, which are computed as the caller polls them.
-pub(in crate::plan) fn run(
-    plan: &Arc<dyn ExecutionPlan>,
-    tasks: Arc<TaskContext>,
-    deadline: Option<Instant>,
-) -> Result<RowStream> {
+pub(in crate::plan) fn run(plan: &Arc<dyn ExecutionPlan>, tasks: Arc<TaskContext>) -> Result<RowStream> {
     let rows = AssertUnwindSafe(plan.execute(0, tasks).map_err(from_datafusion)?).catch_unwind();
     let rows = rows.map(|batch| batch.map_err(|_| Error::internal("the query panicked"))?.map_err(from_datafusion));
-    Ok(crate::plan::stream_with_deadline(rows.boxed(), deadline).fuse().boxed())
+    Ok(rows.fuse().boxed())
 }
