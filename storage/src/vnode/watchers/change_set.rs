@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use arrow::buffer::BooleanBuffer;
+use indexmap::IndexMap;
 use model::TimeRange;
-use model::fast_hash::FastMap;
-use serde::{Deserialize, Serialize};
+use model::fast_hash::FastHashState;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::vnode::write::registry::Series;
 
@@ -52,7 +53,7 @@ pub(super) struct RangeList(pub(super) Vec<ChangedRange>);
 
 impl RangeList {
     /// Adds a range, and merges those that are at most `step` apart.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, new: &ChangedRange, step: i64) {
         match self.0.last_mut() {
             Some(last) if last.times.min <= new.times.min && measure_gap(last.times, new.times) <= step => {
@@ -62,6 +63,7 @@ impl RangeList {
         }
     }
 
+    #[cold]
     fn insert(&mut self, new: &ChangedRange, step: i64) {
         let ranges = &mut self.0;
         ranges.reserve_exact(1);
@@ -91,11 +93,25 @@ impl RangeList {
     }
 }
 
+/// The changes of single tables by sid, in the order of each table's first change.
+type TableRanges = IndexMap<u32, RangeList, FastHashState>;
+
+fn serialize_tables<S: Serializer>(tables: &TableRanges, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(tables)
+}
+
+fn deserialize_tables<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TableRanges, D::Error> {
+    Vec::<(u32, RangeList)>::deserialize(deserializer).map(TableRanges::from_iter)
+}
+
 /// The changes of one relation in one vnode.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChangeSet {
-    /// The changes of single tables, by sid.
-    pub(super) tables: FastMap<u32, RangeList>,
+    #[serde(serialize_with = "serialize_tables", deserialize_with = "deserialize_tables")]
+    tables: TableRanges,
+    /// The position in `tables` of the latest change.
+    #[serde(skip)]
+    cursor: usize,
     /// Tables as they were before they were dropped or got other tags.
     pub(super) former_tables: Vec<(Arc<Series>, RangeList)>,
     /// The changes that count for all tables.
@@ -103,14 +119,25 @@ pub(crate) struct ChangeSet {
 }
 
 impl ChangeSet {
-    /// Returns the list in which to record the changes of a table.
-    #[inline]
+    /// Returns the list in which to record the changes of a table. Devices usually report in the same order each time,
+    /// so the neighbours of the latest change are tried before the hash table, whose memory is rarely in the CPU cache.
+    #[inline(always)]
     pub(super) fn table_mut(&mut self, sid: u32) -> &mut RangeList {
-        if self.tables.len() < TABLES_MAX {
-            self.tables.entry(sid).or_default()
-        } else {
-            self.tables.get_mut(&sid).unwrap_or(&mut self.shared)
+        let is_at = |position: usize| self.tables.get_index(position).is_some_and(|(other, _)| *other == sid);
+        if is_at(self.cursor + 1) {
+            self.cursor += 1;
+        } else if !is_at(self.cursor) {
+            let Some(position) = self.find_or_add_table(sid) else { return &mut self.shared };
+            self.cursor = position;
         }
+        &mut self.tables[self.cursor]
+    }
+
+    /// Returns the position of a table, or `None` if there is no room for it.
+    fn find_or_add_table(&mut self, sid: u32) -> Option<usize> {
+        let position = self.tables.get_index_of(&sid);
+        position
+            .or_else(|| (self.tables.len() < TABLES_MAX).then(|| self.tables.insert_full(sid, RangeList::default()).0))
     }
 
     pub(super) fn add_former_table(&mut self, table: &Arc<Series>, ranges: RangeList) {
@@ -144,6 +171,7 @@ impl ChangeSet {
                 .map(|(table, ranges)| (Arc::clone(table), ranges.take(slice)))
                 .collect(),
             shared: self.shared.take(slice),
+            cursor: 0,
         };
         for set in [self, &mut taken] {
             set.tables.retain(|_, ranges| !ranges.0.is_empty());
@@ -207,6 +235,17 @@ mod tests {
 
     fn point(key: i64, version: u64) -> ChangedRange {
         ChangedRange { times: TimeRange { min: key, max: key }, version, changed_ms: 0, is_requested: false }
+    }
+
+    #[test]
+    fn tables_are_stored_as_a_map() {
+        let mut set = ChangeSet::default();
+        [3, 7].into_iter().for_each(|sid| set.table_mut(sid).add(&point(sid.into(), 1), 1));
+        let map: std::collections::BTreeMap<_, _> = set.tables.iter().collect();
+        let bytes = postcard::to_stdvec(&(map, &set.former_tables, &set.shared)).expect("encode");
+        assert_eq!(postcard::to_stdvec(&set).expect("encode"), bytes);
+        let decoded: ChangeSet = postcard::from_bytes(&bytes).expect("decode");
+        assert!(decoded.mask(&[3, 7, 7], &[3, 3, 7], &[1; 3]).iter().eq([true, false, true]));
     }
 
     #[test]

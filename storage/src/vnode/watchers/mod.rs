@@ -31,7 +31,7 @@ struct Watcher {
 
 impl Watcher {
     /// Records a change of one table, or of all.
-    #[inline]
+    #[inline(always)]
     fn record(&mut self, sid: Option<u32>, times: TimeRange, version: u64, changed_ms: i64) {
         let times = TimeRange { min: times.min.saturating_sub(self.window.overlap), ..times };
         let ranges = match sid {
