@@ -244,3 +244,33 @@ async fn the_clock_closes_the_last_window_of_a_silent_device() {
     wait_for(&client, "SELECT coalesce(sum(x), 0) FROM r", 2).await;
     assert_eq!(column(&client, "SELECT count(*) FROM r WHERE _wend + 1s > now()").await, ["0"]);
 }
+
+#[tokio::test]
+async fn a_window_with_more_results_than_fit_in_memory_is_divided_by_key() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, SCHEMA).await;
+    let rows = "SELECT chr(65 + (n % 2)::int * 32) || n, timestamptz '2026-01-01', n, nullif(n - 9, 0) FROM generate_series(1, 700) AS g (n)";
+    run(&client, &format!("INSERT INTO m (tbname, ts, v, floor) {rows}")).await;
+    for (view, key) in [("by_name", "tbname"), ("by_tag", "floor")] {
+        let query = format!(
+            "SELECT date_trunc('day', ts) AS w, repeat('x', 30000) || sum(v) AS x, {key} AS k FROM m GROUP BY 1, 3"
+        );
+        run(&client, &format!("CREATE MATERIALIZED VIEW {view} AS {query} WITH NO DATA")).await;
+        wait_for(
+            &client,
+            "SELECT count(*) FROM information_schema.ins_streams WHERE oldest_pending = to_timestamp(0)",
+            1,
+        )
+        .await;
+        run(&client, &format!("REFRESH MATERIALIZED VIEW {view}")).await;
+        run(&client, "DELETE FROM m WHERE v % 50 = 1; UPDATE m SET v = v + 1").await;
+        run(&client, &format!("REFRESH MATERIALIZED VIEW {view}")).await;
+        assert_eq!(
+            column(&client, &format!("SELECT concat(k, ' ', right(x, -30000)) FROM {view} ORDER BY 1")).await,
+            column(&client, &format!("SELECT concat({key}, ' ', v) FROM m ORDER BY 1")).await
+        );
+        run(&client, &format!("DROP MATERIALIZED VIEW {view}")).await;
+    }
+}

@@ -11,9 +11,9 @@ use super::stream_status::{StreamStatus, lag_ms, list_groups};
 use super::{CatalogContext, visibility};
 
 fn time_cell(database: &Database, ticks: Option<i64>) -> Cell {
-    let cell = |ticks| {
-        if ticks == i64::MIN { Cell::Int(ticks) } else { timestamp_cell(database.options.precision.ticks_to_ms(ticks)) }
-    };
+    // An open start is shown as the epoch, because psycopg fails on `-infinity`.
+    let cell =
+        |ticks| timestamp_cell(if ticks == i64::MIN { 0 } else { database.options.precision.ticks_to_ms(ticks) });
     ticks.map_or(Cell::Null, cell)
 }
 

@@ -17,7 +17,7 @@ use model::{Error, Name, Result, SqlState, TimeRange, error, fail};
 use sqlparser::ast;
 
 use super::now_ms;
-use super::regions::{Region, TableKey};
+use super::regions::{KeyValue, Region, TableKey};
 use super::shape::QueryShape;
 use super::source::{from_table, open_owner_session};
 use crate::error::from_datafusion;
@@ -104,7 +104,7 @@ impl Recomputer {
             };
             match self.compute(&region, &mut results).await {
                 Err(error) if error.state() == SqlState::OutOfMemory => {
-                    regions.extend(region.split(results.seen).ok_or(error)?);
+                    regions.extend(Box::pin(self.split_region(region, results)).await?.ok_or(error)?);
                     continue;
                 }
                 computed => computed?,
@@ -120,6 +120,49 @@ impl Recomputer {
             }
         }
         Ok(count)
+    }
+
+    /// Splits a region of which only `results` fit in memory: by time, or else by key, or else by hash.
+    async fn split_region(&self, region: Region, results: Results) -> Result<Option<Vec<Region>>> {
+        let seen = results.seen;
+        if let Some(key) = self.key.as_ref().filter(|_| seen.min == seen.max) {
+            let keys =
+                results.tables.iter().filter_map(|table| KeyValue::from_tags(table.create.as_ref()?, key.target_tag));
+            let fitting_keys = keys.collect::<BTreeSet<_>>().len();
+            drop(results);
+            match self.sample_keys(&region, &key.source_name, (fitting_keys / 2).max(1)).await {
+                Ok(borders) if !borders.is_empty() => return Ok(Some(region.split_at_keys(borders))),
+                Err(error) if error.state() != SqlState::OutOfMemory => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(region.split(seen).map(Vec::from))
+    }
+
+    /// Returns every `step`th of the keys that have rows in a region, in ascending order and without the first.
+    async fn sample_keys(&self, region: &Region, key: &str, step: usize) -> Result<Vec<KeyValue>> {
+        let mut select = ast::Select {
+            distinct: Some(ast::Distinct::Distinct),
+            projection: numbered_items(vec![build::column(key)]),
+            from: self.shape.select.from.clone(),
+            selection: region.condition(&self.source, self.shape.grid.contained_rows(region.starts), Some(key)),
+            ..build::empty_select()
+        };
+        build::add_condition(&mut select.selection, ast::Expr::IsNotNull(Box::new(build::column(key))));
+        let kind = ast::OrderByKind::Expressions(vec![build::ordered(build::number(1), true)]);
+        let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
+        let planner = &self.session.engine.planner;
+        let planned = planner.plan_query(&query, self.session.plan_context(), &[]).await?;
+        let (_, mut batches) = planner.execute(&planned, Vec::new()).await?;
+        let (mut samples, mut next) = (Vec::new(), step);
+        while let Some(batch) = batches.try_next().await? {
+            while next < batch.num_rows() {
+                samples.extend(KeyValue::new(&value_at(batch.column(0), next)?));
+                next += step;
+            }
+            next -= batch.num_rows();
+        }
+        Ok(samples)
     }
 
     /// Returns the time of the source's newest row, if that is later than `after`.

@@ -21,6 +21,7 @@ pub(super) struct TableKey {
     pub(super) tag: Option<ColumnId>,
     pub(super) source_name: String,
     pub(super) target_name: String,
+    pub(super) target_tag: ColumnId,
 }
 
 impl TableKey {
@@ -36,6 +37,7 @@ impl TableKey {
                 tag: tag.map(|tag| tag.id),
                 source_name: name,
                 target_name: stored.name.clone(),
+                target_tag: stored.id,
             })
         });
         keys.min_by_key(|key| key.tag.is_some())
@@ -45,21 +47,40 @@ impl TableKey {
     fn value_of(&self, change: &TableChange) -> Option<KeyValue> {
         let name = change.name.as_ref()?;
         let Some(tag) = self.tag else { return Some(KeyValue::Text(name.clone())) };
-        match change.tags.iter().find(|(id, _)| *id == tag).map(|(_, value)| value) {
-            None => Some(KeyValue::Null),
-            Some(Value::Text(text)) => Some(KeyValue::Text(text.clone())),
-            Some(Value::Int(number)) => Some(KeyValue::Integer(*number)),
-            Some(Value::UInt(number)) => i64::try_from(*number).ok().map(KeyValue::Integer),
-            Some(_) => None,
-        }
+        KeyValue::from_tags(&change.tags, tag)
     }
 }
 
+/// A value of a [`TableKey`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum KeyValue {
+pub(super) enum KeyValue {
     Null,
     Integer(i64),
     Text(String),
+}
+
+impl KeyValue {
+    pub(super) fn new(value: &Value) -> Option<Self> {
+        match value {
+            Value::Null => Some(Self::Null),
+            Value::Text(text) => Some(Self::Text(text.clone())),
+            Value::Int(number) => Some(Self::Integer(*number)),
+            Value::UInt(number) => i64::try_from(*number).ok().map(Self::Integer),
+            _ => None,
+        }
+    }
+
+    pub(super) fn from_tags(tags: &[(ColumnId, Value)], tag: ColumnId) -> Option<Self> {
+        tags.iter().find(|(id, _)| *id == tag).map_or(Some(Self::Null), |(_, value)| Self::new(value))
+    }
+
+    fn to_literal(&self) -> Option<Expr> {
+        match self {
+            Self::Null => None,
+            Self::Integer(number) => Some(build::number(*number)),
+            Self::Text(text) => Some(build::text(text)),
+        }
+    }
 }
 
 /// The results that are computed and compared together.
@@ -69,7 +90,9 @@ pub(super) struct Region {
     pub(super) starts: TimeRange,
     /// The values of the [`TableKey`], or `None` for all.
     keys: Option<BTreeSet<KeyValue>>,
-    /// The hashes of the target's children. They are divided only if one window has too many results.
+    /// The inclusive lower and the exclusive upper bound of the key. They are set if one window has too many results.
+    key_bounds: [Option<KeyValue>; 2],
+    /// The hashes of the target's children. Dividing them is the last resort, because each part runs the whole query.
     pub(super) hashes: model::pair::HashRange,
 }
 
@@ -82,17 +105,27 @@ impl Region {
             build::binary(build::column(&table.columns[0].name), operator, build::number(tick))
         });
         let listed = self.keys.as_ref().zip(key).and_then(|(keys, name)| {
-            let literals = keys.iter().filter_map(|key| match key {
-                KeyValue::Null => None,
-                KeyValue::Integer(number) => Some(build::number(*number)),
-                KeyValue::Text(text) => Some(build::text(text)),
-            });
+            let literals = keys.iter().filter_map(KeyValue::to_literal);
             let (list, column): (Vec<_>, _) = (literals.collect(), Box::new(build::column(name)));
             let is_null = keys.contains(&KeyValue::Null).then(|| Expr::IsNull(column.clone()));
             let is_listed = (!list.is_empty()).then_some(Expr::InList { expr: column, list, negated: false });
             build::any_of(is_null.into_iter().chain(is_listed).collect())
         });
-        build::all_of(bounds.chain(listed).collect())
+        let key_bounds = [BinaryOperator::GtEq, BinaryOperator::Lt].into_iter().zip(&self.key_bounds).filter_map(
+            |(operator, bound)| Some(build::binary(build::column(key?), operator, bound.as_ref()?.to_literal()?)),
+        );
+        build::all_of(bounds.chain(listed).chain(key_bounds).collect())
+    }
+
+    /// Splits the region before each of `borders`, which are ascending keys inside it. There must be at least one.
+    pub(super) fn split_at_keys(&self, borders: Vec<KeyValue>) -> Vec<Self> {
+        let [min, end] = self.key_bounds.clone();
+        let has_null =
+            min.is_none() && end.is_none() && self.keys.as_ref().is_none_or(|keys| keys.contains(&KeyValue::Null));
+        let bounds: Vec<_> = std::iter::once(min).chain(borders.into_iter().map(Some)).chain([end]).collect();
+        let ranges =
+            bounds.array_windows().map(|key_bounds: &[_; 2]| Self { key_bounds: key_bounds.clone(), ..self.clone() });
+        ranges.chain(has_null.then(|| Self { keys: Some([KeyValue::Null].into()), ..self.clone() })).collect()
     }
 
     /// Halves a region with too many results, some of which start within `seen`.
@@ -138,11 +171,18 @@ pub(super) fn plan_regions(
             _ => merged.push(Region {
                 starts,
                 keys: value.map(|value| [value].into()),
+                key_bounds: [None, None],
                 hashes: model::pair::HashRange::ALL,
             }),
         }
         last_size = size;
     }
+    // A vnode lists a limited number of tables, and records the changes of further ones for all.
+    let for_all: Vec<TimeRange> =
+        merged.iter().filter(|region| region.keys.is_none()).map(|region| region.starts).collect();
+    merged.retain(|region| {
+        region.keys.is_none() || !for_all.iter().any(|all| all.intersect(region.starts) == region.starts)
+    });
     let mut regions = Vec::new();
     for mut region in merged {
         let keys: Vec<KeyValue> = region.keys.take().into_iter().flatten().collect();
@@ -151,7 +191,7 @@ pub(super) fn plan_regions(
         } else {
             regions.extend(
                 keys.chunks(LISTED_KEYS_MAX)
-                    .map(|keys| Region { keys: Some(keys.iter().cloned().collect()), ..region }),
+                    .map(|keys| Region { keys: Some(keys.iter().cloned().collect()), ..region.clone() }),
             );
         }
     }
@@ -164,11 +204,12 @@ mod tests {
 
     fn plan(changes: &[(&str, i64, i64)]) -> Vec<Region> {
         let change = |(name, min, max): &(&str, i64, i64)| TableChange {
-            name: Some((*name).to_owned()),
+            name: Some((*name).to_owned()).filter(|name| name != "*"),
             tags: Vec::new(),
             ranges: vec![TimeRange { min: *min, max: *max }],
         };
-        let key = TableKey { tag: None, source_name: String::new(), target_name: String::new() };
+        let key =
+            TableKey { tag: None, source_name: String::new(), target_name: String::new(), target_tag: ColumnId(1) };
         plan_regions(
             &changes.iter().map(change).collect::<Vec<_>>(),
             &Grid::of_rows(model::Precision::Milli),
@@ -183,6 +224,13 @@ mod tests {
         let found: Vec<_> =
             regions.iter().map(|region| (region.starts.max, region.keys.as_ref().map(BTreeSet::len))).collect();
         assert_eq!(found, [(12, Some(2)), (1 << 30, Some(1))]);
+    }
+
+    #[test]
+    fn a_change_of_all_tables_covers_those_of_single_tables() {
+        let regions = plan(&[("a", 5, 9), ("*", 5, 9), ("b", 50, 54)]);
+        let found: Vec<_> = regions.iter().map(|region| (region.starts.max, region.keys.is_some())).collect();
+        assert_eq!(found, [(9, false), (54, true)]);
     }
 
     #[test]
