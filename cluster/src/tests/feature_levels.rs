@@ -7,9 +7,12 @@ use std::time::Duration;
 use model::access::AccessChange;
 use model::catalog::{CatalogChange, User};
 use model::options::DatabaseOptions;
+use model::relations::RelationEdit;
+use model::schema::{Relation, RelationKind};
+use model::stream::StreamDefinition;
 use model::{SqlState, feature_level};
 
-use super::dnode::{create_database, settings, stop, wait_until};
+use super::dnode::{create, create_database, settings, stop, wait_until};
 use super::quiescence::{create_vgroup, is_quiescent};
 use crate::mnode::CatalogFile;
 use crate::node::StartError;
@@ -172,7 +175,7 @@ async fn follower_reads_fall_back_to_leader_with_old_dnodes() {
     }
     let plane = nodes[2].plane();
     let database = create_database(&*plane, "d", DatabaseOptions { replica: 3, ..DatabaseOptions::default() }).await;
-    let meters = super::dnode::create(&*plane, database, "s", model::schema::RelationKind::Super).await;
+    let meters = create(&*plane, database, "s", RelationKind::Super).await;
     let near = plane.with_follower_reads(Duration::from_secs(3600)).expect("a cluster has replicas");
     super::dnode::write(&*plane, database, super::dnode::rows(&meters, &["a", "b"], 0, 5)).await.expect("written");
     assert_eq!(super::dnode::read(&*near, &meters).await.len(), 10);
@@ -210,4 +213,27 @@ async fn default_access_is_an_alert_on_a_dnode_with_remote_clients() {
     node.plane().change_catalog(CatalogChange::Access(vec![AccessChange::Enforce(true)])).await.expect("enforced");
     wait_until("the alert ends", async || !has_alert()).await;
     stop(node).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streams_are_refused_until_the_last_upgrade() {
+    let versions = MixedCluster::new();
+    let new = versions.start(1, feature_level::STREAMS - 1).await.expect("founds");
+    let old = versions.start(2, feature_level::STREAMS - 1).await.expect("joins");
+    let database = create_database(&*new.plane(), "d", DatabaseOptions::default()).await;
+    let source = create(&*new.plane(), database, "source", RelationKind::Super).await.suid;
+    let mut target = Relation::clone(&*create(&*new.plane(), database, "target", RelationKind::Super).await);
+    target.set_stream(Some(StreamDefinition { name: "s".into(), source, ..Default::default() }));
+    let change =
+        CatalogChange::PutRelations { database, edit: RelationEdit { relations: vec![target], ..Default::default() } };
+    stop(new).await;
+    let new = versions.start(1, feature_level::NEWEST).await.expect("runs beside an older one");
+    let refusal = new.plane().change_catalog(change.clone()).await.expect_err("one dnode is old");
+    assert_eq!(refusal.state(), SqlState::ObjectNotInPrerequisiteState, "{refusal}");
+
+    stop(old).await;
+    let upgraded = versions.start(2, feature_level::NEWEST).await.expect("starts again");
+    wait_for_level(&new, feature_level::NEWEST).await;
+    new.plane().change_catalog(change).await.expect("created");
+    wait_until("the other dnode has the stream", async || upgraded.catalog().streams().len() == 1).await;
 }
