@@ -352,11 +352,8 @@ impl RequestBuilder<'_> {
 
     /// Returns whether the vgroups can group by a column. Its values must be equal exactly if their bytes are.
     fn can_group_by(&self, id: ColumnId) -> bool {
-        let data_type = self.rows.relation.column_by_id(id).map(|column| column.data_type);
-        matches!(
-            data_type,
-            Some(DataType::Text | DataType::Varchar(_) | DataType::NChar(_) | DataType::CharacterVarying(_))
-        ) && self.scan.plane().catalog().level >= model::feature_level::TEXT_GROUPS
+        self.rows.relation.column_by_id(id).is_some_and(|column| column.data_type.is_plain_text())
+            && self.scan.plane().catalog().level >= model::feature_level::TEXT_GROUPS
     }
 
     /// Returns the time windows into which `call` groups the timestamp key.

@@ -281,6 +281,12 @@ impl DataType {
         matches!(self, text_types!())
     }
 
+    /// Returns whether a column of this type accepts arbitrary text.
+    #[must_use]
+    pub const fn is_plain_text(self) -> bool {
+        matches!(self, Self::Varchar(_) | Self::NChar(_) | Self::Text | Self::CharacterVarying(_))
+    }
+
     /// Returns whether values are timestamps, with or without a time zone.
     #[must_use]
     pub const fn is_timestamp(self) -> bool {

@@ -39,7 +39,7 @@ pub(in crate::session) fn coerce(
         return Ok(datafusion::arrow::array::new_null_array(&to, values.len()));
     }
     let text = matches!(values.data_type(), Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View);
-    if text && !is_plain_text(column.data_type) {
+    if text && !column.data_type.is_plain_text() {
         return parse_text(values, column, precision, reading);
     }
     if column.data_type.is_timestamp() {
@@ -117,11 +117,6 @@ fn check_digits(values: &ArrayRef) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a column of this type accepts arbitrary text.
-pub(in crate::session) fn is_plain_text(data_type: DataType) -> bool {
-    matches!(data_type, DataType::Varchar(_) | DataType::NChar(_) | DataType::Text | DataType::CharacterVarying(_))
-}
-
 /// Converts a number or boolean for a column of another type, as PostgreSQL's assignment casts do. Returns `None` if it
 /// needs no special conversion.
 ///
@@ -173,7 +168,7 @@ pub(super) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
         }
     }
     match value {
-        ScalarValue::Boolean(Some(yes)) if is_plain_text(column.data_type) => text(yes.to_string()),
+        ScalarValue::Boolean(Some(yes)) if column.data_type.is_plain_text() => text(yes.to_string()),
         ScalarValue::Decimal128(..) | ScalarValue::Decimal256(..) if to.is_integer() => {
             // Numerics round half away from zero.
             let whole = value.cast_to(&Arrow::Decimal256(76, 0)).map_err(model::Error::internal)?;
@@ -186,7 +181,7 @@ pub(super) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
             }
         }
         ScalarValue::Int16(Some(_)) | ScalarValue::Int32(Some(_)) | ScalarValue::Int64(Some(_))
-            if to.is_floating() || to.is_decimal() || is_plain_text(column.data_type) =>
+            if to.is_floating() || to.is_decimal() || column.data_type.is_plain_text() =>
         {
             text(value.to_string())
         }
@@ -215,7 +210,7 @@ fn has_assignment_cast(from: &Arrow, to: DataType) -> bool {
         (Arrow::Timestamp(..) | Arrow::Date32, model::timestamp_types!() | DataType::Date) => true,
         (Arrow::Timestamp(..) | Arrow::Time32(_) | Arrow::Time64(_), DataType::Time(_)) => true,
         (Arrow::Interval(_) | Arrow::Duration(_) | Arrow::Time32(_) | Arrow::Time64(_), DataType::Interval(..)) => true,
-        _ => from.is_string() || is_plain_text(to) || has_direct_cast(from, to, &stored),
+        _ => from.is_string() || to.is_plain_text() || has_direct_cast(from, to, &stored),
     }
 }
 

@@ -524,9 +524,7 @@ pub(super) fn scalar_to_cell(
         ScalarValue::Int32(Some(n)) => CellValue::Value(Value::Int(i64::from(*n))),
         ScalarValue::Int64(Some(n)) => CellValue::Value(Value::Int(*n)),
         ScalarValue::UInt64(Some(n)) => CellValue::Value(Value::UInt(*n)),
-        ScalarValue::Float64(Some(x)) if !super::coerce::is_plain_text(column.data_type) => {
-            CellValue::Value(Value::Float(*x))
-        }
+        ScalarValue::Float64(Some(x)) if !column.data_type.is_plain_text() => CellValue::Value(Value::Float(*x)),
         ScalarValue::Utf8(Some(text)) | ScalarValue::Utf8View(Some(text)) | ScalarValue::LargeUtf8(Some(text)) => {
             CellValue::Text(text.clone().into_bytes())
         }

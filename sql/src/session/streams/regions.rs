@@ -9,7 +9,6 @@ use sqlparser::ast::{BinaryOperator, Expr};
 
 use super::grid::Grid;
 use super::shape::QueryShape;
-use crate::session::dml::coerce::is_plain_text;
 use syntax::build;
 
 /// The most values of the key that one query lists.
@@ -32,7 +31,7 @@ impl TableKey {
             let tag = if name == "tbname" { None } else { Some(source.tag(&name)?) };
             let types = [tag.map_or(DataType::Text, |tag| tag.data_type), stored.data_type];
             let is_integer = |data_type: DataType| data_type.is_integer() && data_type != DataType::UBigInt;
-            let is_listable = types.into_iter().all(is_plain_text) || types.into_iter().all(is_integer);
+            let is_listable = types.into_iter().all(DataType::is_plain_text) || types.into_iter().all(is_integer);
             is_listable.then(|| Self {
                 tag: tag.map(|tag| tag.id),
                 source_name: name,

@@ -10,7 +10,6 @@ use super::source::{BoundSource, TABLE_NAME_TAG, column_name, plan, refuse};
 use crate::plan::PlannedQuery;
 use crate::session::Session;
 use crate::session::ddl::create_as::output_column_type;
-use crate::session::dml::coerce::is_plain_text;
 use syntax::parser::quote_if_needed;
 use syntax::statement::streams::CreateStream;
 
@@ -74,7 +73,7 @@ impl TargetSchema {
     /// Checks that an existing table can be the target. Columns and tags are matched by position.
     pub(super) fn check_adoptable(&self, existing: &Relation) -> Result<()> {
         let is_same = |(a, b): (&Column, &Column)| {
-            a.data_type == b.data_type || (is_plain_text(a.data_type) && is_plain_text(b.data_type))
+            a.data_type == b.data_type || (a.data_type.is_plain_text() && b.data_type.is_plain_text())
         };
         let fits =
             |wanted: &[Column], found: &[Column]| wanted.len() == found.len() && wanted.iter().zip(found).all(is_same);

@@ -7,7 +7,7 @@ use arrow::buffer::BooleanBuffer;
 use model::scan::ColumnFilter;
 use model::{DataType, Value};
 
-use crate::block::Statistics;
+use crate::block::{ColumnMeta, Header};
 use crate::codec::native_values;
 use crate::vnode::read::kernels::test_values;
 use crate::vnode::read::view::is_less;
@@ -21,9 +21,9 @@ pub(crate) enum BlockMatch {
     All,
 }
 
-/// Evaluates a condition against a block's statistics. `statistics` is `None` if every cell is NULL.
-pub(crate) fn match_statistics(filter: &ColumnFilter, statistics: Option<&Statistics>, rows: usize) -> BlockMatch {
-    let Some(statistics) = statistics else { return BlockMatch::None };
+/// Evaluates a condition against a block's statistics. A column that the block lacks is NULL in every row.
+pub(crate) fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch {
+    let Some(ColumnMeta { statistics, .. }) = header.column(filter.column) else { return BlockMatch::None };
     if !statistics.is_complete() || statistics.nan {
         return BlockMatch::Some;
     }
@@ -38,7 +38,7 @@ pub(crate) fn match_statistics(filter: &ColumnFilter, statistics: Option<&Statis
     let above = |value: &Value| filter.max.as_ref().is_some_and(|max| is_less(max, value));
     if below(most) || above(least) {
         BlockMatch::None
-    } else if statistics.count as usize == rows && !below(least) && !above(most) {
+    } else if statistics.count as usize == header.rows && !below(least) && !above(most) {
         BlockMatch::All
     } else {
         BlockMatch::Some

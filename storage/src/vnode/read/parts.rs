@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use model::aggregate::{AggregateRequest, Function};
+use model::TimeRange;
+use model::aggregate::AggregateRequest;
 use model::scan::{Order, RowsRequest, ScanRequest};
-use model::{ColumnId, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::Aggregation;
+use crate::vnode::read::aggregate::states::RangeEnd;
 use crate::vnode::read::scan::{PinnedScan, RowsScan, ScanInput};
 use crate::vnode::{Batches, Vnode};
 
@@ -51,11 +52,7 @@ impl Vnode {
 
 /// Returns false if block headers, or the rows at the ends of the range, answer a request.
 fn decodes_many_rows(request: &AggregateRequest) -> bool {
-    let needs_all_rows = request.aggregates.iter().any(|aggregate| match aggregate.function {
-        Function::Rows | Function::Count | Function::Sum => true,
-        Function::Min | Function::Max => aggregate.column != ColumnId::KEY,
-        Function::First | Function::Last | Function::LastRow => false,
-    });
+    let needs_all_rows = request.aggregates.iter().any(|aggregate| RangeEnd::for_aggregate(*aggregate).is_none());
     let uses_headers = request.statistics && request.rows.conditions.is_empty();
     request.newest.is_none()
         && (request.windows.is_some() || request.groups_by_text() || (needs_all_rows && !uses_headers))

@@ -19,7 +19,7 @@ use crate::block::{Header, KEYS_CHUNK, Keys};
 use crate::codec::{CodedTexts, VECTOR_ROWS};
 use crate::halt::Halt;
 use crate::vnode::read::cells::CellBuffer;
-use crate::vnode::read::filter::{self, BlockMatch};
+use crate::vnode::read::filter::{self, BlockMatch, match_header};
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::merge::{BATCH_BYTES, Source};
 use crate::vnode::read::readahead::ReadaheadBuffer;
@@ -100,10 +100,6 @@ impl Conditions {
         }
         mask
     }
-}
-
-fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch {
-    filter::match_statistics(filter, header.column(filter.column).map(|column| &column.statistics), header.rows)
 }
 
 /// A merge input that reads the blocks of one run file in order. It filters a block by the scan's conditions right away

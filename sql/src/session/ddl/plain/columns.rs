@@ -15,7 +15,6 @@ use super::expressions::{ExpressionRole, uses_column};
 use super::rows::quote;
 use super::{TableEditor, naming, with_explicit_properties};
 use crate::session::ddl::overlay::find_unchanged;
-use crate::session::dml::coerce::is_plain_text;
 use crate::session::objects::columns::SequenceBinder;
 use syntax::parser::table_expression;
 use syntax::statement::{AlterColumn, ColumnSequence, Constraint};
@@ -218,7 +217,7 @@ impl TableEditor<'_> {
             fail!(InvalidTableDefinition, "cannot use USING for generated column \"{name}\"");
         }
         let (from, to) = (old.data_type, new.data_type);
-        let keeps_cells = from == to || (is_plain_text(from) && (to == DataType::Text || is_longer(from, to)));
+        let keeps_cells = from == to || (from.is_plain_text() && (to == DataType::Text || is_longer(from, to)));
         let expression = match using {
             Some(text) => self.check_expression(&text, ExpressionRole::Conversion).await?,
             None if keeps_cells => return self.column_mut(name).map(|column| *column = new),

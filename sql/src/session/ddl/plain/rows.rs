@@ -17,7 +17,6 @@ use super::TableEditor;
 use super::constraints::{check_key_types, column_names};
 use crate::locks::PlainTable;
 use crate::plan::PlannedQuery;
-use crate::session::dml::coerce::is_plain_text;
 use crate::session::internal_queries::{parse_internal_query, quote_table_name, to_ticks};
 use crate::tables::context::ReadAccess;
 
@@ -201,7 +200,7 @@ impl TableEditor<'_> {
         expression: Option<&str>,
     ) -> Result<()> {
         self.check_rows_committed(&self.table)?;
-        let cast = if is_plain_text(column.data_type) { "::text" } else { "" };
+        let cast = if column.data_type.is_plain_text() { "::text" } else { "" };
         let query =
             format!("SELECT ({}){cast} AS v, _rowid FROM {}", expression.unwrap_or("NULL"), self.table_source());
         let planned = self.plan_over(&query, &[source], Some(column)).await?;

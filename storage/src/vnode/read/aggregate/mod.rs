@@ -9,7 +9,7 @@ mod ends;
 mod extremes;
 mod groups;
 mod output;
-mod states;
+pub(super) mod states;
 mod text_groups;
 
 use std::borrow::Cow;
@@ -461,11 +461,7 @@ impl Aggregation {
         if !self.request.statistics {
             return vec![BlockMatch::Some; self.filters.len()];
         }
-        let decide = |filter: &ColumnFilter| {
-            let column = block.header.column(filter.column);
-            filter::match_statistics(filter, column.map(|column| &column.statistics), block.header.rows)
-        };
-        self.request.rows.conditions.iter().map(decide).collect()
+        self.request.rows.conditions.iter().map(|condition| filter::match_header(&block.header, condition)).collect()
     }
 
     /// Applies the conditions of the request to the (series id, row range) pairs in `rows`. `cells` holds the decoded

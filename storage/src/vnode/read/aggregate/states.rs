@@ -22,9 +22,21 @@ const LANES: usize = 8;
 
 /// An end of a time range.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RangeEnd {
+pub(crate) enum RangeEnd {
     Oldest,
     Newest,
+}
+
+impl RangeEnd {
+    /// Returns the end that decides an aggregate: the oldest for `first`, the newest for `last`. Returns `None` for an
+    /// aggregate that needs every row, such as `sum`.
+    pub(crate) fn for_aggregate(aggregate: Aggregate) -> Option<Self> {
+        match (aggregate.function, aggregate.column) {
+            (Function::First, _) | (Function::Min, ColumnId::KEY) => Some(Self::Oldest),
+            (Function::Last | Function::LastRow, _) | (Function::Max, ColumnId::KEY) => Some(Self::Newest),
+            _ => None,
+        }
+    }
 }
 
 /// The partial states of one aggregate for all groups.
@@ -105,14 +117,9 @@ impl AggregateStates {
         matches!(self.state, Accumulators::FirstLast(_))
     }
 
-    /// Returns which end of the time range decides this aggregate: the oldest for `first`, the newest for `last`.
-    /// Returns `None` for an aggregate that needs every row, such as `sum`.
+    /// Returns the end of the time range that decides this aggregate, if one does.
     pub(super) fn end(&self) -> Option<RangeEnd> {
-        match (self.function, self.column) {
-            (Function::First, _) | (Function::Min, ColumnId::KEY) => Some(RangeEnd::Oldest),
-            (Function::Last | Function::LastRow, _) | (Function::Max, ColumnId::KEY) => Some(RangeEnd::Newest),
-            _ => None,
-        }
+        RangeEnd::for_aggregate(Aggregate { function: self.function, column: self.column })
     }
 
     /// Returns the timestamp of the first or last row found so far in `group`. Returns `None` if there is none, or this
