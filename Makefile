@@ -6,7 +6,7 @@ ARGS  ?=
 # Its `c++` shortens the first build.
 export PATH := $(CURDIR)/scripts/path:$(PATH)
 
-.PHONY: package test-packages test-clients run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: console-vendor console-images package test-packages test-clients run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -87,11 +87,21 @@ verify: setup         ## Formatting, clippy with warnings as errors, and every t
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features marigraph/failpoints -- -D warnings
 	scripts/lint-python
+	scripts/lint-javascript
 	$(MAKE) test
 
 fix:                  ## Formats, and applies what clippy can fix.
 	$(CARGO) fmt --all
 	$(CARGO) clippy --workspace --all-targets --features marigraph/failpoints --fix --allow-dirty --allow-staged
+
+console-vendor:       ## Rebuilds the console's bundled libraries from scripts/console/package-lock.json; needs Node.js.
+	@scripts/console/install
+	node scripts/console/build.js server/console/vendor
+
+console-images: setup-test ## Runs the console's browser tests, saves screenshots in target/screenshots and updates docs/images.
+	SCREENSHOTS=$(CURDIR)/target/screenshots $(QUICK_TEST) --workspace --test cli --test clients -- console::
+	cp target/screenshots/chart-dark.png docs/images/console.png
+	cp target/screenshots/cluster-light.png docs/images/console-cluster.png
 
 bench: bench-build    ## Measures ingest and queries next to PostgreSQL 15 in the same run; ARGS="MODE …", see benches/README.md.
 	target/release/bench $(ARGS)

@@ -1,0 +1,125 @@
+// The recovery view: the data that a disaster would cost, and the state of archives and replication links.
+
+import { html } from "../vendor/bundle.js";
+import { buildQueryLink } from "../lib/browser.js";
+import { formatCount, formatSeconds, formatTime } from "../lib/format.js";
+import { usePolling } from "../lib/hooks.js";
+import { quoteIdentifier } from "../lib/sql.js";
+import { Page, TableCard, renderState } from "../ui/panels.js";
+import { estimateLoss } from "./data-loss.js";
+
+/** @import { PolledQuery } from "../lib/hooks.js" */
+
+/** Longer than in other views, because SHOW WAL ARCHIVE lists the object store. */
+const REFRESH_SECONDS = 30;
+
+const STATEMENTS = {
+  backups: "SELECT * FROM information_schema.ins_backups ORDER BY db_name",
+  archives: "SHOW WAL ARCHIVE",
+  links: `SELECT r.*, v.lag_seconds, v.behind
+FROM information_schema.ins_replicas r
+LEFT JOIN (
+  SELECT db_name, max(lag_seconds) AS lag_seconds, sum(diff) AS behind
+  FROM information_schema.ins_replica_vgroups GROUP BY db_name
+) v ON v.db_name = r.db_name AND r.status <> 'subscribed'
+ORDER BY r.db_name`,
+};
+
+/** @param {string} database */
+function renderBackupLink(database) {
+  const sql = `-- The empty URL means the server's backup_dir. For S3, write 's3://bucket/prefix'.
+BACKUP DATABASE ${quoteIdentifier(database)} TO '';`;
+  return html`<a href=${buildQueryLink(sql, database)}>Back up…</a>`;
+}
+
+/** @type {Record<string, import("../ui/panels.js").TableColumn[]>} */
+const COLUMNS = {
+  losses: [
+    {
+      title: "Database",
+      field: "db_name",
+      render: (name) => html`<strong>${name}</strong>`,
+    },
+    {
+      title: "Would be lost",
+      field: "loss",
+      render: (loss, row) => html`<span class="badge large ${row.tone}">${loss}</span>`,
+    },
+    { title: "Reason", field: "reason", kind: "wide" },
+    { title: "Last backup", field: "last_backup", render: formatTime },
+    { title: "Action", field: "db_name", render: renderBackupLink },
+  ],
+  archives: [
+    { title: "Database", field: "db_name" },
+    { title: "State", field: "state", render: renderState },
+    { title: "From", field: "since" },
+    { title: "Until", field: "until" },
+    { title: "Lag", field: "lag_seconds", kind: "number", render: formatSeconds },
+    {
+      title: "Store",
+      field: "url",
+      kind: "wide",
+      render: (url, row) => html`
+        ${url}
+        <p class="muted">${row.reason}</p>
+      `,
+    },
+  ],
+  links: [
+    { title: "Database", field: "db_name" },
+    { title: "State", field: "status", render: renderState },
+    { title: "Source", field: "source" },
+    { title: "Sink", field: "sink" },
+    { title: "Mode", field: "mode" },
+    { title: "Lag", field: "lag_seconds", kind: "number", render: formatSeconds },
+    { title: "Entries behind", field: "behind", kind: "number", render: formatCount },
+    { title: "Note", field: "note", kind: "wide" },
+  ],
+};
+
+/**
+ * Adds the estimated loss to each database. Without all three sources, an estimate could be wrong and none is made.
+ * @param {Record<keyof typeof STATEMENTS, PolledQuery>} queries
+ * @returns {PolledQuery}
+ */
+function listLosses({ backups, archives, links }) {
+  if (!archives.error && !links.error && !(archives.rows && links.rows)) return { sql: backups.sql };
+  const rows = backups.rows?.map((backup) => {
+    if (!archives.rows || !links.rows) {
+      return { ...backup, loss: "Unknown", tone: "neutral", reason: "The state of archives or links cannot be read." };
+    }
+    const archive = archives.rows.findLast((row) => row.db_name === backup.db_name && row.state !== "gap");
+    const link = links.rows.find((row) => row.db_name === backup.db_name && row.status === "subscribed");
+    return { ...backup, ...estimateLoss(backup, archive, link) };
+  });
+  return { ...backups, rows };
+}
+
+/** @param {import("../app.js").ViewProps} props */
+export function RecoveryView({ timezone }) {
+  const polling = usePolling(STATEMENTS, timezone, REFRESH_SECONDS);
+  const { archives, links } = polling.queries;
+  const subtitle = "If every dnode and its disk were lost, only the copies outside this cluster would remain.";
+  return html`
+    <${Page} title="Recovery" subtitle=${subtitle} polling=${polling}>
+      <${TableCard}
+        title="What would be lost now"
+        query=${listLosses(polling.queries)}
+        columns=${COLUMNS.losses}
+        empty="There are no databases."
+      />
+      <${TableCard}
+        title="Point-in-time recovery and standby"
+        query=${archives}
+        columns=${COLUMNS.archives}
+        empty="No WAL is archived. ALTER CLUSTER WAL_ARCHIVE 'url' turns archiving on."
+      />
+      <${TableCard}
+        title="Replication between clusters"
+        query=${links}
+        columns=${COLUMNS.links}
+        empty="No database is replicated to or from another cluster."
+      />
+    <//>
+  `;
+}
