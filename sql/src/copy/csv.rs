@@ -34,7 +34,7 @@ pub(super) fn parse_rows(
             Some(end) if numbers && (framing.started || !shape.header) => {
                 if let Some(text) = rows.plain_line(&data[at..=at + end]) {
                     rows.line += 1;
-                    parse_unquoted_row(rows, shape, text)?;
+                    parse_unquoted_row(rows, shape, text).or_else(|error| rows.skip_row(error))?;
                     at += end + 1;
                     continue;
                 }
@@ -66,7 +66,7 @@ pub(super) fn parse_rows(
             framing.ended = true;
             return Ok(data.len());
         }
-        parse_row(rows, shape, record, &mut scratch)?;
+        parse_row(rows, shape, record, &mut scratch).or_else(|error| rows.skip_row(error))?;
     }
     Ok(at)
 }

@@ -1,21 +1,30 @@
 //! Parses the data of COPY FROM into typed columns, which are collected in a [`StagingBuffer`].
 
 mod binary;
+mod conversion;
 mod csv;
 mod hints;
+mod input;
+mod skipped_rows;
 #[cfg(test)]
 mod tests;
 mod text;
+mod time_format;
 
 use model::schema::{RelationKind, Table};
 use model::{Result, error};
 
 use crate::staging::{StagedRows, StagingBuffer};
+use conversion::Conversions;
+pub use input::CopyIn;
+pub(crate) use input::{CopyTarget, LinesCopy};
+pub(crate) use skipped_rows::SkippedRows;
 use syntax::insert::ResolvedTable;
 use syntax::insert::stage::{RowStage, RowTarget, Slot};
 use syntax::literal::{Literal, LiteralContext};
 use syntax::pgvalue::CopyFormat;
-use syntax::statement::{ColumnName, TableName};
+use syntax::statement::{ColumnName, CopyInputOptions, TableName};
+pub use time_format::{TimeFormat, write_iso_time};
 
 /// The maximum length of a line. Anything longer is almost certainly malformed data.
 const LINE_BYTES_MAX: usize = 64 << 20;
@@ -25,15 +34,16 @@ const RECORD_BYTES: usize = 1 << 10;
 /// The number of input bytes to parse between two checks of memory use.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// A COPY FROM in progress. Feed it bytes in chunks of any size, and then finish it.
+/// A COPY into a table. Feed it bytes in chunks of any size, and then finish it.
 ///
-/// Rows are collected in columns, and spill to a temporary file when there are many. An invalid line fails the whole
+/// Rows are collected in columns, and spill to a temporary file when there are many. An error fails the whole
 /// COPY: drop this value then, and nothing is written.
-pub struct CopyIn {
+pub(crate) struct TableCopy {
     rows: CopyRows,
     staged: StagingBuffer,
     format: CopyFormat,
-    encoding: Option<&'static str>,
+    /// The number of lines to skip at the start of the data.
+    skip: u64,
     /// The start of a record that was cut off at the end of the last input chunk.
     buffer: Vec<u8>,
     framing: Framing,
@@ -52,6 +62,9 @@ struct CopyRows {
     /// The column names in the file's header line, separated by commas, for use in a hint. Set only if their order
     /// differs from the order that COPY expects.
     reordered_header: Option<String>,
+    conversions: Option<Conversions>,
+    /// The invalid rows so far, or `None` if such a row fails the COPY.
+    skipped: Option<SkippedRows>,
 }
 
 /// The parser's position in the overall structure of the input: header, rows or trailer.
@@ -87,7 +100,7 @@ impl LineEnd {
     }
 }
 
-impl CopyIn {
+impl TableCopy {
     /// Starts a COPY into `table`. `columns` lists the input columns in order, or is `None` for all of them (for a
     /// super table: `tbname`, the columns and the tags). `name` is the table name for error messages. Rows are
     /// collected in `staged`.
@@ -100,37 +113,37 @@ impl CopyIn {
         table: &ResolvedTable,
         columns: Option<&[ColumnName]>,
         format: CopyFormat,
+        options: &CopyInputOptions,
         reading: LiteralContext,
         staged: StagingBuffer,
     ) -> Result<Self> {
         let mut stage = RowStage::new(reading);
-        let every = default_columns(table);
         let named = TableName { qualifier: Vec::new(), name: name.to_owned(), position: 0 };
-        let columns = columns.or(every.as_deref());
-        let target = stage.add_target(&named, table, None, columns)?;
+        let columns = list_columns(table, columns, options.names_from_tags)?;
+        let target = stage.add_target(&named, table, None, columns.as_deref())?;
         let delimiter = match &format {
             CopyFormat::Text { delimiter, .. } | CopyFormat::Csv { delimiter, .. } => *delimiter,
             CopyFormat::Binary => 0,
         };
-        let rows = CopyRows { name: name.to_owned(), stage, target, line: 0, delimiter, reordered_header: None };
-        Ok(Self { rows, staged, format, encoding: None, buffer: Vec::new(), framing: Framing::default() })
-    }
-
-    /// Sets the encoding that the statement specifies for its data.
-    pub(crate) fn with_encoding(self, encoding: Option<&'static str>) -> Self {
-        Self { encoding, ..self }
-    }
-
-    /// Returns the encoding of the data if the statement overrides the client's encoding. The caller must convert the
-    /// data to UTF-8 before feeding it.
-    #[must_use]
-    pub fn encoding(&self) -> Option<&'static str> {
-        self.encoding
+        let (conversions, skipped) = (Conversions::new(options)?, SkippedRows::new(options));
+        let mut rows = CopyRows {
+            name: name.to_owned(),
+            stage,
+            target,
+            line: 0,
+            delimiter,
+            reordered_header: None,
+            conversions,
+            skipped,
+        };
+        if options.names_from_tags {
+            rows.remove_name_slot()?;
+        }
+        Ok(Self { rows, staged, format, skip: options.skip, buffer: Vec::new(), framing: Framing::default() })
     }
 
     /// Returns the number of columns in the data.
-    #[must_use]
-    pub fn columns(&self) -> usize {
+    fn columns(&self) -> usize {
         self.rows.target.slots.len()
     }
 
@@ -148,8 +161,7 @@ impl CopyIn {
     }
 
     /// Returns whether the data is in binary format.
-    #[must_use]
-    pub fn is_binary(&self) -> bool {
+    fn is_binary(&self) -> bool {
         self.format == CopyFormat::Binary
     }
 
@@ -159,7 +171,7 @@ impl CopyIn {
     ///
     /// An error for an invalid line, with the line number in its context; the whole COPY must then be discarded. 54000
     /// for a line that is too long, and any error from a temporary file.
-    pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
+    async fn feed(&mut self, data: &[u8]) -> Result<()> {
         for piece in data.chunks(CHUNK_BYTES) {
             self.parse_chunk(piece)?;
             if self.staged.must_push(self.buffer.len() + self.rows.stage.bytes()) {
@@ -213,12 +225,12 @@ impl CopyIn {
         Ok(())
     }
 
-    /// Parses the remaining input after the last chunk and returns all rows.
+    /// Parses the remaining input after the last chunk and returns all rows, and the notices about skipped ones.
     ///
     /// # Errors
     ///
     /// As [`Self::feed`], for the last line.
-    pub(crate) async fn finish(mut self) -> Result<StagedRows> {
+    pub(crate) async fn finish(mut self) -> Result<(StagedRows, Vec<String>)> {
         let buffer = std::mem::take(&mut self.buffer);
         let used = self.parse_records(&buffer, true)?;
         if used < buffer.len() || (self.is_binary() && !self.framing.started) {
@@ -229,12 +241,27 @@ impl CopyIn {
             )));
         }
         self.flush_rows().await?;
-        self.staged.finish().await
+        Ok((self.staged.finish().await?, self.rows.skipped.map(SkippedRows::into_notices).unwrap_or_default()))
     }
 
     /// Parses the complete records in `data`, and also the remainder if `last` is true. Returns the number of bytes
     /// used.
     fn parse_records(&mut self, data: &[u8], last: bool) -> Result<usize> {
+        let mut at = 0;
+        while self.rows.line < self.skip {
+            // Quotes have no meaning in skipped lines.
+            let rest = &data[at..];
+            let find = |line_end: LineEnd| memchr::memchr(line_end as u8, rest);
+            self.framing.line_end = self.framing.line_end.or_else(|| LineEnd::detect(rest, last, find));
+            let Some(end) = self.framing.line_end.and_then(find) else { return Ok(if last { data.len() } else { at }) };
+            at += end + 1;
+            self.rows.line += 1;
+        }
+        Ok(at + self.parse_rows(&data[at..], last)?)
+    }
+
+    /// Like [`Self::parse_records`], for data that follows the lines of SKIP.
+    fn parse_rows(&mut self, data: &[u8], last: bool) -> Result<usize> {
         if self.framing.ended && self.format != CopyFormat::Binary {
             // PostgreSQL ignores everything after `\.`.
             return Ok(data.len());
@@ -259,15 +286,30 @@ impl CopyIn {
     }
 }
 
-/// Returns the columns that COPY uses for a super table when there is no column list, or `None` for other tables.
-fn default_columns(table: &ResolvedTable) -> Option<Vec<ColumnName>> {
-    let Table::Relation(relation) = &table.table else { return None };
-    if relation.kind != RelationKind::Super {
-        return None;
+/// Returns the columns to stage, or `None` for all columns of a table without tags. With `names_from_tags`, the last
+/// one is `tbname`, which the data lacks.
+fn list_columns(
+    table: &ResolvedTable,
+    given: Option<&[ColumnName]>,
+    names_from_tags: bool,
+) -> Result<Option<Vec<ColumnName>>> {
+    let relation = match &table.table {
+        Table::Relation(relation) if relation.kind == RelationKind::Super => relation,
+        _ if names_from_tags => return Err(error!(WrongObjectType, "COPY TABLE_NAMES 'tags' requires a super table")),
+        _ => return Ok(given.map(<[_]>::to_vec)),
+    };
+    let named = |name: &str| ColumnName { name: name.to_owned(), position: 0 };
+    let all = || relation.columns.iter().chain(&relation.tags).map(|column| named(&column.name)).collect();
+    let mut columns: Vec<ColumnName> = given.map_or_else(all, <[_]>::to_vec);
+    if names_from_tags {
+        if columns.iter().any(|column| column.name == "tbname") {
+            return Err(error!(InvalidParameterValue, "COPY TABLE_NAMES 'tags' cannot be used with the column tbname"));
+        }
+        columns.push(named("tbname"));
+    } else if given.is_none() {
+        columns.insert(0, named("tbname"));
     }
-    let names = std::iter::once("tbname")
-        .chain(relation.columns.iter().chain(&relation.tags).map(|column| column.name.as_str()));
-    Some(names.map(|name| ColumnName { name: name.to_owned(), position: 0 }).collect())
+    Ok(Some(columns))
 }
 
 impl CopyRows {
@@ -276,10 +318,11 @@ impl CopyRows {
     }
 
     /// Returns whether the fast number parser [`Self::parse_number`] can be used. Returns false if the delimiter or the
-    /// NULL string could be mistaken for part of a number.
+    /// NULL string could be mistaken for part of a number, and with a decimal comma.
     fn allows_fast_numbers(&self, delimiter: u8, null: &[u8]) -> bool {
         let numeric = |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'-' | b'+' | b'.' | b'e' | b'E');
-        !numeric(&delimiter) && !null.first().is_some_and(numeric)
+        let decimal_comma = self.conversions.as_ref().is_some_and(|conversions| conversions.decimal_comma);
+        !decimal_comma && !numeric(&delimiter) && !null.first().is_some_and(numeric)
     }
 
     /// Returns `line` as text, including its line feed, if it qualifies for the fast path: it is valid UTF-8, is not
@@ -335,7 +378,11 @@ impl CopyRows {
     }
 
     fn put_literal(&mut self, at: usize, slot: Slot, literal: Literal<'_>, shown: Option<&str>) -> Result<()> {
-        self.stage.put(&self.target, slot, literal).map_err(|error| {
+        let stored = match literal {
+            Literal::Text(text) if self.conversions.is_some() => self.put_converted(slot, text),
+            _ => self.stage.put(&self.target, slot, literal),
+        };
+        stored.map_err(|error| {
             let column = self.column_name(at);
             let value = match shown {
                 Some(text) => format!("\"{}\"", syntax::parser::excerpt(text)),
@@ -353,6 +400,9 @@ impl CopyRows {
             let column = self.column_name(fields);
             let error = self.add_line_context(error!(BadCopyFileFormat, "missing data for column \"{column}\""), line);
             return Err(self.add_line_hint(self.add_delimiter_hint(error, 0, &String::from_utf8_lossy(line)), line));
+        }
+        if self.conversions.as_ref().is_some_and(|conversions| conversions.names_from_tags) {
+            self.put_name_from_tags()?;
         }
         self.stage.end_row(&self.target).map_err(|error| self.add_line_context(error, line))
     }

@@ -3,7 +3,7 @@
 use model::Precision;
 use proptest::prelude::*;
 
-use super::CopyIn;
+use super::TableCopy;
 use crate::memory::{PlannerSettings, SqlMemory};
 use crate::staging::StagingBuffer;
 use fixtures::{Tables, describe, print, reading};
@@ -37,14 +37,22 @@ fn copy(table: &str, columns: Option<&str>, format: CopyFormat, pieces: &[&[u8]]
     let columns = columns.map(names);
     let run = async {
         let staged = StagingBuffer::new(&memory(256 << 20), "COPY");
-        let mut copy = CopyIn::new(table, get(&tables, table), columns.as_deref(), format, reading(), staged)?;
+        let mut copy = TableCopy::new(
+            table,
+            get(&tables, table),
+            columns.as_deref(),
+            format,
+            &Default::default(),
+            reading(),
+            staged,
+        )?;
         for piece in pieces {
             copy.feed(piece).await?;
         }
         copy.finish().await
     };
     match futures::executor::block_on(run) {
-        Ok(whole) => format!("{}{}", print(whole.memory_batches()), whole.rows()),
+        Ok((whole, _)) => format!("{}{}", print(whole.memory_batches()), whole.rows()),
         Err(error) => describe(&error),
     }
 }
@@ -122,11 +130,12 @@ fn a_super_table_creates_children_from_its_tags() {
     );
     assert!(copy_str("st", Some("ts a"), csv(false), "").starts_with("Error: 42809"));
     assert_eq!(
-        CopyIn::new(
+        TableCopy::new(
             "st",
             get(&Tables::new(Precision::Milli), "st"),
             None,
             csv(false),
+            &Default::default(),
             reading(),
             StagingBuffer::new(&memory(1 << 20), "COPY")
         )
@@ -333,12 +342,13 @@ async fn spilled_rows_are_read_back_in_order() {
     let start = |memory: &SqlMemory| {
         let staged = StagingBuffer::new(memory, "COPY");
         let columns = names("tbname loc ts a b");
-        CopyIn::new("st", get(&tables, "st"), Some(&columns), csv(false), reading(), staged).expect("a COPY")
+        TableCopy::new("st", get(&tables, "st"), Some(&columns), csv(false), &Default::default(), reading(), staged)
+            .expect("a COPY")
     };
     let (large, small) = (memory(256 << 20), memory(400 << 10));
     let mut copy = start(&large);
     copy.feed(data.as_bytes()).await.expect("good lines");
-    let held = copy.finish().await.expect("good lines");
+    let held = copy.finish().await.expect("good lines").0;
     assert!(held.is_in_memory() && held.rows() == 60_000);
     let expected = format_rows(held.memory_batches());
     assert_eq!(expected.len(), 60_000);
@@ -348,7 +358,7 @@ async fn spilled_rows_are_read_back_in_order() {
         let used = small.usage();
         assert!(used.staging <= 400 << 10, "{used:?}");
     }
-    let whole = copy.finish().await.expect("good lines");
+    let whole = copy.finish().await.expect("good lines").0;
     assert!(!whole.is_in_memory() && whole.memory_batches().is_empty() && whole.rows() == 60_000);
     assert!(small.usage().spilled > 1 << 20 && small.usage().files == 1, "{:?}", small.usage());
     // The rows can be read repeatedly, in groups of bounded size that list only their own tables.

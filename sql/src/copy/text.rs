@@ -48,7 +48,7 @@ pub(super) fn parse_rows(
             framing.ended = true;
             return Ok(data.len());
         }
-        parse_row(rows, shape, line, numbers, &mut scratch)?;
+        parse_row(rows, shape, line, numbers, &mut scratch).or_else(|error| rows.skip_row(error))?;
     }
     Ok(at)
 }

@@ -21,15 +21,12 @@ use super::dml::insert::{BoundParameters, column_type};
 use super::dml::{compound, merge};
 use super::{Outcome, Parameter, PreparedStatement, Rows, Session, objects, streams};
 use crate::access::Need;
-use crate::copy::CopyIn;
 use crate::plan::{ExplainOptions, PlannedQuery};
 use crate::session::plan_cache::reuse::PlanCell;
 use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::{OutputColumn, PgType};
-use syntax::statement::{
-    CopyStatement, ExplainFormat, Insert, InsertSource, ParsedStatement, Statement, UnimplementedStatement,
-};
+use syntax::statement::{ExplainFormat, Insert, InsertSource, ParsedStatement, Statement, UnimplementedStatement};
 use syntax::visit::visit_expressions;
 
 /// The number of vnodes that a new dnode may host until it has joined and reported its own limit.
@@ -436,56 +433,6 @@ impl Session {
         let planned = self.plan_client_query(&query, &types).await?;
         let (schema, stream) = self.engine.planner.explain(&planned, values, options).await?;
         Ok(Rows { columns: explain_columns(options.format), schema, stream, tag: "EXPLAIN", binary: false })
-    }
-
-    async fn copy(&mut self, copy: CopyStatement) -> Result<Outcome> {
-        let CopyStatement { table, columns, query, is_from: from, format, encoding } = copy;
-        if !from {
-            let query = match (query, &table) {
-                (Some(query), _) => query,
-                (None, Some(table)) => self.table_query(table, columns.as_deref()).await?,
-                (None, None) => fail!(SyntaxError, "COPY needs a table or a query"),
-            };
-            let rows = self.run_client_query(&query, Vec::new(), &[]).await?;
-            return Ok(Outcome::CopyOut(rows, format, encoding));
-        }
-        let Some(table) = table else { fail!(SyntaxError, "COPY FROM needs a table") };
-        let found =
-            self.lock_by_name(&table, model::lock::LockMode::Intent, true, Need::Any(Privileges::INSERT)).await?;
-        let columns = columns.or_else(|| found.plain_table()?.copied_columns());
-        let super::resolve::TableOrView::Table(what) = found.object else {
-            return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
-        };
-        // COPY data is not subject to the dialect's rules for literals.
-        let resolved =
-            syntax::insert::ResolvedTable { rules: Default::default(), ..self.table_with_rules(&found.database, what) };
-        let staged = self.staging_buffer("COPY");
-        let copy = CopyIn::new(&table.name, &resolved, columns.as_deref(), format, self.literal_context(), staged)?;
-        let copy = copy.with_encoding(encoding);
-        Ok(Outcome::CopyIn(Box::new(copy)))
-    }
-
-    /// Finishes a COPY FROM: writes its rows (see [`super::dml::bulk_write`]) and returns the command tag.
-    ///
-    /// # Errors
-    ///
-    /// An invalid last line, or an error from the write.
-    pub async fn finish_copy(&mut self, copy: CopyIn) -> Result<String> {
-        let lacks = copy.needs_defaults();
-        let warning = copy.header_warning();
-        let mut whole = copy.finish().await?;
-        if let Some(warning) = warning {
-            self.warn("01000", &warning);
-        }
-        if lacks {
-            whole = self.fill_staged_defaults(whole, "COPY").await?;
-        }
-        let rows = whole.rows();
-        self.write_staged(whole, false).await?;
-        self.finish_statement().await?;
-        self.temporary.has_written = true;
-        self.after_commit().await?;
-        Ok(format!("COPY {rows}"))
     }
 
     async fn execute_named(&mut self, name: &str, arguments: Vec<ast::Expr>) -> Result<Outcome> {

@@ -124,6 +124,19 @@ pub fn find_privilege_warning(session: &Session) -> Option<&'static str> {
     session.notices.iter().map(|notice| notice.code).find(|code| matches!(*code, "01006" | "01007"))
 }
 
+/// Returns whether a table name can only refer to a child table, because the catalog has no such table or view.
+#[must_use]
+pub fn may_be_child_table(session: &Session, qualifier: &[String], name: &str) -> bool {
+    let (catalog, path) = (session.plane().catalog(), session.search_path());
+    let Ok((database, schema)) = path.split_qualifier(&catalog, &session.database, qualifier) else { return false };
+    catalog.database(database).is_some_and(|database| {
+        let find = |stored: &str| {
+            (database.relations.contains_key(stored) || database.views.contains_key(stored)).then_some(())
+        };
+        path.may_be_child(schema) && path.find(schema, name, find).is_none()
+    })
+}
+
 /// The objects that a statement names, and the rights that it changes.
 #[derive(Default)]
 pub struct StatementSummary {
@@ -265,6 +278,7 @@ impl ObjectNames {
             Statement::Modify(modification) => self.add_tables([&modification.table.name]),
             Statement::Merge(merge) => self.add_tables([&merge.table.name]),
             Statement::Lock(lock) => self.add_tables(&lock.tables),
+            Statement::Copy(copy) if copy.database.is_some() => self.add(&copy.database),
             Statement::Copy(copy) => self.add_tables(&copy.table),
             Statement::CreateTable(create) => self.add_tables([&create.table]),
             Statement::CreateTableAs(copy) => self.add_tables([&copy.create.table]),

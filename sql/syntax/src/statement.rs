@@ -6,6 +6,7 @@
 mod access;
 mod channel;
 mod compound;
+mod copy;
 mod database;
 mod dump;
 mod explain;
@@ -22,10 +23,10 @@ use model::schema::Column;
 use sqlparser::ast;
 
 use crate::kill::Target;
-use crate::pgvalue::CopyFormat;
 pub use access::{AccessStatement, GrantStatement, GrantTarget, ObjectClass, PrivilegeName, RoleName, SetOwner};
 pub use channel::ChannelCommand;
 pub use compound::{CommonTable, CompoundStatement, LockTables};
+pub use copy::{CopyInputOptions, CopyStatement, LogVerbosity};
 pub use database::DatabaseOption;
 pub use dump::DumpedTimeSeries;
 pub use explain::ExplainFormat;
@@ -630,21 +631,4 @@ pub enum UnimplementedStatement {
     Accept(&'static str),
     /// The statement is rejected with 0A000 and this message.
     Refuse(String),
-}
-
-/// A COPY statement.
-#[derive(Clone, Debug)]
-pub struct CopyStatement {
-    /// The table, or `None` for `COPY (query)`.
-    pub table: Option<TableName>,
-    /// Column list, if given.
-    pub columns: Option<Vec<ColumnName>>,
-    /// The query of `COPY (query) TO`.
-    pub query: Option<Box<ast::Query>>,
-    /// True for FROM STDIN, and false for TO STDOUT.
-    pub is_from: bool,
-    /// The data format and its options.
-    pub format: CopyFormat,
-    /// The character encoding of the data, if it is not the client's encoding.
-    pub encoding: Option<&'static str>,
 }

@@ -5,6 +5,7 @@ mod pattern;
 mod print;
 mod read;
 mod resolve;
+pub(crate) mod strict;
 mod strings;
 
 use std::sync::Arc;

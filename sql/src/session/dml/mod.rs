@@ -4,6 +4,7 @@ pub(super) mod bulk_write;
 pub(super) mod cascade;
 pub(super) mod coerce;
 pub(super) mod compound;
+mod copy;
 mod defaults;
 mod duplicates;
 pub(super) mod insert;

@@ -2,8 +2,10 @@
 //! so they accept and reject the same rows.
 //!
 //! A [`RowTarget`] describes what each value of a row is for. To add a row, call [`RowStage::begin_row`], then
-//! [`RowStage::put`] for each value, then [`RowStage::end_row`]. After a row is rejected, the stage must not be used
-//! again, and the statement fails.
+//! [`RowStage::put`] for each value, then [`RowStage::end_row`]. After a row is rejected, call
+//! [`RowStage::undo_row`] before using the stage again.
+
+mod current_row;
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -21,7 +23,8 @@ use crate::statement::{ColumnName, TableName};
 
 /// The maximum number of rows for which memory is allocated in advance.
 const RESERVED_ROWS_MAX: usize = 16_384;
-
+/// The approximate memory that a staged table uses besides its name, in bytes.
+const TABLE_BYTES: usize = 96;
 /// The maximum length of a table name in bytes, as in TDengine.
 const TABLE_NAME_BYTES_MAX: usize = 192;
 
@@ -207,7 +210,7 @@ impl StagedRows {
             // the entries is not.
             self.tables.reserve_exact(7 * self.tables.len() + 1);
         }
-        self.table_bytes += 96 + name.len();
+        self.table_bytes += TABLE_BYTES + name.len();
         self.tables.push(TableRef { name: name.into(), create: None });
         (self.tables.len() as u32 - 1, true)
     }

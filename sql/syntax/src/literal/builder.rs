@@ -349,6 +349,19 @@ impl ColumnBuilder {
         }
     }
 
+    /// Removes all but the first `rows` rows.
+    pub fn truncate(&mut self, rows: usize) {
+        if rows >= self.rows {
+            return;
+        }
+        each!(&mut self.store, v => v.truncate(rows), offsets, data => {
+            offsets.truncate(rows + 1);
+            data.truncate(offsets[rows] as usize);
+        });
+        self.valid.iter_mut().chain(&mut self.absent).for_each(|bits| bits.truncate(rows));
+        self.rows = rows;
+    }
+
     /// Removes all rows.
     pub fn clear(&mut self) {
         each!(&mut self.store, v => v.clear(), offsets, data => {

@@ -11,10 +11,15 @@ use syntax::pgvalue::calendar::MONTH_NAMES;
 /// Parses date and time fields from `text` according to a format such as `YYYY-MM-DD`. Stops when either of them ends.
 /// Fails with 22007 if the text does not match the format.
 pub(super) fn read_fields(text: &str, pattern: &[Element]) -> Result<ParsedFields> {
+    read_prefix(text, pattern).map(|(fields, ..)| fields)
+}
+
+/// Like [`read_fields`], but also returns the unread ends of the text and of the pattern.
+pub(super) fn read_prefix<'a>(text: &'a str, pattern: &'a [Element]) -> Result<(ParsedFields, &'a str, &'a [Element])> {
     let mut reader = FieldReader { text, rest: text, exact: false, surplus: 0, fields: ParsedFields::default() };
     for (at, element) in pattern.iter().enumerate() {
         if reader.rest.is_empty() {
-            break;
+            return Ok((reader.fields, "", &pattern[at..]));
         }
         reader.exact |= matches!(element, Element::Keyword(Keyword { name: "FX", .. }));
         if at == 0 {
@@ -27,7 +32,7 @@ pub(super) fn read_fields(text: &str, pattern: &[Element]) -> Result<ParsedField
             _ => reader.skip_chars(1),
         }
     }
-    Ok(reader.fields)
+    Ok((reader.fields, reader.rest, &[]))
 }
 
 /// Returns how many digits a format keyword stands for, such as 4 for `YYYY`, or `None` for a keyword such as `MONTH`

@@ -1,12 +1,14 @@
 //! Parses COPY statements, with both the current and the legacy syntax of their options.
 
+mod input;
+
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
 use super::query;
 use crate::parser::cursor::Cursor;
 use crate::pgvalue::{CopyFormat, ForceQuote};
-use crate::statement::{CopyStatement, Statement};
+use crate::statement::{CopyInputOptions, CopyStatement, Statement};
 
 /// The options of a COPY as written, before they are validated against the format.
 #[derive(Default)]
@@ -19,11 +21,17 @@ struct RawCopyOptions {
     escape: Option<(String, u32)>,
     force_quote: Option<ForceQuote>,
     encoding: Option<&'static str>,
+    input: CopyInputOptions,
+    /// The names of the parenthesized options, in lower case.
+    names: Vec<String>,
 }
 
 /// Parses a COPY statement.
 pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("COPY")?;
+    if cursor.is(0, "DATABASE") && cursor.is(2, "FROM") {
+        return copy_database(cursor);
+    }
     let mut options = RawCopyOptions::default();
     let (mut table, mut columns, mut query) = (None, None, None);
     if cursor.eat_token(&Token::LParen) {
@@ -60,9 +68,31 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is(0, "WHERE") {
         return Err(cursor.unsupported("COPY … WHERE"));
     }
-    let encoding = options.encoding;
-    let format = options.into_format(from)?;
-    Ok(Statement::Copy(Box::new(CopyStatement { table, columns, query, is_from: from, format, encoding })))
+    if options.format.as_deref() == Some("lines") {
+        return Err(error!(InvalidParameterValue, "COPY format \"lines\" is available only in COPY DATABASE … FROM"));
+    }
+    Ok(Statement::Copy(Box::new(CopyStatement { table, columns, query, ..options.into_statement(from)? })))
+}
+
+/// Parses the rest of `COPY DATABASE name FROM STDIN (FORMAT lines, …)`.
+fn copy_database(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    const OPTIONS: [&str; 6] = ["format", "encoding", "on_error", "reject_limit", "log_verbosity", "time_format"];
+    cursor.expect("DATABASE")?;
+    let database = Some(cursor.identifier()?);
+    cursor.expect("FROM")?;
+    cursor.expect("STDIN")?;
+    cursor.eat("WITH");
+    let mut options = RawCopyOptions::default();
+    if cursor.is_token(&Token::LParen) {
+        read_options(cursor, &mut options)?;
+    }
+    if options.format.as_deref() != Some("lines") {
+        return Err(error!(InvalidParameterValue, "COPY DATABASE requires the option (FORMAT lines)"));
+    }
+    if let Some(name) = options.names.iter().find(|name| !OPTIONS.contains(&name.as_str())) {
+        return Err(error!(SyntaxError, "cannot specify {} with FORMAT lines", name.to_uppercase()));
+    }
+    Ok(Statement::Copy(Box::new(CopyStatement { database, ..options.into_statement(true)? })))
 }
 
 fn read_options(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -> Result<()> {
@@ -88,10 +118,15 @@ fn parenthesized_option(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -
     let position = cursor.position();
     let name = cursor.identifier()?.to_ascii_lowercase();
     let place = cursor.position();
+    let is_repeated = options.names.contains(&name);
+    options.names.push(name.clone());
+    if input::read_option(cursor, &name, &mut options.input)? {
+        return reject_repeated(is_repeated, position);
+    }
     match name.as_str() {
         "format" => {
             let format = if cursor.is_string() { cursor.string()? } else { cursor.identifier()? };
-            if !matches!(format.to_ascii_lowercase().as_str(), "text" | "csv" | "binary") {
+            if !matches!(format.to_ascii_lowercase().as_str(), "text" | "csv" | "binary" | "lines") {
                 return Err(error!(InvalidParameterValue, "COPY format \"{format}\" not recognized").at(place));
             }
             reject_repeated(options.format.replace(format.to_ascii_lowercase()).is_some(), position)
@@ -114,7 +149,7 @@ fn parenthesized_option(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -
             });
             Ok(())
         }
-        "force_null" | "force_not_null" | "on_error" | "log_verbosity" | "default" | "reject_limit" => {
+        "force_null" | "force_not_null" | "default" => {
             Err(error!(FeatureNotSupported, "COPY option \"{name}\" is not supported").at(position))
         }
         _ => Err(error!(SyntaxError, "option \"{name}\" not recognized").at(position)),
@@ -198,6 +233,14 @@ fn flag(cursor: &mut Cursor<'_>, name: &str) -> Result<bool> {
 }
 
 impl RawCopyOptions {
+    /// Validates the options, and returns a statement that has no table, query or database yet.
+    fn into_statement(mut self, is_from: bool) -> Result<CopyStatement> {
+        let (encoding, input) = (self.encoding, std::mem::take(&mut self.input));
+        let format = self.into_format(is_from)?;
+        input::check_options(&input, is_from, format == CopyFormat::Binary)?;
+        Ok(CopyStatement { table: None, columns: None, query: None, is_from, format, encoding, database: None, input })
+    }
+
     /// Validates the options as PostgreSQL does, fills in the defaults, and returns the format.
     fn into_format(self, from: bool) -> Result<CopyFormat> {
         let format = self.format.as_deref().unwrap_or("text");

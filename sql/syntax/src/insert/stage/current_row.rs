@@ -1,0 +1,43 @@
+//! Inspects or discards the row that has been started but not ended.
+
+use model::Value;
+use model::schema::Column;
+
+use super::{RowStage, RowTable, RowTarget, TableNameIndex};
+
+impl RowStage {
+    /// Returns the tags that the current row has specified, with their values.
+    pub fn current_tags(&self, target: &RowTarget) -> impl Iterator<Item = (&Column, Value)> {
+        let rows = &self.relations[target.relation];
+        let given = rows.relation.tags.iter().zip(&rows.tags).filter(|(_, builder)| !builder.is_empty());
+        given.map(|(tag, builder)| (tag, builder.value(0)))
+    }
+
+    /// Discards the current row, and its child table if no other row has named it. Must not be called after
+    /// [`Self::end_row`] has accepted the row.
+    pub fn undo_row(&mut self, target: &RowTarget) {
+        let rows = &mut self.relations[target.relation];
+        rows.keys.truncate(rows.rows);
+        rows.columns.iter_mut().flatten().for_each(|column| column.truncate(rows.rows));
+        if let RowTable::New(_) = std::mem::replace(&mut rows.name, RowTable::Missing)
+            && let Some(table) = rows.tables.pop()
+        {
+            rows.table_bytes -= super::TABLE_BYTES + table.name.len();
+            rows.by_name.pop();
+        }
+    }
+}
+
+impl TableNameIndex {
+    /// Removes the newest table. Its slot can simply be emptied, because no other table was inserted past it.
+    fn pop(&mut self) {
+        let entry = self.hashes.len() as u32;
+        let Some(hash) = self.hashes.pop() else { return };
+        let mask = self.slots.len() - 1;
+        let mut at = hash as usize & mask;
+        while self.slots[at] != entry {
+            at = (at + 1) & mask;
+        }
+        self.slots[at] = 0;
+    }
+}
