@@ -5,6 +5,7 @@
 mod config;
 pub(crate) mod passfile;
 pub(crate) mod probe;
+pub(crate) mod transfer;
 
 use std::collections::HashMap;
 use std::error::Error as _;

@@ -13,7 +13,9 @@ mod cert;
 mod cli;
 mod client;
 mod config;
+mod export;
 mod http;
+mod import;
 mod inspect;
 mod logging;
 mod manual;
@@ -24,6 +26,7 @@ mod proxy;
 #[cfg(test)]
 mod reference;
 mod size;
+mod statistics;
 mod stdio;
 mod wire;
 
@@ -54,6 +57,8 @@ fn main() -> ExitCode {
         Command::Backup(what) => backup::run(what.execute()),
         Command::Standby(what) => backup::run(what.execute()),
         Command::Replica(what) => backup::run(what.execute()),
+        Command::Import(what) => backup::run(what.execute()),
+        Command::Export(what) => backup::run(what.execute()),
         Command::Proxy(options) => run_proxy(options),
         Command::Config(options) => {
             load_config(options).map_or_else(|code| code, |config| stdio::print_output(&config.to_toml()))

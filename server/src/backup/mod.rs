@@ -148,8 +148,8 @@ pub(crate) enum StandbySubcommand {
 
 /// The result of a command: the lines to print, and whether it found damaged or differing data.
 pub(crate) struct CommandOutput {
-    lines: Vec<String>,
-    damaged: bool,
+    pub(crate) lines: Vec<String>,
+    pub(crate) damaged: bool,
 }
 
 impl BackupSubcommand {
@@ -176,7 +176,7 @@ impl StandbySubcommand {
     }
 }
 
-fn quote_name(text: &str) -> String {
+pub(crate) fn quote_name(text: &str) -> String {
     format!("\"{}\"", text.replace('"', "\"\""))
 }
 
@@ -228,7 +228,7 @@ impl RestoreArgs {
 }
 
 /// Creates a progress bar that is shown on stderr, if that is a terminal, until it is dropped.
-fn progress_bar() -> ProgressBar {
+pub(crate) fn progress_bar() -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {percent:>3} % {bytes} of {total_bytes} {wide_msg}");
     ProgressBar::no_length()
         .with_style(style.expect("the progress bar template is valid"))

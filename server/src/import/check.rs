@@ -1,0 +1,157 @@
+//! Plans the import of CSV files and checks all their rows, before anything is written.
+
+use model::{Error, Result};
+
+use super::convert::{RowConverter, prefix_error};
+use super::duplicates::DuplicateFinder;
+use super::layout::{Layout, SAMPLE_BYTES};
+use super::options::{ImportOptions, Question};
+use super::plan::ImportPlan;
+use super::profile::Profile;
+use super::source::InputFile;
+use super::table::Destination;
+
+/// The number of row keys that are compared at a time, which take 256 MiB.
+const KEYS_MAX: usize = 16 << 20;
+/// The number of rows, and of invalid lines, that are shown.
+const EXAMPLES_MAX: usize = 10;
+/// The position of a row has its line in this many low bits, and the index of its file above them.
+const LINE_BITS: u32 = 40;
+
+/// The findings in all files of an import.
+#[derive(Default)]
+pub(super) struct CheckReport {
+    /// The plan for each file.
+    pub(super) plans: Vec<ImportPlan>,
+    /// An ambiguity that stopped the check.
+    pub(super) question: Option<Question>,
+    /// The question about rows that replace each other, if there are any.
+    pub(super) duplicates: Option<Question>,
+    pub(super) replaced: u64,
+    pub(super) rows: u64,
+    pub(super) preview: Vec<Vec<String>>,
+    pub(super) invalid_lines: u64,
+    /// The first invalid lines.
+    pub(super) errors: Vec<Error>,
+    /// Whether a file is longer than its sample.
+    is_sampled: bool,
+    has_rounded_times: bool,
+}
+
+/// The part of a file that decides its types and notations.
+#[derive(Clone, Copy, PartialEq)]
+enum Evidence {
+    Sample,
+    WholeFile,
+}
+
+/// Checks `files`. If their samples leave a question open or do not fit the later rows, all rows decide.
+pub(super) fn check_files(files: &[InputFile], table: &Destination, options: &ImportOptions) -> Result<CheckReport> {
+    let report = CheckReport::build(files, table, options, Evidence::Sample)?;
+    let may_need_tags = table.columns.is_empty() && report.replaced > 0;
+    let may_need_precision = table.limits.is_none() && report.has_rounded_times;
+    if report.is_sampled
+        && (report.question.is_some() || report.invalid_lines > 0 || may_need_tags || may_need_precision)
+    {
+        return CheckReport::build(files, table, options, Evidence::WholeFile);
+    }
+    Ok(report)
+}
+
+impl CheckReport {
+    fn build(files: &[InputFile], table: &Destination, options: &ImportOptions, evidence: Evidence) -> Result<Self> {
+        let (mut report, mut finder) = (Self::default(), DuplicateFinder::new(KEYS_MAX));
+        for file in files {
+            report.plan_file(file, table, options, evidence).map_err(|error| prefix_error(&file.name, &error))?;
+            if let Some(question) = &mut report.question {
+                question.message = format!("{}: {}", file.name, question.message);
+                return Ok(report);
+            }
+        }
+        for (index, file) in files.iter().enumerate() {
+            report.check_rows(index, file, &mut finder).map_err(|error| prefix_error(&file.name, &error))?;
+        }
+        while finder.finish_pass() {
+            finder.begin_pass();
+            for (index, (file, plan)) in files.iter().zip(&report.plans).enumerate() {
+                let mut converter = RowConverter::new(plan)?;
+                file.visit_records("comparing the rows of", &plan.layout, |record| {
+                    if let Ok(true) = converter.convert(record) {
+                        converter.add_key(&mut finder, row_position(index, record.line));
+                    }
+                    Ok(())
+                })?;
+            }
+        }
+        report.replaced = finder.replaced;
+        report.duplicates = finder.ask(table.columns.is_empty(), |position| match files {
+            [_] => format!("line {position}"),
+            _ => format!("line {} of {}", position % (1 << LINE_BITS), files[(position >> LINE_BITS) as usize].name),
+        });
+        Ok(report)
+    }
+
+    fn plan_file(
+        &mut self,
+        file: &InputFile,
+        table: &Destination,
+        options: &ImportOptions,
+        evidence: Evidence,
+    ) -> Result<()> {
+        let sample = file.read_sample()?;
+        let layout = Layout::detect(&sample, options)?;
+        self.question = layout.ask_encoding(&sample, options);
+        if self.question.is_some() {
+            return Ok(());
+        }
+        self.is_sampled |= sample.len() == SAMPLE_BYTES;
+        let mut profile = Profile::from_sample(&sample, layout.clone(), options)?;
+        let lacks_types = table.columns.is_empty() && profile.columns.iter().any(|column| column.values == 0);
+        if evidence == Evidence::WholeFile || lacks_types {
+            profile = Profile::new(layout.clone(), options)?;
+            file.visit_records("examining", &layout, |record| {
+                profile.add_record(record);
+                Ok(())
+            })?;
+        }
+        // The first file defines a new table.
+        let mut plan = ImportPlan::new(&profile, self.plans.first().map_or(table, |first| &first.table))?;
+        self.question = plan.questions.drain(..).next();
+        self.plans.push(plan);
+        Ok(())
+    }
+
+    fn check_rows(&mut self, index: usize, file: &InputFile, finder: &mut DuplicateFinder) -> Result<()> {
+        let plan = &self.plans[index];
+        let mut converter = RowConverter::new(plan)?;
+        file.visit_records("checking", &plan.layout, |record| {
+            match converter.convert(record) {
+                Ok(false) => {}
+                Ok(true) => {
+                    self.rows += 1;
+                    converter.add_key(finder, row_position(index, record.line));
+                    if index == 0 && self.preview.len() < EXAMPLES_MAX {
+                        self.preview.push(
+                            converter.values().map(|value| syntax::parser::excerpt(value.unwrap_or("NULL"))).collect(),
+                        );
+                    }
+                }
+                Err(error) => {
+                    self.invalid_lines += 1;
+                    if self.errors.len() < EXAMPLES_MAX {
+                        self.errors.push(prefix_error(&format!("{}: line {}", file.name, record.line), &error));
+                    }
+                }
+            }
+            Ok(())
+        })?;
+        self.has_rounded_times |= converter.rounded_times > 0;
+        let warnings = converter.list_warnings();
+        self.plans[index].warnings.extend(warnings);
+        Ok(())
+    }
+}
+
+fn row_position(file_index: usize, line: u64) -> u64 {
+    (file_index as u64) << LINE_BITS | line
+}

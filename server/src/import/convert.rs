@@ -1,0 +1,279 @@
+//! Converts the records of a file to rows in COPY's text format.
+//!
+//! Each value is validated with the code that the server uses, so that invalid lines are known before anything is sent.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use chrono::MappedLocalTime;
+use model::{DataType, Error, Result, error, fail};
+use sql::copy::write_iso_time;
+use syntax::literal::{ColumnBuilder, Literal, LiteralContext};
+use syntax::parser::excerpt;
+use syntax::pgvalue::DateTimeFields;
+
+use super::duplicates::{DuplicateFinder, RowKey};
+use super::format_count;
+use super::numbers::{is_any_of, is_missing, normalize_number, strip_zero_fraction};
+use super::options::DecimalMark;
+use super::plan::{ImportPlan, Notation};
+use super::records::Record;
+use super::table::{ColumnRole, DAY_MINUTES};
+use super::times::{TimeNotation, nanos_of_day, read_time_of_day};
+
+/// Converts one record at a time, and holds the result until the next one.
+pub(crate) struct RowConverter<'a> {
+    plan: &'a ImportPlan,
+    context: LiteralContext,
+    /// The role of the columns that identify a child table.
+    series_role: ColumnRole,
+    /// The number of fields that a record must have.
+    width_min: usize,
+    cells: Vec<Cell>,
+    /// The number of times that have more digits than their column.
+    pub(super) rounded_times: u64,
+    /// The number of local times that daylight saving time skips or repeats.
+    unclear_times: u64,
+    /// The line of the latest row, if it looks like the totals below a spreadsheet.
+    totals_line: Option<u64>,
+}
+
+/// The current value of one column.
+struct Cell {
+    text: String,
+    is_null: bool,
+    validator: ColumnBuilder,
+}
+
+impl<'a> RowConverter<'a> {
+    pub(crate) fn new(plan: &'a ImportPlan) -> Result<Self> {
+        let now_nanos = chrono::Utc::now().timestamp_micros() * 1000;
+        let validators =
+            plan.mapping.iter().map(|(_, column)| ColumnBuilder::new(column.data_type, plan.limits.precision));
+        Ok(Self {
+            plan,
+            context: LiteralContext::new(plan.options.parse_timezone()?, now_nanos),
+            series_role: if plan.has_role(ColumnRole::Tbname) { ColumnRole::Tbname } else { ColumnRole::Tag },
+            width_min: (0..plan.layout.names.len())
+                .rfind(|index| !plan.padding.contains(index))
+                .map_or(0, |last| last + 1),
+            cells: validators.map(|validator| Cell { text: String::new(), is_null: true, validator }).collect(),
+            rounded_times: 0,
+            unclear_times: 0,
+            totals_line: None,
+        })
+    }
+
+    /// Converts a record. Returns false if it is blank, and an error with the reason if it is invalid.
+    pub(crate) fn convert(&mut self, record: &Record) -> Result<bool> {
+        let plan = self.plan;
+        if let Some(fault) = record.fault {
+            fail!(BadCopyFileFormat, "{fault}");
+        }
+        if !plan.options.exact && record.is_blank() {
+            return Ok(false);
+        }
+        let mut unused = plan.padding.iter().copied().chain(plan.layout.names.len()..record.width());
+        if record.width() < self.width_min || unused.any(|index| !record.field(index).trim().is_empty()) {
+            let (expected, text) = (plan.layout.names.len() - plan.padding.len(), String::from_utf8_lossy(&record.raw));
+            fail!(
+                BadCopyFileFormat,
+                "expected {}, but found {}: {:?}",
+                format_count(expected as u64, "field"),
+                record.width(),
+                excerpt(text.trim_end())
+            );
+        }
+        for (at, (_, column)) in plan.mapping.iter().enumerate() {
+            self.convert_field(at, record)
+                .map_err(|cause| prefix_error(&format!("column \"{}\"", column.name), &cause))?;
+        }
+        let is_totals =
+            !plan.options.exact && is_any_of(record.field(0).trim(), &["total", "totals", "grand total", "sum"]);
+        self.totals_line = is_totals.then_some(record.line);
+        Ok(true)
+    }
+
+    fn convert_field(&mut self, at: usize, record: &Record) -> Result<()> {
+        let plan = self.plan;
+        let (source, column) = &plan.mapping[at];
+        let value = self.read_field(record, source.index, column.data_type);
+        let cell = &mut self.cells[at];
+        cell.text.clear();
+        cell.is_null = value.is_none();
+        let Some(value) = value else {
+            return if column.nullable { Ok(()) } else { Err(error!(NotNullViolation, "the value is missing")) };
+        };
+        match &plan.notations[at] {
+            Notation::Standard => cell.text.push_str(value),
+            Notation::Number(mark) => {
+                let number = read_number(value, *mark, plan.layout.delimiter)?;
+                cell.text.push_str(if column.data_type.is_integer() { strip_zero_fraction(&number) } else { &number });
+            }
+            Notation::Time(notation) => {
+                let time = read_time(notation, value, source.time_of_day.map(|index| record.field(index).trim()))?;
+                self.write_time(at, &time)?;
+            }
+        }
+        let cell = &mut self.cells[at];
+        cell.validator.clear();
+        cell.validator.append(Literal::Text(&cell.text), &self.context)?;
+        if plan.options.exact && column.data_type.is_timestamp() {
+            self.count_rounding(column.data_type, TimeNotation::ISO.read(value).map_or(0, |time| time.nanos));
+        }
+        if column.role == ColumnRole::Key { self.check_retention(at) } else { Ok(()) }
+    }
+
+    /// Returns the value of a field, or `None` for NULL. Quotes protect spaces and words such as NULL in text.
+    fn read_field<'r>(&self, record: &'r Record, index: usize, data_type: DataType) -> Option<&'r str> {
+        let (text, is_quoted) = (record.field(index), record.is_quoted(index));
+        let is_text = data_type.is_text() && data_type != DataType::Uuid;
+        if self.plan.options.exact || (is_quoted && is_text) {
+            return Some(text).filter(|text| !text.is_empty() || (is_quoted && !self.plan.layout.quotes_everything));
+        }
+        Some(text.trim()).filter(|text| if is_text { !matches!(*text, "" | "NULL" | "\\N") } else { !is_missing(text) })
+    }
+
+    fn write_time(&mut self, at: usize, time: &DateTimeFields) -> Result<()> {
+        let (zone, data_type, out) =
+            (self.context.timezone, self.plan.mapping[at].1.data_type, &mut self.cells[at].text);
+        match data_type {
+            DataType::Date if nanos_of_day(time) != 0 => {
+                fail!(InvalidDatetimeFormat, "a DATE cannot store a time of day")
+            }
+            DataType::Date => {
+                write_iso_time(out, time.local_seconds(), 0);
+                out.truncate(out.len() - " 00:00:00".len());
+            }
+            DataType::LocalTimestamp(_) => {
+                let instant = time.zone.map(|own| time.epoch_seconds(own));
+                let local =
+                    instant.map_or(time.local_seconds(), |instant| instant + i64::from(zone.offset_at(instant)));
+                write_iso_time(out, local, time.nanos);
+            }
+            _ => {
+                let offsets = time.zone.unwrap_or(zone).local_offsets(time.local_seconds());
+                self.unclear_times += u64::from(!matches!(offsets, MappedLocalTime::Single(_)));
+                write_iso_time(out, time.epoch_seconds(zone), time.nanos);
+                out.push('Z');
+            }
+        }
+        self.count_rounding(data_type, time.nanos);
+        Ok(())
+    }
+
+    fn count_rounding(&mut self, data_type: DataType, nanos: i64) {
+        self.rounded_times += u64::from(nanos % data_type.precision(self.plan.limits.precision).nanos_per_tick() != 0);
+    }
+
+    fn check_retention(&self, at: usize) -> Result<()> {
+        let (limits, cell) = (self.plan.limits, &self.cells[at]);
+        let oldest_ms = self.context.now_nanos / 1_000_000 - limits.keep_minutes * 60_000;
+        if cell.validator.integer(0).is_some_and(|ticks| limits.precision.ticks_to_ms(ticks) < oldest_ms) {
+            let days = limits.keep_minutes / DAY_MINUTES;
+            let error =
+                error!(DatetimeFieldOverflow, "{} is older than the retention period (KEEP) of {days} days", cell.text);
+            return Err(error.with_hint("Extend the period with ALTER DATABASE … KEEP or ALTER STABLE … KEEP."));
+        }
+        Ok(())
+    }
+
+    /// Returns the values of the current row.
+    pub(crate) fn values(&self) -> impl Iterator<Item = Option<&str>> {
+        self.cells.iter().map(|cell| (!cell.is_null).then_some(cell.text.as_str()))
+    }
+
+    /// Adds the key of the current row to `finder`, if the table is a time series.
+    pub(crate) fn add_key(&self, finder: &mut DuplicateFinder, position: u64) {
+        let (mut series, mut ticks) = (DefaultHasher::new(), None);
+        for ((_, column), cell) in self.plan.mapping.iter().zip(&self.cells) {
+            if column.role == ColumnRole::Key {
+                ticks = cell.validator.integer(0);
+            } else if column.role == self.series_role && !cell.text.is_empty() {
+                column.name.hash(&mut series);
+                match column.data_type.is_text() {
+                    true => cell.text.hash(&mut series),
+                    // `1` and `01` are the same tag value.
+                    false => format!("{:?}", cell.validator.value(0)).hash(&mut series),
+                }
+            }
+        }
+        if let Some(ticks) = ticks {
+            finder.add(RowKey { series: series.finish(), ticks }, position);
+        }
+    }
+
+    /// Appends the current row to the data of a COPY.
+    pub(crate) fn write_row(&self, out: &mut Vec<u8>) {
+        for value in self.values() {
+            let Some(text) = value else {
+                out.extend_from_slice(b"\\N\t");
+                continue;
+            };
+            for byte in text.bytes() {
+                match byte {
+                    b'\\' | b'\t' | b'\n' | b'\r' => out.extend(byte.escape_ascii()),
+                    _ => out.push(byte),
+                }
+            }
+            out.push(b'\t');
+        }
+        out.pop();
+        out.push(b'\n');
+    }
+
+    /// Returns the warnings about the rows converted so far.
+    pub(crate) fn list_warnings(&self) -> Vec<String> {
+        let counted = [
+            (self.rounded_times, "rounded to the precision of the database or column"),
+            (self.unclear_times, "in an hour that daylight saving time skips or repeats, and read as standard time"),
+        ];
+        let occurring = counted.into_iter().filter(|(count, _)| *count > 0);
+        occurring
+            .map(|(count, effect)| {
+                format!("{count} {} {effect}", if count == 1 { "timestamp is" } else { "timestamps are" })
+            })
+            .chain(self.totals_line.map(|line| format!("line {line} looks like a row of totals, but is imported")))
+            .collect()
+    }
+}
+
+fn read_number(text: &str, mark: Option<DecimalMark>, delimiter: u8) -> Result<std::borrow::Cow<'_, str>> {
+    let is_plain = !text.contains(',') && (delimiter == b',' || !text.contains('.'));
+    let number = match mark.or(is_plain.then_some(DecimalMark::Point)) {
+        Some(mark) => normalize_number(text, mark),
+        None => match DecimalMark::BOTH.map(|mark| normalize_number(text, mark)) {
+            [Some(_), Some(_)] => {
+                fail!(InvalidTextRepresentation, "the number \"{text}\" is ambiguous; specify the decimal mark")
+            }
+            [with_point, with_comma] => with_point.or(with_comma),
+        },
+    };
+    number.ok_or_else(|| {
+        let mark = mark
+            .filter(|_| text.contains(['.', ',']))
+            .map(|mark| format!(" with the decimal mark '{}'", mark.symbol()));
+        error!(InvalidTextRepresentation, "{:?} is not a number{}", excerpt(text), mark.unwrap_or_default())
+    })
+}
+
+fn read_time(notation: &TimeNotation, text: &str, time_of_day: Option<&str>) -> Result<DateTimeFields> {
+    let Some(date) = notation.read(text) else {
+        fail!(InvalidDatetimeFormat, "{:?} is not a valid date (expected {})", excerpt(text), notation.label);
+    };
+    let Some(time_of_day) = time_of_day else { return Ok(date) };
+    match read_time_of_day(time_of_day).filter(|_| nanos_of_day(&date) == 0) {
+        Some(time) => Ok(DateTimeFields { days: date.days, ..time }),
+        None => Err(error!(
+            InvalidDatetimeFormat,
+            "{text:?} and {:?} are not a date and a time of day",
+            excerpt(time_of_day)
+        )),
+    }
+}
+
+/// Puts the place of an error, such as a file or a column, in front of its message.
+pub(super) fn prefix_error(place: &str, cause: &Error) -> Error {
+    let error =
+        cause.fields().detail.iter().fold(Error::new(cause.state(), format!("{place}: {cause}")), Error::with_detail);
+    cause.fields().hint.iter().fold(error, Error::with_hint)
+}

@@ -1,0 +1,135 @@
+//! Counts the rows that would replace each other in a time series, in bounded memory.
+//!
+//! Rows that come in time order within each series, rising or falling, are proven unique in one pass. Otherwise the
+//! hashes of the keys are sorted. If they do not fit in memory, each further pass over the input takes a share of them.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+
+use super::format_count;
+use super::options::{AskedOption, Choice, Question};
+
+/// The key of a row in a time series.
+#[derive(Clone, Copy, Hash)]
+pub(crate) struct RowKey {
+    /// The hash of the tags or the name of the child table.
+    pub(super) series: u64,
+    pub(super) ticks: i64,
+}
+
+/// Finds rows with equal keys, in one or more passes over all rows.
+#[derive(Default)]
+pub(crate) struct DuplicateFinder {
+    capacity: usize,
+    state: RandomState,
+    /// The earliest and latest time of each series, or `None` once the order proves nothing.
+    ranges: Option<HashMap<u64, (i64, i64)>>,
+    /// The hash and the position of each row.
+    entries: Vec<(u64, u64)>,
+    rows: u64,
+    /// The index of the current share and the number of shares, or `None` in the first pass.
+    share: Option<(u64, u64)>,
+    /// The number of rows that replace an earlier one.
+    pub(crate) replaced: u64,
+    /// The positions of the first such row and of the row that it replaces.
+    example: Option<(u64, u64)>,
+}
+
+impl DuplicateFinder {
+    /// Creates a finder that holds about `capacity` rows of 16 bytes at a time.
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity, ranges: Some(HashMap::new()), ..Self::default() }
+    }
+
+    /// Adds a row. Positions must increase.
+    pub(crate) fn add(&mut self, key: RowKey, position: u64) {
+        let hash = self.state.hash_one(key);
+        self.rows += 1;
+        if self.share.map_or(self.entries.len() < self.capacity, |(share, shares)| hash % shares == share) {
+            self.entries.push((hash, position));
+            // A key that repeats very often makes its share larger than the others.
+            if self.entries.len().is_multiple_of(2 * self.capacity) {
+                self.remove_repeats();
+            }
+        }
+        if let Some(ranges) = &mut self.ranges {
+            let (earliest, latest) = ranges.entry(key.series).or_insert((i64::MAX, i64::MIN));
+            let is_inside = (*earliest..=*latest).contains(&key.ticks);
+            (*earliest, *latest) = (key.ticks.min(*earliest), key.ticks.max(*latest));
+            self.ranges.take_if(|ranges| is_inside || ranges.len() > self.capacity / 8);
+        }
+    }
+
+    fn remove_repeats(&mut self) {
+        self.entries.sort_unstable();
+        self.entries.dedup_by(|later, earlier| {
+            if later.0 == earlier.0 {
+                self.replaced += 1;
+                self.example = self.example.into_iter().chain([(later.1, earlier.1)]).min();
+            }
+            later.0 == earlier.0
+        });
+    }
+
+    /// Ends a pass, and returns whether the count is still incomplete.
+    pub(crate) fn finish_pass(&mut self) -> bool {
+        if self.ranges.is_some() {
+            return false;
+        }
+        self.remove_repeats();
+        self.entries.clear();
+        self.share.map_or(self.rows > self.capacity as u64, |(share, shares)| share + 1 < shares)
+    }
+
+    /// Starts a pass after the first.
+    pub(super) fn begin_pass(&mut self) {
+        self.share = Some(match self.share {
+            Some((share, shares)) => (share + 1, shares),
+            None => {
+                self.replaced = 0;
+                (0, self.rows.div_ceil(self.capacity as u64))
+            }
+        });
+    }
+
+    /// Returns a question if rows replace each other. `describe` names the line at a position.
+    pub(crate) fn ask(&self, is_new_table: bool, describe: impl Fn(u64) -> String) -> Option<Question> {
+        let (later, earlier) = self.example?;
+        let (rows, later, earlier) = (format_count(self.replaced, "row"), describe(later), describe(earlier));
+        let mut message =
+            format!("{rows} would be replaced by later ones: {later} has the same time and tags as {earlier}");
+        let mut choices = vec![Choice { value: "replace", label: "keep only the last row for each time".to_owned() }];
+        if is_new_table {
+            message.push_str("; if a column tells them apart, make it one of the tags");
+            choices.push(Choice { value: "keep", label: "keep all rows, in a plain table".to_owned() });
+        }
+        Some(Question { option: AskedOption::Duplicates, message, choices })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of replaced rows and of passes.
+    fn count(ticks_at: impl Fn(i64) -> i64) -> (u64, u32) {
+        let (mut finder, mut passes) = (DuplicateFinder::new(100), 1);
+        loop {
+            (0..1000).for_each(|row| finder.add(RowKey { series: row % 2, ticks: ticks_at(row as i64 / 2) }, row));
+            if !finder.finish_pass() {
+                return (finder.replaced, passes);
+            }
+            finder.begin_pass();
+            passes += 1;
+        }
+    }
+
+    #[test]
+    fn input_larger_than_memory_is_counted_exactly() {
+        assert_eq!(count(|row| row), (0, 1));
+        assert_eq!(count(|row| -row), (0, 1));
+        assert_eq!(count(|row| row * 7 % 500), (0, 11));
+        assert_eq!(count(|row| row % 499), (2, 11));
+        assert_eq!(count(|_| 5), (998, 11));
+    }
+}

@@ -1,0 +1,143 @@
+//! The options that override detection, and the questions that ask for one.
+
+use clap::{Args, ValueEnum};
+use model::Result;
+use serde::{Deserialize, Serialize};
+use syntax::pgvalue::TimeZone;
+
+/// The options for reading a CSV file. Those that are not given are detected.
+#[derive(Args, Clone, Debug, Default, Deserialize, PartialEq)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ImportOptions {
+    /// The time zone of times that have no offset, such as Europe/Berlin. Defaults to UTC.
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    pub(crate) timezone: Option<String>,
+    /// The notation of dates: dmy, mdy, ymd, compact, spreadsheet, iso, "epoch s" (or ms, us, ns), or a pattern such as
+    /// "DD.MM.YYYY HH24:MI".
+    #[arg(long, value_name = "FORMAT")]
+    pub(crate) time_format: Option<String>,
+    /// The column of the file that holds the timestamp key. Defaults to the first column with times.
+    #[arg(long, value_name = "COLUMN")]
+    pub(crate) time_column: Option<String>,
+    /// The decimal mark.
+    #[arg(long, value_name = "MARK")]
+    pub(crate) decimal: Option<DecimalMark>,
+    /// The character between fields, or "tab".
+    #[arg(long, value_name = "CHARACTER")]
+    pub(crate) delimiter: Option<String>,
+    /// The encoding of a file without a byte order mark, such as windows-1251 or shift_jis.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) encoding: Option<String>,
+    /// The number of lines before the header, or before the first row if there is no header.
+    #[arg(long, value_name = "LINES")]
+    pub(crate) skip: Option<u64>,
+    /// Whether the file has a line with column names.
+    #[arg(long, value_name = "BOOLEAN")]
+    pub(crate) header: Option<bool>,
+    /// The columns that become the tags of a new table, or "" for none.
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
+    pub(crate) tags: Option<Vec<String>>,
+    /// The columns of a new table that stay text, whatever their values look like.
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
+    pub(crate) text: Vec<String>,
+    /// The treatment of rows that have the same time and tags.
+    #[arg(long, value_name = "ACTION")]
+    pub(crate) duplicates: Option<DuplicatePolicy>,
+    /// The treatment of columns that the table does not have.
+    #[arg(long, value_name = "ACTION")]
+    pub(crate) unknown_columns: Option<UnknownColumns>,
+    /// Skip up to this many invalid lines.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) max_errors: u64,
+    /// Read CSV as `marigraph export` writes it: detect nothing, and keep spaces and empty rows.
+    #[arg(long, conflicts_with_all = ["time_format", "decimal", "delimiter", "encoding", "skip", "header"])]
+    pub(crate) exact: bool,
+}
+
+/// The character before the fraction of a number.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, ValueEnum)]
+pub(crate) enum DecimalMark {
+    #[serde(rename = ".")]
+    #[value(name = ".")]
+    Point,
+    #[serde(rename = ",")]
+    #[value(name = ",")]
+    Comma,
+}
+
+/// The treatment of rows that would replace each other in a time series.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DuplicatePolicy {
+    /// Keep the last of them.
+    Replace,
+    /// Keep all of them, in a plain table.
+    Keep,
+}
+
+/// The treatment of a file's columns that the table lacks.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum UnknownColumns {
+    /// Leave them out.
+    Skip,
+}
+
+/// An ambiguity that the user must settle by setting an option.
+#[derive(Debug, Serialize)]
+pub(crate) struct Question {
+    pub(super) option: AskedOption,
+    pub(crate) message: String,
+    pub(super) choices: Vec<Choice>,
+}
+
+/// The options that a [`Question`] can ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum AskedOption {
+    Decimal,
+    Duplicates,
+    Encoding,
+    TimeFormat,
+    UnknownColumns,
+}
+
+/// A possible answer: the value of the option, and its effect.
+#[derive(Debug, Serialize)]
+pub(super) struct Choice {
+    pub(super) value: &'static str,
+    pub(super) label: String,
+}
+
+impl AskedOption {
+    pub(super) fn flag(self) -> &'static str {
+        match self {
+            Self::Decimal => "--decimal",
+            Self::Duplicates => "--duplicates",
+            Self::Encoding => "--encoding",
+            Self::TimeFormat => "--time-format",
+            Self::UnknownColumns => "--unknown-columns",
+        }
+    }
+}
+
+impl ImportOptions {
+    /// Returns the time zone of times without an offset. An offset counts eastwards, as in ISO 8601.
+    pub(crate) fn parse_timezone(&self) -> Result<TimeZone> {
+        match self.timezone.as_deref() {
+            None => Ok(TimeZone::UTC),
+            Some(name) => TimeZone::from_name(name).map_or_else(|| TimeZone::parse_timestamp_zone(name), Ok),
+        }
+    }
+
+    /// Sets the option that a question asked for.
+    pub(super) fn apply_answer(&mut self, option: AskedOption, value: &str) {
+        match option {
+            AskedOption::Decimal => self.decimal = DecimalMark::from_str(value, false).ok(),
+            AskedOption::Duplicates => self.duplicates = DuplicatePolicy::from_str(value, false).ok(),
+            AskedOption::Encoding => self.encoding = Some(value.to_owned()),
+            AskedOption::TimeFormat => self.time_format = Some(value.to_owned()),
+            AskedOption::UnknownColumns => self.unknown_columns = Some(UnknownColumns::Skip),
+        }
+    }
+}

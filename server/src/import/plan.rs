@@ -1,0 +1,195 @@
+//! The result of detection: the statements to run, and the way to read each field.
+
+use model::{DataType, Result, fail};
+use serde::{Deserialize, Serialize};
+use sql::catalogs::names::quote_ident;
+
+use super::layout::Layout;
+use super::matching::match_columns;
+use super::numbers::normalize_number;
+use super::options::{AskedOption, Choice, DecimalMark, ImportOptions, Question};
+use super::profile::Profile;
+use super::proposal::{format_create_database, format_create_table, is_padding, propose_columns, propose_limits};
+use super::table::{ColumnRole, Destination, TableColumn, TimeLimits};
+use super::times::TimeNotation;
+
+/// The position of a value in a record.
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(crate) struct FieldSource {
+    pub(super) index: usize,
+    /// The field with the time of day, if the field at `index` has only the date.
+    pub(super) time_of_day: Option<usize>,
+}
+
+/// The columns to fill, each with its source in the file.
+pub(crate) type ColumnMapping = Vec<(FieldSource, TableColumn)>;
+
+/// The notation of a column's values in the file.
+pub(super) enum Notation {
+    /// The notation of SQL.
+    Standard,
+    /// Without a known decimal mark, only numbers that do not depend on it are valid.
+    Number(Option<DecimalMark>),
+    Time(TimeNotation),
+}
+
+/// The plan for importing one file. It can be carried out only if it has no questions.
+pub(crate) struct ImportPlan {
+    pub(crate) layout: Layout,
+    pub(crate) options: ImportOptions,
+    /// The table as it is after the statements of `create`.
+    pub(super) table: Destination,
+    pub(super) limits: TimeLimits,
+    pub(crate) create: Vec<String>,
+    pub(crate) mapping: ColumnMapping,
+    /// The notation of each entry of `mapping`.
+    pub(super) notations: Vec<Notation>,
+    /// The columns of the file that are left out because they seem to be empty.
+    pub(super) padding: Vec<usize>,
+    pub(crate) questions: Vec<Question>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl ImportPlan {
+    /// Plans the import of a file into `table`, which is created if it does not exist.
+    pub(crate) fn new(profile: &Profile, table: &Destination) -> Result<Self> {
+        if !table.columns.is_empty() {
+            return Self::with_mapping(profile, table, match_columns(profile, table)?);
+        }
+        if profile.rows == 0 {
+            fail!(
+                BadCopyFileFormat,
+                "the file has a header but no valid rows, so the types of its columns are unknown"
+            );
+        }
+        let mut plan = Self::with_mapping(profile, table, propose_columns(profile)?)?;
+        plan.table.columns = plan.mapping.iter().map(|(_, column)| column.clone()).collect();
+        plan.create.extend(table.limits.is_none().then(|| format_create_database(&table.path.database, plan.limits)));
+        plan.create.push(format_create_table(&table.path, &plan.table.columns));
+        if plan.layout.header.is_none() && plan.options.header.is_none() {
+            plan.warnings.push("no header was found, so the first line is imported as a row".to_owned());
+        }
+        if plan.table.key().is_none() && plan.options.duplicates.is_none() {
+            plan.warnings.push(
+                "no column of times with values beside it was found, so the table is not a time series".to_owned(),
+            );
+        }
+        Ok(plan)
+    }
+
+    /// Plans an import whose columns have been chosen.
+    pub(crate) fn with_mapping(profile: &Profile, table: &Destination, mapping: ColumnMapping) -> Result<Self> {
+        let used: Vec<usize> =
+            mapping.iter().flat_map(|(source, _)| source.time_of_day.into_iter().chain([source.index])).collect();
+        if used.iter().any(|index| *index >= profile.columns.len()) {
+            fail!(InvalidParameterValue, "the file has only {} columns", profile.columns.len());
+        }
+        let unused = (0..profile.columns.len()).filter(|index| !used.contains(index));
+        let (padding, unknown): (Vec<_>, Vec<_>) = unused.partition(|index| is_padding(profile, *index));
+        let limits = table.limits.unwrap_or_else(|| propose_limits(profile, &mapping));
+        let mut plan = Self {
+            layout: profile.layout.clone(),
+            options: profile.options.clone(),
+            table: Destination { limits: Some(limits), ..table.clone() },
+            limits,
+            create: Vec::new(),
+            mapping: Vec::new(),
+            notations: Vec::new(),
+            padding,
+            questions: Vec::new(),
+            warnings: Vec::new(),
+        };
+        for (source, column) in mapping {
+            plan.add_column(profile, source, column);
+        }
+        plan.report_unmatched_columns(&unknown);
+        Ok(plan)
+    }
+
+    fn add_column(&mut self, profile: &Profile, source: FieldSource, column: TableColumn) {
+        let notation = match column.data_type {
+            _ if self.options.exact => Ok(Notation::Standard),
+            time if time.is_timestamp() || time == DataType::Date => {
+                profile.choose_notation(source.index).map(Notation::Time)
+            }
+            number if number.is_integer() || number.is_float() || matches!(number, DataType::Decimal(..)) => {
+                profile.choose_mark(source.index).map(Notation::Number)
+            }
+            _ => Ok(Notation::Standard),
+        };
+        if let (Ok(Notation::Number(Some(mark))), Some((_, example))) =
+            (&notation, &profile.columns[source.index].number_example)
+            && !example.contains(mark.symbol())
+        {
+            let number = normalize_number(example, *mark).unwrap_or_default();
+            self.warnings.push(format!(
+                "column \"{}\" has thousands separators: \"{example}\" is read as {number}",
+                column.name
+            ));
+        }
+        self.notations.push(notation.unwrap_or_else(|question| {
+            if self.questions.iter().all(|asked| asked.option != question.option) {
+                self.questions.push(question);
+            }
+            Notation::Standard
+        }));
+        self.mapping.push((source, column));
+    }
+
+    /// Reports the table's columns that the file lacks, and the file's `unknown` columns.
+    fn report_unmatched_columns(&mut self, unknown: &[usize]) {
+        let is_absent = |column: &&TableColumn| {
+            column.role != ColumnRole::Tbname && self.mapping.iter().all(|(_, used)| used.name != column.name)
+        };
+        let absent: Vec<&str> =
+            self.table.columns.iter().filter(is_absent).map(|column| column.name.as_str()).collect();
+        if !absent.is_empty() {
+            self.warnings.push(format!("the file has no values for these columns: {}", absent.join(", ")));
+        }
+        if unknown.is_empty() {
+            return;
+        }
+        let names: Vec<&str> = unknown.iter().map(|index| self.layout.names[*index].as_str()).collect();
+        let message = format!("{} does not have these columns of the file: {}", self.table.path, names.join(", "));
+        if self.options.unknown_columns.is_some() {
+            self.warnings.push(message);
+        } else {
+            let choices = vec![Choice { value: "skip", label: "import the other columns".to_owned() }];
+            self.questions.push(Question { option: AskedOption::UnknownColumns, message, choices });
+        }
+    }
+
+    pub(super) fn has_role(&self, role: ColumnRole) -> bool {
+        self.mapping.iter().any(|(_, column)| column.role == role)
+    }
+
+    /// Returns the COPY statement that receives the converted rows.
+    pub(crate) fn format_copy(&self) -> String {
+        let names: Vec<String> = self.mapping.iter().map(|(_, column)| quote_ident(&column.name)).collect();
+        let naming = if self.has_role(ColumnRole::Tag) && !self.has_role(ColumnRole::Tbname) {
+            " (TABLE_NAMES 'tags')"
+        } else {
+            ""
+        };
+        format!("COPY {} ({}) FROM STDIN{naming}", self.table.path, names.join(", "))
+    }
+
+    /// Describes in one line how the file is read.
+    pub(crate) fn describe(&self) -> String {
+        let mut parts = vec![self.layout.describe()];
+        if self.notations.iter().any(|notation| matches!(notation, Notation::Number(Some(DecimalMark::Comma)))) {
+            parts.push("decimal comma".to_owned());
+        }
+        for ((source, _), notation) in self.mapping.iter().zip(&self.notations) {
+            if let Notation::Time(time) = notation
+                && time.name != TimeNotation::ISO.name
+            {
+                parts.push(format!("\"{}\" as {}", self.layout.names[source.index], time.label));
+            }
+        }
+        if self.mapping.iter().any(|(_, column)| column.data_type.is_timestamp()) {
+            parts.push(format!("local times in {}", self.options.timezone.as_deref().unwrap_or("UTC")));
+        }
+        parts.join(", ")
+    }
+}

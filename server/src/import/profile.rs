@@ -1,0 +1,251 @@
+//! Counts, for each column of a file, the values that fit each type and notation, and chooses the notations.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use model::Result;
+use sql::copy::write_iso_time;
+use syntax::pgvalue::{DateOrder, DateTimeFields};
+
+use super::layout::{Layout, SAMPLE_BYTES};
+use super::numbers::{is_boolean, is_missing, is_numeric_code, normalize_number};
+use super::options::{AskedOption, Choice, DecimalMark, ImportOptions, Question};
+use super::records::Record;
+use super::times::{TimeNotation, is_ordered_date, nanos_of_day, read_time_of_day};
+
+/// The number of different values at which a column is no longer proposed as a tag.
+const DISTINCT_MAX: usize = 100_000;
+/// The length in bytes above which a value is taken for free text, and not for a tag.
+const TAG_BYTES_MAX: usize = 128;
+/// The number of ambiguous numbers that one unambiguous number can settle. Rarer evidence may be a typing error.
+const AMBIGUOUS_PER_EVIDENCE: u64 = 20;
+
+/// The statistics of the columns of a file.
+pub(crate) struct Profile {
+    pub(super) layout: Layout,
+    pub(super) options: ImportOptions,
+    pub(super) columns: Vec<ColumnProfile>,
+    pub(super) rows: u64,
+    notations: Vec<TimeNotation>,
+}
+
+/// The statistics of one column. Arrays of two are indexed by [`DecimalMark`].
+#[derive(Default)]
+pub(super) struct ColumnProfile {
+    /// The number of fields that are not empty.
+    pub(super) filled: u64,
+    /// The number of fields that are neither empty nor a word for a missing value.
+    pub(super) values: u64,
+    pub(super) booleans: u64,
+    pub(super) numbers: u64,
+    numbers_by_mark: [u64; 2],
+    pub(super) has_fraction: [bool; 2],
+    pub(super) has_numeric_code: bool,
+    /// The number of values whose meaning depends on the decimal mark, and the first of them with its line.
+    ambiguous_numbers: u64,
+    pub(super) number_example: Option<(u64, String)>,
+    pub(super) times: u64,
+    times_by_notation: Vec<u64>,
+    /// A value whose meaning depends on the time notation, with its line.
+    time_example: Option<(u64, String)>,
+    /// Whether the notations disagree on `time_example`, which they do not on 01/01/2024.
+    is_example_ambiguous: bool,
+    /// The number of values that are a time of day without a date.
+    pub(super) times_of_day: u64,
+    pub(super) has_time_of_day: bool,
+    /// The digits needed for fractions of a second: 0, 3, 6 or 9.
+    pub(super) second_digits: u32,
+    pub(super) earliest_day: Option<i64>,
+    /// Whether the column is named like an identifier, so that it can be a tag although it holds numbers.
+    pub(super) is_identifier: bool,
+    /// The hashes of the different values, or `None` if there are too many or one is too long for a tag.
+    pub(super) distinct: Option<HashSet<u64>>,
+}
+
+impl ColumnProfile {
+    /// Returns whether `count` values are enough to decide the type. The others are then reported as invalid.
+    pub(super) fn is_mostly(&self, count: u64) -> bool {
+        count > 0 && 3 * count >= 2 * self.values
+    }
+
+    fn add_value(&mut self, line: u64, text: &str, notations: &[TimeNotation]) {
+        self.filled += u64::from(!text.is_empty());
+        if is_missing(text) {
+            return;
+        }
+        self.values += 1;
+        self.booleans += u64::from(is_boolean(text));
+        let (is_number, is_time) = (self.add_number(line, text), self.add_time(line, text, notations));
+        if let Some(distinct) = &mut self.distinct
+            && (self.is_identifier || self.has_numeric_code || !(is_number || is_time))
+        {
+            distinct.insert(BuildHasherDefault::<DefaultHasher>::new().hash_one(text));
+            self.distinct.take_if(|distinct| distinct.len() >= DISTINCT_MAX || text.len() > TAG_BYTES_MAX);
+        }
+    }
+
+    fn add_number(&mut self, line: u64, text: &str) -> bool {
+        let readings = DecimalMark::BOTH.map(|mark| normalize_number(text, mark));
+        for (mark, number) in readings.iter().enumerate() {
+            self.numbers_by_mark[mark] += u64::from(number.is_some());
+            self.has_fraction[mark] |= number.as_ref().is_some_and(|number| number.parse::<i64>().is_err());
+        }
+        match readings {
+            [None, None] => return false,
+            [Some(with_point), Some(with_comma)] if with_point != with_comma => {
+                self.ambiguous_numbers += 1;
+                self.number_example.get_or_insert_with(|| (line, text.to_owned()));
+            }
+            _ => {}
+        }
+        self.numbers += 1;
+        self.has_numeric_code |= is_numeric_code(text);
+        true
+    }
+
+    fn add_time(&mut self, line: u64, text: &str, notations: &[TimeNotation]) -> bool {
+        if let Some(time) = read_time_of_day(text) {
+            self.times_of_day += 1;
+            self.add_fraction(&time);
+        }
+        let mut found = notations[0].read(text);
+        if found.is_some() {
+            self.times_by_notation.iter_mut().for_each(|count| *count += 1);
+        } else {
+            let mut is_ambiguous = false;
+            for (notation, count) in notations.iter().zip(&mut self.times_by_notation).skip(1) {
+                let Some(time) = notation.read(text) else { continue };
+                *count += 1;
+                is_ambiguous |= time.days != found.get_or_insert(time).days;
+            }
+            if found.is_some() && (self.time_example.is_none() || (is_ambiguous && !self.is_example_ambiguous)) {
+                (self.time_example, self.is_example_ambiguous) = (Some((line, text.to_owned())), is_ambiguous);
+            }
+        }
+        let Some(time) = found else {
+            // A date that contradicts the given format is an invalid date, and must not turn the column into text.
+            self.times += u64::from(notations.len() == 1 && is_ordered_date(text, DateOrder::Dmy));
+            return false;
+        };
+        self.times += 1;
+        self.has_time_of_day |= nanos_of_day(&time) != 0 || text.contains(':');
+        self.earliest_day = Some(self.earliest_day.map_or(time.days, |day| day.min(time.days)));
+        self.add_fraction(&time);
+        true
+    }
+
+    fn add_fraction(&mut self, time: &DateTimeFields) {
+        while time.nanos % 10_i64.pow(9 - self.second_digits) != 0 {
+            self.second_digits += 3;
+        }
+    }
+
+    /// Returns the decimal mark that the column's own values prove.
+    fn find_proven_mark(&self) -> Option<DecimalMark> {
+        let [points, commas] = self.numbers_by_mark;
+        let is_consistent = points.max(commas) == self.numbers || self.ambiguous_numbers == 0;
+        let is_proven = is_consistent && points.abs_diff(commas) * AMBIGUOUS_PER_EVIDENCE > self.ambiguous_numbers;
+        is_proven.then_some(if points > commas { DecimalMark::Point } else { DecimalMark::Comma })
+    }
+}
+
+impl Profile {
+    /// Creates a profile without rows.
+    pub(super) fn new(layout: Layout, options: &ImportOptions) -> Result<Self> {
+        let notations = TimeNotation::list_candidates(options.time_format.as_deref())?;
+        let new_column = |name: &String| ColumnProfile {
+            times_by_notation: vec![0; notations.len()],
+            is_identifier: matches!(name.rsplit('_').next(), Some("id" | "device" | "sensor" | "station" | "channel")),
+            distinct: Some(HashSet::new()),
+            ..ColumnProfile::default()
+        };
+        Ok(Self {
+            columns: layout.names.iter().map(new_column).collect(),
+            layout,
+            options: options.clone(),
+            rows: 0,
+            notations,
+        })
+    }
+
+    /// Profiles the complete rows in the first bytes of a file.
+    pub(crate) fn from_sample(sample: &[u8], layout: Layout, options: &ImportOptions) -> Result<Self> {
+        let mut profile = Self::new(layout, options)?;
+        profile.layout.read_rows().feed(sample, sample.len() < SAMPLE_BYTES, |record| {
+            profile.add_record(record);
+            Ok(())
+        })?;
+        Ok(profile)
+    }
+
+    pub(super) fn add_record(&mut self, record: &Record) {
+        if record.fault.is_none() && !record.is_blank() {
+            self.rows += 1;
+            for (column, text) in self.columns.iter_mut().zip(record.trimmed_fields()) {
+                column.add_value(record.line, text, &self.notations);
+            }
+        }
+    }
+
+    /// Returns whether column `index` holds dates and the next one holds their times of day.
+    pub(super) fn has_separate_time(&self, index: usize) -> bool {
+        !self.columns[index].has_time_of_day
+            && self.columns.get(index + 1).is_some_and(|next| next.is_mostly(next.times_of_day))
+    }
+
+    /// Returns the decimal mark of a column, or `None` if no value so far depends on it.
+    pub(super) fn choose_mark(&self, index: usize) -> Result<Option<DecimalMark>, Question> {
+        let column = &self.columns[index];
+        let Some((line, example)) = &column.number_example else {
+            return Ok(self.options.decimal.or(column.find_proven_mark()));
+        };
+        if let Some(mark) = self.options.decimal.or(column.find_proven_mark()) {
+            return Ok(Some(mark));
+        }
+        // The rest of the file can prove that the character is a decimal mark, but not that it separates thousands.
+        let written = if example.contains('.') { DecimalMark::Point } else { DecimalMark::Comma };
+        let numeric = self.columns.iter().filter(|other| other.is_mostly(other.numbers) && !other.has_numeric_code);
+        let mut marks: Vec<_> = numeric.filter_map(ColumnProfile::find_proven_mark).collect();
+        marks.extend((self.layout.delimiter == b',' && marks.is_empty()).then_some(DecimalMark::Point));
+        if !marks.is_empty() && marks.iter().all(|mark| *mark == written) {
+            return Ok(Some(written));
+        }
+        let choices = DecimalMark::BOTH.map(|mark| {
+            let role = if mark == written { "is the decimal mark" } else { "separates thousands" };
+            let number = normalize_number(example, mark).unwrap_or_default();
+            Choice { value: mark.symbol(), label: format!("'{}' {role} ({number})", written.symbol()) }
+        });
+        let message =
+            format!("line {line}, column \"{}\": the number \"{example}\" is ambiguous", self.layout.names[index]);
+        Err(Question { option: AskedOption::Decimal, message, choices: choices.into() })
+    }
+
+    /// Returns the only notation that reads all times of a column.
+    pub(super) fn choose_notation(&self, index: usize) -> Result<TimeNotation, Question> {
+        let column = &self.columns[index];
+        let Some((line, example)) = &column.time_example else { return Ok(self.notations[0].clone()) };
+        let reading = |least: u64| -> Vec<&TimeNotation> {
+            let counted = self.notations.iter().zip(&column.times_by_notation);
+            counted.filter(|(_, count)| **count >= least).map(|(notation, _)| notation).collect()
+        };
+        let (candidates, problem) = match reading(column.times).as_slice() {
+            [only] if !only.needs_confirmation() => return Ok((*only).clone()),
+            [] => (reading(column.times_by_notation[0] + 1), "is not written like all other dates of the column"),
+            several => (several.to_vec(), "is ambiguous"),
+        };
+        let describe = |notation: &TimeNotation| {
+            let mut label = format!("{} (", notation.label);
+            match notation.read(example) {
+                Some(time) => write_iso_time(&mut label, time.local_seconds(), time.nanos),
+                None => label.push_str("this line is then invalid"),
+            }
+            Choice { value: notation.name, label: label + ")" }
+        };
+        let mut choices: Vec<Choice> = candidates.into_iter().map(describe).collect();
+        if column.is_mostly(column.numbers) {
+            choices.push(Choice { value: TimeNotation::ISO.name, label: "a number, and not a date".to_owned() });
+        }
+        let message = format!("line {line}, column \"{}\": the date \"{example}\" {problem}", self.layout.names[index]);
+        Err(Question { option: AskedOption::TimeFormat, message, choices })
+    }
+}

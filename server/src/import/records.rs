@@ -1,0 +1,234 @@
+//! Splits the bytes of a CSV file into records and fields.
+//!
+//! Unlike the `csv` crate, it tells `""` from an empty field, allows spaces around quotes, and reports misplaced quotes.
+
+use std::ops::Range;
+
+use encoding_rs::{Decoder, Encoding, UTF_8};
+use model::{Result, error};
+
+/// The default for the maximum size of a record, which is also the limit of COPY.
+pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
+/// The maximum number of fields: the columns of a table, and `tbname`.
+const FIELDS_MAX: usize = 4097;
+pub(super) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+
+/// One record of a CSV file. It spans several lines if a quoted field does.
+#[derive(Clone, Default)]
+pub(crate) struct Record {
+    /// The number of its first line, counted from 1.
+    pub(crate) line: u64,
+    /// The record as written, with its line ending.
+    pub(crate) raw: Vec<u8>,
+    /// The reason why the record is malformed. It then has no fields.
+    pub(crate) fault: Option<&'static str>,
+    values: String,
+    /// The position of each field in `values`, and whether it was quoted.
+    fields: Vec<(Range<usize>, bool)>,
+}
+
+impl Record {
+    pub(super) fn width(&self) -> usize {
+        self.fields.len()
+    }
+
+    /// Returns a field without its quotes. A missing field is empty.
+    pub(crate) fn field(&self, index: usize) -> &str {
+        self.fields.get(index).and_then(|(range, _)| self.values.get(range.clone())).unwrap_or_default()
+    }
+
+    pub(crate) fn is_quoted(&self, index: usize) -> bool {
+        self.fields.get(index).is_some_and(|(_, is_quoted)| *is_quoted)
+    }
+
+    /// Returns the fields without surrounding spaces.
+    pub(super) fn trimmed_fields(&self) -> impl Iterator<Item = &str> {
+        (0..self.width()).map(|index| self.field(index).trim())
+    }
+
+    /// Returns whether the record has only separators and spaces.
+    pub(super) fn is_blank(&self) -> bool {
+        self.fault.is_none() && self.trimmed_fields().all(str::is_empty)
+    }
+
+    /// Reads the record at the start of `data`, and returns its length without the line ending. A malformed record ends
+    /// with its first line, so that a stray quote costs only that line.
+    fn read(&mut self, data: &[u8], delimiter: u8, is_last: bool) -> Option<usize> {
+        let mut values = std::mem::take(&mut self.values).into_bytes();
+        values.clear();
+        self.fields.clear();
+        let mut at = 0;
+        self.fault = loop {
+            let (start, quote) = (values.len(), skip_spaces(data, at, delimiter));
+            let is_quoted = data.get(quote) == Some(&b'"');
+            if is_quoted {
+                match read_quoted(data, quote + 1, &mut values) {
+                    Some(end) => at = skip_spaces(data, end, delimiter),
+                    None if is_last => break Some("a quote is not closed"),
+                    None => return None,
+                }
+            } else {
+                let end =
+                    memchr::memchr3(delimiter, b'\n', b'\r', &data[at..]).map_or(data.len(), |length| at + length);
+                values.extend_from_slice(&data[at..end]);
+                at = end;
+            }
+            self.fields.push((start..values.len(), is_quoted));
+            // Keeps the invalid ends of two fields from forming a valid character.
+            values.push(b',');
+            match data.get(at) {
+                None | Some(b'\n' | b'\r') => break None,
+                Some(byte) if *byte != delimiter => {
+                    break Some("a quote is not closed, or text follows the closing quote");
+                }
+                Some(_) if self.fields.len() == FIELDS_MAX => break Some("the line has more than 4096 columns"),
+                Some(_) => at += 1,
+            }
+        };
+        if self.fault.is_some() {
+            return Some(memchr::memchr2(b'\n', b'\r', data).unwrap_or(data.len()));
+        }
+        match String::from_utf8(values) {
+            Ok(values) => self.values = values,
+            Err(_) => self.fault = Some("the line is not valid UTF-8; specify the encoding of the file"),
+        }
+        Some(at)
+    }
+}
+
+fn skip_spaces(data: &[u8], at: usize, delimiter: u8) -> usize {
+    at + data[at..].iter().take_while(|byte| **byte == b' ' && delimiter != b' ').count()
+}
+
+/// Appends the quoted text that starts at `at` to `out`, and returns the position after its closing quote.
+fn read_quoted(data: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
+    loop {
+        let quote = at + memchr::memchr(b'"', &data[at..])?;
+        out.extend_from_slice(&data[at..quote]);
+        if data.get(quote + 1) != Some(&b'"') {
+            return Some(quote + 1);
+        }
+        out.push(b'"');
+        at = quote + 2;
+    }
+}
+
+/// Reads records from blocks of any size. Lines may end with LF, CRLF or CR.
+pub(crate) struct RecordReader {
+    /// The converter to UTF-8, unless the file is UTF-8 already.
+    decoder: Option<Decoder>,
+    delimiter: u8,
+    /// Records that start before this line are skipped.
+    first_line: u64,
+    next_line: u64,
+    buffer: Vec<u8>,
+    /// The size that `buffer` must reach before it is parsed again, so that a long record is not rescanned many times.
+    awaited_bytes: usize,
+    pub(crate) record_bytes_max: usize,
+    record: Record,
+}
+
+impl RecordReader {
+    pub(crate) fn new(encoding: &'static Encoding, delimiter: u8, first_line: u64) -> Self {
+        Self {
+            decoder: (encoding != UTF_8).then(|| encoding.new_decoder_with_bom_removal()),
+            delimiter,
+            first_line,
+            next_line: 1,
+            buffer: Vec::new(),
+            awaited_bytes: UTF8_BOM.len(),
+            record_bytes_max: RECORD_BYTES_MAX,
+            record: Record::default(),
+        }
+    }
+
+    /// Calls `visit` for each record that `block` completes. `is_last` means that the file ends with this block.
+    pub(crate) fn feed(
+        &mut self,
+        block: &[u8],
+        is_last: bool,
+        mut visit: impl FnMut(&Record) -> Result<()>,
+    ) -> Result<()> {
+        self.append_decoded(block, is_last);
+        if self.buffer.len() < self.awaited_bytes && !is_last {
+            return Ok(());
+        }
+        let mut at = if self.next_line == 1 && self.buffer.starts_with(UTF8_BOM) { UTF8_BOM.len() } else { 0 };
+        while let Some(length) = self.read_record(at, is_last) {
+            at += length;
+            if self.record.line >= self.first_line {
+                visit(&self.record)?;
+            }
+        }
+        self.buffer.drain(..at);
+        self.awaited_bytes = (2 * self.buffer.len()).min(self.record_bytes_max);
+        if self.buffer.len() > self.record_bytes_max {
+            let error =
+                error!(BadCopyFileFormat, "line {} is longer than {} MiB", self.next_line, self.record_bytes_max >> 20);
+            return Err(error.with_hint("A quote that is not closed turns all following lines into one."));
+        }
+        Ok(())
+    }
+
+    fn append_decoded(&mut self, block: &[u8], is_last: bool) {
+        let Some(decoder) = &mut self.decoder else { return self.buffer.extend_from_slice(block) };
+        let start = self.buffer.len();
+        self.buffer.resize(start + decoder.max_utf8_buffer_length(block.len()).expect("a block is small"), 0);
+        let (_, _, written, _) = decoder.decode_to_utf8(block, &mut self.buffer[start..], is_last);
+        self.buffer.truncate(start + written);
+    }
+
+    /// Reads the record at offset `at` of the buffer, and returns its length. Returns `None` if it is incomplete.
+    fn read_record(&mut self, at: usize, is_last: bool) -> Option<usize> {
+        let (data, record) = (Some(&self.buffer[at..]).filter(|data| !data.is_empty())?, &mut self.record);
+        let end = record.read(data, self.delimiter, is_last)?;
+        let length = match data[end..] {
+            [] | [b'\r'] if !is_last => return None,
+            [] => end,
+            [b'\r', b'\n', ..] => end + 2,
+            _ => end + 1,
+        };
+        if self.decoder.is_some() && record.values.contains(char::REPLACEMENT_CHARACTER) {
+            record.fault = Some("the line is not valid in the encoding of the file");
+        }
+        if record.fault.is_some() {
+            record.fields.clear();
+        }
+        data[..length].clone_into(&mut record.raw);
+        record.line = self.next_line;
+        self.next_line += 1 + memchr::memchr_iter(b'\n', &data[..end]).count() as u64;
+        Some(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_boundaries_do_not_change_records() {
+        let text = "\u{feff}a, \"b\n\"\"é\" ,\r\n\"x\"y,1\r5\" disk,\"\"\n\"open\nlast";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for (encoding, bytes) in [(UTF_8, text.as_bytes()), (encoding_rs::UTF_16LE, &utf16)] {
+            for size in 1..=bytes.len() {
+                let (mut reader, mut seen) = (RecordReader::new(encoding, b',', 1), Vec::new());
+                for block in bytes.chunks(size).chain([&[][..]]) {
+                    let visit = |record: &Record| {
+                        seen.push(format!("{}:{}", record.line, record.trimmed_fields().collect::<Vec<_>>().join("|")));
+                        Ok(())
+                    };
+                    reader.feed(block, block.is_empty(), visit).unwrap();
+                }
+                assert_eq!(seen, ["1:a|b\n\"é|", "3:", "4:5\" disk|", "5:", "6:last"], "blocks of {size}");
+            }
+        }
+    }
+
+    #[test]
+    fn unclosed_quote_does_not_buffer_the_whole_file() {
+        let mut reader = RecordReader { record_bytes_max: 1 << 20, ..RecordReader::new(UTF_8, b',', 1) };
+        let text = format!("a\n\"{}", "b\n".repeat(1 << 20));
+        let error = reader.feed(text.as_bytes(), false, |_| Ok(())).unwrap_err();
+        assert_eq!(error.to_string(), "line 2 is longer than 1 MiB");
+    }
+}

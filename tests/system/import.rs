@@ -1,0 +1,116 @@
+//! Tests `marigraph import`: proposals, the check of whole files, error files, resuming and line protocol.
+
+use crate::import_fixture::{ImportFixture, generate_lines};
+
+const START: u64 = 1_772_443_800;
+/// With a field of [`WIDTH`] bytes, this many rows are longer than the sample and than a chunk of 1 MiB.
+const ROWS: u64 = 2400;
+const WIDTH: usize = 500;
+
+#[tokio::test]
+async fn new_database_and_table_fit_the_file() {
+    let fixture = ImportFixture::start().await;
+    let rows =
+        generate_lines(4, |row| format!("1999-07-0{} 12:00:00.000001,{},0123{row},1.{row}", 1 + row / 2, row % 2));
+    fixture.write("in.csv", format!("When,Sensor ID,Zip,\"a\"\"); DROP\"\n{rows}"));
+    fixture.assert_fails("marigraph import in.csv --into old.t", "Pass --yes");
+    fixture.assert_fails("marigraph import in.csv --into t", "write DATABASE.TABLE");
+    fixture.assert_prints(
+        "marigraph import in.csv --into old.t --dry-run --tags zip --text a_drop",
+        "a_drop TEXT) TAGS (zip TEXT)",
+    );
+    fixture.assert_prints(
+        "gzip < in.csv | marigraph import - --into old.t --yes --timezone Europe/Berlin",
+        "old PRECISION 'us' KEEP 36500;\n\
+         CREATE STABLE IF NOT EXISTS old.t (\"when\" TIMESTAMP, zip TEXT, a_drop DOUBLE) TAGS (sensor_id BIGINT);",
+    );
+    assert_eq!(
+        fixture.query("SELECT * FROM old.t WHERE a_drop = 1.1").await,
+        ["1999-07-01 10:00:00.000001+00|01231|1.1|1"]
+    );
+    fixture.assert_prints("marigraph import in.csv --into d.t --yes", "4 timestamps are rounded");
+    fixture.write("in.csv", "2026-10-25 02:30,x,2.5,7\n");
+    fixture.assert_prints("marigraph import in.csv --into d.t --timezone Europe/Berlin", "daylight saving time");
+    assert_eq!(fixture.query("SELECT * FROM t WHERE sensor_id = 7").await, ["2026-10-25 01:30:00+00|x|2.5|7"]);
+}
+
+#[tokio::test]
+async fn rows_after_the_sample_decide_types_and_dates() {
+    let fixture = ImportFixture::start().await;
+    let rows = generate_lines(ROWS, |row| format!("01/02/2026 00:{:02}:{:02},1,{row:x>WIDTH$}", row / 60, row % 60));
+    fixture.write("in.csv", format!("ts,v,note\n{rows}13/02/2026 00:00:00,0.5,last\n"));
+    fixture.run("marigraph import in.csv --into d.t --yes");
+    assert_eq!(fixture.query("SELECT first(ts), sum(v) FROM t").await, ["2026-02-01 00:00:00+00|2400.5"]);
+}
+
+#[tokio::test]
+async fn replaced_rows_are_reported_before_anything_is_written() {
+    let fixture = ImportFixture::start().await;
+    let rows = generate_lines(ROWS, |row| format!("{},{row:x>WIDTH$}", START + row));
+    fixture.write("in.csv", format!("ts,note\n{rows}{START}.0001,last\n"));
+    let message = "1 row would be replaced by later ones: line 2402 has the same time and tags as line 2;";
+    fixture.assert_fails("marigraph import in.csv --into d.t --yes", message);
+    assert!(fixture.query("SHOW TABLES").await.is_empty());
+    fixture.assert_prints("marigraph import in.csv --into d.t --yes --duplicates replace", "of which 1 replaced");
+    fixture.run("marigraph import in.csv --into d.plain --yes --duplicates keep");
+    assert_eq!(
+        fixture.query("SELECT count(*), first(note) FROM t; SELECT count(*) FROM plain").await,
+        ["2400|last", "2401"]
+    );
+    fixture.assert_fails("marigraph import in.csv --into d.t --duplicates keep", "needs a plain table");
+    fixture.assert_fails(
+        "head -2 in.csv | tee a.csv > b.csv; marigraph import a.csv b.csv --into d.t",
+        "line 2 of b.csv has the same time and tags as line 2 of a.csv",
+    );
+}
+
+#[tokio::test]
+async fn invalid_lines_go_to_the_error_file() {
+    let fixture = ImportFixture::start().await;
+    fixture.query("CREATE TABLE t (id SERIAL PRIMARY KEY, n SMALLINT NOT NULL, s VARCHAR(3))").await;
+    fixture.write("in.csv", "n,s\n1,a\n2,\"too\nlong\"\n 99999 ,b\n3,c\n,d");
+    fixture.assert_fails(
+        "marigraph import in.csv --into d.t --max-errors 2",
+        "line 7: column \"n\": the value is missing",
+    );
+    fixture.assert_fails("marigraph import in.csv --into d.t --errors ./in.csv", "would overwrite the input");
+    fixture.assert_prints(
+        "marigraph import in.csv --into d.t --max-errors 3 --errors bad.csv",
+        "skipping 3 invalid lines",
+    );
+    assert_eq!(fixture.run("cat bad.csv"), "n,s\n2,\"too\nlong\"\n 99999 ,b\n,d");
+    assert_eq!(fixture.query("SELECT * FROM t ORDER BY 1").await, ["1|1|a", "2|3|c"]);
+}
+
+#[tokio::test]
+async fn interrupted_import_resumes_unless_the_file_has_changed() {
+    let fixture = ImportFixture::start().await;
+    fixture.query("CREATE STABLE t (ts TIMESTAMP, note TEXT) TAGS (n INT); CREATE TABLE a USING t TAGS (1)").await;
+    let rows = generate_lines(ROWS, |row| format!("a,{},\"\n{row:x>WIDTH$}\"", START + row));
+    fixture.write("in.csv", format!("tbname,ts,note\n{rows}b,{START},last\n"));
+    let import = "marigraph import in.csv --into d.t --chunk-mib 1";
+    fixture.assert_fails(import, "Run the same command again");
+    fixture.query("DELETE FROM t").await;
+    fixture.assert_fails(&format!("echo >> in.csv; {import}"), "Run the same command again");
+    let written: u64 =
+        fixture.query("CREATE TABLE b USING t TAGS (2); SELECT count(*) FROM t").await[0].parse().unwrap();
+    assert!(written > 0);
+    fixture
+        .assert_prints(&format!("{import}; test ! -e in.csv.import"), &format!("Imported {} rows", ROWS + 1 - written));
+    assert_eq!(fixture.query("SELECT count(*) FROM t").await, ["2401"]);
+}
+
+#[tokio::test]
+async fn line_protocol_is_checked_and_resumed() {
+    let fixture = ImportFixture::start().await;
+    let lines = generate_lines(ROWS, |row| format!("m,host=a v=1,s=\"\n{row:x>WIDTH$}\" {}", START + row));
+    let conflicts = generate_lines(12, |row| format!("m,host=a v=\"{row}\" {START}"));
+    fixture.write("in.lp", format!("broken\n{lines}{conflicts}"));
+    let import = "marigraph import in.lp --format lines --into fresh --yes --chunk-mib 1 --errors bad.lp";
+    fixture.assert_fails(import, "line 1: missing fields");
+    fixture.assert_fails(&format!("{import} --max-errors 1"), "line 2: the timestamp is in 1970");
+    fixture.assert_fails(&format!("{import} --max-errors 1 --time-format 'epoch s'"), "line 4802: field type conflict");
+    fixture.assert_prints(&format!("{import} --max-errors 13 --time-format 'epoch s'"), "resuming after line");
+    assert_eq!(fixture.run("cat bad.lp"), format!("broken\n{}", conflicts.trim_end()));
+    assert_eq!(fixture.query("SELECT count(*), first(_ts) FROM fresh.m").await, ["2400|2026-03-02 09:30:00+00"]);
+}
