@@ -218,7 +218,7 @@ pub(crate) struct ConfigArgs {
     /// empty data directory.
     #[arg(long, value_name = "URL")]
     recover_from: Option<String>,
-    /// The address to listen on for HTTP (/health and /metrics).
+    /// The address to listen on for HTTP: the console, the write and REST interfaces, /health and /metrics.
     #[arg(long, value_name = "ADDR:PORT")]
     http_listen: Option<String>,
     /// The filter for log messages on stderr, in the syntax of RUST_LOG.
