@@ -28,6 +28,16 @@ function proposeTableName(file) {
   return (words?.join("_") ?? "data").replace(/^(?=\d)/, "t_").slice(0, 60);
 }
 
+/**
+ * Holds the user's version of a proposed statement, which applies as long as the same statement is proposed.
+ * @param {string} proposed
+ * @returns {[string, (text: string) => void]}
+ */
+function useEditable(proposed) {
+  const [edit, setEdit] = useState({ proposed, text: proposed });
+  return [edit.proposed === proposed ? edit.text : proposed, (text) => setEdit({ proposed, text })];
+}
+
 function useUpload() {
   const [state, setState] = useState(
     /** @type {{ fraction?: number, report?: ImportReport, error?: ApiError }} */ ({}),
@@ -101,7 +111,7 @@ function UploadControls({ upload, job, obstacle }) {
   const { fraction, error } = upload;
   if (fraction !== undefined) {
     return html`
-      <div class="row import-progress">
+      <div class="row">
         <progress aria-label="Upload" value=${String(fraction)} />
         <span>
           ${fraction < 1 ? `${Math.floor(fraction * 100)}% of ${formatBytes(job.file.size)}` : "Writing the rows…"}
@@ -152,10 +162,8 @@ function ImportSteps({ file, databases, upload }) {
     [settings],
   );
   const proposal = detection.value;
-  const [create, setCreate] = useState("");
-  const [copy, setCopy] = useState("");
-  useLayoutEffect(() => proposal && setCreate(proposal.create ?? ""), [proposal?.create]);
-  useLayoutEffect(() => proposal && setCopy(proposal.copy ?? ""), [proposal?.copy]);
+  const [create, setCreate] = useEditable(proposal?.create ?? "");
+  const [copy, setCopy] = useEditable(proposal?.copy ?? "");
   useLayoutEffect(upload.reset, [settings]);
   if (upload.report) return html`<${Outcome} report=${upload.report} copy=${copy} />`;
 
@@ -188,7 +196,9 @@ function ImportSteps({ file, databases, upload }) {
       <${ErrorMessage} error=${detection.error} />
       ${proposal && html`<${Preview} proposal=${proposal} onAnswer=${answer} />`}${proposal?.copy && statements}
     </fieldset>
-    <${UploadControls} upload=${upload} job=${job} obstacle=${findObstacle(detection, settings)} />
+    <div class="import-actions">
+      <${UploadControls} upload=${upload} job=${job} obstacle=${findObstacle(detection, settings)} />
+    </div>
   `;
 }
 

@@ -78,12 +78,7 @@ function Messages({ run, result, onRepeat }) {
       ${notices.map(
         ({ severity, message }) => html`<${Message} tone=${severity === "WARNING" ? "warning" : "info"}>${message}<//>`,
       )}
-      ${
-        !error &&
-        results.at(-1)?.tag === "SET" &&
-        
-        html`<${Message} tone="info">${setNote}<//>`
-      }
+      ${!error && results.at(-1)?.tag === "SET" && html`<${Message} tone="info">${setNote}<//>`}
       ${
         result?.truncated &&
         html`

@@ -3,7 +3,7 @@
 import { html } from "../vendor/bundle.js";
 import { formatBytes, formatCount, formatSeconds, formatTime } from "../lib/format.js";
 import { usePolling } from "../lib/hooks.js";
-import { ErrorMessage } from "../ui/controls.js";
+import { ErrorMessage, Message } from "../ui/controls.js";
 import { Card, Page, Statistic, TableCard, renderProgress, renderState } from "../ui/panels.js";
 
 /**
@@ -11,6 +11,9 @@ import { Card, Page, Statistic, TableCard, renderProgress, renderState } from ".
  * @import { PolledQuery } from "../lib/hooks.js"
  * @import { TableColumn } from "../ui/panels.js"
  */
+
+const NO_LEADER_WARNING =
+  "The mnodes have no working leader. Until a majority of them is reachable, DDL fails and the alerts may be out of date.";
 
 const STATEMENTS = {
   dnodes: `SELECT d.*, m.role AS mnode, v.version
@@ -35,6 +38,15 @@ function listReplicas(vgroup) {
     role: vgroup[`v${slot}_status`] ?? "",
   }));
   return slots.filter(({ dnode }) => dnode).sort((one, other) => Number(one.dnode) - Number(other.dnode));
+}
+
+/**
+ * Returns whether the mnodes have a working leader. One that has lost its majority may still report that role.
+ * @param {NamedRow[]} dnodes
+ */
+function hasMnodeLeader(dnodes) {
+  const roles = dnodes.map(({ mnode }) => mnode).filter((role) => role && role !== "learner");
+  return roles.includes("leader") && roles.filter((role) => role === "offline").length < roles.length / 2;
 }
 
 /** @type {Record<string, TableColumn[]>} */
@@ -137,8 +149,10 @@ function ClusterPanels({ dnodes, vgroups, alerts, transactions, compactions }) {
   if (dnodes.error?.code === "42501") return html`<${ErrorMessage} error=${dnodes.error} />`;
   const isReady = (/** @type {NamedRow} */ dnode) => dnode.status === "ready";
   const hasLeader = (/** @type {NamedRow} */ vgroup) => listReplicas(vgroup).some(({ role }) => role === "leader");
+  const lacksLeader = dnodes.rows && !hasMnodeLeader(dnodes.rows);
   const size = vgroups.rows && formatBytes(vgroups.rows.reduce((sum, vgroup) => sum + Number(vgroup.bytes), 0));
   return html`
+    ${lacksLeader && html`<${Message} tone="warning">${NO_LEADER_WARNING}<//>`}
     <div class="statistics">
       <${HealthCount} label="Dnodes ready" rows=${dnodes.rows} isHealthy=${isReady} />
       <${HealthCount} label="Vgroups with a leader" rows=${vgroups.rows} isHealthy=${hasLeader} />
