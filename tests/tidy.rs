@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 // These dependencies exist only to enable features: see `Cargo.toml`.
 use goldenscript as _;
+use influxdb_line_protocol as _;
 use proptest as _;
 
 /// The maximum number of lines in a source file.
@@ -90,6 +91,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 3] = [
             "statement",
             "parser",
             "literal",
+            "points",
             "insert",
             "message",
         ],

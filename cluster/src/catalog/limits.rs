@@ -2,6 +2,7 @@
 
 use model::options::DatabaseOptions;
 pub(super) use model::schema::{COLUMN_NAME_BYTES, TABLE_NAME_BYTES};
+use model::schema::{COLUMNS_MAX, TAGS_MAX};
 use model::schema::{Column, RelationKind};
 use model::{DataType, Result, fail};
 
@@ -11,10 +12,6 @@ pub(super) const DATABASE_NAME_BYTES: usize = 64;
 pub(super) const ZONE_NAME_BYTES: usize = 64;
 /// The maximum length of a user name, in bytes.
 pub(super) const USER_NAME_BYTES: usize = 23;
-/// The maximum number of columns plus tags in a relation.
-const COLUMNS_MAX: usize = 4096;
-/// The maximum number of tags in a super table.
-const TAGS_MAX: usize = 128;
 /// The maximum total size of a table's tags, in bytes.
 const TAG_BYTES_MAX: u64 = 16 * 1024;
 /// The maximum size of a row, in bytes.

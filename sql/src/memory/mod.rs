@@ -192,7 +192,8 @@ impl SqlMemory {
     }
 
     /// Returns the memory limit, in bytes, for the rows that all statements together buffer before writing them.
-    pub(crate) fn staging_max(&self) -> usize {
+    #[must_use]
+    pub fn staging_max(&self) -> usize {
         self.staging_max
     }
 

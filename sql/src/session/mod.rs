@@ -11,6 +11,7 @@ mod ddl;
 mod dml;
 mod execute;
 mod follower_read;
+pub mod ingest;
 mod internal_queries;
 mod objects;
 mod plan_cache;
@@ -84,6 +85,7 @@ pub struct Engine {
     observer: OnceLock<Arc<dyn SessionObserver>>,
     /// Cached plans for frequently repeated query texts.
     plans: plan_cache::PlanCache,
+    ingest: ingest::IngestState,
     missing_privileges: Arc<crate::access::MissingPrivileges>,
     /// The values of read-only settings that the server process supplies.
     server_settings: OnceLock<Vec<(&'static str, String)>>,
@@ -104,6 +106,7 @@ impl Engine {
         let (rows, plans) = (txn::row_locks::LockTable::default(), plan_cache::PlanCache::default());
         let (observer, stated) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
+            ingest: ingest::IngestState::new(planner.memory()),
             plane,
             planner,
             scram,
@@ -230,6 +233,7 @@ impl Engine {
             cache_candidate: None,
             statement_cache: statement_cache::StatementCache::default(),
             parse_started: None,
+            schema_auditor: OnceLock::new(),
         })
     }
 
@@ -311,6 +315,7 @@ pub struct Session {
     statement_cache: statement_cache::StatementCache,
     /// The time when parsing of the running statement started.
     parse_started: Option<Instant>,
+    schema_auditor: OnceLock<Box<dyn ingest::SchemaAuditor>>,
 }
 
 /// A prepared statement, which can be executed any number of times.
@@ -392,6 +397,16 @@ impl Session {
     #[must_use]
     pub fn database(&self) -> &str {
         &self.database
+    }
+
+    /// Makes `name` the current database, even if it does not exist yet.
+    pub fn assume_database(&mut self, name: &str) {
+        name.clone_into(&mut self.database);
+    }
+
+    /// Sets the auditor for the schema changes of schemaless writes. Only the first call has an effect.
+    pub fn set_schema_auditor(&self, auditor: Box<dyn ingest::SchemaAuditor>) {
+        let _ = self.schema_auditor.set(auditor);
     }
 
     /// Returns the user and connection details of the session.

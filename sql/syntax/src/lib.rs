@@ -18,6 +18,7 @@ pub mod message;
 pub mod parser;
 pub mod pgtype;
 pub mod pgvalue;
+pub mod points;
 pub mod side_effects;
 pub mod stack;
 pub mod statement;

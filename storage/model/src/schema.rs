@@ -18,6 +18,10 @@ use crate::{binary_types, text_types, timestamp_types};
 pub const TABLE_NAME_BYTES: usize = 192;
 /// The maximum length of a column or tag name, in bytes.
 pub const COLUMN_NAME_BYTES: usize = 64;
+/// The maximum number of columns and tags of a table together.
+pub const COLUMNS_MAX: usize = 4096;
+/// The maximum number of tags of a super table.
+pub const TAGS_MAX: usize = 128;
 
 /// The kind of a relation, which is a table defined in the catalog. Child tables are not relations: their definitions
 /// are stored in the vgroups.

@@ -1,0 +1,79 @@
+//! Collects a stream of line protocol into pieces, and writes each piece before it reads on.
+
+use std::sync::Arc;
+
+use model::Result;
+use syntax::points::lines::LineBatch;
+
+use super::{IngestPermit, PointWriter};
+use crate::session::Session;
+
+/// The amount of input that is written at once, if the memory budget allows it.
+const PIECE_BYTES_MAX: usize = 4 << 20;
+/// The unit in which memory for input is reserved.
+const PERMIT_BYTES: usize = 16 << 10;
+
+/// Writes line protocol that arrives in arbitrary chunks.
+pub struct LineWriter {
+    /// The underlying writer, which has the report.
+    pub points: PointWriter,
+    unit_ns: i64,
+    buffer: Vec<u8>,
+    /// The number of bytes that were added since the last write.
+    fresh_bytes: usize,
+    permits: Vec<IngestPermit>,
+}
+
+impl LineWriter {
+    /// Creates a writer for lines whose timestamps count units of `unit_ns` nanoseconds.
+    #[must_use]
+    pub const fn new(points: PointWriter, unit_ns: i64) -> Self {
+        Self { points, unit_ns, buffer: Vec::new(), fresh_bytes: 0, permits: Vec::new() }
+    }
+
+    /// Adds input, and writes its lines if enough have accumulated or memory is short.
+    ///
+    /// # Errors
+    ///
+    /// As [`PointWriter::write`] and [`PointWriter::reserve_input`].
+    pub async fn feed(&mut self, session: &Session, data: &[u8]) -> Result<()> {
+        let memory = &session.engine.ingest.input;
+        for chunk in data.chunks(PERMIT_BYTES) {
+            if self.fresh_bytes >= PIECE_BYTES_MAX.min(memory.capacity / 8) || !memory.has_room(PERMIT_BYTES) {
+                self.flush(session).await?;
+            }
+            if self.buffer.len() + chunk.len() > self.permits.len() * PERMIT_BYTES {
+                self.permits.push(self.points.reserve_input(PERMIT_BYTES).await?);
+            }
+            self.buffer.extend_from_slice(chunk);
+            self.fresh_bytes += chunk.len();
+        }
+        Ok(())
+    }
+
+    /// Writes the lines that are complete.
+    ///
+    /// # Errors
+    ///
+    /// As [`PointWriter::write`].
+    pub async fn flush(&mut self, session: &Session) -> Result<()> {
+        if self.fresh_bytes == 0 { Ok(()) } else { self.write_buffer(session, false).await }
+    }
+
+    /// Writes the remaining lines at the end of the input. The last one needs no newline.
+    ///
+    /// # Errors
+    ///
+    /// As [`PointWriter::write`].
+    pub async fn finish(&mut self, session: &Session) -> Result<()> {
+        self.write_buffer(session, true).await
+    }
+
+    async fn write_buffer(&mut self, session: &Session, is_last: bool) -> Result<()> {
+        let batch = Arc::new(LineBatch { data: std::mem::take(&mut self.buffer), is_last, unit_ns: self.unit_ns });
+        let read = self.points.write(session, Arc::clone(&batch) as _).await?;
+        (self.buffer, self.fresh_bytes) = (batch.data[read..].to_vec(), 0);
+        self.permits.truncate(self.buffer.len().div_ceil(PERMIT_BYTES));
+        Ok(())
+    }
+}

@@ -1,0 +1,291 @@
+//! Converts points to the rows of their tables. It works on one version of the catalog, and never waits.
+
+use std::sync::Arc;
+
+use model::catalog::Database;
+use model::fast_hash::FastMap;
+use model::schema::{RelationKind, TABLE_NAME_BYTES, estimate_tag_bytes};
+use model::write::TableRef;
+use model::{Catalog, Error, Name, Result, Suid, TimeRange, error, fail};
+use siphasher::sip128::SipHasher13;
+use syntax::points::{Point, PointSource, Position, Series, child_table_name, quote_input};
+
+use super::convert::Converter;
+use super::table::TableStage;
+use super::{IngestOptions, IngestReport};
+use crate::session::Engine;
+
+/// The maximum number of tables that one round creates.
+const NEW_TABLES_MAX: usize = 1000;
+/// The approximate memory for each child table of a round, not counting its tags.
+const CHILD_BYTES: usize = 192;
+
+/// The findings of the earlier attempts at a round.
+#[derive(Clone, Default)]
+pub(super) struct Refusals {
+    /// The tables that cannot be written or created.
+    pub(super) tables: FastMap<String, Error>,
+    /// The tables that cannot be extended.
+    pub(super) changes: FastMap<String, Error>,
+    /// The child tables that cannot be written, by their super table and name.
+    pub(super) children: FastMap<(Suid, Name), Error>,
+    /// Whether a write has failed because of a child table, so that the series cache cannot be trusted.
+    pub(super) checks_children: bool,
+    /// The end of the previous attempt. A repetition stops there, so that it meets no further new tables.
+    pub(super) end: Option<Position>,
+}
+
+/// The fixed inputs of one attempt at a round.
+pub(super) struct StageContext {
+    pub(super) engine: Arc<Engine>,
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) database: Arc<Database>,
+    pub(super) options: Arc<IngestOptions>,
+    pub(super) converter: Converter,
+    pub(super) refusals: Refusals,
+    /// The memory that the rows may take.
+    pub(super) bytes_max: usize,
+}
+
+/// The rows of one round.
+pub(super) struct Round {
+    pub(super) database: Arc<Database>,
+    pub(super) tables: Vec<TableStage>,
+    pub(super) report: IngestReport,
+    /// The position after the last point of the round.
+    pub(super) end: Position,
+    /// Whether the round ended for lack of room, rather than at the end of its source.
+    pub(super) is_full: bool,
+}
+
+/// The child table of a point.
+enum Child<'a> {
+    /// A child that already has rows in this round, by its index.
+    Staged(u32),
+    /// A child that existed when its series was last written.
+    Cached(Name),
+    Unknown(Series<'a>),
+}
+
+/// A row that has passed all checks.
+struct BoundRow {
+    table: usize,
+    child: u32,
+    key: i64,
+}
+
+/// Collects the rows of one round.
+pub(super) struct PointStage {
+    context: StageContext,
+    hasher: SipHasher13,
+    tables: Vec<TableStage>,
+    tables_by_name: FastMap<String, usize>,
+    /// The table and the child of each series, by the hash of its key.
+    series: FastMap<u128, (usize, u32)>,
+    /// The same by the child's name, since tags in another order give another key.
+    children: FastMap<Name, (usize, u32)>,
+    new_tables: usize,
+    bytes: usize,
+    report: IngestReport,
+}
+
+impl PointStage {
+    pub(super) fn new(context: StageContext) -> Self {
+        Self {
+            hasher: context.engine.ingest.series.hasher(&(context.database.id, &context.options.table_name_key)),
+            context,
+            tables: Vec::new(),
+            tables_by_name: FastMap::default(),
+            series: FastMap::default(),
+            children: FastMap::default(),
+            new_tables: 0,
+            bytes: 0,
+            report: IngestReport::default(),
+        }
+    }
+
+    /// Stages the points from `start` on, until the source ends or the stage is full.
+    pub(super) fn read_round(mut self, source: &dyn PointSource, start: Position) -> Result<Round> {
+        let (mut point, mut end) = (Point::default(), start);
+        let is_full = loop {
+            let before = end;
+            let Some(read) = source.read_point(&mut end, &mut point) else { break false };
+            match read.and_then(|()| self.bind_point(source, &mut point)) {
+                Ok(Some(row)) => {
+                    self.tables[row.table].push_row(row.child, row.key, &point.fields, &self.context.converter)?;
+                    self.report.written += 1;
+                }
+                Ok(None) => {
+                    end = before;
+                    break true;
+                }
+                Err(error) => self.report.reject(point.number, error),
+            }
+            if self.new_tables >= NEW_TABLES_MAX
+                || self.bytes >= self.context.bytes_max
+                || self.context.refusals.end == Some(end)
+            {
+                break true;
+            }
+        };
+        self.tables.retain(TableStage::has_rows);
+        Ok(Round { database: self.context.database, tables: self.tables, report: self.report, end, is_full })
+    }
+
+    /// Checks a point and extends its table's draft. Returns `None` if there is no room for it. A point that is not
+    /// accepted leaves no column, tag or child table behind.
+    fn bind_point(&mut self, source: &dyn PointSource, point: &mut Point<'_>) -> Result<Option<BoundRow>> {
+        let hash = self.hasher.hash(point.series_key).as_u128();
+        let (table, child) = match self.series.get(&hash) {
+            Some((table, child)) => (*table, Child::Staged(*child)),
+            None => self.resolve_series(source, point.series_key, hash)?,
+        };
+        let (key, is_truncated) = self.convert_time(point.time_ns, self.tables[table].keep)?;
+        let savepoint = self.tables[table].savepoint();
+        let bound = self.bind_values(table, child, hash, point);
+        match bound {
+            Ok(Some(_)) => self.report.truncated_times += u64::from(is_truncated),
+            _ => self.tables[table].roll_back(savepoint),
+        }
+        Ok(bound?.map(|child| BoundRow { table, child, key }))
+    }
+
+    /// Binds the fields and the tags of a point, and returns the index of its child table.
+    fn bind_values(
+        &mut self,
+        table: usize,
+        child: Child<'_>,
+        hash: u128,
+        point: &mut Point<'_>,
+    ) -> Result<Option<u32>> {
+        let StageContext { converter, options, bytes_max, .. } = &self.context;
+        let bytes = self.tables[table].bind_fields(&mut point.fields, converter, options.integers_as_double)?;
+        if self.bytes + bytes > *bytes_max && self.report.written > 0 {
+            return Ok(None);
+        }
+        let index = match child {
+            Child::Staged(index) => index,
+            Child::Cached(name) => self.add_child(table, hash, TableRef { name, create: None })?,
+            Child::Unknown(series) => {
+                let child = self.define_child(table, &series)?;
+                let index = self.add_child(table, hash, child)?;
+                self.tables[table].new_series.push((hash, index));
+                index
+            }
+        };
+        self.bytes += bytes;
+        Ok(Some(index))
+    }
+
+    fn resolve_series<'a>(
+        &mut self,
+        source: &dyn PointSource,
+        key: &'a [u8],
+        hash: u128,
+    ) -> Result<(usize, Child<'a>)> {
+        if !self.context.refusals.checks_children
+            && let Some(cached) = self.context.engine.ingest.series.get(hash)
+            && let Some(relation) = self.context.database.relations.get_by_suid(cached.suid).cloned()
+            && relation.version == cached.version
+        {
+            return Ok((self.open_table(&relation.name)?, Child::Cached(cached.child)));
+        }
+        let series = source.decode_series(key)?;
+        Ok((self.open_table(&to_table_name(&series.measurement)?)?, Child::Unknown(series)))
+    }
+
+    /// Returns the index of the stage for the table `name`.
+    fn open_table(&mut self, name: &str) -> Result<usize> {
+        if let Some(index) = self.tables_by_name.get(name) {
+            return Ok(*index);
+        }
+        let StageContext { engine, catalog, database, refusals, converter, .. } = &self.context;
+        if let Some(error) = refusals.tables.get(name) {
+            return Err(error.clone());
+        }
+        let stored = database.relations.get(name).cloned();
+        if database.views.contains_key(name) || stored.as_ref().is_some_and(|stored| !stored.is_time_series()) {
+            fail!(WrongObjectType, "\"{name}\" exists and is not a time-series table");
+        }
+        let now_ms = converter.context.now_nanos / 1_000_000 - engine.plane.clock_lead_ms();
+        let cutoff =
+            catalog.retention_cutoff(database, stored.as_ref().map_or(Suid::NEW, |stored| stored.suid), now_ms);
+        let keep = TimeRange { min: cutoff, max: converter.precision.max_ticks() };
+        self.new_tables += usize::from(stored.is_none());
+        self.bytes += size_of::<TableStage>() + stored.as_ref().map_or(0, |stored| size_of_val(&stored.columns[..]));
+        self.tables_by_name.insert(name.to_owned(), self.tables.len());
+        self.tables.push(TableStage::new(name, stored, keep, refusals.changes.get(name).cloned()));
+        Ok(self.tables.len() - 1)
+    }
+
+    /// Returns the name and the tags of the child table for a series.
+    fn define_child(&mut self, table: usize, series: &Series<'_>) -> Result<TableRef> {
+        let (table, options) = (&mut self.tables[table], &self.context.options);
+        let mut tags: Vec<(&str, &str)> = series.tags.iter().map(|(name, value)| (&**name, &**value)).collect();
+        tags.retain(|(_, value)| !value.is_empty());
+        tags.sort_unstable();
+        if let Some(pair) = tags.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+            fail!(DuplicateColumn, "tag {} is given twice", quote_input(pair[0].0));
+        }
+        if table.draft.kind != RelationKind::Super {
+            if !tags.is_empty() {
+                fail!(WrongObjectType, "\"{}\" is not a super table and cannot have tags", table.draft.name);
+            }
+            return Ok(TableRef { name: table.draft.series().into(), create: None });
+        }
+        let find_tag = |wanted: &str| tags.iter().find(|(name, _)| *name == wanted);
+        let name = match find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?)) {
+            Some((_, value)) => to_table_name(value)?,
+            None => child_table_name(&table.draft.name, &tags),
+        };
+        tags.retain(|(name, _)| *name != "tbname");
+        let key = (table.draft.suid, Name::from(name));
+        if let Some(error) = self.context.refusals.children.get(&key) {
+            return Err(error.clone());
+        }
+        Ok(TableRef { name: key.1, create: Some(table.bind_tags(&tags, &self.context.converter)?) })
+    }
+
+    fn add_child(&mut self, table: usize, hash: u128, child: TableRef) -> Result<u32> {
+        let children = &mut self.tables[table].children;
+        let (owner, index) = *self.children.entry(child.name.clone()).or_insert((table, children.len() as u32));
+        if owner != table {
+            return Err(foreign_child_error(&child.name));
+        }
+        self.bytes += CHILD_BYTES + 2 * child.create.as_deref().map_or(0, estimate_tag_bytes);
+        if index as usize == children.len() {
+            children.push(child);
+        }
+        self.series.insert(hash, (table, index));
+        Ok(index)
+    }
+
+    /// Returns the key of a row, and whether digits of its time were cut.
+    fn convert_time(&self, time_ns: Option<i128>, keep: TimeRange) -> Result<(i64, bool)> {
+        let Converter { precision, context } = &self.context.converter;
+        let (nanos, unit) = (time_ns.unwrap_or(context.now_nanos.into()), i128::from(precision.nanos_per_tick()));
+        let ticks = nanos.div_euclid(unit);
+        if let Some(key) = i64::try_from(ticks).ok().filter(|key| keep.contains(*key)) {
+            return Ok((key, time_ns.is_some() && ticks * unit != nanos));
+        }
+        let time = i64::try_from(nanos / 1_000_000).ok().and_then(chrono::DateTime::from_timestamp_millis);
+        Err(match time.filter(|_| ticks < keep.min.into()) {
+            Some(time) => {
+                error!(DatetimeFieldOverflow, "{time} is outside the retention period: check precision and KEEP")
+            }
+            None => error!(DatetimeFieldOverflow, "the timestamp is out of range: check precision"),
+        })
+    }
+}
+
+/// Returns the error for a child table whose name another table or super table uses.
+pub(super) fn foreign_child_error(name: &str) -> Error {
+    error!(DuplicateTable, "table \"{name}\" exists and does not belong to this measurement")
+}
+
+fn to_table_name(name: &str) -> Result<String> {
+    if name.is_empty() || name.len() > TABLE_NAME_BYTES {
+        fail!(InvalidName, "the table name {} must have 1 to {TABLE_NAME_BYTES} bytes", quote_input(name));
+    }
+    Ok(name.replace('.', "_"))
+}

@@ -1,0 +1,244 @@
+//! The rows that one round of a schemaless write has for one table, and the draft of that table's schema.
+
+use std::sync::Arc;
+
+use model::fast_hash::FastMap;
+use model::schema::{COLUMN_NAME_BYTES, COLUMNS_MAX, Column, Relation, RelationKind, TAGS_MAX};
+use model::write::{Keys, RowBatch, TableRef, WriteColumn};
+use model::{ColumnId, DataType, Error, Result, TimeRange, Value, fail};
+use syntax::insert::stage::not_null_violation;
+use syntax::literal::{ColumnBuilder, Literal};
+use syntax::points::{Field, quote_input};
+
+use super::convert::Converter;
+
+/// The name of the timestamp in a new table, as in TDengine.
+const KEY_COLUMN: &str = "_ts";
+/// The tag that a new table gets if its points have none, because a super table needs one. TDengine uses this name.
+const PLACEHOLDER_TAG: &str = "_tag_null";
+/// The approximate memory of one value in a column, not counting text.
+const CELL_BYTES: usize = 8;
+
+/// The numbers of columns and tags in a draft, to which it returns if a point is rejected.
+#[derive(Clone, Copy)]
+pub(super) struct Savepoint(usize, usize);
+
+/// The staged rows of one table.
+pub(super) struct TableStage {
+    /// The table as the catalog has it, or `None` for a new one.
+    pub(super) stored: Option<Arc<Relation>>,
+    /// The table with the columns and tags that the rows need.
+    pub(super) draft: Arc<Relation>,
+    /// The reason why no column or tag may be added.
+    pub(super) frozen: Option<Error>,
+    /// The range of times that the table retains.
+    pub(super) keep: TimeRange,
+    pub(super) children: Vec<TableRef>,
+    /// The series that were not cached, with the indexes of their children.
+    pub(super) new_series: Vec<(u128, u32)>,
+    ordinals: Vec<u32>,
+    keys: Vec<i64>,
+    /// The values of each column of the draft that any row has set.
+    builders: Vec<Option<Box<ColumnBuilder>>>,
+    builder_count: usize,
+    /// The indexes of the columns by name. It is filled when a field is first out of order.
+    by_name: FastMap<String, usize>,
+    /// The indexes of the NOT NULL columns.
+    required: Vec<usize>,
+    /// The column of each field of the current point.
+    targets: Vec<usize>,
+}
+
+impl TableStage {
+    pub(super) fn new(name: &str, stored: Option<Arc<Relation>>, keep: TimeRange, frozen: Option<Error>) -> Self {
+        let draft = stored.clone().unwrap_or_else(|| {
+            let columns =
+                vec![Column { nullable: false, ..Column::new(ColumnId::KEY, KEY_COLUMN, DataType::Timestamp) }];
+            Arc::new(Relation {
+                columns,
+                next_column: ColumnId::KEY.next(),
+                ..Relation::new(name, RelationKind::Super)
+            })
+        });
+        Self {
+            required: (1..draft.columns.len()).filter(|index| !draft.columns[*index].nullable).collect(),
+            stored,
+            draft,
+            frozen,
+            keep,
+            children: Vec::new(),
+            new_series: Vec::new(),
+            ordinals: Vec::new(),
+            keys: Vec::new(),
+            builders: Vec::new(),
+            builder_count: 0,
+            by_name: FastMap::default(),
+            targets: Vec::new(),
+        }
+    }
+
+    pub(super) fn has_rows(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Returns whether the draft must be committed before the rows are written.
+    pub(super) fn is_changed(&self) -> bool {
+        self.stored.as_ref().is_none_or(|stored| stored.next_column != self.draft.next_column)
+    }
+
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint(self.draft.columns.len(), self.draft.tags.len())
+    }
+
+    /// Removes the columns and tags that were added after the savepoint.
+    pub(super) fn roll_back(&mut self, Savepoint(columns, tags): Savepoint) {
+        let added = self.draft.columns.len() - columns + self.draft.tags.len() - tags;
+        if added > 0 {
+            let draft = Arc::make_mut(&mut self.draft);
+            for column in draft.columns.drain(columns..) {
+                self.by_name.remove(&column.name);
+            }
+            draft.tags.truncate(tags);
+            draft.next_column.0 -= added as u16;
+        }
+    }
+
+    /// Converts the tags of a series, and adds unknown ones to the draft.
+    pub(super) fn bind_tags(&mut self, tags: &[(&str, &str)], converter: &Converter) -> Result<Vec<(ColumnId, Value)>> {
+        if tags.is_empty() && self.draft.tags.is_empty() {
+            self.add_tag(PLACEHOLDER_TAG)?;
+        }
+        let bind = |(name, text): &(&str, &str)| {
+            let known = self.draft.tags.iter().position(|tag| tag.name == *name);
+            let index = known.map_or_else(|| self.add_tag(name), Ok)?;
+            let tag = &self.draft.tags[index];
+            Ok((tag.id, converter.convert_text(text, tag)?))
+        };
+        let mut values = tags.iter().map(bind).collect::<Result<Vec<_>>>()?;
+        values.sort_unstable_by_key(|(id, _)| *id);
+        Ok(values)
+    }
+
+    /// Finds or adds the column of each field, and converts the field to its type. Returns the memory that the row will
+    /// take, including the gaps in all other columns and rows.
+    pub(super) fn bind_fields(
+        &mut self,
+        fields: &mut [Field<'_>],
+        converter: &Converter,
+        as_double: bool,
+    ) -> Result<usize> {
+        self.targets.clear();
+        let (mut bytes, mut highest) = ((self.builder_count + 2) * CELL_BYTES, 0);
+        for field in fields.iter_mut() {
+            // Fields mostly come in the order of the columns.
+            let next = self.targets.last().map_or(1, |previous| previous + 1);
+            let is_next = self.draft.columns.get(next).is_some_and(|column| column.name == field.name);
+            let index = if is_next { next } else { self.find_or_add_column(field, as_double)? };
+            if index <= highest && self.targets.contains(&index) {
+                fail!(DuplicateColumn, "field \"{}\" is given twice", field.name);
+            }
+            let column = &self.draft.columns[index];
+            if column.data_type != field.data_type {
+                field.value = converter.convert_field(field, column)?;
+            }
+            if let Value::Text(text) = &field.value {
+                bytes += text.len();
+            }
+            if self.builders.get(index).is_none_or(Option::is_none) {
+                bytes += size_of::<ColumnBuilder>() + self.keys.len() * CELL_BYTES;
+            }
+            highest = highest.max(index);
+            self.targets.push(index);
+        }
+        let is_set =
+            |index| self.targets.iter().zip(&*fields).any(|(own, field)| own == index && field.value != Value::Null);
+        match self.required.iter().find(|index| !is_set(*index)) {
+            Some(index) => Err(not_null_violation(&self.draft.columns[*index].name, &self.draft.name)),
+            None => Ok(bytes),
+        }
+    }
+
+    fn find_or_add_column(&mut self, field: &Field<'_>, as_double: bool) -> Result<usize> {
+        if self.by_name.is_empty() {
+            self.by_name.extend(self.draft.columns.iter().map(|column| column.name.clone()).zip(0..));
+        }
+        match self.by_name.get(&*field.name) {
+            Some(0) => fail!(ReservedName, "field \"{}\" has the name of the timestamp column", field.name),
+            Some(index) => return Ok(*index),
+            None if self.draft.tag(&field.name).is_some() => {
+                fail!(DuplicateColumn, "\"{}\" is a tag of \"{}\" and cannot be a field", field.name, self.draft.name)
+            }
+            None => {}
+        }
+        let data_type = if as_double && field.data_type.is_integer() { DataType::Double } else { field.data_type };
+        let (column, index) = (self.allocate_column(&field.name, data_type)?, self.draft.columns.len());
+        self.by_name.insert(column.name.clone(), index);
+        Arc::make_mut(&mut self.draft).columns.push(column);
+        Ok(index)
+    }
+
+    fn add_tag(&mut self, name: &str) -> Result<usize> {
+        if self.draft.column(name).is_some() {
+            fail!(DuplicateColumn, "\"{name}\" is a column of \"{}\" and cannot be a tag", self.draft.name);
+        }
+        if self.draft.tags.len() >= TAGS_MAX {
+            fail!(TooManyColumns, "table \"{}\" cannot have more than {TAGS_MAX} tags", self.draft.name);
+        }
+        let tag = self.allocate_column(name, DataType::Text)?;
+        Arc::make_mut(&mut self.draft).tags.push(tag);
+        Ok(self.draft.tags.len() - 1)
+    }
+
+    fn allocate_column(&mut self, name: &str, data_type: DataType) -> Result<Column> {
+        let Relation { name: table, columns, tags, next_column: id, .. } = &*self.draft;
+        if name.is_empty() || name.len() > COLUMN_NAME_BYTES {
+            fail!(InvalidName, "the name {} must have 1 to {COLUMN_NAME_BYTES} bytes", quote_input(name));
+        }
+        if name == "tbname" {
+            fail!(ReservedName, "the name \"tbname\" is reserved for the name of the child table");
+        }
+        if let Some(error) = &self.frozen {
+            return Err(Error::new(error.state(), format!("cannot add \"{name}\" to table \"{table}\": {error}")));
+        }
+        if columns.len() + tags.len() >= COLUMNS_MAX || id.0 == u16::MAX {
+            fail!(TooManyColumns, "table \"{table}\" cannot have more than {COLUMNS_MAX} columns and tags");
+        }
+        let column = Column::new(*id, name, data_type);
+        Arc::make_mut(&mut self.draft).next_column = column.id.next();
+        Ok(column)
+    }
+
+    /// Appends the row whose fields were bound last.
+    pub(super) fn push_row(&mut self, child: u32, key: i64, fields: &[Field<'_>], converter: &Converter) -> Result<()> {
+        self.builders.resize_with(self.draft.columns.len(), || None);
+        for (index, field) in self.targets.iter().zip(fields) {
+            let builder = self.builders[*index].get_or_insert_with(|| {
+                self.builder_count += 1;
+                Box::new(ColumnBuilder::new(self.draft.columns[*index].data_type, converter.precision))
+            });
+            builder.pad_absent(self.keys.len());
+            builder.append(Literal::Value(&field.value), &converter.context)?;
+        }
+        self.keys.push(key);
+        self.ordinals.push(child);
+        Ok(())
+    }
+
+    /// Returns the rows. The draft must have been committed.
+    pub(super) fn into_rows(self) -> RowBatch {
+        let columns = self.draft.columns.iter().zip(self.builders).filter_map(|(column, builder)| {
+            let mut builder = builder?;
+            builder.pad_absent(self.keys.len());
+            let (values, absent) = builder.finish();
+            Some(WriteColumn { id: column.id, data_type: column.data_type, values, absent })
+        });
+        RowBatch {
+            columns: columns.collect(),
+            suid: self.draft.suid,
+            version: self.draft.version,
+            ordinals: if self.children.len() > 1 { self.ordinals } else { Vec::new() },
+            tables: self.children,
+            keys: Keys::Given(self.keys),
+        }
+    }
+}

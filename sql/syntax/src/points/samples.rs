@@ -1,0 +1,99 @@
+//! Samples: points with one number each, as Prometheus and OpenTelemetry send them.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use model::{DataType, Result, Value, error, fail};
+
+use super::{Field, Point, PointSource, Position, SERIES_BYTES_MAX, Series};
+
+/// The column that holds the value of a sample.
+const VALUE_COLUMN: &str = "_value";
+
+/// Checks the size of a metric's name and labels.
+///
+/// # Errors
+///
+/// If it exceeds [`SERIES_BYTES_MAX`].
+pub fn check_series_bytes(bytes: usize) -> Result<()> {
+    if bytes > SERIES_BYTES_MAX {
+        fail!(ProgramLimitExceeded, "the name and the labels exceed {SERIES_BYTES_MAX} bytes");
+    }
+    Ok(())
+}
+
+/// The name and the labels of a metric, separated by NUL bytes. No line of line protocol has such a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeriesKey(Arc<str>);
+
+impl SeriesKey {
+    /// Encodes a metric's name and labels.
+    ///
+    /// # Errors
+    ///
+    /// If they are too long, or contain a NUL character.
+    pub fn new<'a>(metric: &'a str, labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
+        let mut key = String::with_capacity(256);
+        for part in std::iter::once(metric).chain(labels.into_iter().flat_map(<[&str; 2]>::from)) {
+            check_series_bytes(key.len() + part.len())?;
+            if part.contains('\0') {
+                fail!(CharacterNotInRepertoire, "a name or label contains a NUL character");
+            }
+            key.extend([part, "\0"]);
+        }
+        Ok(Self(key.into()))
+    }
+}
+
+/// One value of a metric.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Sample {
+    /// The series that it belongs to.
+    pub series: SeriesKey,
+    /// The time in nanoseconds since 1970.
+    pub time_ns: i128,
+    /// The value, or `None` if the series has ended.
+    pub value: Option<f64>,
+}
+
+/// Consecutive samples of one request. An error stands for a sample that cannot be stored.
+#[derive(Debug, Default)]
+pub struct SampleBatch {
+    samples: Vec<Result<Sample>>,
+    bytes: usize,
+}
+
+impl SampleBatch {
+    /// Appends a sample.
+    pub fn push(&mut self, sample: Result<Sample>) {
+        let heap_bytes = sample.as_ref().map_or(2 * size_of::<model::error::Fields>(), |sample| sample.series.0.len());
+        self.bytes += size_of_val(&sample) + heap_bytes;
+        self.samples.push(sample);
+    }
+}
+
+impl PointSource for SampleBatch {
+    fn read_point<'a>(&'a self, position: &mut Position, point: &mut Point<'a>) -> Option<Result<()>> {
+        let sample = self.samples.get(position.offset)?;
+        position.offset += 1;
+        position.number += 1;
+        point.number = position.number;
+        Some(sample.as_ref().map_err(Clone::clone).map(|sample| {
+            let value = sample.value.map_or(Value::Null, Value::Float);
+            (point.series_key, point.time_ns) = (sample.series.0.as_bytes(), Some(sample.time_ns));
+            point.fields.clear();
+            point.fields.push(Field { name: Cow::Borrowed(VALUE_COLUMN), data_type: DataType::Double, value });
+        }))
+    }
+
+    fn decode_series<'a>(&self, key: &'a [u8]) -> Result<Series<'a>> {
+        let key = std::str::from_utf8(key).map_err(|_| error!(CharacterNotInRepertoire, "invalid UTF-8"))?;
+        let mut parts = key.split_terminator('\0').map(Cow::Borrowed);
+        let measurement = parts.next().unwrap_or_default();
+        Ok(Series { measurement, tags: std::iter::from_fn(|| parts.next().zip(parts.next())).collect() })
+    }
+
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
