@@ -103,6 +103,7 @@ impl Service for PeerService {
                 self.notifications.receive(batch);
                 Response::Maintained
             }
+            Request::Statistics(request) => Response::Statistics(self.sessions.local_statistics(request)),
             Request::Connections => Response::Connections(self.sessions.local_connections()),
             Request::Stop { backend, what } => Response::Stopped(self.sessions.cancel_local_backend(backend, what)),
             Request::Recovery(task) => match self.jobs.answer_task(task).await {

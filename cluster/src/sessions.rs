@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use futures::future::join_all;
 use model::connection::{CancelScope, Connection, Connections};
 use model::property::Owner;
-use model::{DnodeId, Error, Result, error};
+use model::statements::{StatementStatistics, StatisticsRequest};
+use model::{DnodeId, Error, Result, error, feature_level};
 
 use crate::context::DnodeContext;
 use crate::peers::{Request, Response};
@@ -58,6 +59,27 @@ impl SessionRegistry {
             }
         }
         all.sort_by_key(|of| (of.dnode, of.login_ms, of.backend));
+        all
+    }
+
+    /// Returns or resets the statement statistics of this dnode.
+    pub(crate) fn local_statistics(&self, request: StatisticsRequest) -> StatementStatistics {
+        self.local.get().map(|sessions| sessions.statistics(request)).unwrap_or_default()
+    }
+
+    /// Returns or resets the statement statistics of all reachable dnodes. During an upgrade, covers only this one.
+    pub(crate) async fn cluster_statistics(&self, request: StatisticsRequest) -> Vec<(DnodeId, StatementStatistics)> {
+        let (catalog, own) = (self.context.catalog(), self.context.dnode());
+        let is_supported = catalog.level >= feature_level::STATEMENT_STATISTICS;
+        let others: Vec<_> = catalog.dnodes.values().filter(|peer| is_supported && peer.id != own).collect();
+        let calls =
+            others.iter().map(|peer| self.context.world.network.call(&peer.endpoint, Request::Statistics(request)));
+        let mut all = vec![(own, self.local_statistics(request))];
+        for (response, peer) in join_all(calls.collect::<Vec<_>>()).await.into_iter().zip(&others) {
+            if let Ok(Response::Statistics(statistics)) = response {
+                all.push((peer.id, statistics));
+            }
+        }
         all
     }
 

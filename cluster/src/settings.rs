@@ -18,6 +18,8 @@ pub struct Settings {
     /// The `host:port` of a dnode of the cluster to join. If it is empty or this dnode's own endpoint, a new cluster is
     /// created. Only used when the data directory is empty.
     pub first_ep: String,
+    /// Whether a dnode with an empty data directory may create a new cluster.
+    pub may_found: bool,
     /// The `host:port` of an arbitrator to add to the cluster. Empty means none.
     pub arbitrator: String,
     /// The zone (failure domain) of this dnode. Replicas of a vgroup are placed in different zones if there are enough
@@ -115,6 +117,7 @@ impl Default for Settings {
             data_dir: PathBuf::from("data"),
             endpoint: "127.0.0.1:6030".to_owned(),
             first_ep: String::new(),
+            may_found: true,
             arbitrator: String::new(),
             zone: String::new(),
             join_token: String::new(),

@@ -155,6 +155,7 @@ impl Config {
             has_peer_certificates: !self.rpc_tls_dir.is_empty(),
             has_remote_clients: !self.pg_listen.ip().to_canonical().is_loopback(),
             enforce_privileges: self.privileges == "enforced",
+            may_found: self.may_found == 1,
             root_password: self.read_root_password(),
             num_of_mnodes: self.num_of_mnodes,
             balance: self.balance == 1,

@@ -157,8 +157,22 @@ settings! {
     /// The file with the passwords for replication sources, in the format of .pgpass and with mode 0600. It is read for
     /// each connection. If it is set, PGPASSWORD is ignored.
     replica_passfile: String = String::new();
-    /// The address to listen on for HTTP: the health check /health and the Prometheus metrics /metrics.
+    /// The address to listen on for HTTP: the console, REST, line protocol, Prometheus, OTLP, /health and /metrics.
     http_listen: SocketAddr = loopback_address(6041);
+    /// The TLS certificate file for HTTP (PEM). With it, http_listen accepts both HTTPS and HTTP.
+    http_tls_cert: String = String::new();
+    /// The private key file for http_tls_cert.
+    http_tls_key: String = String::new();
+    /// With 1, other machines may log in over HTTP without TLS, which exposes their passwords to the network.
+    http_plain_logins: u32 = 0;
+    /// The maximum number of HTTP requests with a login that are in progress. Further ones get the status 503.
+    http_requests_max: usize = 256;
+    /// With 1, /metrics requires the login of a member of pg_monitor.
+    metrics_login: u32 = 0;
+    /// With 1, http_listen serves the web console. With 0, it does not.
+    console: u32 = 1;
+    /// The number of milliseconds from which a statement goes to the log and to perf_slow_queries. 0 disables both.
+    slow_ms: u64 = 1000;
     /// The filter for log messages on stderr: a level, or a list of target=level as in RUST_LOG. The default limits
     /// openraft to errors, because it logs every message to an unreachable peer. The server reports such a peer once.
     log: String = "warn,openraft=error,h2=error".to_owned();
@@ -190,6 +204,8 @@ settings! {
     /// The host:port of any dnode of the cluster to join. It is used only with an empty data directory. Empty creates a
     /// new cluster.
     first_ep: String = Settings::default().first_ep;
+    /// With 0, a dnode with an empty data directory refuses to create a new cluster, for example after losing its volume.
+    may_found: u32 = 1;
     /// The host:port of an arbitrator (`marigraph arbitrator`), which provides the tie-breaking quorum vote for vgroups
     /// with an even number of replicas. If empty, a dnode that does not host the vgroup votes instead.
     arbitrator: String = Settings::default().arbitrator;
@@ -360,7 +376,20 @@ impl Config {
         wrong(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
         wrong(matches!(self.audit_required, 0 | 1), "audit_required must be 0 or 1");
         wrong(self.audit_required == 0 || self.audit != "off", "audit must not be off when audit_required = 1");
-        wrong(matches!(self.balance, 0 | 1), "balance must be 0 or 1");
+        for (name, switch) in [
+            ("balance", self.balance),
+            ("console", self.console),
+            ("http_plain_logins", self.http_plain_logins),
+            ("may_found", self.may_found),
+            ("metrics_login", self.metrics_login),
+        ] {
+            wrong(switch <= 1, &format!("{name} must be 0 or 1"));
+        }
+        wrong(
+            self.http_tls_cert.is_empty() == self.http_tls_key.is_empty(),
+            "http_tls_cert and http_tls_key must be set together",
+        );
+        wrong(self.http_requests_max > 0, "http_requests_max must be at least 1");
         wrong(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
         wrong(self.heartbeat_ms > 0, "heartbeat_ms must be at least 1");
         wrong(self.election_min_ms > self.heartbeat_ms, "election_min_ms must be greater than heartbeat_ms");

@@ -24,6 +24,7 @@ use crate::audit::AuditLog;
 use crate::budget::MemoryBudget;
 use crate::config::Config;
 use crate::size::percent_of;
+use crate::wire::registry::SessionRegistry;
 use crate::wire::{self, Encryption, EngineBackend, ServerPhase, WireState};
 use crate::{http, prometheus, stdio};
 
@@ -122,8 +123,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let peers = tokio::spawn(serve_peers(Arc::clone(&network), ports.rpc, required_peer_uid(&config)));
     let pg_address = ports.pg.local_addr().unwrap_or(config.pg_listen);
     let http_address = ports.http.local_addr().unwrap_or(config.http_listen);
-    let site = http::HttpState::default();
-    let answering = tokio::spawn(http::serve(ports.http, site.clone()));
+    let (site, answering) = http::spawn(ports.http, &config).map_err(other)?;
     let node = tokio::select! {
         node = Node::start_with_status(production_environment(&config, network)?, settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
@@ -137,7 +137,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let (phase, watching) = watch::channel(ServerPhase::Serving);
     let audit = AuditLog::start(&config, &node).map_err(|fault| other(format!("audit log: {fault}")))?;
     let backend = EngineBackend { engine: Arc::clone(&engine), audit: audit.clone() };
-    let shared = WireState::new(backend, config.pg_connections_max, encryption);
+    let shared = WireState::new(backend, SessionRegistry::new(config.pg_connections_max, config.slow_ms), encryption);
     if let Err(why) = shared.check_file_limit() {
         let _ = node.shutdown(SHUTDOWN_TIMEOUT).await;
         return Err(other(why));
@@ -146,14 +146,15 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::SessionObserver>);
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
     let tasks = spawn_sql_tasks(&engine, &node);
-    let serving = tokio::spawn(wire::serve(ports.pg, shared, watching.clone()));
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
         engine: Arc::clone(&engine),
         budget: Arc::new(budget),
         metrics,
-        phase: watching,
+        wire: Arc::clone(&shared),
+        phase: watching.clone(),
     });
+    let serving = tokio::spawn(wire::serve(ports.pg, shared, watching));
     announce_ready(&config, pg_address, http_address, began.elapsed());
     let dismissed = tokio::select! {
         why = node.wait_until_removed() => Err(other(why)),
@@ -404,6 +405,10 @@ fn announce_ready(config: &Config, pg: SocketAddr, http: SocketAddr, took: Durat
         pg.port(),
         absolute_path(&config.data_dir).display(),
     ));
+    if config.console == 1 {
+        let address = if http.ip().is_unspecified() { SocketAddr::from(([127, 0, 0, 1], http.port())) } else { http };
+        stdio::print_status(format_args!("the console is at http://{address}/"));
+    }
     // systemd waits for this notification if it started the process.
     if let Err(fault) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%fault, "could not notify the service manager that the server is ready");

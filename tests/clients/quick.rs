@@ -1,7 +1,9 @@
 //! Runs client programs unchanged against Marigraph and PostgreSQL 15, and compares what they print.
 
+mod console;
 mod dumps;
 mod privileges;
+mod web;
 
 use tests::clients::{client_file, compare_with_postgres};
 

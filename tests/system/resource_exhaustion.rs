@@ -71,6 +71,13 @@ async fn wait_for_log(server: &Server, words: &str) {
     }
 }
 
+fn assert_collectors_must_retry(server: &Server) {
+    let url = format!("http://127.0.0.1:{}/write?db=full", server.http_port);
+    let response = Command::new("curl").args(["-si", "-u", "root:", "-d", "n v=1i", &url]).output().expect("curl runs");
+    let response = String::from_utf8_lossy(&response.stdout);
+    assert!(["HTTP/1.1 503", "retry-after", "53100"].iter().all(|part| response.contains(part)), "{response}");
+}
+
 #[tokio::test]
 async fn a_full_disk_is_reported_and_loses_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
@@ -113,6 +120,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     let error = error.as_db_error().expect("the server says it");
     assert_eq!(error.code().code(), "53100", "{error:?}");
     assert!(acknowledged > 0 && error.hint().is_some_and(|hint| hint.contains("DROP")), "{error:?}");
+    assert_collectors_must_retry(&server);
     let rows = [acknowledged.to_string()];
     assert_eq!(column(&client, "SELECT count(*) FROM n").await, rows, "reads go on");
     std::fs::remove_file(ballast).expect("there is room again");

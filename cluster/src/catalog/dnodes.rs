@@ -356,6 +356,10 @@ pub(super) fn raise_feature_level(
             other.0
         );
     }
+    // Every start of a dnode takes a writer id, so a cluster that has ever run is not new.
+    if level >= model::feature_level::HTTP_LOGINS && catalog.level == 0 && catalog.next.writer == 1 {
+        catalog.founding_level = level;
+    }
     catalog.level = level;
     Ok(CatalogOutcome::Done)
 }

@@ -39,6 +39,13 @@ pub(super) async fn establish_identity(
             format!("{} has cluster metadata, but its dnode identity file is missing", settings.data_dir.display());
         return Err(StartError::Damaged(why));
     }
+    if founds && !settings.may_found && !has_metadata(&settings.data_dir) {
+        return Err(StartError::Setting(format!(
+            "{} holds no dnode, and may_found = 0 forbids creating a new cluster: restore the directory, or set first_ep \
+             to another dnode",
+            settings.data_dir.display()
+        )));
+    }
     if founds {
         return Ok(Identity { cluster_id: 0, dnode: FIRST_DNODE, uuid: 0 });
     }

@@ -122,6 +122,7 @@ fn requests() -> Vec<Request> {
         Request::Join { endpoint: "h:1".to_owned(), support_vnodes: 8, uuid: 1 << 100, token: "t".to_owned() },
         Request::Moving,
         Request::CheckToken,
+        Request::Statistics(model::statements::StatisticsRequest::Reset),
         Request::HandOver { vgroup, replica: 9 },
         Request::Connections,
         Request::Notify(super::NotificationBatch {

@@ -148,6 +148,8 @@ pub enum Request {
     Notify(NotificationBatch),
     /// Checks that the receiver has the caller's `join_token`. Needs [`model::feature_level::PRIVILEGES`].
     CheckToken,
+    /// Returns or resets the statistics of statements. Needs [`model::feature_level::STATEMENT_STATISTICS`].
+    Statistics(model::statements::StatisticsRequest),
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -311,6 +313,8 @@ pub enum Response {
     QuietHeartbeats(Vec<bool>),
     /// The response to [`Request::Lock`], or `None` if the lease has ended.
     Lock(Option<locks::LockReply>),
+    /// The response to [`Request::Statistics`].
+    Statistics(model::statements::StatementStatistics),
 }
 
 /// The version and the clock reading that a dnode reports to its peers.

@@ -146,6 +146,7 @@ impl DataPlane for Plane {
                 Box::pin(self.replication.verify_replica(request)).await.map(Reply::Findings)
             }
             Command::IdentifySession(backend) => Ok(Reply::Owner(self.sessions.owner(backend))),
+            Command::Statistics(request) => Ok(Reply::Statistics(self.sessions.cluster_statistics(request).await)),
             Command::Connections => Ok(Reply::Connections(self.sessions.cluster_connections().await)),
             Command::Stop { dnode, backend, what } => {
                 self.sessions.stop_session(dnode, backend, what).await.map(|()| Reply::Done)

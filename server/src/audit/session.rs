@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use model::{Result, SqlState};
-use sql::session::summary::{self, StatementClass};
+use sql::session::ingest::SchemaAuditor;
+use sql::session::summary::{self, StatementClass, StatementSummary};
 use sql::session::{Session, TransactionStatus};
 use syntax::statement::ParsedStatement;
 
@@ -31,6 +32,7 @@ enum CurrentStatement {
 pub(crate) struct SessionAuditor {
     log: Arc<AuditLog>,
     peer: SocketAddr,
+    protocol: &'static str,
     current: CurrentStatement,
     /// The text of a watched statement. It is parsed only if a record is needed.
     text: String,
@@ -40,13 +42,13 @@ pub(crate) struct SessionAuditor {
 }
 
 impl SessionAuditor {
-    pub(crate) fn new(log: Arc<AuditLog>, peer: SocketAddr) -> Self {
-        Self { log, peer, current: CurrentStatement::None, text: String::new(), has_uncommitted: false }
+    pub(crate) fn new(log: Arc<AuditLog>, peer: SocketAddr, protocol: &'static str) -> Self {
+        Self { log, peer, protocol, current: CurrentStatement::None, text: String::new(), has_uncommitted: false }
     }
 
     fn connection_record(&self, action: &'static str) -> Record {
         let address = Some(self.peer.ip().to_canonical().to_string());
-        Record { address, protocol: Some("postgres"), ..Record::new(action, None) }
+        Record { address, protocol: Some(self.protocol), ..Record::new(action, None) }
     }
 
     fn session_record(&self, session: &Session, action: &'static str) -> Record {
@@ -60,8 +62,13 @@ impl SessionAuditor {
         }
     }
 
-    /// Records a successful login.
+    fn schema_record(&self, session: &Session, objects: Vec<String>) -> Record {
+        self.session_record(session, "EXTEND SCHEMA").with_summary(StatementSummary { objects, rights: Vec::new() })
+    }
+
+    /// Records a successful login, and makes the session report the schema changes of its schemaless writes.
     pub(crate) fn record_login(&self, session: &Session) {
+        session.set_schema_auditor(Box::new(Self::new(Arc::clone(&self.log), self.peer, self.protocol)));
         self.log.submit(Record { sqlstate: Some(SUCCESS), ..self.session_record(session, "LOGIN") }, Delivery::Summed);
     }
 
@@ -73,16 +80,27 @@ impl SessionAuditor {
 
     /// Notes the start of a statement. If a future is returned, the statement may run only after it has succeeded.
     pub(crate) fn begin(&mut self, session: &Session, parsed: &ParsedStatement) -> Option<BoxFuture<'_, Result<()>>> {
-        let (class, mut action) = summary::classify(session, parsed);
+        let (class, action) = summary::classify(session, parsed);
+        self.begin_action(session, class, action, &parsed.text)
+    }
+
+    /// Does the work of [`Self::begin`] for a classified statement, whose text may be empty.
+    pub(crate) fn begin_action(
+        &mut self,
+        session: &Session,
+        class: StatementClass,
+        mut action: &'static str,
+        text: &str,
+    ) -> Option<BoxFuture<'_, Result<()>>> {
         let is_end = class == StatementClass::TransactionEnd;
         if !(self.log.level.includes(class) || is_end && self.has_uncommitted) {
-            self.watch(Some(action), &parsed.text);
+            self.watch(Some(action), text);
             return None;
         }
         if action == "COMMIT" && session.status() == TransactionStatus::Failed {
             action = "ROLLBACK";
         }
-        let record = self.session_record(session, action).with_summary(summary::summarize(session, &parsed.text));
+        let record = self.session_record(session, action).with_summary(summary::summarize(session, text));
         // A transaction must always be able to end.
         let announcement = (self.log.is_required && !is_end).then(|| record.clone());
         self.current = CurrentStatement::Recorded(Box::new(record));
@@ -139,5 +157,17 @@ impl SessionAuditor {
             self.watch(Some("ROLLBACK"), "");
         }
         self.fail(session, state);
+    }
+}
+
+impl SchemaAuditor for SessionAuditor {
+    fn announce_change(&self, session: &Session, tables: Vec<String>) -> BoxFuture<'_, Result<()>> {
+        let record = self.schema_record(session, tables);
+        Box::pin(async move { if self.log.is_required { self.log.write_durably(record).await } else { Ok(()) } })
+    }
+
+    fn record_change(&self, session: &Session, tables: Vec<String>, failure: Option<SqlState>) {
+        let sqlstate = Some(failure.map_or(SUCCESS, SqlState::code));
+        self.log.submit(Record { sqlstate, ..self.schema_record(session, tables) }, Delivery::Single);
     }
 }

@@ -23,9 +23,10 @@ use super::extended::{Portal, Statement};
 use super::frame::{Disconnected, Input};
 use super::guard::{ServerPhase, StatementGuard, WireError};
 use super::output::Output;
-use super::registry::Activity;
+use super::registry::{Activity, ConnectionSlot, SessionRegistry};
 use super::rows::{self, FetchOutcome, ResultCursor};
 use crate::audit::SessionAuditor;
+use crate::statistics::{StatementText, StatementTimer, count_rows};
 
 /// The buffered output size, in bytes, at which the results so far are sent while a multi-statement Query is still
 /// running.
@@ -39,6 +40,11 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) guard: StatementGuard,
     activity: Arc<Activity>,
     auditor: Option<SessionAuditor>,
+    registry: Arc<SessionRegistry>,
+    /// The timer of the running statement.
+    pub(super) timer: Option<StatementTimer>,
+    /// The timers of the suspended portals, by name.
+    pub(super) paused_timers: HashMap<String, StatementTimer>,
     /// The counter of started statements.
     statement_counter: metrics::Counter,
     /// Prepared statements by name; the unnamed one is the empty name.
@@ -65,11 +71,14 @@ where
         input: Input<R>,
         output: Output<W>,
         guard: StatementGuard,
-        activity: Arc<Activity>,
+        seat: &ConnectionSlot,
         auditor: Option<SessionAuditor>,
     ) -> Self {
         let mut connection = Self {
-            activity,
+            activity: Arc::clone(&seat.activity),
+            registry: Arc::clone(&seat.registry),
+            timer: None,
+            paused_timers: HashMap::new(),
             auditor,
             statement_counter: metrics::counter!("marigraph_pg_statements_total"),
             session,
@@ -104,6 +113,7 @@ where
             }
         };
         let state = error.as_ref().map_or(SqlState::ConnectionFailure, model::Error::state);
+        self.stop_timer(Err(state));
         self.audit(|auditor, session| auditor.disconnect(session, state));
         if let Some(error) = error {
             self.output.put_fatal(&error);
@@ -126,6 +136,24 @@ where
         match write {
             Some(write) => self.guard.run(&mut self.input, write).await,
             None => Ok(()),
+        }
+    }
+
+    /// Returns the text under which the statistics count a statement.
+    pub(super) fn normalize_text(&self, parsed: Option<&ParsedStatement>) -> Option<Arc<StatementText>> {
+        Some(StatementText::new(self.session.sql_session()?, parsed?))
+    }
+
+    fn stop_timer(&mut self, outcome: Result<u64, SqlState>) {
+        if let Some(timer) = self.timer.take() {
+            self.record_time(timer, outcome);
+        }
+    }
+
+    /// Adds an execution to the statistics, with its row count or its error.
+    pub(super) fn record_time(&self, timer: StatementTimer, outcome: Result<u64, SqlState>) {
+        if let Some(session) = self.session.sql_session() {
+            self.registry.statements.record(session, timer, outcome);
         }
     }
 
@@ -253,6 +281,7 @@ where
             state @ SqlState::SyntaxError => tracing::debug!(sqlstate = state.code(), "statement failed"),
             state => tracing::debug!(sqlstate = state.code(), %error, "statement failed"),
         }
+        self.stop_timer(Err(error.state()));
         self.audit(|auditor, session| auditor.fail(session, error.state()));
         self.session.fail();
         self.queue_notices();
@@ -285,6 +314,7 @@ where
         let status = self.session.status();
         if status == TransactionStatus::Idle {
             self.portals.clear();
+            std::mem::take(&mut self.paused_timers).into_values().for_each(|timer| self.record_time(timer, Ok(0)));
             self.audit(|auditor, _| auditor.end_transaction());
         }
         // Waiting here keeps the order of notifications from consecutive commits on different dnodes.
@@ -382,6 +412,7 @@ where
 
     /// Queues pending notices, followed by CommandComplete, or by EmptyQueryResponse if there is no tag.
     pub(super) fn queue_completion(&mut self, tag: Option<String>) {
+        self.stop_timer(Ok(tag.as_deref().map_or(0, count_rows)));
         self.queue_notices();
         match tag {
             Some(tag) => {
@@ -397,6 +428,7 @@ where
     /// Runs one statement of the simple protocol, and returns its command tag.
     async fn run_statement(&mut self, statement: S::Parsed) -> Result<Option<String>, WireError> {
         self.convert_portal_to_cursor(S::referenced_cursor(&statement).map(str::to_owned)).await?;
+        self.timer = self.normalize_text(S::parsed_syntax(&statement)).map(StatementTimer::start);
         self.audit_statement(S::parsed_syntax(&statement)).await?;
         let outcome = self.guard.run(&mut self.input, self.session.run_once(statement)).await?;
         let rows = match outcome {

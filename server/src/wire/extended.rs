@@ -23,6 +23,7 @@ use super::connection::{Connection, check_name_limit};
 use super::guard::WireError;
 use super::rows::{FetchOutcome, ResultCursor, check_result_types};
 use crate::audit::SessionAuditor;
+use crate::statistics::{StatementText, StatementTimer};
 
 /// The maximum number of characters of a prepared statement that are kept for monitoring views.
 const TRACKED_TEXT_MAX: usize = 1024;
@@ -36,6 +37,8 @@ pub(crate) struct Statement<S: WireSession> {
     number: u64,
     /// The statement text, for monitoring views.
     text: String,
+    /// The text for the statistics.
+    normalized: Option<Arc<StatementText>>,
 }
 
 /// A prepared statement with bound parameters, and the state of its execution.
@@ -148,7 +151,14 @@ where
         let prepared = prepared?;
         let nothing = || StatementDescription { parameters: Vec::new(), columns: None };
         let shape = prepared.as_ref().map_or_else(nothing, |prepared| self.session.describe(prepared));
-        Ok(Statement { prepared, description: shape, number: 0, text: text.chars().take(TRACKED_TEXT_MAX).collect() })
+        let normalized = self.normalize_text(prepared.as_ref().and_then(S::prepared_syntax));
+        Ok(Statement {
+            prepared,
+            normalized,
+            description: shape,
+            number: 0,
+            text: text.chars().take(TRACKED_TEXT_MAX).collect(),
+        })
     }
 
     /// Returns the prepared statement `name`, whether a Parse message or SQL PREPARE created it. The connection's
@@ -218,6 +228,7 @@ where
         let info = if name.is_empty() { None } else { self.session.register_portal(&name, &statement.text) };
         let portal =
             Portal { statement, parameters, formats: bind.result_column_format_codes, state: PortalState::Bound, info };
+        self.record_abandoned(&name);
         self.portals.insert(name, portal);
         self.output.put(&BindComplete::new());
         Ok(())
@@ -262,6 +273,7 @@ where
             }
             b'P' => {
                 self.portals.remove(name);
+                self.record_abandoned(name);
                 self.session.close_portal(name);
             }
             other => fail!(ProtocolViolation, "invalid CLOSE message subtype {other}"),
@@ -282,16 +294,20 @@ where
         let Some(mut portal) = self.portals.remove(&name) else { return self.execute_cursor(&name, limit, None).await };
         self.begin_statement(&portal.statement.text);
         if matches!(portal.state, PortalState::Bound) {
+            self.timer = portal.statement.normalized.clone().map(StatementTimer::start);
             self.start_portal(&mut portal).await?;
         } else if matches!(portal.state, PortalState::Done) {
             return Err(error!(InvalidCursorState, "portal \"{name}\" cannot be run").into());
         } else if let Some(parsed) = portal.statement.prepared.as_ref().and_then(S::prepared_syntax) {
+            self.timer = self.paused_timers.remove(&name).map(StatementTimer::resume);
             self.audit(|auditor, _| auditor.watch(Some("FETCH"), &parsed.text));
         }
         match &mut portal.state {
             PortalState::Running(cursor) => {
                 match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, limit)).await? {
                     FetchOutcome::Suspended => {
+                        self.paused_timers
+                            .extend(self.timer.take().map(|timer| (name.clone(), timer.pause(limit.unwrap_or(0)))));
                         self.queue_notices();
                         self.output.put(&PortalSuspended::new());
                     }
@@ -307,6 +323,15 @@ where
         self.portals.insert(name, portal);
         self.output.flush_if_full().await?;
         Ok(())
+    }
+
+    /// Adds the portal `name` to the statistics, if it ends before its last row was fetched.
+    fn record_abandoned(&mut self, name: &str) {
+        if !self.paused_timers.is_empty()
+            && let Some(timer) = self.paused_timers.remove(name)
+        {
+            self.record_time(timer, Ok(0));
+        }
     }
 
     /// Turns a portal that FETCH, MOVE or CLOSE refers to into an SQL cursor. Portals and the cursors of DECLARE share

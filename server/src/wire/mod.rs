@@ -8,7 +8,7 @@
 //!
 //! Start reading at [`serve`].
 
-mod auth;
+pub(crate) mod auth;
 pub(crate) mod backend;
 pub(crate) mod charset;
 mod connection;
@@ -20,8 +20,8 @@ pub(crate) mod guard;
 mod not_ready;
 pub(crate) mod output;
 pub(crate) mod pre_auth;
-mod registry;
-mod rows;
+pub(crate) mod registry;
+pub(crate) mod rows;
 pub(crate) mod startup;
 #[cfg(test)]
 mod tests;
@@ -62,7 +62,9 @@ pub(crate) const FIRST_PACKET_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection tries to send its last message.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay before accepting connections again after `accept` fails, for example because too many files are open.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which a shutdown checks whether all sessions have ended.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval at which the server looks for sessions of disabled users, and terminates them.
 const DISABLED_USERS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -73,16 +75,16 @@ pub(crate) struct WireState<B> {
     /// The TLS configuration, or `None` if TLS is disabled.
     pub(crate) encryption: Option<Encryption>,
     pre_auth: Arc<PreAuthPool>,
-    throttle: LoginThrottle,
+    pub(crate) throttle: LoginThrottle,
 }
 
 impl<B: Backend> WireState<B> {
-    /// Creates the shared state for at most `connections_max` concurrent sessions.
-    pub(crate) fn new(backend: B, connections_max: usize, encryption: Option<Encryption>) -> Arc<Self> {
+    /// Creates the shared state for the sessions in `registry`.
+    pub(crate) fn new(backend: B, registry: SessionRegistry, encryption: Option<Encryption>) -> Arc<Self> {
         Arc::new(Self {
             backend,
             encryption,
-            registry: Arc::new(SessionRegistry::new(connections_max)),
+            registry: Arc::new(registry),
             pre_auth: PreAuthPool::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)),
             throttle: LoginThrottle::default(),
         })
@@ -135,7 +137,11 @@ pub(crate) async fn serve<B: Backend>(
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
-    tracing::info!(connections = shared.registry.len(), "the PostgreSQL port is closed");
+    // The remaining sessions belong to HTTP requests.
+    while shared.registry.len() > 0 {
+        tokio::time::sleep(DRAIN_INTERVAL).await;
+    }
+    tracing::info!("the PostgreSQL port is closed");
 }
 
 /// Serves a new connection, after negotiating TLS if it is enabled and the client requests it.
@@ -201,7 +207,7 @@ async fn serve_connection<B: Backend, R, W>(
 {
     let peer = caller.address;
     let mut waiting = phase.clone();
-    let auditor = shared.backend.audit_log().map(|log| SessionAuditor::new(log, peer));
+    let auditor = shared.backend.audit_log().map(|log| SessionAuditor::new(log, peer, "postgres"));
     let mut claimed_user = None;
     let opened = tokio::select! {
         opened = startup::open_session(shared, &caller, &mut claimed_user, &mut input, &mut output) => opened,
@@ -215,7 +221,7 @@ async fn serve_connection<B: Backend, R, W>(
             let keeper = Arc::clone(shared);
             let input = input.with_reserve(Arc::new(move |bytes| keeper.backend.reserve_memory(bytes)));
             let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase, deadline: None };
-            Connection::new(*session, input, output, guard, Arc::clone(&seat.activity), auditor).run().await;
+            Connection::new(*session, input, output, guard, &seat, auditor).run().await;
             tracing::debug!(%peer, pid = seat.pid, "disconnected");
         }
         Ok(StartupOutcome::Cancel) | Err(WireError::Disconnected) => {}

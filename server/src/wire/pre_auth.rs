@@ -3,6 +3,8 @@
 //! A client that connects and sends nothing uses a slot and a file descriptor that others need. So the slots are few,
 //! and when all are taken, the connection that has waited longest for its client is evicted. If none is waiting for its
 //! client, the next connection waits to be accepted. Start reading at [`PreAuthPool::acquire`].
+//!
+//! The HTTP port limits its connections and its requests with two more of these pools.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -87,6 +89,17 @@ impl PreAuthPool {
         })
     }
 
+    /// Creates a pool of a fixed size, which ignores the open file limit.
+    pub(crate) fn with_slots(slots: usize) -> Arc<Self> {
+        Arc::new(Self {
+            slots,
+            last_session_fd: u64::MAX,
+            files_max: u64::MAX,
+            state: Mutex::default(),
+            released: Notify::new(),
+        })
+    }
+
     /// Checks that the open file limit leaves at least one file descriptor for sessions. Otherwise no client could log
     /// in.
     pub(crate) fn check_file_limit(&self) -> std::result::Result<(), String> {
@@ -106,13 +119,19 @@ impl PreAuthPool {
         u64::try_from(file.as_fd().as_raw_fd()).is_ok_and(|number| number > self.last_session_fd)
     }
 
-    /// Waits until a newly accepted connection may start to log in, and returns its slot in the pool. Only one caller
-    /// may wait at a time.
+    /// Waits until a newly accepted connection may start to log in, and returns its slot in the pool.
     pub(crate) async fn acquire(self: &Arc<Self>, connection: &impl AsFd) -> PendingConnection {
-        let scarce = self.is_reserved_fd(connection);
+        let has_reserved_fd = self.is_reserved_fd(connection);
+        let mut pending = self.acquire_slot().await;
+        pending.has_reserved_fd = has_reserved_fd;
+        pending
+    }
+
+    /// Waits until a slot is free, or can be taken from a connection that is waiting for its client.
+    pub(crate) async fn acquire_slot(self: &Arc<Self>) -> PendingConnection {
         loop {
             let next = match self.state.lock().admit(self.slots) {
-                Ok(place) => return PendingConnection { pool: Arc::clone(self), slot: place, has_reserved_fd: scarce },
+                Ok(place) => return PendingConnection { pool: Arc::clone(self), slot: place, has_reserved_fd: false },
                 Err(next) => next,
             };
             tokio::select! {

@@ -2,16 +2,19 @@
 //! enforces the connection limit.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use model::connection::{CancelScope, Connection, Connections, State};
+use model::statements::{StatementStatistics, StatisticsRequest};
 use model::{DnodeId, Error, Result, error};
 use parking_lot::Mutex;
 use sql::catalogs::SessionObserver;
 use sql::session::{Login, TransactionStatus};
 use tokio::sync::Notify;
+
+use crate::statistics::StatementLog;
 
 /// The maximum bytes of a statement that other sessions can see, like PostgreSQL's `track_activity_query_size`.
 const TRACKED_QUERY_BYTES_MAX: usize = 1024;
@@ -135,7 +138,7 @@ impl Activity {
 
 /// Truncates a statement before its first password, which not even a superuser may see. It cuts before a string that
 /// follows PASS or PASSWORD, and before the source URL of a replication link, which may contain a password.
-fn truncate_at_password(query: &str) -> &str {
+pub(crate) fn truncate_at_password(query: &str) -> &str {
     let bytes = query.as_bytes();
     let password = find_word_ends(bytes, 0, ["pass", "password"]).find(|end| begins_with_string(&bytes[*end..]));
     let verb = find_word_ends(bytes, 0, ["create"]).chain(find_word_ends(bytes, 0, ["alter"])).min();
@@ -173,10 +176,13 @@ fn now_ms() -> i64 {
 }
 
 /// The registry's record of one session.
+#[derive(Default)]
 struct Entry {
     superuser: bool,
     /// Whether this is a superuser session that was admitted beyond the limits, as one of the [`RESERVED_SESSIONS`].
     reserved: bool,
+    /// Whether the session belongs to an HTTP request. Those have a limit of their own.
+    is_request: bool,
     secret: i32,
     cancel: Arc<CancelSignal>,
     activity: Arc<Activity>,
@@ -185,12 +191,15 @@ struct Entry {
 /// The registry of all connections that have logged in.
 pub(crate) struct SessionRegistry {
     entries: Mutex<HashMap<i32, Entry>>,
+    /// The number of entries that are not HTTP requests. It changes only while they are locked.
+    connections: AtomicUsize,
     connections_max: usize,
+    pub(crate) statements: StatementLog,
 }
 
 /// A session's slot in the registry, which counts towards the connection limit until it is dropped.
 pub(crate) struct ConnectionSlot {
-    registry: Arc<SessionRegistry>,
+    pub(super) registry: Arc<SessionRegistry>,
     /// The process id that the client sees.
     pub(crate) pid: i32,
     /// The secret key for cancel requests.
@@ -202,8 +211,13 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl SessionRegistry {
-    pub(crate) fn new(connections_max: usize) -> Self {
-        Self { entries: Mutex::default(), connections_max }
+    pub(crate) fn new(connections_max: usize, slow_ms: u64) -> Self {
+        Self {
+            entries: Mutex::default(),
+            connections: AtomicUsize::new(0),
+            connections_max,
+            statements: StatementLog::new(slow_ms),
+        }
     }
 
     /// Registers a new session, which counts toward the connection limit. `open_files` is the result of the caller's
@@ -215,7 +229,7 @@ impl SessionRegistry {
     /// the [`RESERVED_SESSIONS`] is available.
     pub(crate) fn register(self: &Arc<Self>, superuser: bool, open_files: Result<()>) -> Result<ConnectionSlot> {
         let mut entries = self.entries.lock();
-        let room = if entries.len() < self.connections_max {
+        let room = if self.connections.load(Ordering::Relaxed) < self.connections_max {
             open_files
         } else {
             Err(error!(TooManyConnections, "sorry, too many clients already")
@@ -223,24 +237,30 @@ impl SessionRegistry {
         };
         let reserved = room.is_err()
             && superuser
-            && entries.values().any(|entry| !entry.superuser)
+            && entries.values().any(|entry| !entry.superuser && !entry.is_request)
             && entries.values().filter(|entry| entry.reserved).count() < RESERVED_SESSIONS;
         if !reserved {
             room?;
         }
+        metrics::gauge!("marigraph_pg_connections").set((self.connections.fetch_add(1, Ordering::Relaxed) + 1) as f64);
+        Ok(self.insert_entry(&mut entries, Entry { superuser, reserved, ..Entry::default() }))
+    }
+
+    /// Registers the session of an HTTP request.
+    pub(crate) fn register_request(self: &Arc<Self>) -> ConnectionSlot {
+        self.insert_entry(&mut self.entries.lock(), Entry { is_request: true, ..Entry::default() })
+    }
+
+    fn insert_entry(self: &Arc<Self>, entries: &mut HashMap<i32, Entry>, entry: Entry) -> ConnectionSlot {
         let pid = loop {
             let pid = rand::random_range(1..i32::MAX);
             if !entries.contains_key(&pid) {
                 break pid;
             }
         };
-        let (secret, cancel, activity) = (rand::random(), Arc::<CancelSignal>::default(), Arc::<Activity>::default());
-        entries.insert(
-            pid,
-            Entry { superuser, reserved, secret, cancel: Arc::clone(&cancel), activity: Arc::clone(&activity) },
-        );
-        metrics::gauge!("marigraph_pg_connections").set(entries.len() as f64);
-        Ok(ConnectionSlot { registry: Arc::clone(self), pid, secret, cancel, activity })
+        let (secret, cancel, activity) = (rand::random(), Arc::clone(&entry.cancel), Arc::clone(&entry.activity));
+        entries.insert(pid, Entry { secret, ..entry });
+        ConnectionSlot { registry: Arc::clone(self), pid, secret, cancel, activity }
     }
 
     /// Handles a cancel request. A request with a wrong key is silently ignored.
@@ -279,6 +299,10 @@ impl Connections for SessionRegistry {
         all
     }
 
+    fn statistics(&self, request: StatisticsRequest) -> StatementStatistics {
+        self.statements.handle_request(request)
+    }
+
     fn stop(&self, backend: i32, what: CancelScope) -> bool {
         let entries = self.entries.lock();
         let Some(entry) = entries.get(&backend) else { return false };
@@ -302,8 +326,10 @@ impl Connections for SessionRegistry {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut entries = self.registry.entries.lock();
-        entries.remove(&self.pid);
-        metrics::gauge!("marigraph_pg_connections").set(entries.len() as f64);
+        if entries.remove(&self.pid).is_some_and(|entry| !entry.is_request) {
+            let left = self.registry.connections.fetch_sub(1, Ordering::Relaxed) - 1;
+            metrics::gauge!("marigraph_pg_connections").set(left as f64);
+        }
     }
 }
 

@@ -106,7 +106,7 @@ impl ResultCursor {
 }
 
 /// Returns the command tag for a result of `rows` rows. The tags of SHOW and EXPLAIN have no count.
-fn command_tag(word: &str, rows: u64) -> String {
+pub(crate) fn command_tag(word: &str, rows: u64) -> String {
     match word {
         "SHOW" | "EXPLAIN" => word.to_owned(),
         counted => format!("{counted} {rows}"),

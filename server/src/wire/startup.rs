@@ -10,7 +10,6 @@ use pgwire::messages::PgWireFrontendMessage as Message;
 use pgwire::messages::startup::{Authentication, BackendKeyData, NegotiateProtocolVersion, SecretKey};
 use sql::session::{Login, TransactionStatus};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::Instant;
 
 use super::backend::{Backend, WireSession};
 use super::encryption::{ENCRYPTION_DECLINED, GSS_REQUEST, PendingClient, SSL_REQUEST};
@@ -24,8 +23,6 @@ use super::{WireState, auth};
 const CANCEL_REQUEST: u32 = 80_877_102;
 /// The newest supported protocol version, 3.0, in the encoding of the startup packet.
 const PROTOCOL_VERSION: i32 = 3 << 16;
-/// The maximum number of bytes of a user name that are logged for a failed login.
-const LOGGED_NAME_BYTES_MAX: usize = 64;
 
 /// The result of a connection's startup.
 pub(crate) enum StartupOutcome<S> {
@@ -267,17 +264,7 @@ async fn throttle_login(
     name: &str,
     accepted: bool,
 ) -> std::result::Result<(), WireError> {
-    let (address, now) = (caller.address.ip().to_canonical(), Instant::now());
-    let answer_at = if accepted {
-        throttle.record_success(address, name, now)
-    } else {
-        let failures = throttle.record_failure(address, name, now);
-        let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
-        tracing::warn!(?user, peer = %caller.address, failures = failures.count, "password authentication failed");
-        metrics::counter!("marigraph_pg_login_failures_total").increment(1);
-        Some(failures.answer_at)
-    };
-    match answer_at {
+    match throttle.record_attempt(caller.address, name, accepted) {
         // A delayed connection counts as waiting for its client, so that a new connection can evict it from the
         // pre-authentication pool.
         Some(answer_at) => caller.pending.await_client(tokio::time::sleep_until(answer_at)).await,

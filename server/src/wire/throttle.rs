@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,6 +25,8 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// The maximum number of (client address, user name) pairs whose failed logins are tracked.
 const CLIENTS_MAX: usize = 4096;
+/// The maximum number of bytes of a user name that are logged for a failed login.
+const LOGGED_NAME_BYTES_MAX: usize = 64;
 
 /// Tracks recent failed logins and computes how long to delay the responses, to slow down password guessing.
 #[derive(Default)]
@@ -45,6 +47,19 @@ pub(super) struct Failures {
 }
 
 impl LoginThrottle {
+    /// Records a login, and logs it if its password was wrong. Returns the time at which to respond, unless that is now.
+    pub(crate) fn record_attempt(&self, peer: SocketAddr, name: &str, accepted: bool) -> Option<Instant> {
+        let (address, now) = (peer.ip().to_canonical(), Instant::now());
+        if accepted {
+            return self.record_success(address, name, now);
+        }
+        let failures = self.record_failure(address, name, now);
+        let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
+        tracing::warn!(?user, %peer, failures = failures.count, "password authentication failed");
+        metrics::counter!("marigraph_pg_login_failures_total").increment(1);
+        Some(failures.answer_at)
+    }
+
     /// Records a wrong password, and returns the failure count and the time at which to respond.
     pub(super) fn record_failure(&self, address: IpAddr, user: &str, now: Instant) -> Failures {
         let key = self.hasher.hash_one((address, user));

@@ -39,6 +39,7 @@ pub(crate) mod show_create;
 #[cfg(test)]
 mod show_tests;
 pub(crate) mod sizes;
+mod statements;
 pub mod static_rows;
 pub(crate) mod stream_status;
 mod streams;

@@ -152,7 +152,9 @@ fn stream_batches(
         "ins_tables" | "ins_tags" => super::children::list_children(relation, context, wanted),
         _ => futures::stream::once(async move {
             let mut rows = RowsBuilder::new(relation);
-            if relation.schema == "pg_catalog" {
+            if relation.name == "pg_stat_statements" {
+                super::statements::add_totals(&context, &mut rows).await?;
+            } else if relation.schema == "pg_catalog" {
                 static_rows::add_rows(&context, &mut rows)?;
                 pg::add_rows(&context, &mut rows);
             } else if relation.name.starts_with("ins_") || relation.name.starts_with("perf_") {

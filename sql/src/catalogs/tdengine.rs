@@ -49,6 +49,8 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
         "ins_dnode_variables" => dnode_variables(context, rows),
         "ins_arbgroups" => arbgroups(context, rows).await?,
         "perf_connections" => connections(context, rows).await?,
+        "perf_slow_queries" => super::statements::add_slow(context, rows).await?,
+        "ins_backups" => super::monitoring::add_last_backups(context, rows),
         "perf_keywords" => keywords(rows),
         "perf_queries" => queries(context, rows).await?,
         _ => {}
@@ -127,7 +129,7 @@ async fn databases(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
     Ok(())
 }
 
-fn count_cell(n: u64) -> Cell {
+pub(super) fn count_cell(n: u64) -> Cell {
     Cell::Int(i64::try_from(n).unwrap_or(i64::MAX))
 }
 

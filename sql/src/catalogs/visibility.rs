@@ -13,7 +13,7 @@ use super::relations::SystemRelation;
 use crate::access::tags;
 
 /// The `ins_*` and `perf_*` tables that every user may read. Each must filter its rows by the user's rights.
-const FILTERED_TABLES: [&str; 14] = [
+const FILTERED_TABLES: [&str; 15] = [
     "ins_databases",
     "ins_stables",
     "ins_tables",
@@ -27,6 +27,7 @@ const FILTERED_TABLES: [&str; 14] = [
     "ins_streams",
     "perf_connections",
     "perf_queries",
+    "perf_slow_queries",
     "perf_keywords",
 ];
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::DnodeId;
+use crate::statements::{StatementStatistics, StatisticsRequest};
 
 /// One session of a PostgreSQL client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,4 +81,7 @@ pub trait Connections: Send + Sync {
     /// Asks a session to cancel its statement or to terminate, without waiting. Returns false if there is no such
     /// session or statement.
     fn stop(&self, backend: i32, what: CancelScope) -> bool;
+
+    /// Returns or resets the statistics of the statements that these sessions have run.
+    fn statistics(&self, request: StatisticsRequest) -> StatementStatistics;
 }

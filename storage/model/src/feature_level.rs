@@ -82,6 +82,10 @@ levels! {
     STREAMS "0.3.0",
     /// Vgroups group rows by text columns, with `SeriesKey::Text`.
     TEXT_GROUPS "0.3.0",
+    /// Logins over HTTP, for which a new cluster records `Catalog::founding_level`.
+    HTTP_LOGINS "0.3.0",
+    /// Dnodes report the statistics of their statements to each other.
+    STATEMENT_STATISTICS "0.3.0",
 }
 
 /// The newest feature level that this version supports.

@@ -39,6 +39,7 @@ pub mod schedule;
 pub mod schema;
 pub mod sequence;
 pub mod sqlstate;
+pub mod statements;
 pub mod stores;
 pub mod stream;
 pub mod time;

@@ -182,6 +182,8 @@ pub enum Command {
     VerifyReplica(Verification),
     /// Returns the identity under which the session with this process id owns temporary and uncommitted tables.
     IdentifySession(i32),
+    /// Returns or resets the statement statistics of all dnodes.
+    Statistics(crate::statements::StatisticsRequest),
 }
 
 /// The answer to a [`Command`].
@@ -213,6 +215,8 @@ pub enum Reply {
     ArchivedDdl(Vec<crate::ddl_log::ArchivedDdl>),
     /// The reply to [`Command::IdentifySession`].
     Owner(crate::property::Owner),
+    /// The reply to [`Command::Statistics`], for the reachable dnodes.
+    Statistics(Vec<(DnodeId, crate::statements::StatementStatistics)>),
 }
 
 /// The state of the cluster, as one dnode sees it.

@@ -39,6 +39,7 @@ pub(crate) mod series;
 mod series_table;
 mod similar;
 mod sleep;
+mod statistics_reset;
 mod system_values;
 mod tdengine;
 #[cfg(test)]
@@ -104,6 +105,7 @@ fn all() -> Vec<ScalarUDF> {
         finalizers::functions(),
         series::functions(),
         sleep::functions(),
+        statistics_reset::functions(),
         advisory::functions(),
         notify::functions(),
         sequences::functions(),

@@ -134,6 +134,11 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         }
         Some("INDEX" | "UNIQUE") => index::create(cursor),
         Some("REPLICA") => replica::create(cursor),
+        // The view always exists.
+        Some("EXTENSION") if names_statement_statistics(cursor) => {
+            skip_rest(cursor);
+            Ok(Statement::Accepted("CREATE EXTENSION"))
+        }
         Some("BACKUP") => schedule::create(cursor),
         Some("DNODE") => dnode::create_dnode(cursor),
         Some("MNODE") => dnode::create_mnode(cursor),
@@ -141,6 +146,12 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some(what) => reject_object(cursor, "CREATE", what),
         None => Err(cursor.unexpected()),
     }
+}
+
+/// Returns whether the next words are EXTENSION [IF NOT EXISTS] `pg_stat_statements`.
+fn names_statement_statistics(cursor: &Cursor<'_>) -> bool {
+    let name = &cursor.peek(if cursor.is(1, "IF") { 4 } else { 1 }).token;
+    matches!(name, sqlparser::tokenizer::Token::Word(word) if word.value.eq_ignore_ascii_case("pg_stat_statements"))
 }
 
 /// The kinds of objects that PostgreSQL or TDengine support but Marigraph does not.

@@ -1,56 +1,49 @@
-//! Serves `/health` and `/metrics` on the HTTP port.
+//! Serves `/health`, `/live` and `/metrics`.
 
 use std::fmt::Write as _;
-use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{FromRequestParts, State};
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use cluster::{Gauges, Node, StartupStatus, VnodeGauges};
-use metrics_exporter_prometheus::PrometheusHandle;
+use cluster::{Gauges, VnodeGauges};
+use model::access::MONITOR;
+use model::error;
 use serde_json::json;
-use sql::session::Engine;
-use tokio::net::TcpListener;
-use tokio::sync::watch;
 
-use crate::budget::MemoryBudget;
+use super::error::HttpResult;
+use super::login::Client;
+use super::{HttpState, ServerComponents, VERSION};
 use crate::prometheus;
 use crate::wire::ServerPhase;
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// The components of a running server that `/health` and `/metrics` report on.
-pub(crate) struct ServerComponents {
-    pub(crate) node: Arc<Node>,
-    pub(crate) engine: Arc<Engine>,
-    pub(crate) budget: Arc<MemoryBudget>,
-    pub(crate) metrics: PrometheusHandle,
-    pub(crate) phase: watch::Receiver<ServerPhase>,
+pub(super) fn routes() -> Router<HttpState> {
+    Router::new()
+        .route("/health", get(health))
+        .route("/live", get(check_liveness))
+        .route("/metrics", get(authorize_metrics))
 }
 
-/// The state of the HTTP handlers. Clones share the same state.
-#[derive(Clone, Default)]
-pub(crate) struct HttpState {
-    /// The parts of the server that `/health` and `/metrics` report on. Empty until the dnode has started.
-    components: Arc<OnceLock<ServerComponents>>,
-    /// The reason why startup is waiting, reported until the dnode has started.
-    pub(crate) startup: StartupStatus,
-}
-
-impl HttpState {
-    /// Switches the handlers from reporting startup to reporting on the running server.
-    pub(crate) fn set_running(&self, pages: ServerComponents) {
-        // A process starts only one dnode, so this cannot fail.
-        let _ = self.components.set(pages);
+/// Handles `/live`, which fails only if a restart helps. A dnode that waits for a quorum must not be restarted.
+async fn check_liveness(State(site): State<HttpState>) -> (StatusCode, String) {
+    match site.components.get().and_then(|server| server.node.gauges().failure) {
+        Some(failure) => (StatusCode::SERVICE_UNAVAILABLE, failure),
+        None => (StatusCode::OK, "ok".to_owned()),
     }
 }
 
-/// Serves HTTP requests until the task is dropped.
-pub(crate) async fn serve(listener: TcpListener, site: HttpState) -> std::io::Result<()> {
-    let router = Router::new().route("/health", get(health)).route("/metrics", get(metrics_page)).with_state(site);
-    axum::serve(listener, router).await
+async fn authorize_metrics(State(site): State<HttpState>, mut parts: Parts) -> HttpResult {
+    if site.config.metrics_login == 1 {
+        let client = Client::from_request_parts(&mut parts, &site).await?;
+        if !client.server.engine.plane().catalog().principal(&client.user.name).is_member_of(MONITOR) {
+            return Err(
+                error!(InsufficientPrivilege, "permission denied: the metrics require the role {MONITOR}").into()
+            );
+        }
+    }
+    Ok(metrics_page(&site).await)
 }
 
 /// Handles `/health`. Returns 200 while serving, and 503 while starting or stopping, while the mnode group has no
@@ -92,7 +85,7 @@ fn health_status(pages: &ServerComponents) -> (StatusCode, serde_json::Value) {
 }
 
 /// Handles `/metrics`, in the Prometheus text format.
-async fn metrics_page(State(site): State<HttpState>) -> Response {
+async fn metrics_page(site: &HttpState) -> Response {
     let Some(pages) = site.components.get() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "the server is starting").into_response();
     };

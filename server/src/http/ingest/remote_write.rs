@@ -1,0 +1,133 @@
+//! Prometheus remote write, in versions 1 and 2. Version 2 refers to its labels by their index in a table of symbols.
+
+use axum::body::Body;
+use axum::extract::Path;
+use axum::response::IntoResponse;
+use model::{Precision, Result, error};
+use sql::session::Session;
+use sql::session::ingest::PointWriter;
+use syntax::points::samples::{Sample, SeriesKey};
+
+use super::protobuf::{Field, Message, malformed_message};
+use super::samples::{MESSAGE_BYTES_MAX, PROTOBUF, SampleSink, check_label_count, choose_batch_bytes};
+use super::{Format, METRICS_DATABASE, count_skipped};
+use crate::http::body::{BodyReader, check_size, unsupported_format};
+use crate::http::error::HttpResult;
+use crate::http::login::Client;
+
+const REMOTE_WRITE: Format =
+    Format { name: "prometheus", action: "WRITE PROMETHEUS", point: "sample", precision: Precision::Milli };
+/// The NaN with which Prometheus marks the end of a series.
+const STALE_MARKER: u64 = 0x7ff0_0000_0000_0002;
+
+/// The field numbers that differ between the versions.
+struct Version {
+    series: u64,
+    symbols: Option<u64>,
+    exemplars: u64,
+    histograms: u64,
+}
+
+const VERSION_1: Version = Version { series: 1, symbols: None, exemplars: 3, histograms: 4 };
+const VERSION_2: Version = Version { series: 5, symbols: Some(4), exemplars: 4, histograms: 3 };
+const SERIES_LABELS: u64 = 1;
+const SERIES_SAMPLES: u64 = 2;
+const LABEL_NAME: u64 = 1;
+const LABEL_VALUE: u64 = 2;
+const SAMPLE_VALUE: u64 = 1;
+const SAMPLE_TIME: u64 = 2;
+
+pub(super) async fn write(client: Client, database: Option<Path<String>>, body: Body) -> HttpResult {
+    let content_type = client.header("content-type").unwrap_or(PROTOBUF);
+    let version = match content_type.replace([' ', '"'], "").strip_prefix(PROTOBUF) {
+        Some("" | ";proto=prometheus.WriteRequest") => VERSION_1,
+        Some(";proto=io.prometheus.write.v2.Request") => VERSION_2,
+        _ => return Err(unsupported_format("Content-Type", content_type, PROTOBUF)),
+    };
+    if let Some(other) = client.header("content-encoding").filter(|encoding| *encoding != "snappy") {
+        return Err(unsupported_format("Content-Encoding", other, "snappy"));
+    }
+    let database = database.as_ref().map(|name| name.as_str()).or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
+    let body = BodyReader::without_decoding(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
+    let (mut session, mut writer) = REMOTE_WRITE.begin_write(&client, database).await?;
+    let result = session.guard.run(write_request(&session.sql, &mut writer, &body.data, version)).await;
+    let result = REMOTE_WRITE.end_write(session, &writer.report, result.map_err(Into::into)).await;
+    let counts = [
+        ("x-prometheus-remote-write-samples-written", writer.report.written),
+        ("x-prometheus-remote-write-histograms-written", 0),
+        ("x-prometheus-remote-write-exemplars-written", 0),
+    ];
+    Ok((counts, result.and_then(|()| REMOTE_WRITE.choose_status(&writer.report))).into_response())
+}
+
+async fn write_request(session: &Session, writer: &mut PointWriter, packed: &[u8], version: Version) -> Result<()> {
+    let invalid =
+        |fault: snap::Error| error!(InvalidBinaryRepresentation, "the body is damaged or incomplete: {fault}");
+    let bytes = snap::raw::decompress_len(packed).map_err(invalid)?;
+    check_size(bytes as u64, MESSAGE_BYTES_MAX)?;
+    // Symbols are distinct and each is referred to, so their table takes at most four times the size of the request.
+    let symbols_max = version.symbols.map_or(0, |_| bytes / 4 + 256);
+    let _memory =
+        writer.reserve_input(bytes + choose_batch_bytes(bytes) + symbols_max * size_of::<Message<'_>>()).await?;
+    let unpacked = snap::raw::Decoder::new().decompress_vec(packed).map_err(invalid)?;
+    let request = Message(&unpacked);
+    let symbols: Option<Vec<_>> =
+        version.symbols.map(|field| request.list(field).take(symbols_max).collect()).transpose()?;
+    let mut sink = SampleSink::new(session, writer, choose_batch_bytes(bytes));
+    for series in request.list(version.series) {
+        let series = series?;
+        let key = match &symbols {
+            Some(symbols) => build_key(resolve_labels(series.nested(SERIES_LABELS)?, symbols)),
+            None => build_key(series.list(SERIES_LABELS).map(|label| label.and_then(read_label))),
+        };
+        for field in series {
+            match field? {
+                (SERIES_SAMPLES, Field::Bytes(sample)) => sink.push(read_sample(&key, Message(sample))).await?,
+                (number, _) if number == version.exemplars => count_skipped("exemplar"),
+                (number, _) if number == version.histograms => count_skipped("native_histogram"),
+                _ => {}
+            }
+        }
+        tokio::task::consume_budget().await;
+    }
+    sink.flush().await
+}
+
+fn read_label(label: Message<'_>) -> Result<(&str, &str)> {
+    Ok((label.text(LABEL_NAME)?, label.text(LABEL_VALUE)?))
+}
+
+/// Looks up a packed list of indexes, which alternate between names and values.
+fn resolve_labels<'a>(
+    mut indexes: Message<'a>,
+    symbols: &[Message<'a>],
+) -> impl Iterator<Item = Result<(&'a str, &'a str)>> {
+    let resolve = |indexes: &mut Message<'a>| {
+        let symbol = indexes
+            .read_varint()
+            .and_then(|index| symbols.get(usize::try_from(index).ok()?))
+            .ok_or_else(malformed_message)?;
+        // A long symbol that many labels share must not be validated for each of them.
+        syntax::points::samples::check_series_bytes(symbol.0.len()).and_then(|()| symbol.to_text())
+    };
+    std::iter::from_fn(move || (!indexes.0.is_empty()).then(|| Ok((resolve(&mut indexes)?, resolve(&mut indexes)?))))
+}
+
+fn build_key<'a>(labels: impl Iterator<Item = Result<(&'a str, &'a str)>>) -> Result<SeriesKey> {
+    let (mut metric, mut tags) = (None, Vec::new());
+    for label in labels {
+        match label? {
+            ("__name__", name) if metric.is_none() => metric = Some(name),
+            tag => tags.push(tag),
+        }
+        check_label_count(tags.len())?;
+    }
+    SeriesKey::new(metric.ok_or_else(|| error!(InvalidName, "the series has no label __name__"))?, tags)
+}
+
+fn read_sample(key: &Result<SeriesKey>, sample: Message<'_>) -> Result<Sample> {
+    let (bits, time_ms) =
+        (sample.number(SAMPLE_VALUE)?.unwrap_or(0), sample.number(SAMPLE_TIME)?.unwrap_or(0).cast_signed());
+    let value = (bits != STALE_MARKER).then(|| f64::from_bits(bits));
+    Ok(Sample { series: key.clone()?, time_ns: i128::from(time_ms) * 1_000_000, value })
+}

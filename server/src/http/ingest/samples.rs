@@ -1,0 +1,51 @@
+//! Writes the samples of a Protocol Buffers request in batches, while the request is being decoded.
+
+use std::sync::Arc;
+
+use model::schema::TAGS_MAX;
+use model::{Result, fail};
+use sql::session::Session;
+use sql::session::ingest::PointWriter;
+use syntax::points::PointSource;
+use syntax::points::samples::{Sample, SampleBatch};
+
+/// The maximum size of an unpacked request.
+pub(super) const MESSAGE_BYTES_MAX: u64 = 32 << 20;
+pub(super) const PROTOBUF: &str = "application/x-protobuf";
+
+/// Returns the memory for the batches of a request of `message_bytes`.
+pub(super) fn choose_batch_bytes(message_bytes: usize) -> usize {
+    message_bytes.saturating_mul(8).clamp(64 << 10, 1 << 20)
+}
+
+/// Fails if a series has more labels than a table can have tags.
+pub(super) fn check_label_count(count: usize) -> Result<()> {
+    if count > TAGS_MAX {
+        fail!(TooManyColumns, "a series cannot have more than {TAGS_MAX} labels");
+    }
+    Ok(())
+}
+
+/// Collects samples, and writes them whenever a batch is full.
+pub(super) struct SampleSink<'a> {
+    session: &'a Session,
+    writer: &'a mut PointWriter,
+    batch: SampleBatch,
+    batch_bytes: usize,
+}
+
+impl<'a> SampleSink<'a> {
+    pub(super) fn new(session: &'a Session, writer: &'a mut PointWriter, batch_bytes: usize) -> Self {
+        Self { session, writer, batch: SampleBatch::default(), batch_bytes }
+    }
+
+    /// Adds a sample, or the reason why one is rejected.
+    pub(super) async fn push(&mut self, sample: Result<Sample>) -> Result<()> {
+        self.batch.push(sample);
+        if self.batch.bytes() >= self.batch_bytes { self.flush().await } else { Ok(()) }
+    }
+
+    pub(super) async fn flush(&mut self) -> Result<()> {
+        self.writer.write(self.session, Arc::new(std::mem::take(&mut self.batch))).await.map(drop)
+    }
+}

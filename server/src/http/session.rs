@@ -1,0 +1,194 @@
+//! The SQL session of one request. It is listed, cancelled, audited and timed like that of a connection.
+
+use std::sync::Arc;
+
+use model::{Result, SqlState, error, fail};
+use sql::session::summary::StatementClass;
+use sql::session::{Login, Notice, Outcome, Session, TransactionStatus};
+use syntax::statement::ParsedStatement;
+use tokio::time::Instant;
+
+use super::ServerComponents;
+use super::error::HttpResult;
+use super::login::Client;
+use crate::audit::SessionAuditor;
+use crate::statistics::{StatementText, StatementTimer};
+use crate::wire::ServerPhase;
+use crate::wire::backend::Backend;
+use crate::wire::guard::{StatementGuard, WireError};
+use crate::wire::registry::ConnectionSlot;
+
+/// The database of a request that names none.
+const DEFAULT_DATABASE: &str = "postgres";
+
+/// A session that ends with its request.
+///
+/// To run a statement, call [`Self::start`], consume its outcome under [`Self::guard`], and call [`Self::finish`].
+pub(super) struct HttpSession {
+    pub(super) sql: Session,
+    pub(super) guard: RequestGuard,
+    auditor: Option<SessionAuditor>,
+    server: Arc<ServerComponents>,
+    seat: ConnectionSlot,
+    timer: Option<StatementTimer>,
+}
+
+/// Interrupts the work of a request on KILL, `statement_timeout`, a shutdown or a panic.
+pub(super) struct RequestGuard(StatementGuard);
+
+impl RequestGuard {
+    pub(super) async fn run<T, E: From<model::Error>>(
+        &mut self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        match self.0.run_with_io(async { Ok(Box::pin(work).await) }).await {
+            Ok(result) => result,
+            Err(WireError::Statement(error) | WireError::Fatal(error)) => Err(error.into()),
+            Err(WireError::Disconnected) => Err(error!(ConnectionFailure, "the client has disconnected").into()),
+        }
+    }
+}
+
+impl Client {
+    /// Opens a session with these settings. The database need not exist, since the request may be about to create it.
+    pub(super) async fn open_session(&self, database: Option<&str>, settings: &[(&str, &str)]) -> Result<HttpSession> {
+        let (server, database) = (Arc::clone(&self.server), database.unwrap_or(DEFAULT_DATABASE));
+        let seat = server.wire.registry.register_request();
+        if *server.phase.borrow() > ServerPhase::Serving {
+            fail!(AdminShutdown, "the server is shutting down");
+        }
+        let mut login = Login {
+            user: self.user.name.clone(),
+            database: database.to_owned(),
+            parameters: settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            backend: seat.pid,
+            address: self.peer.address.to_string(),
+            encrypted: self.peer.is_encrypted,
+        };
+        seat.activity.record_login(&login);
+        if server.engine.plane().catalog().database(database).is_none() {
+            DEFAULT_DATABASE.clone_into(&mut login.database);
+        }
+        let mut sql = server.wire.backend.open_session(login).await.map_err(|error| match error.state() {
+            SqlState::InvalidCatalogName => error!(CannotConnectNow, "{error}"),
+            _ => error,
+        })?;
+        sql.assume_database(database);
+        let auditor = server.wire.backend.audit_log().map(|log| SessionAuditor::new(log, self.peer.address, "http"));
+        auditor.iter().for_each(|auditor| auditor.record_login(&sql));
+        let guard = RequestGuard(StatementGuard {
+            cancel: Arc::clone(&seat.cancel),
+            phase: server.phase.clone(),
+            deadline: None,
+        });
+        Ok(HttpSession { sql, guard, auditor, server, seat, timer: None })
+    }
+}
+
+impl HttpSession {
+    /// Parses a script into its statements.
+    pub(super) async fn parse(&mut self, mut text: String) -> Result<Vec<ParsedStatement>> {
+        match self.sql.find_cached_query(&text) {
+            Some(cached) => Ok(vec![cached]),
+            None => self.guard.run(self.sql.parse_simple_query(&mut text)).await,
+        }
+    }
+
+    /// Parses a text that must be exactly one statement.
+    pub(super) async fn parse_one(&mut self, text: String) -> Result<ParsedStatement> {
+        match <[_; 1]>::try_from(self.parse(text).await?) {
+            Ok([parsed]) => Ok(parsed),
+            Err(all) => fail!(SyntaxError, "the request must contain one statement, not {}", all.len()),
+        }
+    }
+
+    /// Runs a statement until it has rows to send or needs data.
+    pub(super) async fn start(&mut self, parsed: ParsedStatement) -> Result<Outcome> {
+        self.start_timers(&parsed.text, StatementText::new(&self.sql, &parsed));
+        if let Some(record) = self.auditor.as_mut().and_then(|auditor| auditor.begin(&self.sql, &parsed)) {
+            self.guard.run(record).await?;
+        }
+        self.guard.run(crate::wire::backend::WireSession::run_once(&mut self.sql, parsed)).await
+    }
+
+    /// Starts a write that has no SQL text. `action` stands for it in the monitoring views and the audit log.
+    pub(super) async fn start_write(&mut self, action: &'static str) -> Result<()> {
+        self.start_timers(action, Arc::new(StatementText::from_label(action)));
+        match self
+            .auditor
+            .as_mut()
+            .and_then(|auditor| auditor.begin_action(&self.sql, StatementClass::Write, action, ""))
+        {
+            Some(record) => self.guard.run(record).await,
+            None => Ok(()),
+        }
+    }
+
+    fn start_timers(&mut self, shown: &str, text: Arc<StatementText>) {
+        self.seat.activity.set_active(shown);
+        self.timer = Some(StatementTimer::start(text));
+        self.guard.0.deadline = self.sql.settings().statement_timeout().map(|limit| Instant::now() + limit);
+    }
+
+    /// Ends the current statement with its row count or error, and returns its notices.
+    pub(super) async fn finish(&mut self, outcome: Result<u64, SqlState>) -> Vec<Notice> {
+        self.record_time(outcome);
+        match (&mut self.auditor, outcome) {
+            (Some(auditor), Ok(_)) => auditor.succeed(&self.sql),
+            (Some(auditor), Err(state)) => auditor.fail(&self.sql, state),
+            (None, _) => {}
+        }
+        if outcome.is_err() {
+            self.sql.abort_transaction();
+        }
+        // This also releases the statement's locks.
+        self.sql.take_parameter_changes();
+        if self.sql.status() == TransactionStatus::Idle {
+            self.auditor.iter_mut().for_each(SessionAuditor::end_transaction);
+        }
+        self.guard.0.deadline = None;
+        self.seat.activity.set_idle(self.sql.status(), self.sql.database());
+        let mut notices = self.sql.take_notices();
+        if let Some(delivery) = self.sql.notifier().take_delivery() {
+            notices.extend(delivery.await.into_iter().map(|message| Notice {
+                severity: "WARNING",
+                code: "01000",
+                message,
+            }));
+        }
+        crate::wire::backend::WireSession::run_deferred(&mut self.sql).await;
+        notices
+    }
+
+    fn record_time(&mut self, outcome: Result<u64, SqlState>) {
+        if let Some(timer) = self.timer.take() {
+            self.server.wire.registry.statements.record(&self.sql, timer, outcome);
+        }
+    }
+
+    /// Runs one statement of the server's own, whose result is small, and returns the text of its first column.
+    pub(super) async fn run(&mut self, text: String) -> HttpResult<Vec<String>> {
+        let result: Result<Vec<String>> = async {
+            let (parsed, mut values) = (self.parse_one(text).await?, Vec::new());
+            let Outcome::Rows(mut rows) = self.start(parsed).await? else { return Ok(values) };
+            let settings = Arc::new(self.sql.value_settings());
+            while let Some(batch) = self.guard.run(futures::TryStreamExt::try_next(&mut rows.stream)).await? {
+                let texts = syntax::pgvalue::column_text(batch.column(0), rows.columns[0].pg_type, &settings)?;
+                values.extend(texts.iter().flatten().map(str::to_owned));
+            }
+            Ok(values)
+        }
+        .await;
+        self.finish(result.as_ref().map(|values| values.len() as u64).map_err(model::Error::state)).await;
+        Ok(result?)
+    }
+}
+
+impl Drop for HttpSession {
+    fn drop(&mut self) {
+        self.record_time(Err(SqlState::ConnectionFailure));
+        if let Some(auditor) = &mut self.auditor {
+            auditor.disconnect(&self.sql, SqlState::ConnectionFailure);
+        }
+    }
+}

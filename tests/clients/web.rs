@@ -1,0 +1,25 @@
+//! Runs the tests of the HTTP port and of the containers, which are in `web/` and start their own servers.
+
+use std::process::Command;
+
+use tests::clients::client_file;
+use tests::{binary, root};
+
+macro_rules! python_tests {
+    ($($name:ident)+) => { $(
+        #[test]
+        fn $name() {
+            run_module(concat!("test_", stringify!($name)));
+        }
+    )+ };
+}
+
+python_tests!(containers limits lines logins metrics rest statistics);
+
+fn run_module(module: &str) {
+    let mut python = Command::new(root().join("target/clients-venv/bin/python3"));
+    python.args(["-m", "unittest", module]).current_dir(client_file("web"));
+    python.envs([("SERVER_BINARY", binary()), ("PYTHONPYCACHEPREFIX", root().join("target/pycache"))]);
+    let output = python.output().expect("Python can be started");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
