@@ -31,10 +31,11 @@ pub(crate) enum Mode {
     Walks,
     Small,
     Tpch,
+    Lines,
     Streams,
 }
 
-const MODES: [(&str, Mode); 24] = [
+const MODES: [(&str, Mode); 25] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -58,6 +59,7 @@ const MODES: [(&str, Mode); 24] = [
     ("walks", Mode::Walks),
     ("small", Mode::Small),
     ("tpch", Mode::Tpch),
+    ("lines", Mode::Lines),
     ("streams", Mode::Streams),
 ];
 
@@ -85,6 +87,7 @@ bench [MODE] [OPTIONS]
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
   keys          lookups by key and inserts in a small and a large plain table
   small         single INSERTs, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
+  lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
   streams       what a stream costs ingest, its delay, a late row, and memory while it fills --days of history
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB

@@ -1,5 +1,5 @@
-//! Peers that accept line protocol over HTTP, in their Debian builds: VictoriaMetrics and InfluxDB 1. Both are loaded
-//! with the same rows. InfluxDB also runs the queries of the cpu shape, in InfluxQL.
+//! Loads the same line protocol over HTTP into Marigraph and into the Debian builds of VictoriaMetrics and InfluxDB 1.
+//! InfluxDB also runs the queries of the cpu shape, in InfluxQL.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -9,12 +9,13 @@ use tempfile::TempDir;
 
 use crate::arguments::Arguments;
 use crate::cpu;
-use crate::data::{Dialect, HOUR_MS, RowSource, START_MS, STEP_ROWS, format_time, line_protocol, step_ticks};
+use crate::data::{Dialect, HOUR_MS, START_MS, STEP_ROWS, format_time, line_protocol, step_ticks};
 use crate::http::{HttpClient, percent_encode};
 use crate::load::LoadStats;
 use crate::queries::{QueryComparison, QueryTiming};
 use crate::report::{Report, format_count};
 use crate::results::QueryResult;
+use crate::servers::{DATABASE, MarigraphServer};
 use crate::suites::{DataExtent, SuiteQuery};
 
 /// The number of lines per request.
@@ -37,26 +38,27 @@ impl Drop for HttpPeer {
     }
 }
 
-/// Loads both peers and adds InfluxDB's query timings to `lines`. Returns the names of the peers that ran queries.
+/// Loads all three and adds InfluxDB's query timings to `lines`. Returns the names of the peers that ran queries.
 pub(crate) async fn run(
     lines: &mut [QueryComparison],
     questions: &[SuiteQuery],
     arguments: &Arguments,
     report: &mut Report,
 ) -> Vec<String> {
-    let mut rows = Vec::new();
+    let (ours, bytes) = load_marigraph(arguments, report).await;
+    let mut rows = vec![report_row("Marigraph", bytes, &ours, &ours)];
     if let Some(mut peer) = ok_or_report(HttpPeer::start_victoria().await, "victoria-metrics", report) {
         let load = peer.load(arguments).await;
         let counted = peer.count_values(arguments).await;
         peer.request_or_panic("GET", "/internal/force_flush", b"").await;
-        rows.push(report_row(&peer, &load));
+        rows.push(report_row(peer.name, cpu::folder_bytes(peer.folder.path()), &load, &ours));
         report.line(&format!("VictoriaMetrics has {counted} values of the first field, of {} rows.\n", load.rows));
     }
     let mut names = Vec::new();
     if let Some(mut peer) = ok_or_report(HttpPeer::start_influx().await, "influxdb", report) {
         peer.request_or_panic("POST", "/query?q=CREATE%20DATABASE%20bench", b"").await;
         let load = peer.load(arguments).await;
-        rows.push(report_row(&peer, &load));
+        rows.push(report_row(peer.name, cpu::folder_bytes(peer.folder.path()), &load, &ours));
         let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
         for question in questions {
             let texts = question.instances(arguments.instances + 1, extent, Dialect::Influx);
@@ -69,15 +71,64 @@ pub(crate) async fn run(
         }
         names.push(peer.name.to_owned());
     }
-    if !rows.is_empty() {
-        report.table(&["line protocol", "rows/s", "rows/CPU s", "bytes/row"], &rows);
-    }
+    report.table(&["line protocol", "rows/s", "rows/CPU s", "ratio", "bytes/row"], &rows);
     names
 }
 
-fn report_row(peer: &HttpPeer, load: &LoadStats) -> Vec<String> {
-    let bytes = cpu::folder_bytes(peer.folder.path()) as f64 / load.rows.max(1) as f64;
-    vec![peer.name.to_owned(), format_count(load.rate()), format_count(load.cpu_rate()), format!("{bytes:.1}")]
+fn report_row(name: &str, bytes: u64, load: &LoadStats, ours: &LoadStats) -> Vec<String> {
+    let (ratio, bytes) = (ours.cpu_rate() / load.cpu_rate(), bytes as f64 / load.rows.max(1) as f64);
+    vec![
+        name.to_owned(),
+        format_count(load.rate()),
+        format_count(load.cpu_rate()),
+        format!("{ratio:.1}"),
+        format!("{bytes:.1}"),
+    ]
+}
+
+/// Loads a new server as a user with a password. Returns the figures, which include a final flush, and the stored bytes.
+async fn load_marigraph(arguments: &Arguments, report: &mut Report) -> (LoadStats, u64) {
+    let ours = MarigraphServer::start_with(arguments, "", &["privileges=enforced".to_owned()]).await;
+    let (client, pid) = (ours.server.connect(DATABASE).await, ours.server.pid());
+    let setup = format!("CREATE USER collector PASSWORD 'benchmark'; ALTER DATABASE {DATABASE} OWNER TO collector");
+    client.batch_execute(&setup).await.expect("the user can be created");
+    let mut http = HttpClient::connect(ours.server.http_port).await.expect("the server listens");
+    let mut load = load_lines(&mut http, pid, "&u=collector&p=benchmark", arguments).await;
+    let before = cpu::seconds(pid);
+    client.batch_execute(&format!("FLUSH DATABASE {DATABASE}")).await.expect("the database can be flushed");
+    load.cpu_seconds += cpu::seconds(pid) - before;
+    let count = format!("SELECT count(*) FROM {}", arguments.shape.source(1).tables()[0].name);
+    let counted = ::tests::column(&client, &count).await.concat();
+    report.line(&format!("Marigraph has {counted} rows in the first table, of {} rows.\n", load.rows));
+    (load, ours.data_bytes())
+}
+
+/// Loads all rows, in requests of several thousand lines. The elapsed time excludes the generation of the lines. The
+/// CPU time includes all that the server does meanwhile, and in the two seconds after the load.
+async fn load_lines(http: &mut HttpClient, pid: u32, credentials: &str, arguments: &Arguments) -> LoadStats {
+    let (mut source, target) =
+        (arguments.shape.source(arguments.hosts), format!("/write?db=bench&precision=ms{credentials}"));
+    let (step, mut left, mut load) = (step_ticks(&*source, STEP_ROWS), arguments.ticks(), LoadStats::default());
+    let before = cpu::seconds(pid);
+    while left > 0 {
+        let mut batches = source.next(step.min(left));
+        left -= step.min(left);
+        if left == 0 {
+            batches.extend(source.drain_late_rows());
+        }
+        for rows in batches {
+            let (all, table) = ((0..rows.len()).collect::<Vec<_>>(), &source.tables()[rows.table]);
+            let bodies: Vec<_> = all.chunks(BATCH).map(|some| line_protocol(table, &rows.pick(some))).collect();
+            let start = Instant::now();
+            for body in bodies {
+                http.request("POST", &target, &body).await.unwrap_or_else(|why| panic!("{why}"));
+            }
+            load.rows += rows.len();
+            load.seconds += start.elapsed().as_secs_f64();
+        }
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    LoadStats { cpu_seconds: cpu::seconds(pid) - before, ..load }
 }
 
 /// Returns the peer if it started, and otherwise reports why it did not.
@@ -154,38 +205,8 @@ impl HttpPeer {
         self.http.request(method, target, body).await.unwrap_or_else(|why| panic!("{}: {why}", self.name))
     }
 
-    /// Loads all rows, in requests of several thousand lines. The time to generate the lines is not counted.
     async fn load(&mut self, arguments: &Arguments) -> LoadStats {
-        let mut source = arguments.shape.source(arguments.hosts);
-        let (step, mut left, mut load) = (step_ticks(&*source, STEP_ROWS), arguments.ticks(), LoadStats::default());
-        while left > 0 {
-            let ticks = step.min(left);
-            left -= ticks;
-            let rows = source.next(ticks);
-            for rows in rows {
-                self.send(&*source, &rows, &mut load).await;
-            }
-        }
-        for rows in source.drain_late_rows() {
-            self.send(&*source, &rows, &mut load).await;
-        }
-        let cpu = cpu::seconds(self.child.id());
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        load.cpu_seconds += cpu::seconds(self.child.id()) - cpu;
-        load
-    }
-
-    async fn send(&mut self, source: &dyn RowSource, rows: &crate::data::Rows, load: &mut LoadStats) {
-        let all: Vec<usize> = (0..rows.len()).collect();
-        let table = &source.tables()[rows.table];
-        let bodies: Vec<_> = all.chunks(BATCH).map(|some| line_protocol(table, &rows.pick(some))).collect();
-        let (start, cpu) = (Instant::now(), cpu::seconds(self.child.id()));
-        for body in bodies {
-            self.request_or_panic("POST", "/write?db=bench&precision=ms", &body).await;
-        }
-        load.rows += rows.len();
-        load.seconds += start.elapsed().as_secs_f64();
-        load.cpu_seconds += cpu::seconds(self.child.id()) - cpu;
+        load_lines(&mut self.http, self.child.id(), "", arguments).await
     }
 
     /// Queries VictoriaMetrics for the number of values that it stores for the first field of the first table.

@@ -90,6 +90,7 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Small => "Small statements",
         Mode::Streams => "Streams",
         Mode::Tpch => "TPC-H",
+        Mode::Lines => "Line protocol",
         Mode::Keys => "Plain tables by key",
     }
 }
@@ -111,6 +112,7 @@ async fn run_mode(arguments: &Arguments, report: &mut Report) -> bool {
         Mode::Walks => return modes::walks::run(arguments, report).await,
         Mode::Streams => modes::streams::run(arguments, report).await,
         Mode::Small => modes::small::run(arguments, report).await,
+        Mode::Lines => drop(line_protocol_peers::run(&mut [], &[], arguments, report).await),
         Mode::Tpch => return modes::tpch::run(arguments, report).await,
         Mode::Keys => modes::keys::run(arguments, report).await,
         Mode::Plain => return modes::plain::run(arguments, report).await,
