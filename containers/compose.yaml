@@ -13,6 +13,7 @@ x-dnode: &dnode
 x-settings: &settings
   ROOT_PASSWORD: ${ROOT_PASSWORD:?choose a password for root}
   PEERS: dnode1 dnode2 dnode3
+  MARIGRAPH_MAY_FOUND: ${MARIGRAPH_MAY_FOUND:-1}
   MARIGRAPH_MEMORY: 1GiB
   # Requests through a published port do not come from the container's loopback address.
   MARIGRAPH_HTTP_PLAIN_LOGINS: "1"
@@ -22,7 +23,8 @@ services:
     image: marigraph
     build: { context: .., dockerfile: containers/Dockerfile }
     command: [secrets, dnode1, dnode2, dnode3]
-    volumes: ["secrets:/etc/marigraph/secrets"]
+    environment: { AUTHORITY_DIR: /var/lib/marigraph/authority }
+    volumes: ["secrets:/etc/marigraph/secrets", "authority:/var/lib/marigraph"]
     healthcheck: { disable: true }
 
   dnode1:
@@ -69,4 +71,4 @@ services:
     depends_on:
       setup: { condition: service_completed_successfully }
 
-volumes: { secrets: {}, dnode1: {}, dnode2: {}, dnode3: {}, grafana: {} }
+volumes: { authority: {}, secrets: {}, dnode1: {}, dnode2: {}, dnode3: {}, grafana: {} }

@@ -6,7 +6,7 @@ use syntax::pgvalue::TimeZone;
 use crate::import::{ColumnRole, Destination, Record, RecordReader, TableColumn};
 
 /// The characters that need a backslash in names and tag values.
-const SPECIAL: &[u8] = b", =\\";
+const SPECIAL: &[u8] = b", =";
 
 /// Formats the rows of one table.
 pub(super) struct LineFormatter<'a> {
@@ -88,7 +88,7 @@ fn append_field(column: &TableColumn, value: &str, out: &mut Vec<u8>) -> Result<
 }
 
 fn append_name(name: &str, out: &mut Vec<u8>) -> Result<(), String> {
-    if name.is_empty() || name.contains('\n') {
+    if name.is_empty() || name.contains('\n') || name.ends_with('\\') {
         return Err(format!("{name:?}"));
     }
     append_escaped(name, SPECIAL, out);

@@ -98,3 +98,17 @@ class LinesTest(ServerTest):
         self.server.start()
         self.check_rows(f"SELECT {','.join(f'c{n}' for n in range(24))} FROM d.race", tuple(range(24)))
         self.check_rows("SELECT v FROM d.many1099", (1099,))
+
+    def test_series_outlive_dropped_tags_and_renames(self):
+        for n, change in enumerate(["SELECT 1", "ALTER STABLE d.u DROP TAG k", "ALTER STABLE d.u RENAME TO u_old"]):
+            self.server.sql(change)
+            self.check(self.write(f"u,h=a,k=1 v={n}"), 204)
+            self.check_rows(f"SELECT h, k FROM d.u WHERE v = {n}", ("a", "1"))
+
+    def test_backslashes_in_tags_are_kept(self):
+        lines = [r"path,p=\\a\b v=1", r"path,p=\a\b v=2", r"path,p=a\\ b v=3"]
+        self.check(self.server.post("/api/v2/write?bucket=d/autogen", "\n".join(lines)), 204)
+        self.check_rows("SELECT p FROM d.path ORDER BY v", (r"\\a\b",), (r"\a\b",), (r"a\ b",))
+
+    def test_system_tables_cannot_be_hidden(self):
+        self.check(self.write("pg_class v=1"), 400, "system table")

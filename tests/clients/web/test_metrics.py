@@ -96,9 +96,9 @@ class MetricsTest(ServerTest):
             self.server.url + "/v1/metrics", headers=headers, compression=Compression.Gzip, timeout=60
         )
         provider = MeterProvider([PeriodicExportingMetricReader(exporter)], Resource({"service.name": "pump"}))
-        meter = provider.get_meter("plant")
+        meter = provider.get_meter("plant", "2")
         meter.create_counter("water.read", "By").add(7, {"pipe.id": 3, "path": ["a", "b"]})
-        meter.create_gauge("tank.level", "1").set(0.5)
+        meter.create_gauge("tank.level", "1").set(0.5, {"tbname": "t"})
         histogram = meter.create_histogram("fill", "s", explicit_bucket_boundaries_advisory=[0.5, 2])
         for seconds in [0.25, 1, 1, 9]:
             histogram.record(seconds)
@@ -106,7 +106,7 @@ class MetricsTest(ServerTest):
         self.check_rows(
             "SELECT job, pipe_id, path, _value FROM otel.water_read_bytes_total", ("pump", "3", '["a","b"]', 7)
         )
-        self.check_rows("SELECT _value FROM otel.tank_level_ratio", (0.5,))
+        self.check_rows("SELECT otel_scope_version, exported_tbname FROM otel.tank_level_ratio", ("2", "t"))
         self.check_rows("SELECT le, _value FROM otel.fill_seconds_bucket ORDER BY 2", ("0.5", 1), ("2", 3), ("+Inf", 4))
         self.check_rows("SELECT _value FROM otel.fill_seconds_sum", (11.25,))
 

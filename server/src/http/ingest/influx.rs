@@ -40,6 +40,8 @@ async fn write_lines(client: &Client, database_parameter: &str, body: Body) -> H
     let missing =
         || error!(InvalidParameterValue, "the URL needs the parameter {database_parameter}, which names the database");
     let database = client.parameter(database_parameter).ok_or_else(missing)?;
+    // A bucket of InfluxDB 1.8 ends with its retention policy.
+    let database = database.strip_suffix("/autogen").or(database.strip_suffix('/')).unwrap_or(database);
     if client.parameter("ttl").is_some_and(|days| days != "0")
         || client.parameter("rp").is_some_and(|name| !matches!(name, "autogen" | "default"))
     {

@@ -113,6 +113,7 @@ impl Format {
         metrics::counter!("marigraph_ingest_truncated_times_total").increment(report.truncated_times);
         let denial = (report.denied > 0).then_some(SqlState::InsufficientPrivilege);
         let failure = result.as_ref().err().map(|failure| failure.error.state()).or(denial);
+        let failure = failure.or(report.errors.first().map(|(_, error)| error.state()));
         session.finish(failure.map_or(Ok(report.written), Err)).await;
         let rejections = self.describe_rejections(report);
         if let Err(HttpError { status, error }) = result {

@@ -33,6 +33,7 @@ mod field {
     pub(super) const SCOPE: u64 = 1;
     pub(super) const METRICS: u64 = 2;
     pub(super) const NAME: u64 = 1;
+    pub(super) const VERSION: u64 = 2;
     pub(super) const UNIT: u64 = 3;
     pub(super) const DATA_POINTS: u64 = 1;
     pub(super) const TEMPORALITY: u64 = 2;
@@ -103,7 +104,12 @@ async fn write_request(session: &Session, writer: &mut PointWriter, request: Mes
         let labels = read_labels(resource.nested(field::RESOURCE)?, field::RESOURCE_ATTRIBUTES).map(add_target_labels);
         for scope in resource.list(field::SCOPE_METRICS) {
             let scope = scope?;
-            let source = MetricSource { resource: &labels, scope: scope.nested(field::SCOPE)?.text(field::NAME)? };
+            let library = scope.nested(field::SCOPE)?;
+            let source = MetricSource {
+                resource: &labels,
+                scope: library.text(field::NAME)?,
+                version: library.text(field::VERSION)?,
+            };
             for metric in scope.list(field::METRICS) {
                 source.write_metric(metric?, &mut sink).await?;
                 tokio::task::consume_budget().await;
@@ -118,6 +124,7 @@ async fn write_request(session: &Session, writer: &mut PointWriter, request: Mes
 struct MetricSource<'a> {
     resource: &'a Result<Labels>,
     scope: &'a str,
+    version: &'a str,
 }
 
 /// One number of a data point.
@@ -160,9 +167,10 @@ impl MetricSource<'_> {
     }
 
     fn read_point(&self, point: Message<'_>, kind: MetricKind, is_delta: bool) -> Result<DataPoint> {
-        check_series_bytes(self.scope.len())?;
+        check_series_bytes(self.scope.len() + self.version.len())?;
         let ((attributes, flags), mut labels) = (kind.point_fields(), self.resource.clone()?);
         labels.insert("otel_scope_name".to_owned(), self.scope.to_owned());
+        labels.insert("otel_scope_version".to_owned(), self.version.to_owned());
         labels.extend(is_delta.then(|| ("temporality".to_owned(), "delta".to_owned())));
         for (mut name, value) in read_labels(point, attributes)? {
             // Replacing the resource's value could merge two series. Prometheus uses this prefix when it scrapes.

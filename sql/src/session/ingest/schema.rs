@@ -71,11 +71,15 @@ impl Refusals {
     /// Records the children that belong to other tables, or are outside the user's conditions on tags. Returns whether
     /// there is none.
     pub(super) async fn check_children(&mut self, session: &Session, round: &Round) -> Result<bool> {
-        let (catalog, user, known) = (session.plane().catalog(), session.current_user(), self.children.len());
-        for table in round.tables.iter().filter(|table| table.draft.kind == RelationKind::Super) {
+        let (checks_all, known) = (self.checks_children, self.children.len());
+        // After an ALTER, an existing child may lack the tags that its name was derived from.
+        let is_doubtful = |table: &TableStage| checks_all || (table.draft.version > 1 && !table.new_series.is_empty());
+        for table in round.tables.iter().filter(|table| table.draft.kind == RelationKind::Super && is_doubtful(table)) {
+            let (catalog, user) = (session.plane().catalog(), session.current_user());
+            let uncached: Vec<_> = table.children.iter().filter(|child| child.create.is_some()).collect();
             let (stable, object) = (&table.draft, Object::Relation(table.draft.suid));
             let permission = catalog.principal(&user).permission(Privileges::INSERT, round.database.id, &object);
-            for children in table.children.chunks(LOOKUP_TABLES_MAX) {
+            for children in uncached.chunks(LOOKUP_TABLES_MAX) {
                 let names: Vec<String> = children.iter().map(|child| child.name.to_string()).collect();
                 for (found, child) in session.plane().lookup(round.database.id, &names).await?.into_iter().zip(children)
                 {
@@ -98,7 +102,19 @@ fn check_child(
 ) -> Result<()> {
     let name = child.name.as_str();
     let values = match found {
-        Some(Table::Child(stored)) if stored.parent.suid == stable.suid => stored.tags,
+        Some(Table::Child(stored)) if stored.parent.suid == stable.suid => {
+            let unset = stored.parent.tags.iter().zip(&stored.tags).filter(|(_, value)| **value == Value::Null);
+            if let Some(tag) =
+                unset.map(|(tag, _)| tag).find(|tag| child.create.iter().flatten().any(|(id, _)| *id == tag.id))
+            {
+                fail!(
+                    DuplicateTable,
+                    "table \"{name}\" exists without the tag \"{}\": set it with ALTER TABLE",
+                    tag.name
+                );
+            }
+            stored.tags
+        }
         None if !database.views.contains_key(name) && database.relations.get_by_series(name).is_none() => {
             let given = |id| child.create.iter().flatten().find(|(own, _)| *own == id);
             stable.tags.iter().map(|tag| given(tag.id).map_or(Value::Null, |(_, value)| value.clone())).collect()

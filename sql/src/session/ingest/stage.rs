@@ -207,6 +207,9 @@ impl PointStage {
         if database.views.contains_key(name) || stored.as_ref().is_some_and(|stored| !stored.is_time_series()) {
             fail!(WrongObjectType, "\"{name}\" exists and is not a time-series table");
         }
+        if stored.is_none() && crate::catalogs::relations::find("pg_catalog", name).is_some() {
+            fail!(ReservedName, "a table \"{name}\" would hide the system table of this name");
+        }
         let now_ms = converter.context.now_nanos / 1_000_000 - engine.plane.clock_lead_ms();
         let cutoff =
             catalog.retention_cutoff(database, stored.as_ref().map_or(Suid::NEW, |stored| stored.suid), now_ms);
@@ -234,16 +237,21 @@ impl PointStage {
             return Ok(TableRef { name: table.draft.series().into(), create: None });
         }
         let find_tag = |wanted: &str| tags.iter().find(|(name, _)| *name == wanted);
-        let name = match find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?)) {
-            Some((_, value)) => to_table_name(value)?,
-            None => child_table_name(&table.draft.name, &tags),
-        };
+        let given = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
+        let given = given.map(|(_, value)| to_table_name(value)).transpose()?;
+        let is_derived = given.is_none();
+        let mut key =
+            (table.draft.suid, Name::from(given.unwrap_or_else(|| child_table_name(&table.draft.name, &tags))));
         tags.retain(|(name, _)| *name != "tbname");
-        let key = (table.draft.suid, Name::from(name));
-        if let Some(error) = self.context.refusals.children.get(&key) {
-            return Err(error.clone());
+        let (values, refused) = (table.bind_tags(&tags, &self.context.converter)?, &self.context.refusals.children);
+        // The usual name is taken if the super table was renamed, or if a tag was dropped and has come back.
+        if is_derived && refused.get(&key).is_some_and(|error| error.state() == model::SqlState::DuplicateTable) {
+            key.1 = format!("{}_{}_{}", key.1, key.0.0, values.last().map_or(0, |(id, _)| id.0)).into();
         }
-        Ok(TableRef { name: key.1, create: Some(table.bind_tags(&tags, &self.context.converter)?) })
+        match refused.get(&key) {
+            Some(error) => Err(error.clone()),
+            None => Ok(TableRef { name: key.1, create: Some(values) }),
+        }
     }
 
     fn add_child(&mut self, table: usize, hash: u128, child: TableRef) -> Result<u32> {

@@ -107,7 +107,7 @@ impl PointWriter {
                 continue;
             }
             schema_lock = None;
-            if refusals.checks_children && !refusals.check_children(session, &round).await? {
+            if !refusals.check_children(session, &round).await? {
                 continue;
             }
             let (end, is_full) = (round.end, round.is_full);

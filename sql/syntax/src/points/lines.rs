@@ -77,9 +77,9 @@ impl PointSource for LineBatch {
             let (name, Some(value)) = split_unescaped(tag, b'=') else {
                 fail!(SyntaxError, "tag {} has no value", quote_input(tag));
             };
-            tags.push((unescape(name, ", =\\"), unescape(value, ", =\\")));
+            tags.push((unescape(name, ", ="), unescape(value, ", =")));
         }
-        Ok(Series { measurement: unescape(measurement, ", =\\"), tags })
+        Ok(Series { measurement: unescape(measurement, ", ="), tags })
     }
 
     fn bytes(&self) -> usize {
@@ -112,7 +112,7 @@ fn scan_line(bytes: &[u8], is_final: bool) -> Option<usize> {
         at += match bytes.get(at..)? {
             [] => return None,
             [b'\n', ..] => return Some(at),
-            [b'\\', next, ..] if *next != b'\n' => 2,
+            [b'\\', next, ..] if !matches!(next, b'\n' | b'\\') => 2,
             [b'=', b'"', text @ ..] | [b'=', b'L' | b'l', b'"', text @ ..] => {
                 match find_unescaped(text, b'"').map(|quote| &text[quote + 1..]) {
                     Some(after @ ([] | [b',' | b' ' | b'\r' | b'\n', ..])) => bytes.len() - after.len() - at,
@@ -125,6 +125,7 @@ fn scan_line(bytes: &[u8], is_final: bool) -> Option<usize> {
     }
 }
 
+/// Finds a separator or a closing quote. As in InfluxDB, a backslash escapes another one only in a string.
 fn find_unescaped(bytes: &[u8], wanted: u8) -> Option<usize> {
     let mut at = 0;
     loop {
@@ -132,7 +133,7 @@ fn find_unescaped(bytes: &[u8], wanted: u8) -> Option<usize> {
         if bytes[at] == wanted {
             return Some(at);
         }
-        at += 2;
+        at += 1 + usize::from(wanted == b'"' || bytes.get(at + 1) != Some(&b'\\'));
     }
 }
 
@@ -187,12 +188,12 @@ fn parse_field<'a>(text: &'a str, fields: &mut Vec<Field<'a>>) -> Result<&'a str
     loop {
         match text.as_bytes().get(at) {
             Some(b'=') => break,
-            Some(b'\\') => (at, has_escapes) = (at + 2, true),
+            Some(b'\\') if text.as_bytes().get(at + 1) != Some(&b'\\') => (at, has_escapes) = (at + 2, true),
             Some(b',' | b' ') | None => fail!(SyntaxError, "expected field=value at {}", quote_input(text)),
             Some(_) => at += 1,
         }
     }
-    let name = if has_escapes { unescape(&text[..at], ", =\\") } else { Cow::Borrowed(&text[..at]) };
+    let name = if has_escapes { unescape(&text[..at], ", =") } else { Cow::Borrowed(&text[..at]) };
     let text = &text[at + 1..];
     let ((data_type, value), rest) = match text.as_bytes() {
         [b'"', string @ ..] | [b'L' | b'l', b'"', string @ ..] => {

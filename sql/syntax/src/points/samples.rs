@@ -34,7 +34,10 @@ impl SeriesKey {
     /// If they are too long, or contain a NUL character.
     pub fn new<'a>(metric: &'a str, labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut key = String::with_capacity(256);
-        for part in std::iter::once(metric).chain(labels.into_iter().flat_map(<[&str; 2]>::from)) {
+        // A tag of this name would choose the child table, and merge series that differ in other labels.
+        let labels =
+            labels.into_iter().map(|(name, value)| [if name == "tbname" { "exported_tbname" } else { name }, value]);
+        for part in std::iter::once(metric).chain(labels.flatten()) {
             check_series_bytes(key.len() + part.len())?;
             if part.contains('\0') {
                 fail!(CharacterNotInRepertoire, "a name or label contains a NUL character");
