@@ -91,6 +91,9 @@ async fn interrupted_import_resumes_unless_the_file_has_changed() {
     let import = "marigraph import in.csv --into d.t --chunk-mib 1";
     fixture.assert_fails(import, "Run the same command again");
     fixture.query("DELETE FROM t").await;
+    fixture.assert_fails(import, "Run the same command again");
+    assert_ne!(fixture.query("SELECT count(*) FROM t; DELETE FROM t").await, ["0"]);
+    let import = format!("{import} --resume");
     fixture.assert_fails(&format!("echo >> in.csv; {import}"), "Run the same command again");
     let written: u64 =
         fixture.query("CREATE TABLE b USING t TAGS (2); SELECT count(*) FROM t").await[0].parse().unwrap();
@@ -110,7 +113,31 @@ async fn line_protocol_is_checked_and_resumed() {
     fixture.assert_fails(import, "line 1: missing fields");
     fixture.assert_fails(&format!("{import} --max-errors 1"), "line 2: the timestamp is in 1970");
     fixture.assert_fails(&format!("{import} --max-errors 1 --time-format 'epoch s'"), "line 4802: field type conflict");
-    fixture.assert_prints(&format!("{import} --max-errors 13 --time-format 'epoch s'"), "resuming after line");
+    fixture.assert_prints(&format!("{import} --resume --max-errors 13 --time-format 'epoch s'"), "resuming after line");
     assert_eq!(fixture.run("cat bad.lp"), format!("broken\n{}", conflicts.trim_end()));
     assert_eq!(fixture.query("SELECT count(*), first(_ts) FROM fresh.m").await, ["2400|2026-03-02 09:30:00+00"]);
+}
+
+#[tokio::test]
+async fn signs_are_kept_and_changed_values_are_reported() {
+    let fixture = ImportFixture::start().await;
+    let import = "marigraph import in.csv --into d.t --yes";
+    fixture.query(r#"CREATE TABLE t (ts TIMESTAMP, "a+" FLOAT, "a-" DECIMAL(5,2), s TEXT)"#).await;
+    fixture.write("in.csv", "ts,A-\n2026-03-13 10:00 GMT+02:00,5\n");
+    fixture.run(import);
+    assert_eq!(fixture.query("SELECT * FROM t").await, ["2026-03-13 08:00:00+00|∅|5.00|∅"]);
+    for (header, value, warning) in [
+        ("ts,A+", "16777217", "numbers are rounded"),
+        ("ts,A-", "1.2345", "numbers are rounded"),
+        ("ts,A-", "007", "leading zeros"),
+        ("ts,s", "PM", "PM in a separate column"),
+        ("time GMT-05:00,A+", "1", "is not applied"),
+    ] {
+        fixture.write("in.csv", format!("{header}\n2026-03-13 10:00,{value}\n"));
+        fixture.assert_prints(import, warning);
+    }
+    fixture.write("in.csv", "ts,A-\n2026-03-13 10:00 IST,5\n");
+    fixture.assert_fails(import, "IST is ambiguous");
+    fixture.write("in.csv", "ts,x (%),x ($)\n2026-03-13,1,2\n");
+    fixture.assert_prints("marigraph import in.csv --into d.u --yes", "by its position");
 }

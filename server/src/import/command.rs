@@ -41,6 +41,9 @@ pub(crate) struct ImportArgs {
     /// Check CSV files and show the proposal, but write nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
+    /// Skip the lines that an interrupted import has written. Use it only if their rows are still in the table.
+    #[arg(long)]
+    resume: bool,
     /// Write the invalid lines to this file.
     #[arg(long, value_name = "FILE")]
     pub(super) errors: Option<PathBuf>,
@@ -163,7 +166,11 @@ impl ImportArgs {
 
     pub(super) fn load_checkpoint(&self, file: &InputFile, starts_over: bool) -> Result<Checkpoint> {
         let options = ImportOptions { max_errors: 0, duplicates: None, ..self.options.clone() };
-        Checkpoint::load(file, &format!("{} {} {options:?}", self.server.format_hosts()?, self.into), starts_over)
+        Checkpoint::load(
+            file,
+            &format!("{} {} {options:?}", self.server.format_hosts()?, self.into),
+            starts_over || !self.resume,
+        )
     }
 
     /// Checks the files until no question is open. Fails if they have too many invalid lines.

@@ -13,7 +13,7 @@ use syntax::pgvalue::DateTimeFields;
 
 use super::duplicates::{DuplicateFinder, RowKey};
 use super::format_count;
-use super::numbers::{is_any_of, is_missing, normalize_number, strip_zero_fraction};
+use super::numbers::{is_any_of, is_digits, is_missing, is_rounded, normalize_number, strip_zero_fraction};
 use super::options::DecimalMark;
 use super::plan::{ImportPlan, Notation};
 use super::records::Record;
@@ -33,6 +33,12 @@ pub(crate) struct RowConverter<'a> {
     pub(super) rounded_times: u64,
     /// The number of local times that daylight saving time skips or repeats.
     unclear_times: u64,
+    /// The first line with a number that its column rounds.
+    rounded_line: Option<u64>,
+    /// The first line with an integer whose leading zeros are lost.
+    zeros_line: Option<u64>,
+    /// The first line that has PM in a field of its own.
+    meridiem_line: Option<u64>,
     /// The line of the latest row, if it looks like the totals below a spreadsheet.
     totals_line: Option<u64>,
 }
@@ -59,6 +65,9 @@ impl<'a> RowConverter<'a> {
             cells: validators.map(|validator| Cell { text: String::new(), is_null: true, validator }).collect(),
             rounded_times: 0,
             unclear_times: 0,
+            rounded_line: None,
+            zeros_line: None,
+            meridiem_line: None,
             totals_line: None,
         })
     }
@@ -104,9 +113,17 @@ impl<'a> RowConverter<'a> {
             return if column.nullable { Ok(()) } else { Err(error!(NotNullViolation, "the value is missing")) };
         };
         match &plan.notations[at] {
-            Notation::Standard => cell.text.push_str(value),
+            Notation::Standard => {
+                self.meridiem_line =
+                    self.meridiem_line.or((value == "PM" && !plan.options.exact).then_some(record.line));
+                cell.text.push_str(value);
+            }
             Notation::Number(mark) => {
                 let number = read_number(value, *mark, plan.layout.delimiter)?;
+                self.rounded_line =
+                    self.rounded_line.or_else(|| is_rounded(&number, column.data_type).then_some(record.line));
+                self.zeros_line =
+                    self.zeros_line.or(value.strip_prefix('0').is_some_and(is_digits).then_some(record.line));
                 cell.text.push_str(if column.data_type.is_integer() { strip_zero_fraction(&number) } else { &number });
             }
             Notation::Time(notation) => {
@@ -233,6 +250,15 @@ impl<'a> RowConverter<'a> {
                 format!("{count} {} {effect}", if count == 1 { "timestamp is" } else { "timestamps are" })
             })
             .chain(self.totals_line.map(|line| format!("line {line} looks like a row of totals, but is imported")))
+            .chain(
+                self.rounded_line
+                    .map(|line| format!("numbers are rounded to their column's type, first in line {line}")),
+            )
+            .chain(self.zeros_line.map(|line| format!("numbers lose their leading zeros, first in line {line}")))
+            .chain(
+                self.meridiem_line
+                    .map(|line| format!("line {line} has PM in a separate column, which changes no time")),
+            )
             .collect()
     }
 }
@@ -257,6 +283,9 @@ fn read_number(text: &str, mark: Option<DecimalMark>, delimiter: u8) -> Result<s
 }
 
 fn read_time(notation: &TimeNotation, text: &str, time_of_day: Option<&str>) -> Result<DateTimeFields> {
+    if let Some(zone) = time_of_day.unwrap_or(text).rsplit(' ').next().filter(|zone| is_any_of(zone, &["CST", "IST"])) {
+        fail!(InvalidDatetimeFormat, "the time zone {zone} is ambiguous; replace it with an offset such as +08:00");
+    }
     let Some(date) = notation.read(text) else {
         fail!(InvalidDatetimeFormat, "{:?} is not a valid date (expected {})", excerpt(text), notation.label);
     };

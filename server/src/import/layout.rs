@@ -244,7 +244,11 @@ impl<'a> RowPattern<'a> {
 /// Converts a label such as `Wind speed (m/s)` to a name such as `wind_speed_m_s`.
 pub(super) fn normalize_name(label: &str) -> String {
     let words: Vec<&str> = label.split(|next: char| !next.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
-    words.join("_").to_lowercase()
+    // Energy meters have the registers A+ and A-.
+    let signs = label.split([' ', '(', '[']).filter(|word| word.starts_with(char::is_alphanumeric));
+    let signs = signs
+        .filter_map(|word| word.ends_with('+').then_some("plus").or(word.ends_with(['-', '−']).then_some("minus")));
+    words.into_iter().chain(signs).collect::<Vec<_>>().join("_").to_lowercase()
 }
 
 fn name_columns(header: Option<&Record>, width: usize) -> Vec<String> {

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use model::DataType;
+
 use super::options::DecimalMark;
 
 impl DecimalMark {
@@ -90,4 +92,26 @@ mod tests {
             assert_eq!(DecimalMark::BOTH.map(|mark| normalize_number(text, mark).unwrap_or_default()), expected);
         }
     }
+}
+
+/// Returns whether a column of this type loses digits of a normalized number.
+pub(super) fn is_rounded(number: &str, data_type: DataType) -> bool {
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let stored = match data_type {
+        DataType::Decimal(_, scale) => {
+            let decimals = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.trim_end_matches('0').len());
+            return decimals as i64 - exponent.parse::<i32>().map_or(0, i64::from) > scale.into();
+        }
+        DataType::Double if mantissa.len() > f64::DIGITS as usize => number.parse::<f64>().ok(),
+        DataType::Float | DataType::UnsizedFloat if mantissa.len() > f32::DIGITS as usize => {
+            number.parse::<f32>().ok().map(f64::from)
+        }
+        _ => None,
+    };
+    stored.filter(|stored| stored.is_finite() && *stored != 0.0).is_some_and(|stored| {
+        let digits = mantissa.replace(['+', '-', '.'], "");
+        let digits = digits.trim_matches('0');
+        let places = digits.len().clamp(1, u8::MAX.into()) - 1;
+        !format!("{:.places$e}", stored.abs()).replace('.', "").starts_with(digits)
+    })
 }

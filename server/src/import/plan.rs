@@ -127,6 +127,7 @@ impl ImportPlan {
                 column.name
             ));
         }
+        self.warn_about_label(source.index, &column);
         self.notations.push(notation.unwrap_or_else(|question| {
             if self.questions.iter().all(|asked| asked.option != question.option) {
                 self.questions.push(question);
@@ -134,6 +135,20 @@ impl ImportPlan {
             Notation::Standard
         }));
         self.mapping.push((source, column));
+    }
+
+    /// Warns if the header of a column says more than the import makes use of.
+    fn warn_about_label(&mut self, index: usize, column: &TableColumn) {
+        let label = self.layout.label(index);
+        let has_offset = ["GMT+", "GMT-", "UTC+", "UTC-"].iter().any(|zone| label.contains(zone));
+        if has_offset && self.options.timezone.is_none() {
+            self.warnings.push(format!("the offset in the header {label:?} is not applied; specify the time zone"));
+        }
+        let name = super::layout::normalize_name(label);
+        if label != column.name && name != self.layout.names[index] && self.layout.names.contains(&name) {
+            let column = &column.name;
+            self.warnings.push(format!("{label:?} resembles another header, and goes to \"{column}\" by its position"));
+        }
     }
 
     /// Reports the table's columns that the file lacks, and the file's `unknown` columns.

@@ -24,9 +24,9 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Returns the stored progress if neither the file nor the `settings` have changed. A destination that `is_new`
-    /// starts from the beginning.
-    pub(super) fn load(file: &InputFile, settings: &str, is_new: bool) -> Result<Self> {
+    /// Returns the stored progress if neither the file nor the `settings` have changed. With `starts_over`,
+    /// discards it instead.
+    pub(super) fn load(file: &InputFile, settings: &str, starts_over: bool) -> Result<Self> {
         if file.is_pipe() {
             return Ok(Self::default());
         }
@@ -38,7 +38,7 @@ impl Checkpoint {
         let stored = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
         let mut checkpoint = Self { path: Some(path), fingerprint, confirmed_line: 0 };
         match stored {
-            Some(stored) if stored.fingerprint == checkpoint.fingerprint && !is_new => {
+            Some(stored) if stored.fingerprint == checkpoint.fingerprint && !starts_over => {
                 stdio::print_status(format_args!("{}: resuming after line {}", file.name, stored.confirmed_line));
                 checkpoint.confirmed_line = stored.confirmed_line;
             }
@@ -74,7 +74,7 @@ impl Checkpoint {
 
     /// Adds to an error how much has been written.
     pub(super) fn explain(&self, error: model::Error) -> model::Error {
-        let advice = if self.path.is_some() { " Run the same command again to continue." } else { "" };
+        let advice = if self.path.is_some() { " Run the same command again with --resume to continue." } else { "" };
         match self.confirmed_line {
             0 => error,
             line => error.add_detail(&format!("The rows up to line {line} have been imported.{advice}")),

@@ -95,6 +95,13 @@ impl TimeNotation {
 
 fn parse_fields(text: &str, order: DateOrder) -> Option<DateTimeFields> {
     let parse = |text: &str| DateTimeFields::parse(text, PgType::TIMESTAMPTZ, order).ok();
+    // PostgreSQL reads GMT+2 as POSIX does, as two hours west. In a file it means east.
+    if let Some((time, offset)) = text.split_once("GMT").or_else(|| text.split_once("UTC"))
+        && offset.starts_with(['+', '-'])
+        && !time.ends_with("Etc/")
+    {
+        return parse(&[time, offset].concat().replace(", ", " "));
+    }
     // Browsers write a comma between the date and the time.
     parse(text).or_else(|| parse(&text.replace(", ", " ")))
 }
