@@ -18,6 +18,7 @@ use super::HttpState;
 use super::error::{HttpError, HttpResult};
 use super::login::Client;
 use super::session::HttpSession;
+use crate::backup::quote_name;
 
 /// The database for Prometheus and OpenTelemetry, unless the request names another.
 const METRICS_DATABASE: &str = "metrics";
@@ -62,10 +63,9 @@ impl Format {
             return Ok(session);
         }
         let dnodes = plane.catalog().dnodes.values().filter(|dnode| !dnode.is_arbitrator()).count();
-        let (name, precision, replica) =
-            (database.replace('"', "\"\""), self.precision.name(), if dnodes >= 3 { 3 } else { 1 });
+        let (name, precision, replica) = (quote_name(database), self.precision.name(), if dnodes >= 3 { 3 } else { 1 });
         match session
-            .run(format!("CREATE DATABASE IF NOT EXISTS \"{name}\" PRECISION '{precision}' REPLICA {replica}"))
+            .run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' REPLICA {replica}"))
             .await
         {
             Ok(_) => Ok(session),
