@@ -72,28 +72,6 @@ pub(super) fn is_numeric_code(text: &str) -> bool {
     matches!((text.as_bytes()[0], text.len()), (b'0', 2..) | (b'+', 8..)) || text.parse::<i64>().is_err()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn thousands_separators_need_groups_of_three() {
-        for (text, expected) in [
-            ("1,234", ["1234", "1.234"]),
-            ("0,234", ["", "0.234"]),
-            ("1234.567", ["1234.567", ""]),
-            ("(1.234,5)", ["", "-1234.5"]),
-            ("1'234.5-", ["-1234.5", ""]),
-            ("−1,5e-3", ["", "-1.5e-3"]),
-            ("1.2.3", ["", ""]),
-            ("12 34", ["", ""]),
-            ("--1", ["", ""]),
-        ] {
-            assert_eq!(DecimalMark::BOTH.map(|mark| normalize_number(text, mark).unwrap_or_default()), expected);
-        }
-    }
-}
-
 /// Returns whether a column of this type loses digits of a normalized number.
 pub(super) fn is_rounded(number: &str, data_type: DataType) -> bool {
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
@@ -114,4 +92,26 @@ pub(super) fn is_rounded(number: &str, data_type: DataType) -> bool {
         let places = digits.len().clamp(1, u8::MAX.into()) - 1;
         !format!("{:.places$e}", stored.abs()).replace('.', "").starts_with(digits)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousands_separators_need_groups_of_three() {
+        for (text, expected) in [
+            ("1,234", ["1234", "1.234"]),
+            ("0,234", ["", "0.234"]),
+            ("1234.567", ["1234.567", ""]),
+            ("(1.234,5)", ["", "-1234.5"]),
+            ("1'234.5-", ["-1234.5", ""]),
+            ("−1,5e-3", ["", "-1.5e-3"]),
+            ("1.2.3", ["", ""]),
+            ("12 34", ["", ""]),
+            ("--1", ["", ""]),
+        ] {
+            assert_eq!(DecimalMark::BOTH.map(|mark| normalize_number(text, mark).unwrap_or_default()), expected);
+        }
+    }
 }
