@@ -282,7 +282,12 @@ fn sources_of(top: &Path) -> Vec<PathBuf> {
         for entry in fs::read_dir(&folder).expect("a folder of the project can be read") {
             let path = entry.expect("an entry can be read").path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            if path.is_dir() && !name.starts_with('.') && name != "target" && path != root().join("data") {
+            if path.is_dir()
+                && !name.starts_with('.')
+                && name != "target"
+                && name != "node_modules"
+                && path != root().join("data")
+            {
                 if top == root() || !path.join("Cargo.toml").exists() {
                     folders.push(path);
                 }
