@@ -1,27 +1,34 @@
 //! Subdivides the groups of series and time windows by the values of text columns, one column after the other. A value
 //! is hashed once for each entry of a block's dictionary, not for each row.
 
-use std::sync::Arc;
-
-use arrow::array::{ArrayRef, BinaryArray, StringArray, UInt32Array};
+use arrow::array::{ArrayBuilder, ArrayRef, BinaryBuilder, StringArray, UInt32Array};
 use arrow::buffer::BooleanBuffer;
-use indexmap::IndexSet;
-use model::fast_hash::FastHashState;
+use arrow::compute::take;
+use model::fast_hash::FastMap;
 
 use crate::codec::CodedTexts;
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::groups::GroupSpan;
 
-/// Stands for NULL among the positions in [`TextKey::values`].
-const NULL_VALUE: u32 = u32::MAX;
+/// With fewer rows per group than this, finding equal values costs more than it saves the final aggregation.
+const ROWS_PER_GROUP_MIN: usize = 2;
 
 /// The groups after the division by one column.
 #[derive(Default)]
 struct TextKey {
-    values: IndexSet<Box<[u8]>, FastHashState>,
+    values: BinaryBuilder,
+    /// The position of each text in `values`.
+    positions: FastMap<Box<[u8]>, u32>,
+    null_position: Option<u32>,
+    /// If set, each dictionary entry counts as a new value, and the final aggregation merges the equal ones.
+    skips_hashing: bool,
     longest_value: usize,
     /// For each group, the group that it was divided from and the position of its value.
-    groups: IndexSet<(u32, u32), FastHashState>,
+    groups: Vec<(u32, u32)>,
+    /// The first group of each value. It is often the only one, and is found without hashing.
+    first_groups: Vec<u32>,
+    /// The positions in `groups` of all other groups.
+    other_groups: FastMap<(u32, u32), u32>,
 }
 
 /// The result of the latest lookup of a dictionary entry.
@@ -42,7 +49,7 @@ impl TextKey {
                 Some(lookup) if lookup.parent == parent => lookup.group,
                 earlier => {
                     let value = earlier.map_or_else(|| self.intern_value(texts.entry(code)), |lookup| lookup.value);
-                    let group = self.groups.insert_full((parent, value)).0 as u32;
+                    let group = self.intern_group(parent, value);
                     lookups[code] = Some(EntryLookup { parent, value, group });
                     group
                 }
@@ -51,9 +58,36 @@ impl TextKey {
     }
 
     fn intern_value(&mut self, text: Option<&[u8]>) -> u32 {
-        let Some(text) = text else { return NULL_VALUE };
-        self.longest_value = self.longest_value.max(text.len());
-        self.values.get_index_of(text).unwrap_or_else(|| self.values.insert_full(text.into()).0) as u32
+        let next = self.values.len() as u32;
+        let position = match text {
+            None => *self.null_position.get_or_insert(next),
+            Some(_) if self.skips_hashing => next,
+            Some(text) => self.positions.get(text).copied().unwrap_or_else(|| {
+                self.positions.insert(text.into(), next);
+                next
+            }),
+        };
+        if position == next {
+            self.longest_value = self.longest_value.max(text.map_or(0, <[u8]>::len));
+            self.values.append_option(text);
+        }
+        position
+    }
+
+    fn intern_group(&mut self, parent: u32, value: u32) -> u32 {
+        let next = self.groups.len() as u32;
+        let group = match self.first_groups.get(value as usize) {
+            Some(&first) if self.groups[first as usize].0 == parent => first,
+            Some(_) => *self.other_groups.entry((parent, value)).or_insert(next),
+            None => {
+                self.first_groups.push(next);
+                next
+            }
+        };
+        if group == next {
+            self.groups.push((parent, value));
+        }
+        group
     }
 }
 
@@ -62,12 +96,18 @@ pub(super) struct TextGroups {
     keys: Vec<TextKey>,
     /// A counter for each group, for sorting. All are zero between batches.
     counters: Vec<u32>,
+    /// The number of rows in all groups.
+    rows: usize,
 }
 
 impl TextGroups {
     /// Returns `None` if there are no text keys.
     pub(super) fn new(keys: usize) -> Option<Self> {
-        (keys > 0).then(|| Self { keys: (0..keys).map(|_| TextKey::default()).collect(), counters: Vec::new() })
+        (keys > 0).then(|| Self {
+            keys: (0..keys).map(|_| TextKey::default()).collect(),
+            counters: Vec::new(),
+            rows: 0,
+        })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -95,6 +135,7 @@ impl TextGroups {
             }
             groups.resize(rows.len(), span.group);
         }
+        self.rows += rows.len();
         self.keys.iter_mut().zip(texts).for_each(|(key, texts)| key.subdivide(texts, &rows, &mut groups));
         self.sort_by_group(&rows, &groups)
     }
@@ -128,15 +169,39 @@ impl TextGroups {
     /// Removes all groups. Returns the group of series and window that each was divided from, and a column for each key.
     pub(super) fn emit(&mut self) -> Result<(Vec<u32>, Vec<ArrayRef>), Halt> {
         let (mut groups, mut columns): (Vec<u32>, Vec<ArrayRef>) = ((0..self.len() as u32).collect(), Vec::new());
-        for key in self.keys.iter_mut().rev().map(std::mem::take) {
+        let skips_hashing = std::mem::take(&mut self.rows) < ROWS_PER_GROUP_MIN * groups.len();
+        for key in self.keys.iter_mut().rev() {
+            let mut key = std::mem::replace(key, TextKey { skips_hashing, ..TextKey::default() });
             let (parents, values): (Vec<u32>, Vec<u32>) =
                 groups.iter().map(|group| key.groups[*group as usize]).unzip();
-            let bytes: BinaryArray = values.iter().map(|value| key.values.get_index(*value as usize)).collect();
-            let texts =
-                StringArray::try_from_binary(bytes).map_err(|_| Halt::corrupt("a stored text is not valid UTF-8"))?;
-            columns.insert(0, Arc::new(texts));
+            let texts = StringArray::try_from_binary(key.values.finish())
+                .map_err(|_| Halt::corrupt("a stored text is not valid UTF-8"))?;
+            columns.insert(0, take(&texts, &UInt32Array::from(values), None).expect("each group has a value"));
             groups = parents;
         }
         Ok((groups, columns))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::AsArray;
+
+    use super::*;
+
+    #[test]
+    fn equal_texts_are_merged_only_while_that_reduces_the_rows() {
+        let mut groups = TextGroups::new(1).unwrap();
+        // Each character is the text of one row, and a hyphen is NULL.
+        let mut group = |rows: &str| -> String {
+            let texts: StringArray = rows.chars().map(|text| (text != '-').then(|| text.to_string())).collect();
+            let span = GroupSpan { group: 0, start: 0, end: rows.len() as u32 };
+            groups.regroup(&[span], None, &[CodedTexts::from_array(&texts)]);
+            groups.emit().unwrap().1[0].as_string::<i32>().iter().map(|text| text.unwrap_or("-")).collect()
+        };
+        assert_eq!(group("ab-ab-"), "ab-");
+        assert_eq!(group("abca"), "abc");
+        assert_eq!(group("aa------"), "aa-");
+        assert_eq!(group("aa"), "a");
     }
 }
