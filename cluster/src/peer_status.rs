@@ -57,12 +57,14 @@ fn active_dnodes(catalog: &Catalog) -> impl Iterator<Item = DnodeId> {
 /// Tracks the version, feature level and clock that each other dnode last reported.
 pub(crate) struct PeerMonitor {
     reports: Mutex<BTreeMap<DnodeId, PeerInfo>>,
+    /// The number of consecutive polls that each dnode has missed.
+    missed_polls: Mutex<BTreeMap<DnodeId, u32>>,
     context: Arc<DnodeContext>,
 }
 
 impl PeerMonitor {
     pub(crate) fn new(context: &Arc<DnodeContext>) -> Arc<Self> {
-        Arc::new(Self { reports: Mutex::default(), context: Arc::clone(context) })
+        Arc::new(Self { reports: Mutex::default(), missed_polls: Mutex::default(), context: Arc::clone(context) })
     }
 
     /// Returns the interval at which the other dnodes are asked for their version and clock.
@@ -84,10 +86,24 @@ impl PeerMonitor {
         for (dnode, answer) in join_all(asked.collect::<Vec<_>>()).await {
             if let Some(said) = answer {
                 self.reports.lock().insert(dnode, said);
+                self.missed_polls.lock().remove(&dnode);
+            } else {
+                *self.missed_polls.lock().entry(dnode).or_default() += 1;
             }
         }
         let catalog = self.context.catalog();
         self.reports.lock().retain(|dnode, _| catalog.dnodes.contains_key(dnode));
+        self.missed_polls.lock().retain(|dnode, _| catalog.dnodes.contains_key(dnode));
+    }
+
+    /// Returns the dnodes that have missed the last [`MISSED_POLLS_MAX`] polls.
+    pub(crate) fn unreachable_dnodes(&self) -> BTreeSet<DnodeId> {
+        self.missed_polls
+            .lock()
+            .iter()
+            .filter(|(_, missed)| **missed >= MISSED_POLLS_MAX)
+            .map(|(dnode, _)| *dnode)
+            .collect()
     }
 
     async fn poll_peer(&self, endpoint: &str) -> Option<PeerInfo> {

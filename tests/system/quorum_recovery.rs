@@ -2,6 +2,7 @@
 //! docs/operations.md. The operator inspects the surviving dnode, recovers the metadata and the vgroups from it, and
 //! drops the other dnodes.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -33,25 +34,52 @@ async fn login_error(server: &Server, user: &str) -> Option<String> {
     error.code().map(|code| code.code().to_owned())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn single_dnode_recovers_after_permanent_loss_of_majority() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let ports = [free_port(), free_port(), free_port()];
+/// Returns a query that counts the voters in a system table. `role` is the name of its column for the role.
+fn count_voters(table: &str, role: &str) -> String {
+    format!("SELECT count(*) FROM information_schema.{table} WHERE {role} IN ('leader', 'follower')")
+}
+
+/// Starts three dnodes, and waits until all of them vote.
+async fn start_dnodes(folder: &Path, ports: [u16; 3]) -> (Vec<Server>, [PathBuf; 3], [Options; 3]) {
     let options = ports.map(|port| Options::default().dnode(port, (port != ports[0]).then_some(ports[0])));
-    let data: Vec<_> = (0..3).map(|at| folder.path().join(at.to_string())).collect();
+    let data = ["0", "1", "2"].map(|name| folder.join(name));
     let mut servers = Vec::new();
     for at in 0..3 {
         servers.push(Server::start(&data[at], &options[at]).await);
     }
     let client = servers[0].connect("postgres").await;
-    let voting = |view: &str, role: &str| {
-        format!("SELECT count(*) FROM information_schema.{view} WHERE {role} IN ('leader', 'follower')")
-    };
-    wait_for(&client, &voting("ins_vnodes", "status"), 3).await;
-    wait_for(&client, &voting("ins_mnodes", "role"), 3).await;
+    wait_for(&client, &count_voters("ins_vnodes", "status"), 3).await;
+    wait_for(&client, &count_voters("ins_mnodes", "role"), 3).await;
+    (servers, data, options)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolated_leader_reports_the_lost_quorum() {
+    const LEADER: &str = "SELECT id FROM information_schema.ins_mnodes WHERE role = 'leader'";
+    const ALERTS: &str = "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'quorum'";
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let (mut servers, data, options) = start_dnodes(folder.path(), [free_port(), free_port(), free_port()]).await;
+    // The first dnode has founded the cluster, and still leads it.
+    let client = servers[0].connect("postgres").await;
+    servers[1].kill();
+    servers[2].kill();
+    assert!(column(&client, LEADER).await.is_empty());
+    wait_for(&client, &format!("{ALERTS} AND message LIKE '%the mnodes, vgroup % from dnode 2, dnode 3.%'"), 1).await;
+
+    servers[1] = Server::start(&data[1], &options[1]).await;
+    wait_for(&client, ALERTS, 0).await;
+    wait_for(&client, &format!("SELECT count(*) FROM ({LEADER}) AS leaders"), 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_dnode_recovers_after_permanent_loss_of_majority() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let ports = [free_port(), free_port(), free_port()];
+    let (mut servers, data, options) = start_dnodes(folder.path(), ports).await;
+    let client = servers[0].connect("postgres").await;
     let create = "CREATE USER reader PASSWORD 'secret'; CREATE DATABASE d REPLICA 3 VGROUPS 1";
     client.batch_execute(create).await.expect("made");
-    wait_for(&client, &voting("ins_vnodes", "status"), 6).await;
+    wait_for(&client, &count_voters("ins_vnodes", "status"), 6).await;
     // With the second dnode stopped, every acknowledged write must be on the third.
     assert_eq!(servers[1].stop().await.code(), Some(0), "{}", servers[1].log());
     let write = "CREATE TABLE d.t (ts TIMESTAMP, n INT); INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";
@@ -88,6 +116,7 @@ async fn single_dnode_recovers_after_permanent_loss_of_majority() {
     let client = last.connect("postgres").await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'offline' AND dnode_id < 3", 2)
         .await;
+    wait_for(&client, &count_voters("ins_mnodes", "role"), 1).await;
     let vgroups = column(&client, "SELECT vgroup_id FROM information_schema.ins_vgroups").await.join(", ");
     client.batch_execute(&format!("RESTORE VGROUP {vgroups} ACCEPT DATA LOSS")).await.expect("accepted");
     wait_for(&client, "SELECT count(*) FROM d.t", 3).await;

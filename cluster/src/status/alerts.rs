@@ -116,6 +116,8 @@ impl StatusReporter {
             let mut problems = self.peers.feature_level_alerts(&catalog);
             problems.extend(self.clock.clock_alerts());
             problems.extend(self.unsynced_alerts());
+            let lost_quorums = super::quorum::describe_lost_quorums(&self.context, &self.peers.unreachable_dnodes());
+            problems.extend(lost_quorums.map(|message| (self.context.dnode(), "quorum", message)));
             problems.extend(self.lock_alert());
             let raised = self.process_alerts.lock().clone().into_iter();
             problems.extend(raised.filter_map(|(name, message)| Some((self.context.dnode(), name, message?))));

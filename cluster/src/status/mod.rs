@@ -4,13 +4,14 @@
 pub(crate) mod alerts;
 pub(crate) mod gauges;
 mod protection;
+mod quorum;
 mod security;
 
 use std::sync::Arc;
 
 use futures::future::join_all;
+use model::VgroupId;
 use model::plane::{DnodeStatus, MnodeStatus, Status, VnodeStatus};
-use model::{Catalog, VgroupId};
 
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
@@ -135,7 +136,7 @@ impl StatusReporter {
             status.vnodes.extend(said.vnodes.into_iter().map(|vnode| VnodeStatus { dnode: peer.id, ..vnode.into() }));
         }
         mark_unsynced(&mut status.vnodes);
-        mark_leaders_without_quorum(&mut status.vnodes, &catalog);
+        quorum::mark_leaders_without_quorum(&mut status, &self.context);
         if !catalog.work.moves.is_empty() {
             let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
             let asked = others.map(|peer| self.context.world.network.call(&peer.endpoint, Request::Moving));
@@ -146,18 +147,6 @@ impl StatusReporter {
             }
         }
         status
-    }
-}
-
-/// Changes a leader's displayed role to `candidate` if its vgroup has lost the quorum. Such a replica still believes
-/// that it leads, but can serve neither reads nor writes.
-fn mark_leaders_without_quorum(vnodes: &mut [VnodeStatus], catalog: &Catalog) {
-    for vgroup in catalog.vgroups.values() {
-        let there = vnodes.iter().filter(|of| of.vgroup == vgroup.id && of.role != "offline").count();
-        if 2 * there <= vgroup.replicas.len() {
-            let leads = |of: &&mut VnodeStatus| of.vgroup == vgroup.id && of.role == "leader";
-            vnodes.iter_mut().filter(leads).for_each(|of| "candidate".clone_into(&mut of.role));
-        }
     }
 }
 

@@ -268,5 +268,7 @@ async fn two_mnodes_have_one_vote_and_the_first_database_three_replicas() {
     let (other, left) = if leader == 0 { (1, 0) } else { (0, leader) };
     cluster.kill(other).await;
     cluster.define(left, CatalogChange::TakeWriter).await.expect("it needs nobody");
+    let mnodes = cluster.node(left).status.cluster_status().await.mnodes;
+    assert!(mnodes.iter().any(|mnode| mnode.role == "leader"), "{mnodes:?}");
     cluster.shutdown().await;
 }
