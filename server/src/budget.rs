@@ -6,12 +6,19 @@
 //! allocator retains. The program's code is not part of the budget.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
-use cluster::{MemoryUse, Settings};
+use cluster::{MemoryUse, Node, Settings};
 use sql::memory::QueryMemory;
 
 use crate::config::Config;
 use crate::size::{Size, format_bytes, machine_memory, percent_of};
+
+/// The memory that the process may use, in percent of its budget.
+const TOLERATED_PERCENT: u64 = 120;
+/// The time between two checks for the `memory` alert.
+const ALERT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The share of each component, in percent of the budget after [`BASELINE_BYTES`] is subtracted.
 struct Shares {
@@ -192,6 +199,23 @@ impl Config {
     /// Appends a message to `problems` if the memory settings do not give a usable budget on this machine.
     pub(crate) fn check_budget(&self, problems: &mut Vec<String>) {
         problems.extend(MemoryBudget::for_this_machine(self).err());
+    }
+}
+
+/// Raises the `memory` alert whenever the process exceeds [`TOLERATED_PERCENT`] percent of `budget`. Never returns.
+pub(crate) async fn report_excess_memory(node: Arc<Node>, budget: u64) {
+    loop {
+        let used = anonymous_bytes();
+        let message = (used > percent_of(budget, TOLERATED_PERCENT)).then(|| {
+            format!(
+                "the server uses {} MiB of memory, although its budget is {} MiB. The names and tags of child tables \
+                 are not limited by the budget: drop unused tables, add dnodes, or raise the setting memory",
+                used >> 20,
+                budget >> 20
+            )
+        });
+        node.set_alert("memory", message);
+        tokio::time::sleep(ALERT_INTERVAL).await;
     }
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::audit::AuditLog;
-use crate::budget::MemoryBudget;
+use crate::budget::{MemoryBudget, report_excess_memory};
 use crate::config::Config;
 use crate::size::percent_of;
 use crate::wire::registry::SessionRegistry;
@@ -145,7 +145,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     publish_settings(&engine, &config, data_mode);
     engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::SessionObserver>);
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
-    let tasks = spawn_sql_tasks(&engine, &node);
+    let tasks = spawn_background_tasks(&engine, &node, &budget);
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
         engine: Arc::clone(&engine),
@@ -188,11 +188,12 @@ fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> 
     settings
 }
 
-/// Starts the tasks that validate plain tables and run streams. They end when the result is dropped.
-fn spawn_sql_tasks(engine: &Arc<Engine>, node: &Arc<Node>) -> tokio::task::JoinSet<()> {
+/// Starts the tasks that validate plain tables, run streams and watch memory. They end when the result is dropped.
+fn spawn_background_tasks(engine: &Arc<Engine>, node: &Arc<Node>, budget: &MemoryBudget) -> tokio::task::JoinSet<()> {
     let (mut tasks, for_validator, for_streams) = (tokio::task::JoinSet::new(), Arc::clone(node), Arc::clone(node));
     tasks.spawn(Arc::clone(engine).run_validator(move |message| for_validator.set_alert("validation", message)));
     tasks.spawn(Arc::clone(engine).run_streams(move |health| publish_stream_health(&for_streams, &health)));
+    tasks.spawn(report_excess_memory(Arc::clone(node), budget.total));
     tasks
 }
 

@@ -280,3 +280,24 @@ async fn writers_wait_for_memtables_and_lose_nothing() {
     let client = server.connect("m").await;
     assert_eq!(column(&client, "SELECT count(*), sum(v) FROM s").await, ["60000"]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tags_beyond_the_budget_raise_an_alert() {
+    const ALERTS: &str = "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'memory'";
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default().set("memory=128MiB")).await;
+    let client = create_schema(&server).await;
+    client.batch_execute("CREATE STABLE wide (ts TIMESTAMP, v INT) TAGS (label VARCHAR(16000))").await.expect("made");
+    assert_eq!(column(&client, ALERTS).await, ["0"]);
+    for first in (0..11_000).step_by(100) {
+        let insert = format!(
+            "INSERT INTO wide (tbname, ts, v, label) SELECT 'w' || n, now(), 1, n || repeat('x', 15000) \
+             FROM generate_series({first}, {first} + 99) AS g (n)"
+        );
+        client.batch_execute(&insert).await.expect("written");
+    }
+    tests::wait_for(&client, &format!("{ALERTS} AND message LIKE '%budget is 128 MiB%'"), 1).await;
+    let admin = server.connect("postgres").await;
+    admin.batch_execute("DROP DATABASE m").await.expect("dropped");
+    tests::wait_for(&admin, ALERTS, 0).await;
+}
