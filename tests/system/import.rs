@@ -141,3 +141,11 @@ async fn signs_are_kept_and_changed_values_are_reported() {
     fixture.write("in.csv", "ts,x (%),x ($)\n2026-03-13,1,2\n");
     fixture.assert_prints("marigraph import in.csv --into d.u --yes", "by its position");
 }
+
+#[tokio::test]
+async fn versions_stay_text() {
+    let fixture = ImportFixture::start().await;
+    fixture.write("in.csv", "ts,App Version,price\n2026-03-13 10:00,1.1,1.1\n2026-03-13 11:00,1.10,1.10\n");
+    fixture.run("marigraph import in.csv --into d.t --yes");
+    assert_eq!(fixture.query("SELECT app_version, price FROM t ORDER BY ts").await, ["1.1|1.1", "1.10|1.1"]);
+}

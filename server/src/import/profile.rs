@@ -58,6 +58,8 @@ pub(super) struct ColumnProfile {
     pub(super) earliest_day: Option<i64>,
     /// Whether the column is named like an identifier, so that it can be a tag although it holds numbers.
     pub(super) is_identifier: bool,
+    /// Whether the column is named like a version, so that 1.1 and 1.10 are different values.
+    is_version: bool,
     /// The hashes of the different values, or `None` if there are too many or one is too long for a tag.
     pub(super) distinct: Option<HashSet<u64>>,
 }
@@ -99,7 +101,7 @@ impl ColumnProfile {
             _ => {}
         }
         self.numbers += 1;
-        self.has_numeric_code |= is_numeric_code(text);
+        self.has_numeric_code |= is_numeric_code(text) || (self.is_version && text.contains('.'));
         true
     }
 
@@ -156,6 +158,7 @@ impl Profile {
         let new_column = |name: &String| ColumnProfile {
             times_by_notation: vec![0; notations.len()],
             is_identifier: matches!(name.rsplit('_').next(), Some("id" | "device" | "sensor" | "station" | "channel")),
+            is_version: matches!(name.rsplit('_').next(), Some("version" | "ver" | "firmware" | "revision")),
             distinct: Some(HashSet::new()),
             ..ColumnProfile::default()
         };
