@@ -80,7 +80,7 @@ async fn repeated_export_writes_only_missing_slices() {
     let export = "marigraph export d.t --out out --per 6h";
     fixture.assert_prints(
         &format!("{export}; ls out"),
-        "2026-01-01T0000.csv\n2026-01-01T0600.csv\n2026-06-01T0000.csv\nschema.sql",
+        "2026-01-01T0000.csv\n2026-01-01T0600.csv\n2026-06-01T0000.csv\nfiles.txt\nschema.sql",
     );
     fixture.assert_prints(&format!("rm out/*0600.csv; {export}"), "Exported 1 row to 1 file in out.\nKept 2 files");
     assert_eq!(fixture.run("cat out/*0600.csv"), "ts,v\n2026-01-01 06:00:00+00,2");
@@ -89,4 +89,22 @@ async fn repeated_export_writes_only_missing_slices() {
     fixture.assert_fails("marigraph export --query 'SELECT w FROM d.t' --out sum", "does not exist");
     fixture.assert_prints("marigraph export --query 'SELECT sum(v) FROM d.t;' --out sum; cat sum/rows.csv", "sum\n6");
     fixture.run("marigraph export --query 'SELECT * FROM generate_series(1, 50000)' --out - | head -1");
+}
+
+#[tokio::test]
+async fn incomplete_export_is_not_imported() {
+    let fixture = ImportFixture::start().await;
+    fixture.query("CREATE TABLE t (ts TIMESTAMP, v INT); CREATE TABLE copied (ts TIMESTAMP, v INT)").await;
+    fixture.query("INSERT INTO t VALUES ('2026-01-01', 1) ('2026-01-02', 234)").await;
+    let (export, import) = ("marigraph export d.t --out out", "marigraph import out --into d.copied");
+    for (damage, reason) in [
+        ("rm out/*02.csv", "2026-01-02.csv is missing"),
+        ("rm out/files.txt", "files.txt is missing"),
+        ("truncate -s -2 out/*02.csv", "2026-01-02.csv has 30 bytes instead of 32"),
+    ] {
+        fixture.assert_fails(&format!("{export}; {damage}; {import}"), reason);
+    }
+    fixture.assert_fails(export, "2026-01-02.csv has 30 bytes instead of 32");
+    fixture.assert_prints("marigraph import out/*01.csv --exact --into d.copied", "1 row");
+    fixture.assert_prints(&format!("rm out/*02.csv; {export}; {import}"), "2 rows");
 }

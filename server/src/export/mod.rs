@@ -21,7 +21,8 @@ use syntax::pgvalue::{DateOrder, DateTimeFields, TimeZone};
 use crate::backup::{CommandOutput, progress_bar};
 use crate::client::transfer::{TransferServer, TransferSession};
 use crate::import::{
-    Destination, FileFormat, MANIFEST_PREFIX, QueryRunner, SCHEMA_FILE, TablePath, file_error, format_count,
+    Destination, FILE_LIST, FileFormat, MANIFEST_PREFIX, QueryRunner, SCHEMA_FILE, TablePath, check_file_sizes,
+    file_error, format_count, format_file_list,
 };
 use lines::LineFormatter;
 use output::OutputFile;
@@ -73,7 +74,8 @@ struct Export<'a> {
     bar: ProgressBar,
     rows: u64,
     written_files: u64,
-    skipped_files: u64,
+    /// The files that were written or kept from an earlier run.
+    file_names: Vec<String>,
 }
 
 impl ExportArgs {
@@ -96,21 +98,29 @@ impl ExportArgs {
             fail!(InvalidParameterValue, "--per applies only to a time series that is written to a directory");
         }
         let bar = progress_bar().with_style(ProgressStyle::default_spinner());
-        let mut export = Export { args: &self, session, table, bar, rows: 0, written_files: 0, skipped_files: 0 };
+        let mut export = Export { args: &self, session, table, bar, rows: 0, written_files: 0, file_names: Vec::new() };
         if is_piped {
             export.copy_rows("", OutputFile::for_stdout(self.gzip)).await?;
             return Ok(CommandOutput { lines: Vec::new(), damaged: false });
         }
         export.write_manifest().await?;
+        let list_path = self.out.join(FILE_LIST);
+        if list_path.exists() {
+            // A changed file would otherwise be kept, and listed as intact.
+            check_file_sizes(&self.out)?;
+            std::fs::remove_file(&list_path).map_err(|fault| file_error("remove", &list_path, &fault))?;
+        }
         match series {
             Some((path, key)) => export.write_slices(&path, &key).await?,
             None => export.write_file("rows", "").await?,
         }
+        let list = format_file_list(&self.out, &export.file_names)?;
+        OutputFile::create(list_path, false)?.write(list.into_bytes()).await?.finish()?;
+        let kept_files = export.file_names.len() as u64 - export.written_files;
         let (rows, files) = (format_count(export.rows, "row"), format_count(export.written_files, "file"));
         let mut lines = vec![format!("Exported {rows} to {files} in {}.", self.out.display())];
         lines.extend(
-            (export.skipped_files > 0)
-                .then(|| format!("Kept {} from an earlier run.", format_count(export.skipped_files, "file"))),
+            (kept_files > 0).then(|| format!("Kept {} from an earlier run.", format_count(kept_files, "file"))),
         );
         Ok(CommandOutput { lines, damaged: false })
     }
@@ -163,7 +173,8 @@ impl Export<'_> {
         let path = directory.join(name);
         let entries = std::fs::create_dir_all(directory).and_then(|()| directory.read_dir());
         let mut entries = entries.map_err(|fault| file_error("create", directory, &fault))?.flatten();
-        let has_data = entries.any(|entry| entry.file_name().to_string_lossy().ends_with(&extension));
+        let has_data = entries
+            .any(|entry| entry.file_name() == FILE_LIST || entry.file_name().to_string_lossy().ends_with(&extension));
         match std::fs::read_to_string(&path) {
             Ok(existing) if existing == text => Ok(()),
             Err(fault) if fault.kind() != ErrorKind::NotFound => Err(file_error("read", &path, &fault)),
@@ -208,9 +219,10 @@ impl Export<'_> {
     }
 
     async fn write_file(&mut self, stem: &str, condition: &str) -> Result<()> {
-        let path = self.args.out.join(format!("{stem}{}", self.args.extension()));
+        let name = format!("{stem}{}", self.args.extension());
+        let path = self.args.out.join(&name);
+        self.file_names.push(name);
         if path.exists() {
-            self.skipped_files += 1;
             return Ok(());
         }
         self.written_files += 1;

@@ -8,6 +8,7 @@ use model::{Error, Result, SqlState, error, fail};
 
 use super::check::{CheckReport, check_files};
 use super::convert::prefix_error;
+use super::file_list::check_export;
 use super::format_count;
 use super::load::{CsvLoader, write_error_file};
 use super::options::{DuplicatePolicy, ImportOptions, Question};
@@ -22,6 +23,10 @@ use crate::stdio::{print_error, print_status};
 pub(crate) const SCHEMA_FILE: &str = "schema.sql";
 /// The start of the comment that describes an export.
 pub(crate) const MANIFEST_PREFIX: &str = "-- marigraph export";
+
+fn is_export(directory: &Path) -> bool {
+    std::fs::read_to_string(directory.join(SCHEMA_FILE)).is_ok_and(|text| text.starts_with(MANIFEST_PREFIX))
+}
 
 /// The arguments of `marigraph import`.
 #[derive(Args, Debug)]
@@ -142,12 +147,11 @@ impl ImportArgs {
 
     /// Returns the path of the table definition, if the input is the directory of an export.
     pub(super) fn find_manifest(&self) -> Option<PathBuf> {
-        let is_manifest =
-            |path: &PathBuf| std::fs::read_to_string(path).is_ok_and(|text| text.starts_with(MANIFEST_PREFIX));
-        self.files.iter().map(|path| path.join(SCHEMA_FILE)).find(is_manifest)
+        self.files.iter().find(|path| is_export(path)).map(|path| path.join(SCHEMA_FILE))
     }
 
     pub(super) fn open_files(&self) -> Result<Vec<InputFile>> {
+        self.files.iter().filter(|path| is_export(path)).try_for_each(|path| check_export(path))?;
         let mut paths = Vec::new();
         for path in &self.files {
             paths.extend(if path.is_dir() {
