@@ -24,6 +24,7 @@ pub(crate) enum Mode {
     Latency,
     Dnodes,
     Idle,
+    Split,
     Memory,
     Plain,
     Keys,
@@ -35,7 +36,7 @@ pub(crate) enum Mode {
     Streams,
 }
 
-const MODES: [(&str, Mode); 25] = [
+const MODES: [(&str, Mode); 26] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -52,6 +53,7 @@ const MODES: [(&str, Mode); 25] = [
     ("latency", Mode::Latency),
     ("dnodes", Mode::Dnodes),
     ("idle", Mode::Idle),
+    ("split", Mode::Split),
     ("memory", Mode::Memory),
     ("plain", Mode::Plain),
     ("keys", Mode::Keys),
@@ -82,6 +84,7 @@ bench [MODE] [OPTIONS]
   points        single-host queries per second and per CPU second, with each protocol, and their planning time
   latency       latency of 1000-row batches during compaction, without and with COMPACT DATABASE, and write amplification
   idle          CPU of --vgroups idle vgroups with one and three replicas; a write and a failover after a pause of --seconds
+  split         the longest write and read while a vgroup with three replicas and --series tables is split
   dnodes        queries over three dnodes that share the data, next to one dnode with all of it: results and network bytes
   memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
@@ -103,7 +106,7 @@ bench [MODE] [OPTIONS]
   --wal OPTIONS    WAL options of the database where one policy is measured (WAL_LEVEL 1)
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
-  --series N,…     cardinality: how many series (1000,100000,1000000)
+  --series N,…     cardinality and split: how many series (1000,100000,1000000)
   --rows N         cardinality, plain, keys, small: rows per run (4000000)
   --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)

@@ -19,6 +19,7 @@ pub(crate) mod recovery;
 pub(crate) mod scan;
 pub(crate) mod size;
 pub(crate) mod small;
+pub(crate) mod split;
 pub(crate) mod streams;
 pub(crate) mod suite;
 pub(crate) mod tpch;

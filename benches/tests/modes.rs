@@ -81,6 +81,7 @@ fn query_modes_finish() {
         ("points --hosts 4 --seconds 1 --clients 1,3 --form binary", "with a cached plan"),
         ("latency --hosts 40 --form insert,binary --batch 100", "in a loop"),
         ("idle --vgroups 3 --seconds 1", "kill -9 to write"),
+        ("split --series 100 --seconds 1", "longest write"),
         ("dnodes --hosts 30 --instances 1", "All engines gave the same answers"),
         ("walks --hosts 4 --hours 1 --form binary", "WINDOW JOIN"),
         ("plain --rows 5000 --instances 2", "plain / series"),
