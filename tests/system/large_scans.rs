@@ -58,3 +58,32 @@ async fn parallel_scans_and_text_groups_match_postgres() {
         assert_eq!(query_rows(ours, fetch), query_rows(theirs, fetch));
     }
 }
+
+#[tokio::test]
+async fn alternatives_on_one_column_narrow_the_scan() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
+    let [ours, theirs] = &mut [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
+    let load = "CREATE TABLE t (ts TIMESTAMP, id INT, name TEXT, price NUMERIC(9, 2));
+        INSERT INTO t SELECT to_timestamp(2000000000 + i), i, 'n' || nullif(i % 50, 7), i / 4.0
+          FROM generate_series(1, 20000) AS g (i)";
+    run_all(ours, &format!("{load}; FLUSH DATABASE postgres"));
+    run_all(theirs, load);
+    for (condition, is_narrowed) in [
+        ("id IN (9000, 5)", true),
+        ("name IN ('n3', 'n21')", true),
+        ("price BETWEEN 30 AND 40 OR price < 2 OR price = 7.25", true),
+        ("(id > 5 AND name = 'n9' AND id < 500) OR id = 600", true),
+        ("ts IN ('2033-05-18 04:00', '2033-05-18 05:00')", true),
+        ("(ts > '2033-05-18 08:00' AND name = 'n1') OR ts = '2033-05-18 07:00'", true),
+        ("id < 5 OR id > 19000", false),
+        ("id = 5 OR name = 'n6'", false),
+        ("name = 'n6' OR name IS NULL", false),
+        ("ts = '2033-05-18 04:00' OR id = 5", false),
+    ] {
+        let sql = format!("SELECT count(*), sum(id) FROM t WHERE {condition}");
+        assert_eq!(query_rows(ours, &sql), query_rows(theirs, &sql), "{sql}");
+        let plan = ours.query(&format!("EXPLAIN {sql}")).concat();
+        assert_eq!(plan.contains(" in [") || plan.contains("range=[2"), is_narrowed, "{plan}");
+    }
+}

@@ -68,8 +68,7 @@ pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> Sca
         if let Some(names) = extract_table_names(filter) {
             return ScanPredicate::Names(names);
         }
-        let key = &relation.columns[0].name;
-        if let Some(range) = in_list_range(filter, key, precision).or_else(|| date_range(filter, key, precision)) {
+        if let Some(range) = covering_range(filter, &relation.columns[0].name, precision) {
             return ScanPredicate::InexactRange(range);
         }
     }
@@ -181,6 +180,20 @@ pub fn key_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeR
     }
     let (name, op, value) = split_comparison(filter, Some(precision.nanos_per_tick()))?;
     (name == key).then(|| comparison_to_range(op, value, precision.nanos_per_tick())).flatten()
+}
+
+/// Returns a range of the timestamp column named `key` that covers all rows that can satisfy `filter`.
+fn covering_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
+    let range_of = |operand: &Expr| covering_range(operand, key, precision);
+    match filter {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => Some(range_of(right)?.hull(range_of(left)?)),
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
+            range_of(left).into_iter().chain(range_of(right)).reduce(TimeRange::intersect)
+        }
+        _ => key_range(filter, key, precision)
+            .or_else(|| in_list_range(filter, key, precision))
+            .or_else(|| date_range(filter, key, precision)),
+    }
 }
 
 /// Returns the range from the smallest to the largest value in `key IN (…)`.
@@ -404,7 +417,31 @@ pub(super) fn as_boolean_test(filter: &Expr) -> Option<(&str, bool)> {
     }
 }
 
+/// Returns bounds on one column that cover all rows that can satisfy `filter`. OR is common here, because DataFusion
+/// expands short IN lists.
 fn inexact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
+    let bounds_of =
+        |operand: &Expr| inexact_bounds(operand, relation, precision).filter(|bounds| bounds.column != ColumnId::KEY);
+    match filter {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
+            let right = bounds_of(right)?;
+            let left = bounds_of(left).filter(|left| left.column == right.column)?;
+            let min = left.min.zip(right.min).map(|(left, right)| if left < right { left } else { right });
+            let max = left.max.zip(right.max).map(|(left, right)| if left > right { left } else { right });
+            (min.is_some() || max.is_some()).then_some(ColumnFilter { column: left.column, min, max })
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => match (bounds_of(left), bounds_of(right)) {
+            (Some(left), Some(right)) if left.column == right.column => {
+                Some(ColumnFilter { column: left.column, min: left.min.or(right.min), max: left.max.or(right.max) })
+            }
+            (left, right) => left.or(right),
+        },
+        _ => comparison_bounds(filter, relation, precision),
+    }
+}
+
+/// Returns the bounds of a comparison, BETWEEN, IN list or boolean column.
+fn comparison_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
     if let Expr::Between(Between { expr, negated: false, low, high }) = filter {
         let column = relation.column(column_under_cast(expr, None)?)?;
         let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };

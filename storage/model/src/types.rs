@@ -345,8 +345,9 @@ impl std::fmt::Display for DataType {
     }
 }
 
-/// A single scalar value, such as a tag value, a default or a bound of a filter.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// A single scalar value, such as a tag value, a default or a bound of a filter. Only values of the same kind have a
+/// meaningful order.
+#[derive(Clone, Debug, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub enum Value {
     /// NULL.
     Null,

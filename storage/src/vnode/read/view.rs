@@ -367,14 +367,5 @@ pub(crate) fn statistics_exclude(block: &Block, wanted: &ScanSpec, filter: &Colu
 
 /// Returns whether `a < b`. Values of different kinds give false.
 pub(crate) fn is_less(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Bool(a), Value::Bool(b)) => a < b,
-        (Value::Int(a), Value::Int(b)) => a < b,
-        (Value::UInt(a), Value::UInt(b)) => a < b,
-        (Value::Float(a), Value::Float(b)) => a < b,
-        (Value::Decimal(a), Value::Decimal(b)) => a < b,
-        (Value::Text(a), Value::Text(b)) => a < b,
-        (Value::Bytes(a), Value::Bytes(b)) => a < b,
-        _ => false,
-    }
+    std::mem::discriminant(a) == std::mem::discriminant(b) && a < b
 }
