@@ -594,7 +594,7 @@ pub struct Pushdown {
     pub last_cache: bool,
     /// `push_joins`: whether vgroups skip tables and time ranges that have no match on the other side of a join.
     pub joins: bool,
-    /// `use_keys`: whether rows of plain tables are looked up by primary key.
+    /// `use_keys`: whether rows of plain tables are looked up by primary key, and child tables by tag.
     pub keys: bool,
     /// `enable_hashjoin`: whether joins may hold one side in memory.
     pub hash_joins: bool,

@@ -496,7 +496,7 @@ impl DataPlane for FakePlane {
                 inner.series = kept;
                 batch
             }
-            ScanRequest::Tags(tags) => scan_tags(&inner, vgroup, tags),
+            ScanRequest::Tags(tags) | ScanRequest::TagLookup(tags, _) => scan_tags(&inner, vgroup, tags),
             ScanRequest::Aggregate(request) => {
                 let kept = inner.series.clone();
                 for change in &request.rows.overlay {

@@ -21,7 +21,7 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, Column, DynamicFilterPhysicalExpr, Literal};
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use futures::TryStreamExt;
-use model::scan::{ColumnFilter, Output, RowsRequest, Series, TagsRequest};
+use model::scan::{ColumnFilter, Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::{ColumnId, DataPlane, Sid, TimeRange, Value, VgroupId};
 
 use crate::error::to_datafusion;
@@ -69,7 +69,7 @@ pub(super) async fn narrow_request(
         series: request.series.clone(),
         bare: false,
     };
-    let (sids, all) = select_tables(plane, vgroup, tables, &predicate).await?;
+    let (sids, all) = select_tables(plane, vgroup, ScanRequest::Tags(tables), &predicate).await?;
     if sids.is_empty() {
         return Ok(None);
     }
@@ -84,11 +84,10 @@ pub(super) async fn narrow_request(
 pub(crate) async fn select_tables(
     plane: &dyn DataPlane,
     vgroup: VgroupId,
-    request: TagsRequest,
+    request: ScanRequest,
     predicate: &Arc<dyn PhysicalExpr>,
 ) -> Result<(Vec<Sid>, usize)> {
-    use model::scan::ScanRequest;
-    let mut batches = plane.scan(vgroup, ScanRequest::Tags(request)).await.map_err(to_datafusion)?;
+    let mut batches = plane.scan(vgroup, request).await.map_err(to_datafusion)?;
     let (mut sids, mut all): (Vec<Sid>, usize) = (Vec::new(), 0);
     while let Some(batch) = batches.try_next().await.map_err(to_datafusion)? {
         all += batch.num_rows();

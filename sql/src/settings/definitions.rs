@@ -113,7 +113,7 @@ settings! {
     "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. At every level, a statement reads what was committed before it started.";
     "transaction_read_only" = "off", Check::Bool, false, "Whether this transaction is read-only.";
     "transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
-    "use_keys" = "on", Check::Bool, false, "Whether rows of plain tables are looked up by key. Turn off to compare.";
+    "use_keys" = "on", Check::Bool, false, "Whether rows are looked up by key, and tables by tag. Turn off to compare.";
     "wal_level" = "replica", Check::ReadOnly, false, "Fixed value for PostgreSQL clients. SHOW DATABASES shows the WAL_LEVEL of each database.";
     "work_mem" = "4096", Check::Kilobytes(64), false, "Accepted, without effect: all queries share one memory budget.";
     "xmloption" = "content", Check::OneOf(&["content", "document"]), false, "Accepted, without effect.";

@@ -1,4 +1,4 @@
-//! Derives from WHERE the keys that a scan of a plain table can look up.
+//! Derives from WHERE the keys of a plain table, or the tag values of a super table, that a scan can look up.
 //!
 //! The keys only narrow the scan. The predicates are still evaluated, so a list may have more keys than necessary.
 
@@ -7,6 +7,7 @@ use datafusion::arrow::datatypes::DataType as Arrow;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+use model::scan::TagFilter;
 use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Precision, Value};
 
@@ -16,6 +17,8 @@ use crate::functions::pg::any::in_set_values;
 
 /// The maximum number of keys in one lookup. With more, the table is scanned.
 const LOOKUP_KEYS_MAX: usize = 1024;
+/// The maximum number of values in a lookup by tag. With more, testing every table is about as fast.
+const TAG_VALUES_MAX: usize = 128;
 /// The maximum length of a value in a lookup, in bytes. It bounds the size of the request.
 const VALUE_BYTES_MAX: usize = 1024;
 
@@ -140,6 +143,16 @@ impl<'a> LookupKey<'a> {
         };
         values.filter(|value| !value.as_ref().is_some_and(ScalarValue::is_null)).map(to_pattern).collect()
     }
+}
+
+/// Returns a filter for each of `tags` that `predicate` limits to a short list of values.
+pub(super) fn extract_tag_filters(predicate: &Expr, tags: &[&Column], precision: Precision) -> Vec<TagFilter> {
+    let extract_filter = |tag: &&Column| {
+        let patterns = LookupKey { columns: vec![tag], precision }.patterns(predicate)?;
+        let values: Vec<Value> = patterns.into_iter().flatten().collect::<Option<_>>()?;
+        (values.len() <= TAG_VALUES_MAX).then_some(TagFilter { tag: tag.id, values })
+    };
+    tags.iter().filter_map(extract_filter).collect()
 }
 
 /// Returns patterns that cover the keys that match both lists. If there would be too many, returns the shorter list.

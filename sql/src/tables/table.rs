@@ -20,14 +20,15 @@ use futures::TryStreamExt;
 use model::access::TagCondition;
 use model::catalog::{Catalog, Database};
 use model::scan::{
-    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest,
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagFilter,
+    TagsRequest,
 };
 use model::schema::{Relation, RelationKind};
 use model::write::Overlay;
 use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
 use super::filter::{ScanPredicate, classify};
-use super::keys::LookupKey;
+use super::keys::{LookupKey, extract_tag_filters};
 use super::layout::{LayoutCache, TableLayout};
 use crate::access::tags::select_series;
 use crate::asynchronous::asynchronous;
@@ -75,9 +76,18 @@ pub struct RelationTable {
     /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
     /// scan.
     exact_filters: bool,
-    /// Whether rows may be looked up by primary key.
+    /// Whether rows may be looked up by primary key, and tables by tag.
     use_keys: bool,
     layout: Arc<TableLayout>,
+}
+
+/// A compiled predicate that selects child tables.
+struct TagPredicate {
+    /// The request for the tags that `expression` reads.
+    request: TagsRequest,
+    /// Filters that all selected tables pass. With them, a vgroup need not list every table.
+    filters: Arc<[TagFilter]>,
+    expression: Arc<dyn PhysicalExpr>,
 }
 
 /// The arguments for creating a [`RelationTable`].
@@ -101,7 +111,7 @@ pub struct RelationTableArgs<'a> {
     /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
     /// scan.
     pub exact_filters: bool,
-    /// Whether rows may be looked up by primary key.
+    /// Whether rows may be looked up by primary key, and tables by tag.
     pub use_keys: bool,
 }
 
@@ -337,36 +347,40 @@ impl RelationTable {
         &self,
         vgroup: VgroupId,
         mut series: Series,
-        predicate: Option<&(TagsRequest, Arc<dyn PhysicalExpr>)>,
+        predicate: Option<&TagPredicate>,
     ) -> Result<(VgroupId, Series)> {
         // This takes two passes, because an error of the predicate, such as a division by zero, would reveal a tag.
         if let Some(condition) = &self.condition {
             let visible = select_series(self.plane.as_ref(), vgroup, &self.relation, self.precision, series, condition);
             series = visible.await.map_err(crate::error::to_datafusion)?;
         }
-        let Some((request, predicate)) = predicate else { return Ok((vgroup, series)) };
+        let Some(TagPredicate { request, filters, expression }) = predicate else { return Ok((vgroup, series)) };
         let request = TagsRequest { series, ..request.clone() };
-        let (sids, _) = join_filter::select_tables(self.plane.as_ref(), vgroup, request, predicate).await?;
+        let request = if filters.is_empty() {
+            ScanRequest::Tags(request)
+        } else {
+            ScanRequest::TagLookup(request, Arc::clone(filters))
+        };
+        let (sids, _) = join_filter::select_tables(self.plane.as_ref(), vgroup, request, expression).await?;
         Ok((vgroup, Series::Sids(sids.into())))
     }
 
-    /// Returns a request for the tags that `predicate` reads, and the predicate in a form that applies to its result.
-    fn compile_tag_predicate(
-        &self,
-        state: &dyn Session,
-        predicate: Expr,
-    ) -> Result<(TagsRequest, Arc<dyn PhysicalExpr>)> {
+    fn compile_tag_predicate(&self, state: &dyn Session, predicate: Expr) -> Result<TagPredicate> {
         let wanted = predicate.column_refs();
-        let used = self.relation.tags.iter().filter(|tag| wanted.iter().any(|column| column.name == tag.name));
+        let used: Vec<_> =
+            self.relation.tags.iter().filter(|tag| wanted.iter().any(|column| column.name == tag.name)).collect();
+        let can_look_up = self.use_keys && self.catalog.level >= model::feature_level::TAG_LOOKUPS;
+        let filters = if can_look_up { extract_tag_filters(&predicate, &used, self.precision) } else { Vec::new() };
         let request = TagsRequest {
             relation: Arc::clone(&self.relation),
             precision: self.precision,
-            tags: used.map(|tag| tag.id).collect(),
+            tags: used.iter().map(|tag| tag.id).collect(),
             series: Series::All,
             bare: !wanted.iter().any(|column| column.name == "tbname"),
         };
         let schema = DFSchema::try_from(self.with_type_metadata(&request.schema()))?;
-        Ok((request, state.create_physical_expr(super::filter::without_qualifiers(predicate)?, &schema)?))
+        let expression = state.create_physical_expr(super::filter::without_qualifiers(predicate)?, &schema)?;
+        Ok(TagPredicate { request, filters: filters.into(), expression })
     }
 
     /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics.

@@ -86,6 +86,8 @@ levels! {
     HTTP_LOGINS "0.3.0",
     /// Dnodes report the statistics of their statements to each other.
     STATEMENT_STATISTICS "0.3.0",
+    /// Lookups of child tables by the value of a tag, with the request `ScanRequest::TagLookup`.
+    TAG_LOOKUPS "0.3.0",
 }
 
 /// The newest feature level that this version supports.

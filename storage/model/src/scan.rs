@@ -55,6 +55,9 @@ pub enum ScanRequest {
     Watchers(crate::watch::WatchQuery),
     /// The rows that a round of a consumer group has taken.
     Taken(crate::watch::TakenRowsRequest),
+    /// Like [`Self::Tags`], but may omit the tables that fail one of the filters. Requires
+    /// [`crate::feature_level::TAG_LOOKUPS`].
+    TagLookup(TagsRequest, Arc<[TagFilter]>),
 }
 
 /// A type without values. A variant that holds it cannot be constructed or decoded.
@@ -179,6 +182,15 @@ pub struct TagsRequest {
     pub series: Series,
     /// Whether to omit each table's name, cluster-wide id and creation time. Only its series id and tags are returned.
     pub bare: bool,
+}
+
+/// A filter that a table passes if its tag equals one of the values.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TagFilter {
+    /// The tag to compare.
+    pub tag: ColumnId,
+    /// The values, in the tag's type.
+    pub values: Vec<Value>,
 }
 
 /// A request to estimate the number of tables, rows and bytes of a relation.

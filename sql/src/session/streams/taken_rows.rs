@@ -54,7 +54,7 @@ impl DataPlane for TakenRowsPlane {
                 watcher: self.group.watcher.clone(),
                 round: self.batch.round,
             }),
-            ScanRequest::Tags(_) | ScanRequest::Statistics(_) => request,
+            ScanRequest::Tags(_) | ScanRequest::TagLookup(..) | ScanRequest::Statistics(_) => request,
             _ => fail!(InternalError, "the query of a topic must read plain rows"),
         };
         self.group.plane.scan(vgroup, request).await

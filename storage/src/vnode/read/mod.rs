@@ -21,5 +21,7 @@ pub(crate) mod scan;
 pub(crate) mod segment;
 pub(crate) mod selection;
 pub(crate) mod steps;
+pub(crate) mod tag_index;
+mod tags;
 pub(crate) mod time_merge;
 pub(crate) mod view;

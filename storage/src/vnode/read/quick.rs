@@ -43,7 +43,7 @@ impl Vnode {
     fn is_small_request(&self, request: &ScanRequest) -> bool {
         match request {
             ScanRequest::Statistics(_) => true,
-            ScanRequest::Tags(tags) => {
+            ScanRequest::Tags(tags) | ScanRequest::TagLookup(tags, _) => {
                 tags.series.count().unwrap_or_else(|| self.view(tags.relation.suid).list.len()) <= EXAMINED_ROWS_MAX
             }
             ScanRequest::Keyed(keyed) => keyed.keys.len() <= SERIES_MAX && keyed.rows.overlay.is_empty(),

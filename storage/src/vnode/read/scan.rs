@@ -1,12 +1,12 @@
-//! Executes scan requests for rows, tags and statistics, and dispatches aggregate requests.
+//! Executes scan requests for rows and statistics, and dispatches the others.
 
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use model::scan::{
-    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest,
-    column_bytes, statistics_schema,
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, column_bytes,
+    statistics_schema,
 };
 use model::schema::Relation;
 use model::{ColumnId, Precision};
@@ -25,7 +25,7 @@ use crate::vnode::read::view::View;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::values::array_of;
 use crate::vnode::watchers::change_set::{ChangeSet, merge_ranges};
-use crate::vnode::write::registry::{self, SeriesList, SeriesPart, TableAttribute};
+use crate::vnode::write::registry::{self, SeriesList};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
 /// The lower bound for a scan's batch size in rows, which is otherwise reduced for wide rows to limit the bytes per
@@ -44,7 +44,8 @@ impl Vnode {
     pub(crate) fn start_scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
             ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request, None)),
-            ScanRequest::Tags(request) => Box::new(self.scan_tags(request)),
+            ScanRequest::Tags(request) => Box::new(self.scan_tags(request, &[])),
+            ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, &filters)),
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
             ScanRequest::Keyed(request) => Box::new(self.scan_keys(request)?),
@@ -112,40 +113,6 @@ impl Vnode {
         let mut scan = RowsScan::new(input, request.rows, None);
         scan.steps.restrict_to(&ranges);
         RowsScan { taken: Some(taken), ..scan }
-    }
-
-    fn scan_tags(&self, request: TagsRequest) -> impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<> {
-        let suid = request.relation.suid;
-        let names: Vec<&str> = match &request.series {
-            Series::Named(names) => names.iter().map(String::as_str).collect(),
-            _ => Vec::new(),
-        };
-        let (view, named) = self.view_with_tables(suid, &names);
-        let mut pieces: Vec<TagsBatch> = match &request.series {
-            Series::All => view.list.parts().iter().cloned().map(TagsBatch::Whole).collect(),
-            Series::Sids(sids) => {
-                view.list.locate(sids).map(|(part, places)| TagsBatch::select(part, places)).collect()
-            }
-            Series::Named(_) => {
-                let mut tables: Vec<_> = named.into_iter().flatten().filter(|series| series.suid == suid).collect();
-                tables.sort_by_key(|series| series.sid);
-                tables.dedup_by_key(|series| series.sid);
-                tables.chunks(BATCH_ROWS_MAX).map(|some| TagsBatch::Few(some.to_vec())).collect()
-            }
-        };
-        let schema = request.schema();
-        let mut columns = vec![TableAttribute::Sid];
-        if !request.bare {
-            columns.extend([TableAttribute::Name, TableAttribute::Uid, TableAttribute::Created]);
-        }
-        let tags = request.tags.iter().filter_map(|id| request.relation.tags.iter().find(|tag| tag.id == *id));
-        columns.extend(tags.map(|tag| TableAttribute::Tag(tag.id, tag.data_type, request.precision)));
-        pieces.reverse();
-        std::iter::from_fn(move || {
-            let piece = pieces.pop()?;
-            let arrays: Vec<ArrayRef> = columns.iter().map(|known| piece.column(known)).collect();
-            Some(Ok(batch(&schema, arrays, piece.len())))
-        })
     }
 
     /// Returns the number of tables, the estimated number of rows, and the stored bytes of a relation.
@@ -482,44 +449,4 @@ fn key_array(keys: Vec<i64>, relation: &model::schema::Relation, precision: Prec
 pub(crate) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> RecordBatch {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).expect("the columns match the schema")
-}
-
-/// The tables that form one batch of a tag scan.
-enum TagsBatch {
-    Whole(Arc<SeriesPart>),
-    /// A subset of a group of tables ([`SeriesPart`]), given as indices into that group.
-    Some(Arc<SeriesPart>, UInt32Array),
-    Few(Vec<Arc<registry::Series>>),
-}
-
-impl TagsBatch {
-    /// Builds a batch of the tables at the indices `places` in `part`. A small selection reads its tags directly from
-    /// the tables. It avoids the cached tag columns, which might first have to be built for all tables in `part`.
-    fn select(part: &Arc<SeriesPart>, places: Vec<u32>) -> Self {
-        if places.len() == part.sids().len() {
-            Self::Whole(Arc::clone(part))
-        } else if places.len() * 16 < part.sids().len() {
-            Self::Few(places.iter().map(|place| Arc::clone(&part.series()[*place as usize])).collect())
-        } else {
-            Self::Some(Arc::clone(part), places.into())
-        }
-    }
-
-    fn len(&self) -> usize {
-        match self {
-            Self::Whole(part) => part.sids().len(),
-            Self::Some(_, places) => places.len(),
-            Self::Few(tables) => tables.len(),
-        }
-    }
-
-    fn column(&self, known: &TableAttribute) -> ArrayRef {
-        match self {
-            Self::Whole(part) => part.column(known),
-            Self::Some(part, places) => {
-                arrow::compute::take(&part.column(known), places, None).expect("the indices are inside the part")
-            }
-            Self::Few(tables) => known.column(tables),
-        }
-    }
 }

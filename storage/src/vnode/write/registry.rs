@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::vnode::SeriesInfo;
+use crate::vnode::read::tag_index::TagIndex;
 use crate::vnode::values::array_of;
 
 /// The maximum number of tables in one copy-on-write part of a [`SeriesList`]. It bounds the cost of changing a table,
 /// which discards that part's cached tag columns, and copies the part if a scan is using it.
-const PART_MAX: usize = if cfg!(test) { 64 } else { 4096 };
+const PART_MAX: usize = if cfg!(test) { 64 } else { TagIndex::TABLES_MAX };
 
 /// The metadata of one table: its ids, name, tags and creation time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -80,7 +81,24 @@ pub(crate) struct SeriesPart {
     sids: Vec<u32>,
     /// The table for each of `sids`.
     series: Vec<Arc<Series>>,
-    columns: Mutex<Vec<(TableAttribute, ArrayRef)>>,
+    columns: AttributeCache<ArrayRef>,
+    indexes: AttributeCache<Arc<TagIndex>>,
+}
+
+/// Data that is derived from attributes of a part's tables, and discarded when one of them changes.
+type AttributeCache<T> = Mutex<Vec<(TableAttribute, T)>>;
+
+/// Returns the cached data for `attribute`. If there is none, builds it without holding the lock.
+fn get_or_build<T: Clone>(cache: &AttributeCache<T>, attribute: &TableAttribute, build: impl FnOnce() -> T) -> T {
+    if let Some((_, cached)) = cache.lock().iter().find(|(other, _)| other == attribute) {
+        return cached.clone();
+    }
+    let built = build();
+    let mut cache = cache.lock();
+    if !cache.iter().any(|(other, _)| other == attribute) {
+        cache.push((attribute.clone(), built.clone()));
+    }
+    built
 }
 
 /// An attribute of tables that can be read as a column.
@@ -95,9 +113,9 @@ pub(crate) enum TableAttribute {
 }
 
 impl Clone for SeriesPart {
-    /// Copies the part without its cached columns, because the copy is about to be modified.
+    /// Copies the part without its caches, because the copy is about to be modified.
     fn clone(&self) -> Self {
-        Self { sids: self.sids.clone(), series: self.series.clone(), columns: Mutex::default() }
+        Self { sids: self.sids.clone(), series: self.series.clone(), ..Self::default() }
     }
 }
 
@@ -114,19 +132,17 @@ impl SeriesPart {
 
     /// Returns one attribute of all tables in the part, building and caching the column at first use.
     pub(crate) fn column(&self, of: &TableAttribute) -> ArrayRef {
-        if let Some((_, column)) = self.columns.lock().iter().find(|(known, _)| known == of) {
-            return Arc::clone(column);
-        }
-        let column = of.column(&self.series);
-        let mut columns = self.columns.lock();
-        if !columns.iter().any(|(known, _)| known == of) {
-            columns.push((of.clone(), Arc::clone(&column)));
-        }
-        column
+        get_or_build(&self.columns, of, || of.column(&self.series))
+    }
+
+    /// Returns the index of a tag, building and caching it at first use.
+    pub(crate) fn index(&self, tag: &TableAttribute) -> Arc<TagIndex> {
+        get_or_build(&self.indexes, tag, || Arc::new(TagIndex::new(&self.column(tag))))
     }
 
     fn contents_mut(&mut self) -> (&mut Vec<u32>, &mut Vec<Arc<Series>>) {
         self.columns.get_mut().clear();
+        self.indexes.get_mut().clear();
         (&mut self.sids, &mut self.series)
     }
 }
@@ -221,7 +237,7 @@ impl SeriesList {
             }
             _ => {
                 let (sids, series) = (vec![series.sid], vec![series]);
-                self.parts.push(Arc::new(SeriesPart { sids, series, columns: Mutex::default() }));
+                self.parts.push(Arc::new(SeriesPart { sids, series, ..SeriesPart::default() }));
             }
         }
     }
