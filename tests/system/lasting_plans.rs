@@ -35,6 +35,7 @@ async fn plans_outlast_unrelated_changes() {
         ("SELECT v FROM m WHERE site = # ORDER BY ts DESC LIMIT 1", "#"),
         ("SELECT site FROM k WHERE name = 'k#'", "#"),
         ("SELECT v FROM m JOIN k ON k.site = m.site WHERE name = 'k#' AND ts > now - 1h", "#"),
+        ("SELECT name FROM k WHERE site = '#'", "k#"),
         ("EXECUTE recent (#)", "#"),
     ] {
         for number in (0..8).map(|number: u8| number.to_string()) {
@@ -62,6 +63,9 @@ async fn plans_follow_the_changes_that_concern_them() {
     for (change, sql, expected) in [
         ("", "SELECT v FROM m1", "1"),
         ("", "SELECT v FROM n0", "0.5"),
+        ("", "SELECT name FROM k WHERE site = '1'", "k1"),
+        ("", "SELECT name FROM k WHERE site = ' 2 '", "k2"),
+        ("", "SELECT name FROM k WHERE site = 'x'", "22P02"),
         ("DROP TABLE m2", "SELECT v FROM m2", "42P01"),
         ("CREATE TABLE s.m3 AS SELECT 7 AS v", "SELECT v FROM m3", "7"),
         ("", "SELECT m4.v FROM m4", "4"),

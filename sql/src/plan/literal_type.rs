@@ -31,6 +31,11 @@ impl LiteralType {
     pub(crate) fn for_column(column: &Field, quoted: bool) -> Option<Self> {
         Some(match column.data_type() {
             of if !quoted && of.is_numeric() => Self::Number(of.clone()),
+            of if of.is_signed_integer()
+                && matches!(PgType::from_field(column), PgType::INT2 | PgType::INT4 | PgType::INT8) =>
+            {
+                Self::Number(of.clone())
+            }
             DataType::Utf8 if quoted && matches!(PgType::from_field(column), PgType::VARCHAR | PgType::TEXT) => {
                 Self::Text
             }
