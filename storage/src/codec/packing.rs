@@ -122,11 +122,11 @@ fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {
         let load = packed[bit / 8..].first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         *value = (load >> (bit % 8) & mask) as i64;
     }
+    // The other values lie within the last eight bytes.
+    let tail_start = packed.len().saturating_sub(8);
+    let tail = packed[tail_start..].iter().rfold(0, |word, byte| word << 8 | u64::from(*byte));
     for (index, value) in values.iter_mut().enumerate().skip(whole) {
-        let bit = index * width;
-        let (mut load, rest) = ([0; 8], &packed[bit / 8..]);
-        load[..rest.len()].copy_from_slice(rest);
-        *value = (u64::from_le_bytes(load) >> (bit % 8) & mask) as i64;
+        *value = (tail >> (index * width - tail_start * 8) & mask) as i64;
     }
 }
 
