@@ -107,4 +107,14 @@ async fn incomplete_export_is_not_imported() {
     fixture.assert_fails(export, "2026-01-02.csv has 30 bytes instead of 32");
     fixture.assert_prints("marigraph import out/*01.csv --exact --into d.copied", "1 row");
     fixture.assert_prints(&format!("rm out/*02.csv; {export}; {import}"), "2 rows");
+    let export_query = "marigraph export --query 'SELECT * FROM d.t' --out out";
+    for (export, damage, reason) in [
+        (export, "rm out/schema.sql out/*02.csv", "2026-01-02.csv is missing"),
+        (export, "rm out/*02.csv; sed -i 3d out/files.txt", "files.txt is damaged"),
+        (export, "truncate -s 0 out/files.txt", "files.txt is damaged"),
+        (export, "cp out/*02.csv out/extra.csv", "extra.csv is not part of the export"),
+        (export_query, "truncate -s -2 out/rows.csv", "bytes instead of"),
+    ] {
+        fixture.assert_fails(&format!("rm -r out; {export}; {damage}; {import}"), reason);
+    }
 }

@@ -21,8 +21,8 @@ use syntax::pgvalue::{DateOrder, DateTimeFields, TimeZone};
 use crate::backup::{CommandOutput, progress_bar};
 use crate::client::transfer::{TransferServer, TransferSession};
 use crate::import::{
-    Destination, FILE_LIST, FileFormat, MANIFEST_PREFIX, QueryRunner, SCHEMA_FILE, TablePath, check_file_sizes,
-    file_error, format_count, format_file_list,
+    Destination, FILE_LIST, FileFormat, MANIFEST_PREFIX, QUERY_FILE, QueryRunner, SCHEMA_FILE, TablePath,
+    check_file_sizes, file_error, format_count, format_file_list,
 };
 use lines::LineFormatter;
 use output::OutputFile;
@@ -168,7 +168,7 @@ impl Export<'_> {
                     ),
                 )
             }
-            None => ("query.sql", format!("{MANIFEST_PREFIX} to a {extension} file\n{query}\n")),
+            None => (QUERY_FILE, format!("{MANIFEST_PREFIX} to a {extension} file\n{query}\n")),
         };
         let path = directory.join(name);
         let entries = std::fs::create_dir_all(directory).and_then(|()| directory.read_dir());

@@ -8,7 +8,7 @@ use model::{Error, Result, SqlState, error, fail};
 
 use super::check::{CheckReport, check_files};
 use super::convert::prefix_error;
-use super::file_list::check_export;
+use super::file_list::{FILE_LIST, check_export};
 use super::format_count;
 use super::load::{CsvLoader, write_error_file};
 use super::options::{DuplicatePolicy, ImportOptions, Question};
@@ -21,11 +21,13 @@ use crate::stdio::{print_error, print_status};
 
 /// The file with the table's definition in the directory of an export.
 pub(crate) const SCHEMA_FILE: &str = "schema.sql";
+/// The file that holds the query of an export with `--query`.
+pub(crate) const QUERY_FILE: &str = "query.sql";
 /// The start of the comment that describes an export.
 pub(crate) const MANIFEST_PREFIX: &str = "-- marigraph export";
 
-fn is_export(directory: &Path) -> bool {
-    std::fs::read_to_string(directory.join(SCHEMA_FILE)).is_ok_and(|text| text.starts_with(MANIFEST_PREFIX))
+fn is_manifest(path: &Path) -> bool {
+    std::fs::read_to_string(path).is_ok_and(|text| text.starts_with(MANIFEST_PREFIX))
 }
 
 /// The arguments of `marigraph import`.
@@ -147,18 +149,17 @@ impl ImportArgs {
 
     /// Returns the path of the table definition, if the input is the directory of an export.
     pub(super) fn find_manifest(&self) -> Option<PathBuf> {
-        self.files.iter().find(|path| is_export(path)).map(|path| path.join(SCHEMA_FILE))
+        self.files.iter().map(|path| path.join(SCHEMA_FILE)).find(|path| is_manifest(path))
     }
 
     pub(super) fn open_files(&self) -> Result<Vec<InputFile>> {
-        self.files.iter().filter(|path| is_export(path)).try_for_each(|path| check_export(path))?;
         let mut paths = Vec::new();
         for path in &self.files {
-            paths.extend(if path.is_dir() {
-                list_directory(path, self.format.extension())?
-            } else {
-                vec![path.clone()]
-            });
+            let found = if path.is_dir() { list_directory(path, self.format.extension())? } else { vec![path.clone()] };
+            if [SCHEMA_FILE, QUERY_FILE, FILE_LIST].iter().any(|name| is_manifest(&path.join(name))) {
+                check_export(path, &found)?;
+            }
+            paths.extend(found);
         }
         if let Some(errors) = self.errors.as_ref().and_then(|path| path.canonicalize().ok())
             && paths.iter().any(|path| path.canonicalize().is_ok_and(|path| path == errors))

@@ -28,7 +28,7 @@ mod source;
 mod table;
 mod times;
 
-pub(crate) use command::{FileFormat, ImportArgs, MANIFEST_PREFIX, SCHEMA_FILE};
+pub(crate) use command::{FileFormat, ImportArgs, MANIFEST_PREFIX, QUERY_FILE, SCHEMA_FILE};
 pub(crate) use convert::RowConverter;
 pub(crate) use duplicates::DuplicateFinder;
 pub(crate) use file_list::{FILE_LIST, check_file_sizes, format_file_list};
