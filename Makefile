@@ -12,7 +12,7 @@ help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
 
 run: setup            ## Builds the server and starts it on ./data, PostgreSQL wire on 127.0.0.1:5433.
-	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it takes about 35 minutes; the next one is quick."
+	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it takes about 40 minutes; the next one is quick."
 	@$(CARGO) build --release -p marigraph
 	@exec $(BIN) serve $(ARGS)
 
