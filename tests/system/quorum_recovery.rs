@@ -61,6 +61,8 @@ async fn isolated_leader_reports_the_lost_quorum() {
     let (mut servers, data, options) = start_dnodes(folder.path(), [free_port(), free_port(), free_port()]).await;
     // The first dnode has founded the cluster, and still leads it.
     let client = servers[0].connect("postgres").await;
+    // The catalog may not list all replicas of the first database yet.
+    client.batch_execute("CREATE DATABASE d REPLICA 3 VGROUPS 1").await.expect("create");
     servers[1].kill();
     servers[2].kill();
     assert!(column(&client, LEADER).await.is_empty());
