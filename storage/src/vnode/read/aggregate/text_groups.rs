@@ -10,9 +10,6 @@ use crate::codec::CodedTexts;
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::groups::GroupSpan;
 
-/// With fewer rows per group than this, finding equal values costs more than it saves the final aggregation.
-const ROWS_PER_GROUP_MIN: usize = 2;
-
 /// The groups after the division by one column.
 #[derive(Default)]
 struct TextKey {
@@ -20,8 +17,6 @@ struct TextKey {
     /// The position of each text in `values`.
     positions: FastMap<Box<[u8]>, u32>,
     null_position: Option<u32>,
-    /// If set, each dictionary entry counts as a new value, and the final aggregation merges the equal ones.
-    skips_hashing: bool,
     longest_value: usize,
     /// For each group, the group that it was divided from and the position of its value.
     groups: Vec<(u32, u32)>,
@@ -61,7 +56,6 @@ impl TextKey {
         let next = self.values.len() as u32;
         let position = match text {
             None => *self.null_position.get_or_insert(next),
-            Some(_) if self.skips_hashing => next,
             Some(text) => self.positions.get(text).copied().unwrap_or_else(|| {
                 self.positions.insert(text.into(), next);
                 next
@@ -96,18 +90,12 @@ pub(super) struct TextGroups {
     keys: Vec<TextKey>,
     /// A counter for each group, for sorting. All are zero between batches.
     counters: Vec<u32>,
-    /// The number of rows in all groups.
-    rows: usize,
 }
 
 impl TextGroups {
     /// Returns `None` if there are no text keys.
     pub(super) fn new(keys: usize) -> Option<Self> {
-        (keys > 0).then(|| Self {
-            keys: (0..keys).map(|_| TextKey::default()).collect(),
-            counters: Vec::new(),
-            rows: 0,
-        })
+        (keys > 0).then(|| Self { keys: (0..keys).map(|_| TextKey::default()).collect(), counters: Vec::new() })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -135,7 +123,6 @@ impl TextGroups {
             }
             groups.resize(rows.len(), span.group);
         }
-        self.rows += rows.len();
         self.keys.iter_mut().zip(texts).for_each(|(key, texts)| key.subdivide(texts, &rows, &mut groups));
         self.sort_by_group(&rows, &groups)
     }
@@ -169,9 +156,8 @@ impl TextGroups {
     /// Removes all groups. Returns the group of series and window that each was divided from, and a column for each key.
     pub(super) fn emit(&mut self) -> Result<(Vec<u32>, Vec<ArrayRef>), Halt> {
         let (mut groups, mut columns): (Vec<u32>, Vec<ArrayRef>) = ((0..self.len() as u32).collect(), Vec::new());
-        let skips_hashing = std::mem::take(&mut self.rows) < ROWS_PER_GROUP_MIN * groups.len();
         for key in self.keys.iter_mut().rev() {
-            let mut key = std::mem::replace(key, TextKey { skips_hashing, ..TextKey::default() });
+            let mut key = std::mem::take(key);
             let (parents, values): (Vec<u32>, Vec<u32>) =
                 groups.iter().map(|group| key.groups[*group as usize]).unzip();
             let texts = StringArray::try_from_binary(key.values.finish())
@@ -190,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_texts_are_merged_only_while_that_reduces_the_rows() {
+    fn each_text_appears_once_in_a_batch() {
         let mut groups = TextGroups::new(1).unwrap();
         // Each character is the text of one row, and a hyphen is NULL.
         let mut group = |rows: &str| -> String {
@@ -201,7 +187,7 @@ mod tests {
         };
         assert_eq!(group("ab-ab-"), "ab-");
         assert_eq!(group("abca"), "abc");
-        assert_eq!(group("aa------"), "aa-");
+        assert_eq!(group("aa------"), "a-");
         assert_eq!(group("aa"), "a");
     }
 }
