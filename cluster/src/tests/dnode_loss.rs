@@ -73,6 +73,8 @@ async fn forced_quorum_recovery_restores_vgroup() {
     cluster.define(0, CatalogChange::Redistribute { vgroup, dnodes }).await.expect("begun");
     cluster.wait_for_moves(0).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b"], 0, 10)).await.expect("written");
+    // The other two replicas are a majority, and may have acknowledged the write without this one.
+    cluster.wait_caught_up(0, 2, vgroup).await;
     let before = cluster.node(0).replica(vgroup).expect("here").group.replica;
 
     // Two of the three replicas are running but partitioned.
