@@ -17,7 +17,7 @@ use crate::functions::pg::any::in_set_values;
 
 /// The maximum number of keys in one lookup. With more, the table is scanned.
 const LOOKUP_KEYS_MAX: usize = 1024;
-/// The maximum number of values in a lookup by tag. With more, testing every table is about as fast.
+/// The maximum number of values in a lookup by tag. With more, every table is tested.
 const TAG_VALUES_MAX: usize = 128;
 /// The maximum length of a value in a lookup, in bytes. It bounds the size of the request.
 const VALUE_BYTES_MAX: usize = 1024;
