@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{MemoryUse, Node, Settings};
-use sql::memory::QueryMemory;
+use sql_context::memory::QueryMemory;
 
 use crate::config::Config;
 use crate::size::{Size, format_bytes, machine_memory, percent_of};

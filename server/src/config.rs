@@ -308,7 +308,7 @@ pub(crate) fn setting_descriptions() -> impl Iterator<Item = (&'static str, Stri
 
 impl Config {
     /// Returns the settings that TDengine also has, under TDengine's names. None of them is secret.
-    pub(crate) fn variables(&self) -> sql::catalogs::Variables {
+    pub(crate) fn variables(&self) -> sql_context::catalogs::Variables {
         Arc::new([
             ("arbitrator", self.arbitrator.clone()),
             ("balance", self.balance.to_string()),

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use cluster::peers::wire::WireNetwork;
 use cluster::tls::{PeerTls, ServerTls};
 use cluster::{Node, World};
-use sql::memory::{PlannerSettings, TempFiles};
-use sql::plan::Planner;
 use sql::session::Engine;
+use sql_context::memory::{PlannerSettings, TempFiles};
+use sql_query::plan::Planner;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
@@ -143,7 +143,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
         return Err(other(why));
     }
     publish_settings(&engine, &config, data_mode);
-    engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql::catalogs::SessionObserver>);
+    engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql_context::catalogs::SessionObserver>);
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
     let tasks = spawn_background_tasks(&engine, &node, &budget);
     site.set_running(http::ServerComponents {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use model::SqlState;
 use model::sqlstate::Retry;
-use sql::settings::SETTINGS;
+use sql_context::settings::SETTINGS;
 
 use crate::{config, http, prometheus};
 

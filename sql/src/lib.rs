@@ -8,22 +8,6 @@
 //! This crate does not depend on the cluster, the disk or the wire protocol, and it is the only crate that uses
 //! DataFusion. Its modules are layered: see `MODULE_LAYERS` in `tests/tidy.rs`. Start reading at [`session::Session`].
 
-mod access;
-mod asynchronous;
-pub mod catalogs;
-pub mod compat;
 pub mod copy;
-pub mod error;
-pub mod exec;
-pub mod functions;
-mod locks;
-pub mod lower;
-pub mod memory;
-pub mod notifier;
-pub mod plan;
 pub mod session;
-pub mod settings;
 mod staging;
-pub mod tables;
-#[cfg(test)]
-pub mod testing;

@@ -24,8 +24,8 @@ use model::{ColumnId, DataType, DatabaseId, Error, Name, Result, Suid, error};
 
 pub(crate) use order::TimeOrderTracker;
 
-use crate::error::from_datafusion;
-use crate::memory::SqlMemory;
+use sql_context::error::from_datafusion;
+use sql_context::memory::SqlMemory;
 use syntax::insert::InsertBatch;
 
 /// The most bytes of rows that one write statement buffers in memory before it spills to a file. If a quarter of the

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures::{SinkExt, Stream, TryStreamExt};
 use model::{Error, Result, error};
-use sql::catalogs::describe::quote_literal;
+use sql_context::catalogs::show::describe::quote_literal;
 use syntax::pgvalue::TimeZone;
 use tokio_postgres::{Client, CopyInSink, SimpleQueryMessage};
 

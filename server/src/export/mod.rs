@@ -14,7 +14,7 @@ use clap::Args;
 use futures::TryStreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use model::{Result, error, fail};
-use sql::catalogs::names::quote_ident;
+use sql_context::catalogs::names::quote_ident;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{DateOrder, DateTimeFields, TimeZone};
 

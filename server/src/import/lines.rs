@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::Write;
 
 use model::{Error, Precision, Result, error, fail};
-use sql::catalogs::describe::quote_literal;
-use sql::catalogs::names::quote_ident;
+use sql_context::catalogs::names::quote_ident;
+use sql_context::catalogs::show::describe::quote_literal;
 use syntax::pgvalue::TimeZone;
 use syntax::points::lines::{LineBatch, find_line_end, parse_precision};
 use syntax::points::{Point, PointSource, Position};

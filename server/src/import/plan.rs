@@ -2,7 +2,7 @@
 
 use model::{DataType, Result, fail};
 use serde::{Deserialize, Serialize};
-use sql::catalogs::names::quote_ident;
+use sql_context::catalogs::names::quote_ident;
 
 use super::layout::Layout;
 use super::matching::match_columns;

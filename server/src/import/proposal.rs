@@ -1,7 +1,7 @@
 //! Proposes a new table, and a new database, for the columns of a file.
 
 use model::{DataType, Precision, Result, fail};
-use sql::catalogs::names::quote_ident;
+use sql_context::catalogs::names::quote_ident;
 
 use super::options::{DecimalMark, DuplicatePolicy};
 use super::plan::{ColumnMapping, FieldSource};

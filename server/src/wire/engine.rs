@@ -6,12 +6,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use model::Result;
 use model::catalog::User;
-use sql::catalogs::session_objects::CursorInfo;
 use sql::copy::CopyIn;
-use sql::notifier::Notifier;
 use sql::session::{
     Engine, Login, NamedStatement, Notice, Outcome, Parameter, PreparedStatement, Rows, Session, TransactionStatus,
 };
+use sql_context::catalogs::session_objects::CursorInfo;
+use sql_context::notifier::Notifier;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
 use syntax::statement::{ParsedStatement, Statement};

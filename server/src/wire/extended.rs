@@ -13,8 +13,8 @@ use pgwire::messages::data::{NoData, ParameterDescription};
 use pgwire::messages::extendedquery::{
     Bind, BindComplete, Close, CloseComplete, Describe, Execute, Parse, ParseComplete, PortalSuspended,
 };
-use sql::catalogs::session_objects::CursorInfo;
 use sql::session::{Outcome, Parameter};
+use sql_context::catalogs::session_objects::CursorInfo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::backend::{StatementDescription, WireSession};

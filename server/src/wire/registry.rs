@@ -10,8 +10,8 @@ use model::connection::{CancelScope, Connection, Connections, State};
 use model::statements::{StatementStatistics, StatisticsRequest};
 use model::{DnodeId, Error, Result, error};
 use parking_lot::Mutex;
-use sql::catalogs::SessionObserver;
 use sql::session::{Login, TransactionStatus};
+use sql_context::catalogs::SessionObserver;
 use tokio::sync::Notify;
 
 use crate::statistics::StatementLog;

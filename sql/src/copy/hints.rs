@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use model::{DataType, Error, Result, SqlState};
 
 use super::CopyRows;
-use crate::catalogs::names::quote_ident;
+use sql_context::catalogs::names::quote_ident;
 use syntax::insert::stage::Slot;
 
 impl CopyRows {

@@ -4,9 +4,9 @@ use model::Precision;
 use proptest::prelude::*;
 
 use super::TableCopy;
-use crate::memory::{PlannerSettings, SqlMemory};
 use crate::staging::StagingBuffer;
 use fixtures::{Tables, describe, print, reading};
+use sql_context::memory::{PlannerSettings, SqlMemory};
 use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
 use syntax::pgvalue::CopyFormat;
 use syntax::statement::{ColumnName, TableName};

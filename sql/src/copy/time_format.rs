@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use model::{Result, error};
 
-use crate::functions::pg::format::strict::StrictPattern;
+use sql_functions::pg::format::strict::StrictPattern;
 use syntax::parser::excerpt;
 use syntax::pgvalue::calendar::Date;
 use syntax::pgvalue::{DateTimeFields, TimeZone};

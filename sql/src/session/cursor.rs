@@ -17,8 +17,8 @@ use sqlparser::ast;
 
 use super::dml::insert::BoundParameters;
 use super::{Outcome, Rows, Session};
-use crate::catalogs::session_objects::{CursorInfo, StatementInfo};
-use crate::error::from_datafusion;
+use sql_context::catalogs::session_objects::{CursorInfo, StatementInfo};
+use sql_context::error::from_datafusion;
 use syntax::pgtype::{OutputColumn, PgType};
 
 /// The maximum number of cursors in one session, and also of prepared statements.

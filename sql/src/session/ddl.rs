@@ -23,7 +23,7 @@ use super::objects::dependents::DropSet;
 use super::objects::{self, SchemaObject};
 use super::resolve::{self, ResolvedObject, TableOrView};
 use super::{Notice, Session};
-use crate::access::Need;
+use sql_context::access::Need;
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
 
 impl Session {
@@ -295,7 +295,7 @@ impl Session {
             }
         }
         for batch in &batches {
-            crate::access::tags::check_write(self.plane(), &self.current_user(), batch).await?;
+            sql_context::access::tags::check_write(self.plane(), &self.current_user(), batch).await?;
         }
         for batch in batches {
             self.engine.plane.write(batch).await?.total()?;

@@ -20,9 +20,9 @@ use super::authorize::writes::modification_need;
 use super::dml::insert::{BoundParameters, column_type};
 use super::dml::{compound, merge};
 use super::{Outcome, Parameter, PreparedStatement, Rows, Session, objects, streams};
-use crate::access::Need;
-use crate::plan::{ExplainOptions, PlannedQuery};
 use crate::session::plan_cache::reuse::PlanCell;
+use sql_context::access::Need;
+use sql_query::plan::{ExplainOptions, PlannedQuery};
 use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::{OutputColumn, PgType};
@@ -400,7 +400,7 @@ impl Session {
     }
 
     async fn use_database(&mut self, name: &str) -> Result<String> {
-        if !crate::catalogs::is_system_schema(name) {
+        if !sql_context::catalogs::is_system_schema(name) {
             super::resolve::database(self.plane(), name).await?;
         }
         name.clone_into(&mut self.database);

@@ -10,8 +10,8 @@ use model::Result;
 use sqlparser::ast;
 
 use super::{Rows, Session};
-use crate::plan::PlannedQuery;
-use crate::tables::{FollowerRead, PlanContext};
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::{FollowerRead, PlanContext};
 use syntax::pgtype::PgType;
 
 impl Session {

@@ -46,13 +46,13 @@ pub use plan_cache::PlanCounts;
 pub use streams::StreamHealth;
 pub use txn::transaction::BUFFERED_BYTES_MAX;
 
-use crate::catalogs::{SessionObserver, Variables};
-use crate::locks::SessionLocks;
-use crate::memory::SqlMemory;
-use crate::plan::Planner;
-use crate::settings::{Settings, SharedSettings};
-use crate::tables::PlanContext;
 use plan_cache::{normalized, reuse, statement_cache};
+use sql_context::catalogs::{SessionObserver, Variables};
+use sql_context::locks::SessionLocks;
+use sql_context::memory::SqlMemory;
+use sql_context::settings::{Settings, SharedSettings};
+use sql_query::plan::Planner;
+use sql_query::tables::PlanContext;
 use syntax::literal::LiteralContext;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
@@ -86,7 +86,7 @@ pub struct Engine {
     /// Cached plans for frequently repeated query texts.
     plans: plan_cache::PlanCache,
     ingest: ingest::IngestState,
-    missing_privileges: Arc<crate::access::MissingPrivileges>,
+    missing_privileges: Arc<sql_context::access::MissingPrivileges>,
     /// The values of read-only settings that the server process supplies.
     server_settings: OnceLock<Vec<(&'static str, String)>>,
     /// The configuration of the server process, for SHOW VARIABLES.
@@ -291,7 +291,7 @@ pub struct Session {
     cursors: HashMap<String, cursor::Cursor>,
     prepared: HashMap<String, NamedStatement>,
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
-    objects: Arc<crate::catalogs::session_objects::SessionObjects>,
+    objects: Arc<sql_context::catalogs::session_objects::SessionObjects>,
     notices: Vec<Notice>,
     /// The sequence number of the first cursor that the current transaction declares. Older cursors have lower numbers.
     first_cursor: u64,
@@ -417,7 +417,7 @@ impl Session {
 
     /// Returns the state of LISTEN and NOTIFY.
     #[must_use]
-    pub fn notifier(&self) -> &crate::notifier::Notifier {
+    pub fn notifier(&self) -> &sql_context::notifier::Notifier {
         &self.objects.notifier
     }
 
@@ -532,7 +532,7 @@ impl Session {
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
         context.text = self.text.clone();
         context.ddl_overlay =
-            self.pending_ddl.as_ref().map(|_| crate::tables::context::DdlOverlay(self.shared_plane()));
+            self.pending_ddl.as_ref().map(|_| sql_query::tables::context::DdlOverlay(self.shared_plane()));
         context.catalogs = Some(Arc::new(self.catalog_context()));
         context.layouts = Arc::clone(self.engine.planner.layouts());
         context

@@ -9,7 +9,7 @@ use model::schema::{Relation, Table};
 use model::{Catalog, DataPlane, Result, SqlState, error, fail};
 
 use super::authorize::Authorizer;
-use crate::access::Need;
+use sql_context::access::Need;
 use syntax::statement::TableName;
 
 /// The system schemas, which hold no user tables.

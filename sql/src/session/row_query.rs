@@ -15,12 +15,12 @@ use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
 
 use super::constraints::rows::row_values;
 use super::{Rows, Session};
-use crate::error::from_datafusion;
-use crate::locks::PlainTable;
-use crate::plan::PlannedQuery;
-use crate::tables::PlanContext;
-use crate::tables::changed_rows::{ChangedRowsTable, ROW_NUMBER};
-use crate::tables::context::TablePrecision;
+use sql_context::error::from_datafusion;
+use sql_context::locks::PlainTable;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::PlanContext;
+use sql_query::tables::changed_rows::{ChangedRowsTable, ROW_NUMBER};
+use sql_query::tables::context::TablePrecision;
 use syntax::build;
 use syntax::pgtype::PgType;
 

@@ -15,10 +15,11 @@ use super::execute::{text_columns, text_rows};
 use super::objects::temporary;
 use super::resolve::{self, TableOrView};
 use super::{Rows, Session};
-use crate::access::Need;
-use crate::catalogs::backups;
-use crate::catalogs::show_create::DefinitionWriter;
-use crate::catalogs::{self, CatalogContext, recovery};
+use sql_context::access::Need;
+use sql_context::catalogs::show::backups;
+use sql_context::catalogs::show::recovery;
+use sql_context::catalogs::show::show_create::DefinitionWriter;
+use sql_context::catalogs::{self, CatalogContext};
 use syntax::pgtype::OutputColumn;
 use syntax::statement::{Show, Statement};
 
@@ -97,7 +98,7 @@ impl Session {
             let all = settings.all().into_iter().map(|(name, value, text)| vec![Some(name), Some(value), Some(text)]);
             return text_rows(&["name", "setting", "description"], all.collect(), "SHOW");
         }
-        let value = self.setting(name).ok_or_else(|| crate::settings::unknown_setting(name))?;
+        let value = self.setting(name).ok_or_else(|| sql_context::settings::unknown_setting(name))?;
         text_rows(&[canonical_name(name)], vec![vec![Some(value)]], "SHOW")
     }
 
@@ -253,7 +254,7 @@ fn target_database(show: &Show) -> Option<&str> {
 
 /// Returns a setting's name with PostgreSQL's capitalization.
 fn canonical_name(name: &str) -> &str {
-    crate::settings::SETTINGS
+    sql_context::settings::SETTINGS
         .iter()
         .find(|setting| setting.name.eq_ignore_ascii_case(name))
         .map_or(name, |setting| setting.name)

@@ -1,11 +1,17 @@
 //! Session tests on an in-memory data plane, for states that a dnode of this version cannot produce.
 
+use model::catalog::User;
 use model::{DataPlane, DataType, Precision, fail, feature_level};
 
 use super::{Engine, Login};
-use crate::memory::PlannerSettings;
-use crate::plan::Planner;
-use crate::testing::FakePlane;
+use sql_context::memory::PlannerSettings;
+use sql_query::plan::Planner;
+use sql_query::testing::FakePlane;
+
+fn root_user() -> User {
+    let name = "root".to_owned();
+    User { name, password: None, superuser: true, enabled: true, sysinfo: true, createdb: true, created_ms: 0 }
+}
 
 #[tokio::test]
 async fn old_feature_level_downgrades_column_types() {
@@ -16,7 +22,7 @@ async fn old_feature_level_downgrades_column_types() {
         let plane = FakePlane::with_database("house", Precision::Milli, 1);
         plane.update_catalog(|catalog| {
             catalog.level = level;
-            catalog.users = crate::catalogs::tests::catalog().users;
+            catalog.users.insert("root".to_owned(), root_user());
         });
         let planner = Planner::new(plane.clone(), &PlannerSettings::default()).expect("the settings are fine");
         let engine = Engine::new(plane.clone(), planner, |_| fail!(FeatureNotSupported, "no password is set"));

@@ -5,7 +5,7 @@ use model::presets::{PresetChange, PresetOwner};
 use model::{Catalog, Result};
 
 use crate::session::{Login, Session};
-use crate::settings::Settings;
+use sql_context::settings::Settings;
 
 /// Applies the initial settings of a session. Startup parameters override the user's settings, which override the
 /// database's.

@@ -3,8 +3,8 @@
 use model::catalog::ScramVerifier;
 use model::{Catalog, Result, error, fail};
 
-use crate::functions::pg::format::decode_base64;
 use crate::session::{Engine, Session};
+use sql_functions::pg::format::decode_base64;
 use syntax::statement::UserOptions;
 
 /// The start of a password that the client has hashed, as psql's `\password` does.

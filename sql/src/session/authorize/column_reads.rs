@@ -7,7 +7,7 @@ use model::schema::Relation;
 use sqlparser::ast::{Expr, Ident, Query, TableFactor};
 
 use crate::session::Session;
-use crate::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
+use sql_query::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::visit::VisitorMut;
 

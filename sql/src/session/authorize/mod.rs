@@ -16,8 +16,8 @@ use model::{Catalog, DataPlane, Error, Result, Suid};
 
 use super::Session;
 use super::resolve::{ResolvedObject, TableOrView};
-use crate::access::{AccessCheck, Need, check_child, retry_refusal};
-use crate::locks::PlainTable;
+use sql_context::access::{AccessCheck, Need, check_child, retry_refusal};
+use sql_context::locks::PlainTable;
 
 /// The checks on tables that a session has passed. They hold until the catalog or the user changes.
 #[derive(Default)]

@@ -5,9 +5,9 @@ use model::plane::{Command, Reply};
 use model::presets::PresetOwner;
 use model::{DatabaseId, Result, error, fail};
 
-use crate::access::retry_refusal;
 use crate::session::admin::{backup, remote_wal};
 use crate::session::{Session, resolve};
+use sql_context::access::retry_refusal;
 use syntax::statement::{ClusterStatement, CommentTarget, DatabaseOption, Show, Statement, UserOptions};
 
 /// A right that a statement needs before it starts.

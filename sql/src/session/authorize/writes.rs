@@ -8,9 +8,9 @@ use sqlparser::ast::SelectItem;
 
 use super::Authorizer;
 use super::column_reads::ColumnFinder;
-use crate::access::{Need, tags};
 use crate::session::dml::bulk_write::group_by_database;
 use crate::session::resolve::ResolvedObject;
+use sql_context::access::{Need, tags};
 use syntax::insert::InsertBatch;
 use syntax::statement::{ConflictTarget, Insert, Merge, MergeAction, Modification, RowAction, Statement};
 use syntax::visit::VisitMut;

@@ -13,9 +13,9 @@ use model::{ColumnId, Error, Result, SqlState, TimeRange, Value, feature_level};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};
 use super::rows::row_ids;
-use crate::catalogs::latest_catalog;
 use crate::session::Session;
-use crate::tables::keys::LookupKey;
+use sql_context::catalogs::latest_catalog;
+use sql_query::tables::keys::LookupKey;
 
 /// A running search for the rows that have one of a set of keys.
 pub(in crate::session) struct KeyScan<'a> {

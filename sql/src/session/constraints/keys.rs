@@ -17,11 +17,11 @@ use model::{Catalog, ColumnId, DataType, Error, Result, Suid, Value};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use sqlparser::ast::Expr;
 
-use crate::error::from_datafusion;
-use crate::functions::pg::jsonb_ordering_key;
-use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::session::dml::coerce::value_at;
+use sql_context::error::from_datafusion;
+use sql_context::locks::PlainTable;
+use sql_functions::pg::jsonb_ordering_key;
 use syntax::build;
 use syntax::literal::to_query_array;
 use syntax::parser::parse_expression;

@@ -13,10 +13,10 @@ use model::{ColumnId, Result, Suid};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};
 use super::violations::invalid_reference;
-use crate::error::from_datafusion;
-use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::staging::SpillReader;
+use sql_context::error::from_datafusion;
+use sql_context::locks::PlainTable;
 use syntax::insert::InsertBatch;
 
 /// The new value of each updated key, by the hash of the old one.

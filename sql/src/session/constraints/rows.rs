@@ -13,9 +13,9 @@ use model::{ColumnId, Error, Precision, Result, fail};
 use sqlparser::ast::Expr;
 
 use super::violations::check_violation;
-use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::session::row_query::{RowQuery, collect_batch};
+use sql_context::locks::PlainTable;
 use syntax::insert::stage::not_null_violation;
 use syntax::insert::{InsertBatch, is_generated};
 use syntax::parser::parse_expression;

@@ -18,8 +18,8 @@ use model::{DatabaseId, Result, Suid};
 use super::keys::{ConstraintId, KeyConstraint, KeySet};
 use super::row_checker::{KeyChanges, Replacements};
 use super::violations::{duplicate_key, missing_parent, remaining_child};
-use crate::error::from_datafusion;
 use crate::session::Session;
+use sql_context::error::from_datafusion;
 
 /// The memory for one key, in bytes: its hash, its lock and its count.
 const KEY_BYTES: usize = 28;

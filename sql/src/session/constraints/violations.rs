@@ -11,8 +11,8 @@ use model::{Error, error};
 
 use super::keys::{KeyConstraint, KeySet};
 use super::rows::row_values;
-use crate::catalogs::names::quote_ident;
-use crate::locks::PlainTable;
+use sql_context::catalogs::names::quote_ident;
+use sql_context::locks::PlainTable;
 use syntax::literal::to_query_array;
 use syntax::pgvalue::scalar_text;
 

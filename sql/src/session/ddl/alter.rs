@@ -10,10 +10,10 @@ use model::{Result, error, fail};
 use super::plain::expressions::uses_column;
 use super::plain::{TableEditor, check_editable};
 use super::{tags, undefined_column};
-use crate::access::Need;
 use crate::session::Session;
 use crate::session::objects::view_updates::ViewUpdates;
 use crate::session::resolve::{self, ResolvedObject, TableOrView};
+use sql_context::access::Need;
 use syntax::statement::{AlterTable, TableName, Using};
 
 impl Session {

@@ -11,11 +11,11 @@ use model::schema::{Column, Relation, RelationKind, Table};
 use model::types::{ElementType, IntervalFields};
 use model::{ColumnId, DataType, Result, error};
 
-use crate::access::Need;
 use crate::session::dml::bulk_write::group_by_database;
 use crate::session::dml::insert::InsertTables;
 use crate::session::objects;
 use crate::session::{Session, resolve};
+use sql_context::access::Need;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::DisplayScale;
 use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};

@@ -1,4 +1,4 @@
-//! Recreates a time series from the definition that [`crate::catalogs::dump`] put into a dump.
+//! Recreates a time series from the definition that [`sql_context::catalogs::pg::dump`] put into a dump.
 
 use model::{Result, error, fail};
 use syntax::parser::{parse_statement, split::split};

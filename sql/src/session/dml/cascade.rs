@@ -11,11 +11,11 @@ use model::write::WriteColumn;
 
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
-use crate::error::from_datafusion;
 use crate::session::Session;
 use crate::session::constraints::ReferenceUpdate;
 use crate::session::constraints::keys::{KeyConstraint, RowKeys};
 use crate::session::constraints::rows::write_column;
+use sql_context::error::from_datafusion;
 
 /// Applies all pending actions, and those that they cause.
 pub(in crate::session) fn update_references(session: &mut Session) -> BoxFuture<'_, Result<()>> {

@@ -80,7 +80,7 @@ fn round_for_column(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
         return datafusion::arrow::compute::cast(values, &Arrow::Decimal256(76, 0)).map_err(model::Error::internal);
     }
     if values.data_type().is_decimal() && to.is_floating() {
-        return crate::functions::floats::cast_nearest(values, to).map_err(model::Error::internal);
+        return sql_functions::floats::cast_nearest(values, to).map_err(model::Error::internal);
     }
     if !values.data_type().is_floating() || !(to.is_integer() || to.is_decimal()) {
         return Ok(values.clone());

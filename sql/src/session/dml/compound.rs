@@ -17,7 +17,7 @@ use super::locking_query;
 use super::returning::{buffer_rows, reserve, typed_field};
 use crate::session::execute::Description;
 use crate::session::{Outcome, PreparedStatement, Rows, Session};
-use crate::tables::changed_rows::ChangedRowsTable;
+use sql_query::tables::changed_rows::ChangedRowsTable;
 use syntax::pgtype::OutputColumn;
 use syntax::statement::{CommonTable, CompoundStatement, ParsedStatement, Statement};
 use syntax::visit::VisitorMut;

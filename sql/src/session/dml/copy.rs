@@ -3,10 +3,10 @@
 use model::access::Privileges;
 use model::{Result, error, fail};
 
-use crate::access::Need;
 use crate::copy::{CopyIn, CopyTarget, LinesCopy, SkippedRows, TableCopy};
 use crate::session::ingest::{IngestOptions, LineWriter, PointWriter};
 use crate::session::{Outcome, Session, resolve};
+use sql_context::access::Need;
 use syntax::insert::ResolvedTable;
 use syntax::points::lines::parse_precision;
 use syntax::statement::{CopyInputOptions, CopyStatement};

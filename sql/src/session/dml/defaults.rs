@@ -17,10 +17,10 @@ use model::write::{Keys, WriteColumn};
 use model::{Result, Suid};
 use sqlparser::ast;
 
-use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::session::objects::{default_expression, referenced_sequence};
 use crate::staging::StagedRows;
+use sql_context::locks::PlainTable;
 use syntax::insert::{self, InsertBatch};
 use syntax::parser::nextval_argument;
 

@@ -13,13 +13,13 @@ use model::{DataType, Result, Value, error, fail};
 use sqlparser::ast::{self, Expr};
 
 use super::upsert;
-use crate::access::Need;
-use crate::compat;
 use crate::session::constraints::check_new_rows;
 use crate::session::resolve::{self, TableOrView};
 use crate::session::sequences::identity;
 use crate::session::{Outcome, Parameter, Session};
 use crate::staging::TimeOrderTracker;
+use sql_context::access::Need;
+use sql_query::compat;
 use syntax::insert::template::{self, BoundValue, InsertBuffer, InsertTemplate};
 use syntax::insert::{self, CellValue, FastInsertParser, InsertBatch, ResolvedTable, TableResolver};
 use syntax::literal::{Literal, LiteralRules, radix_to_decimal};

@@ -15,13 +15,13 @@ use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
 
 use super::insert::BoundParameters;
 use super::returning::{Returning, reserve};
-use crate::access::Need;
 use crate::session::execute::{Description, declared_or_text};
 use crate::session::internal_queries::{to_strings, to_ticks};
 use crate::session::resolve::{self, ResolvedObject};
 use crate::session::row_query::stored_column_names;
 use crate::session::{Rows, Session};
 use crate::staging::StagedRows;
+use sql_context::access::Need;
 use syntax::build;
 use syntax::insert::InsertBatch;
 use syntax::pgtype::PgType;
@@ -135,7 +135,7 @@ async fn add_series_rows(
     }
     let changes = batches.iter().map(|rows| Change::Rows(RowBatch::clone(rows))).collect();
     let write = WriteBatch { database: table.database.id, changes };
-    crate::access::tags::check_returned_rows(session.plane(), &session.current_user(), &write).await?;
+    sql_context::access::tags::check_returned_rows(session.plane(), &session.current_user(), &write).await?;
     let mut context = session.plan_context();
     let overlay = Arc::make_mut(&mut context).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));

@@ -20,12 +20,12 @@ use super::returning::buffer_rows;
 use super::row_locker::RowLocker;
 use super::target_query::qualifiers;
 use super::upsert::take_rows;
-use crate::locks::PlainTable;
-use crate::plan::PlannedQuery;
 use crate::session::internal_queries::to_ticks;
 use crate::session::row_query::{collect_batch, numbered_items};
 use crate::session::{Rows, Session};
-use crate::tables::names::{self, ResolvedTable};
+use sql_context::locks::PlainTable;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::names::{self, ResolvedTable};
 use syntax::build;
 
 /// The number of rows beyond its LIMIT that SKIP LOCKED reads at first.
@@ -87,7 +87,7 @@ pub(super) async fn run(session: &Session, query: &Query, bound: &BoundParameter
 
 fn has_ties(query: &Query) -> bool {
     match &query.limit_clause {
-        Some(LimitClause::LimitOffset { limit: Some(limit), .. }) => crate::compat::tied_count(limit).is_some(),
+        Some(LimitClause::LimitOffset { limit: Some(limit), .. }) => sql_query::compat::tied_count(limit).is_some(),
         _ => query.fetch.as_ref().is_some_and(|fetch| fetch.with_ties),
     }
 }

@@ -25,15 +25,15 @@ use super::row_locker::RowLocker;
 use super::target_query::{
     assigned_columns, assigned_values, infer_assigned_parameters, qualifiers, resolve_assignments,
 };
-use crate::access::Need;
-use crate::locks::PlainTable;
-use crate::plan::PlannedQuery;
 use crate::session::internal_queries::to_ticks;
 use crate::session::resolve::{self, ResolvedObject};
 use crate::session::row_query::numbered_items;
 use crate::session::sequences::identity::is_default_keyword;
 use crate::session::{Outcome, Session};
 use crate::staging::StagingBuffer;
+use sql_context::access::Need;
+use sql_context::locks::PlainTable;
+use sql_query::plan::PlannedQuery;
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{Merge, MergeAction};

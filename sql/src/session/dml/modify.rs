@@ -17,14 +17,14 @@ use super::returning::Returning;
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{TargetQuery, assigned_columns, assigned_values};
-use crate::access::Need;
-use crate::error::from_datafusion;
-use crate::plan::PlannedQuery;
 use crate::session::constraints::rows::row_values;
 use crate::session::internal_queries::{to_strings, to_ticks};
 use crate::session::plan_cache::reuse::PlanCell;
 use crate::session::{Outcome, Session};
 use crate::staging::StagingBuffer;
+use sql_context::access::Need;
+use sql_context::error::from_datafusion;
+use sql_query::plan::PlannedQuery;
 use syntax::insert::InsertBatch;
 use syntax::statement::{Modification, RowAction};
 

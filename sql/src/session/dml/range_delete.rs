@@ -8,10 +8,10 @@ use sqlparser::ast::{self, Expr};
 
 use super::insert::BoundParameters;
 use super::target_query::TargetQuery;
-use crate::plan::PlannedQuery;
 use crate::session::Session;
 use crate::session::internal_queries::to_ticks;
-use crate::tables::context::ReadAccess;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::context::ReadAccess;
 use syntax::build;
 use syntax::statement::{Modification, RowAction, TargetTable};
 

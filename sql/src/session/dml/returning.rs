@@ -17,12 +17,12 @@ use sqlparser::ast::SelectItem;
 
 use super::insert::BoundParameters;
 use super::returned_sources::{ALL_TABLES, ReturnedSources, select_all_of};
-use crate::plan::PlannedQuery;
 use crate::session::execute::Description;
 use crate::session::resolve::{ResolvedObject, TableOrView};
 use crate::session::row_query::{RowQuery, empty_table_like};
 use crate::session::{Rows, Session};
-use crate::tables::changed_rows::ChangedRowsTable;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::changed_rows::ChangedRowsTable;
 use syntax::build;
 use syntax::pgtype::{OutputColumn, PG_OID, PG_TYPMOD, PgType};
 

@@ -7,12 +7,12 @@ use model::write::{Change, WriteBatch, WriteColumn};
 use model::{ColumnId, Result};
 
 use super::modify::{DELETE_BYTES, check_count};
-use crate::error::from_datafusion;
-use crate::locks::PlainTable;
 use crate::session::Session;
 use crate::session::constraints::RowChecker;
 use crate::session::constraints::rows::row_ids;
 use crate::staging::StagingBuffer;
+use sql_context::error::from_datafusion;
+use sql_context::locks::PlainTable;
 
 /// Changes to existing rows of a plain table. Dropping the editor discards them.
 pub(super) struct RowEditor {

@@ -13,9 +13,9 @@ use model::lock::{Grant, Lock, LockMode, LockTarget, WaitPolicy};
 use model::write::{Change, Keys, RowBatch, UNCOMMITTED_ROW_ID};
 use model::{Error, Result};
 
-use crate::error::from_datafusion;
-use crate::locks::PlainTable;
 use crate::session::Session;
+use sql_context::error::from_datafusion;
+use sql_context::locks::PlainTable;
 
 /// The number of reads after which a statement ignores rows that have only just come to match, as PostgreSQL does from
 /// the start. Otherwise a stream of inserts could keep it from ending.

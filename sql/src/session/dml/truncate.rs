@@ -7,10 +7,10 @@ use model::write::{Change, Tables, WriteBatch};
 use model::{Result, TimeRange, error};
 
 use super::insert::BoundParameters;
-use crate::access::Need;
-use crate::locks::PlainTable;
 use crate::session::plan_cache::reuse::PlanCell;
 use crate::session::{Session, objects};
+use sql_context::access::Need;
+use sql_context::locks::PlainTable;
 use syntax::statement::{Modification, TableName};
 
 impl Session {

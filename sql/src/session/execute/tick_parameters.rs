@@ -9,7 +9,7 @@ use model::{Precision, Result, error};
 
 use crate::session::internal_queries::parse_internal_query;
 use crate::session::{Parameter, PreparedStatement, Session};
-use crate::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
+use sql_query::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
 use syntax::pgtype::PgType;
 use syntax::statement::{InsertSource, Statement};
 

@@ -7,7 +7,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use model::{Result, error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::memory::SqlMemory;
+use sql_context::memory::SqlMemory;
 
 /// The longest wait for memory. Telegraf gives up on a request after five seconds.
 const WAIT_MAX: Duration = Duration::from_secs(4);

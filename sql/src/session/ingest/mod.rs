@@ -23,7 +23,7 @@ pub use memory::IngestPermit;
 pub use writer::PointWriter;
 
 use super::Session;
-use crate::memory::SqlMemory;
+use sql_context::memory::SqlMemory;
 
 /// The number of rejected points whose reasons are reported.
 const REPORTED_ERRORS_MAX: usize = 1000;

@@ -12,9 +12,9 @@ use model::{Error, Result, Value, error, fail, feature_level};
 
 use super::stage::{Refusals, Round, foreign_child_error};
 use super::table::TableStage;
-use crate::access::{Need, tags};
 use crate::session::resolve::{ResolvedObject, TableOrView};
 use crate::session::{Session, objects};
+use sql_context::access::{Need, tags};
 
 /// The size of a database's definitions at which schemaless writes stop adding to them. BACKUP refuses 15 MiB.
 const DEFINITION_BYTES_MAX: usize = 12 << 20;

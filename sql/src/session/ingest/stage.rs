@@ -207,7 +207,7 @@ impl PointStage {
         if database.views.contains_key(name) || stored.as_ref().is_some_and(|stored| !stored.is_time_series()) {
             fail!(WrongObjectType, "\"{name}\" exists and is not a time-series table");
         }
-        if stored.is_none() && crate::catalogs::relations::find("pg_catalog", name).is_some() {
+        if stored.is_none() && sql_context::catalogs::relations::find("pg_catalog", name).is_some() {
             fail!(ReservedName, "a table \"{name}\" would hide the system table of this name");
         }
         let now_ms = converter.context.now_nanos / 1_000_000 - engine.plane.clock_lead_ms();

@@ -10,8 +10,8 @@ use model::{Result, SqlState, error, fail};
 
 use super::sequences::{alter_options, resolve_options, restart};
 use super::{check_name_free, is_supported, qualify_new_name, sequence_reference};
-use crate::catalogs::namespaces::{SequenceValues, find_sequence};
 use crate::session::Session;
+use sql_context::catalogs::namespaces::{SequenceValues, find_sequence};
 use syntax::parser::map_sequence_names;
 use syntax::statement::{ColumnSequence, SequenceClauses};
 

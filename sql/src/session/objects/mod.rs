@@ -26,9 +26,9 @@ use super::ddl::plain::naming::find_indexed_table;
 use super::ddl::plain::with_explicit_properties;
 use super::internal_queries::quote_table_name;
 use super::{Session, resolve};
-use crate::access::Need;
-use crate::catalogs::names::parse_ident;
 use dependents::DropSet;
+use sql_context::access::Need;
+use sql_context::catalogs::names::parse_ident;
 use syntax::parser::{map_sequence_names, quote_with};
 use syntax::statement::{AlterTable, CreateTable, DropBehavior, ObjectAction, ObjectKind, ObjectStatement, TableName};
 
@@ -256,7 +256,10 @@ pub(super) async fn authorize_creation(session: &Session, database: &Database, s
 /// Qualifies the name of a new table with its database and schema. Outside `public`, a table is plain.
 pub(super) async fn place_table(session: &mut Session, create: &mut CreateTable) -> Result<()> {
     let is_time_series = create.tags.is_some() || create.kind.as_deref() == Some("series");
-    if is_time_series && create.table.qualifier.is_empty() && !crate::catalogs::is_system_schema(&session.database) {
+    if is_time_series
+        && create.table.qualifier.is_empty()
+        && !sql_context::catalogs::is_system_schema(&session.database)
+    {
         create.table.qualifier.push(PUBLIC.to_owned());
     }
     let (database, stored) = place_new(session, &create.table).await?;

@@ -10,11 +10,11 @@ use model::{Result, error, fail};
 
 use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, rename_relation, views};
-use crate::access::Need;
-use crate::catalogs::is_system_schema;
 use crate::session::admin::grants;
 use crate::session::ddl::plain::drop::check_cascade;
 use crate::session::{Session, resolve};
+use sql_context::access::Need;
+use sql_context::catalogs::is_system_schema;
 use syntax::parser::{qualify_tables, requalify};
 use syntax::statement::{DropBehavior, ObjectAction, RoleName, TableName};
 

@@ -11,9 +11,9 @@ use model::sequence::{Sequence, SequenceDefinition, SequenceOptions};
 use model::{Result, error, fail};
 
 use super::{apply_edit, check_name_free, check_supported, edited, new_record, place_new};
-use crate::access::Need;
-use crate::catalogs::namespaces::SequenceValues;
 use crate::session::{Session, resolve};
+use sql_context::access::Need;
+use sql_context::catalogs::namespaces::SequenceValues;
 use syntax::statement::{SequenceClauses, TableName};
 
 pub(super) async fn create(

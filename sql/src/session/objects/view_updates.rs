@@ -13,12 +13,12 @@ use model::{Catalog, Error, Result};
 
 use super::dependents::{drop_views_cascade, may_contain_name, store_drops};
 use super::{is_supported, views};
-use crate::lower::view_text::ColumnChange;
 use crate::session::Session;
 use crate::session::ddl::plain::drop::check_cascade;
-use crate::tables::PlanContext;
-use crate::tables::context::ReadAccess;
-use crate::tables::names::parse_view;
+use sql_query::lower::view_text::ColumnChange;
+use sql_query::tables::PlanContext;
+use sql_query::tables::context::ReadAccess;
+use sql_query::tables::names::parse_view;
 
 /// The changes to views that one ALTER TABLE requires.
 #[derive(Default)]

@@ -11,12 +11,12 @@ use model::{Result, Suid, error, fail};
 
 use super::columns::bind_sequences;
 use super::{apply_edit, check_name_free, is_supported, place_new};
-use crate::access::Need;
-use crate::plan::PlannedQuery;
 use crate::session::internal_queries::parse_internal_query;
 use crate::session::{Session, resolve};
-use crate::tables::context::ReadAccess;
-use crate::tables::names::{CatalogMatch, lookup_in_catalog};
+use sql_context::access::Need;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::context::ReadAccess;
+use sql_query::tables::names::{CatalogMatch, lookup_in_catalog};
 use syntax::statement::{ColumnName, TableName};
 
 /// Runs CREATE VIEW. The query is planned first, to validate it.

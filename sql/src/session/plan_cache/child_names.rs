@@ -3,10 +3,10 @@
 use model::schema::Table;
 use model::{DatabaseId, Suid};
 
-use crate::plan::template::PlanTemplate;
 use crate::session::Session;
-use crate::tables::PlanContext;
-use crate::tables::names::{CatalogMatch, lookup_in_catalog};
+use sql_query::plan::template::PlanTemplate;
+use sql_query::tables::PlanContext;
+use sql_query::tables::names::{CatalogMatch, lookup_in_catalog};
 
 /// The text that stands for the name in a cache key.
 const PLACEHOLDER: &str = "\u{3}";

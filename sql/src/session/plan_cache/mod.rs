@@ -17,9 +17,9 @@ use std::time::Duration;
 use datafusion::common::ScalarValue;
 use parking_lot::Mutex;
 
-use crate::plan::literal_type::LiteralType;
-use crate::plan::template::PlanTemplate;
-use crate::tables::PlanContext;
+use sql_query::plan::template::PlanTemplate;
+use sql_query::plan::template::literal_type::LiteralType;
+use sql_query::tables::PlanContext;
 
 /// The maximum number of distinct query texts for which plans are cached.
 const TEXTS_MAX: usize = 256;

@@ -17,12 +17,12 @@ use sqlparser::ast::{self, BinaryOperator, Expr, LimitClause, SetExpr, TableFact
 use tokio::time::Instant;
 
 use super::child_names::{ChildName, ChildSlot};
-use crate::plan::PlannedQuery;
-use crate::plan::literal_type::LiteralType;
-use crate::plan::template::scanned_schemas;
 use crate::session::plan_cache::{CacheLookup, CachedPlan, LiteralSlot};
 use crate::session::{Session, TransactionStatus};
-use crate::tables::PlanContext;
+use sql_query::plan::PlannedQuery;
+use sql_query::plan::template::literal_type::LiteralType;
+use sql_query::plan::template::scanned_schemas;
+use sql_query::tables::PlanContext;
 use syntax::build::fold_ident;
 use syntax::parser::markers::position_of;
 use syntax::statement::{ParsedStatement, ParserOptions, Statement};

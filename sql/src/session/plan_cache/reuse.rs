@@ -13,12 +13,12 @@ use model::{DataPlane, Result, SqlState, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use crate::plan::PlannedQuery;
-use crate::plan::fast_path::FastPathPlan;
-use crate::plan::template::PlanTemplate;
 use crate::session::plan_cache::normalized::{CacheCandidate, NormalizedText, PlanMatch};
 use crate::session::{PreparedStatement, Rows, Session};
-use crate::tables::PlanContext;
+use sql_query::plan::PlannedQuery;
+use sql_query::plan::fast_path::FastPathPlan;
+use sql_query::plan::template::PlanTemplate;
+use sql_query::tables::PlanContext;
 use syntax::message::shift_position;
 use syntax::pgtype::PgType;
 use syntax::statement::Statement;

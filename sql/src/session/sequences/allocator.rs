@@ -19,10 +19,10 @@ use model::{Catalog, DataPlane, Error, Precision, Result, SqlState, error, fail,
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::plan::Planner;
 use crate::session::internal_queries::{parse_internal_query, quote_table_name, to_ticks};
-use crate::tables::PlanContext;
-use crate::tables::context::ReadAccess;
+use sql_query::plan::Planner;
+use sql_query::tables::PlanContext;
+use sql_query::tables::context::ReadAccess;
 
 /// The smallest and the largest number of values that are reserved in advance.
 const RANGE_SIZES: (u32, u32) = (32, 8192);

@@ -16,11 +16,11 @@ use model::sequence::{Sequence, SequenceOptions};
 use model::{Result, fail};
 use parking_lot::Mutex;
 
-use crate::catalogs::CatalogContext;
-use crate::catalogs::namespaces::SequenceValues;
-use crate::tables::PlanContext;
 pub(super) use allocator::SequenceAllocator;
 use allocator::{ContextSource, take_next};
+use sql_context::catalogs::CatalogContext;
+use sql_context::catalogs::namespaces::SequenceValues;
+use sql_query::tables::PlanContext;
 
 /// The sequence state of one session.
 pub(super) struct SessionSequences {

@@ -8,14 +8,15 @@ use model::access::Privileges;
 use model::catalog::Database;
 use model::{DataType, Result};
 
-use crate::access::Need;
-use crate::catalogs::names::relation_oid;
-use crate::catalogs::{describe, relations};
 use crate::session::Session;
 use crate::session::ddl::create_as;
 use crate::session::internal_queries::parse_internal_query;
 use crate::session::resolve::{self, TableOrView};
-use crate::tables::context::ReadAccess;
+use sql_context::access::Need;
+use sql_context::catalogs::names::relation_oid;
+use sql_context::catalogs::relations;
+use sql_context::catalogs::show::describe;
+use sql_query::tables::context::ReadAccess;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::TableName;
 

@@ -13,10 +13,10 @@ use model::watch::{PollOptions, WatchAction};
 use model::{DataPlane, Error, Result, TimeRange, error, fail};
 
 use super::{choose_by_database, evaluate_time, now_ms};
-use crate::access::Need;
 use crate::session::Session;
 use crate::session::objects::dependents::DropSet;
 use crate::session::objects::{self, SchemaObject};
+use sql_context::access::Need;
 use syntax::statement::streams::StreamAction;
 use syntax::statement::{DropBehavior, TableName};
 

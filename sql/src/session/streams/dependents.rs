@@ -10,10 +10,10 @@ use model::stream::Stream;
 use model::{Catalog, Result, Suid, error, fail};
 
 use super::control;
-use crate::access::Need;
 use crate::session::Session;
 use crate::session::ddl::plain::drop::check_cascade;
 use crate::session::resolve::{ResolvedObject, TableOrView};
+use sql_context::access::Need;
 use syntax::statement::DropBehavior;
 
 /// Rejects a statement that would write a stream's target, or use a topic as a table.

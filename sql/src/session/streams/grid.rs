@@ -7,8 +7,8 @@ use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments
 
 use super::source::refuse;
 use super::{cast_to_time, evaluate, evaluate_time};
-use crate::functions::grid::IntervalWindows;
 use crate::session::Session;
+use sql_functions::grid::IntervalWindows;
 use syntax::build;
 use syntax::parser::markers::{Duration, Unit, WindowClauses};
 use syntax::pgvalue::TimeZone;
@@ -75,7 +75,7 @@ impl Grid {
         let query = &stream.definition.query;
         let clauses =
             syntax::parser::markers::Markers::take(&mut super::source::parse_select(&query.text)?).unwrap_or_default();
-        let mut settings = crate::settings::Settings::default();
+        let mut settings = sql_context::settings::Settings::default();
         settings.apply_startup_values(query.settings.iter().map(|(name, value)| (name, value)))?;
         let width = clauses.interval.ok_or_else(|| model::Error::internal("the stream has no INTERVAL"))?;
         Self::of_interval(width, &clauses, settings.zone(), stream.database.options.precision)

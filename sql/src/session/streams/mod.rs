@@ -25,8 +25,8 @@ use sqlparser::ast::{self, Expr};
 
 use super::row_query::{collect_batch, numbered_items};
 use super::{Session, resolve};
-use crate::error::from_datafusion;
 pub use service::StreamHealth;
+use sql_context::error::from_datafusion;
 use syntax::build;
 use syntax::statement::TableName;
 use syntax::statement::streams::StreamStatement;

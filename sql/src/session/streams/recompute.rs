@@ -20,12 +20,12 @@ use super::now_ms;
 use super::regions::{KeyValue, Region, TableKey};
 use super::shape::QueryShape;
 use super::source::{from_table, open_owner_session};
-use crate::error::from_datafusion;
 use crate::session::dml::coerce::{coerce, value_at};
 use crate::session::internal_queries::{to_strings, to_ticks};
 use crate::session::row_query::numbered_items;
 use crate::session::{Engine, Session};
-use crate::tables::context::ReadAccess;
+use sql_context::error::from_datafusion;
+use sql_query::tables::context::ReadAccess;
 use syntax::build;
 
 /// A region whose results need more memory than this is split.

@@ -14,8 +14,8 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::now_ms;
 use super::runner::{Runner, RunnerPool};
-use crate::catalogs::stream_status::{StreamStatus, lag_ms, list_groups};
 use crate::session::Engine;
+use sql_context::catalogs::tdengine::stream_status::{StreamStatus, lag_ms, list_groups};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);

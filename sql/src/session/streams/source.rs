@@ -14,10 +14,10 @@ use model::stream::SourceQuery;
 use model::{Error, Result, error};
 use sqlparser::ast::{self, Expr, SelectItem, SetExpr, TableFactor};
 
-use crate::access::Need;
-use crate::plan::PlannedQuery;
 use crate::session::resolve::{self, TableOrView};
 use crate::session::{Engine, Login, Session};
+use sql_context::access::Need;
+use sql_query::plan::PlannedQuery;
 use syntax::build::{self, fold_ident, fold_name_parts};
 use syntax::functions::{Function, FunctionKind};
 use syntax::parser::markers::{FillMode, Markers};

@@ -7,9 +7,9 @@ use sqlparser::ast::SelectItem;
 
 use super::shape::QueryShape;
 use super::source::{BoundSource, TABLE_NAME_TAG, column_name, plan, refuse};
-use crate::plan::PlannedQuery;
 use crate::session::Session;
 use crate::session::ddl::create_as::output_column_type;
+use sql_query::plan::PlannedQuery;
 use syntax::parser::quote_if_needed;
 use syntax::statement::streams::CreateStream;
 

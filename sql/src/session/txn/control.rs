@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use model::{Result, fail};
 
-use crate::locks::Release;
 use crate::session::constraints::CheckTime;
 use crate::session::objects::temporary;
 use crate::session::{Notice, Session, TransactionStatus};
+use sql_context::locks::Release;
 use syntax::statement::{ParsedStatement, Statement, TransactionModes, UnimplementedStatement};
 
 impl Session {

@@ -8,13 +8,13 @@ use model::write::{Effect, WriteBatch};
 use model::{Result, SqlState, Suid, error, fail};
 use sqlparser::ast::Query;
 
-use crate::access::Need;
-use crate::locks::PlainTable;
 use crate::session::constraints::CheckTime;
 use crate::session::constraints::keys::KeyConstraint;
 use crate::session::resolve::{self, ResolvedObject};
 use crate::session::{Outcome, Parameter, PreparedStatement, Session, TransactionStatus};
-use crate::tables::names;
+use sql_context::access::Need;
+use sql_context::locks::PlainTable;
+use sql_query::tables::names;
 use syntax::statement::{LockTables, Statement, TableName};
 
 /// The most attempts at a write whose locks keep getting lost.

@@ -5,7 +5,7 @@ use model::{DataPlane, Result, error};
 
 use crate::session::Session;
 use crate::session::admin::{default_settings, replication};
-use crate::settings::ReadOnlyReason;
+use sql_context::settings::ReadOnlyReason;
 use syntax::statement::{Statement, UnimplementedStatement};
 
 /// Returns why a session must be read-only now, if at all: the cluster is a standby, or the mnode group has had no

@@ -16,7 +16,7 @@ use model::{DatabaseId, Result, Suid, error, fail};
 use super::uncommitted_rows;
 use crate::session::TransactionStatus;
 use crate::session::constraints::TrackerMark;
-use crate::settings::Settings;
+use sql_context::settings::Settings;
 
 /// The most bytes of writes that one transaction may buffer. Beyond that it fails with 53200.
 pub const BUFFERED_BYTES_MAX: usize = 256 << 20;

@@ -6,8 +6,8 @@ use model::{DatabaseId, Result, error, fail};
 
 use super::targets::AccessTarget;
 use super::{check_pair_count, require_superuser, resolve_own_role, resolve_role};
-use crate::access::tags;
 use crate::session::{Session, resolve};
+use sql_context::access::tags;
 use syntax::statement::{GrantStatement, GrantTarget, ObjectClass, PrivilegeName, RoleName};
 
 const ON_ROWS: Privileges = Privileges::WRITE.without(Privileges::USAGE).with(Privileges::SELECT);

@@ -8,9 +8,9 @@ use model::namespace::split_name;
 use model::schema::Relation;
 use model::{Result, error, fail};
 
-use crate::access::Need;
 use crate::session::objects::{self, SchemaObject};
 use crate::session::{Session, resolve};
+use sql_context::access::Need;
 use syntax::statement::{ObjectClass, ObjectKind, TableName};
 
 /// An object that has an owner and grants.
@@ -29,7 +29,7 @@ impl AccessTarget {
     }
 
     pub(super) fn of_schema(database: Arc<Database>, name: &str) -> Result<Self> {
-        if crate::catalogs::is_system_schema(name) {
+        if sql_context::catalogs::is_system_schema(name) {
             fail!(FeatureNotSupported, "the owner and privileges of system schema \"{name}\" cannot be changed");
         }
         let object = Object::schema(&database, name).ok_or_else(|| resolve::undefined_schema(name))?;

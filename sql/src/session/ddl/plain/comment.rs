@@ -6,10 +6,10 @@ use model::relations::RelationEdit;
 use model::schema::{Relation, Table};
 
 use super::{TableEditor, check_editable, index};
-use crate::access::Need;
 use crate::session::ddl::undefined_column;
 use crate::session::resolve::TableOrView;
 use crate::session::{Session, objects, resolve};
+use sql_context::access::Need;
 use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, TableName};
 
 /// Runs COMMENT ON and returns its command tag.

@@ -10,8 +10,8 @@ use model::{ColumnId, Precision, Result, Suid, error, fail};
 use super::TableEditor;
 use super::drop::drop_reference;
 use super::expressions::ExpressionRole;
-use crate::access::Need;
 use crate::session::resolve;
+use sql_context::access::Need;
 use syntax::parser::table_expression::referenced_columns;
 use syntax::statement::{ColumnName, Constraint, ConstraintKind, DropOptions, Reference};
 

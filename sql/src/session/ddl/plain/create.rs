@@ -11,8 +11,8 @@ use model::schema::{Relation, RelationKind};
 use model::{DatabaseId, Result, SqlState};
 
 use super::{TableEditor, with_explicit_properties};
-use crate::access::Need;
 use crate::session::{Session, resolve};
+use sql_context::access::Need;
 use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, OnCommit, TableName};
 
 /// Returns the series name for a new table, or `None` if the table cannot have properties.

@@ -15,10 +15,10 @@ use model::{Error, Result, error, fail};
 
 use super::TableEditor;
 use super::constraints::{check_key_types, column_names};
-use crate::locks::PlainTable;
-use crate::plan::PlannedQuery;
 use crate::session::internal_queries::{parse_internal_query, quote_table_name, to_ticks};
-use crate::tables::context::ReadAccess;
+use sql_context::locks::PlainTable;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::context::ReadAccess;
 
 /// Quotes an identifier.
 pub(super) fn quote(name: &str) -> String {

@@ -12,8 +12,8 @@ use model::plane::{Command, Reply};
 use model::{Catalog, DnodeId, Error, Result, SqlState};
 
 use super::{TableEditor, with_explicit_properties};
-use crate::locks::PlainTable;
 use crate::session::{Engine, Login, Session};
+use sql_context::locks::PlainTable;
 
 /// The time between two looks at the catalog.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,179 @@
+//! Generates `pg_class`, `pg_namespace` and `pg_description`, and the views that list tables and views.
+
+use model::access::ROOT;
+use model::namespace::is_temporary_schema;
+
+use super::acls::ListedAcl;
+use super::attributes::list_attributes;
+use super::definitions::format_view;
+use super::system_relations;
+use crate::catalogs::CatalogContext;
+use crate::catalogs::names::{self, HEAP, PG_CLASS, PG_CONSTRAINT, PG_NAMESPACE};
+use crate::catalogs::objects::{ClassKind, listed_indexes};
+use crate::catalogs::rows::{Cell, RowsBuilder};
+use crate::catalogs::static_rows::{self, OWNER};
+use crate::catalogs::tdengine::grants;
+
+/// The unit of `relpages`.
+const PAGE_BYTES: i64 = 8192;
+
+fn class_cells(oid: u32, name: &str, schema: u32, kind: &str, columns: usize) -> Vec<(&'static str, Cell)> {
+    let is_table = kind == "r";
+    vec![
+        ("oid", oid.into()),
+        ("relname", name.into()),
+        ("relnamespace", schema.into()),
+        ("relowner", OWNER.into()),
+        ("relam", if is_table { HEAP } else { 0 }.into()),
+        ("relfilenode", if is_table { oid } else { 0 }.into()),
+        ("reltuples", Cell::Float(if kind == "i" { 0.0 } else { -1.0 })),
+        ("relpersistence", "p".into()),
+        ("relkind", kind.into()),
+        ("relnatts", (columns as i64).into()),
+        ("relispopulated", true.into()),
+        ("relreplident", "n".into()),
+    ]
+}
+
+/// Generates `pg_class`.
+pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for (system, schema) in system_relations() {
+        rows.add(class_cells(system.oid, system.name, schema, system.kind, system.columns.len()));
+    }
+    let objects = context.database_objects();
+    for class in &objects.classes {
+        let (kind, mut own): (_, Vec<(_, Cell)>) = match &class.kind {
+            ClassKind::Table(table) => {
+                let is_referenced = context.current_database().is_some_and(|of| !of.references_to(table).is_empty());
+                let checks = table.checks().count() as i64 + i64::from(objects.is_dump && table.is_time_series());
+                let own = vec![
+                    ("relreplident", "d".into()),
+                    ("relhasindex", (!listed_indexes(table).is_empty()).into()),
+                    ("relchecks", checks.into()),
+                    ("relrowsecurity", grants::has_policies(context, table).into()),
+                    // psql and pg_dump look for foreign keys only in tables that have triggers.
+                    ("relhastriggers", (is_referenced || table.foreign_keys().next().is_some()).into()),
+                ];
+                ("r", own)
+            }
+            ClassKind::View(_) => ("v", vec![("relhasrules", true.into())]),
+            ClassKind::Sequence(_) => ("S", Vec::new()),
+            ClassKind::Index(_, index) => (
+                "i",
+                vec![("relam", static_rows::access_method_oid(index.method.as_deref().unwrap_or("btree")).into())],
+            ),
+        };
+        let acl = ListedAcl::of_class(context, class);
+        own.extend([("relowner", acl.owner_cell()), ("relacl", acl.items_cell())]);
+        if let Some(Some(size)) = context.fetched.tables.get(&class.oid) {
+            let pages = ((size.bytes + PAGE_BYTES - 1) / PAGE_BYTES).min(i32::MAX.into());
+            own.extend([("reltuples", Cell::Float(size.rows as f64)), ("relpages", pages.into())]);
+        }
+        if is_temporary_schema(&class.schema) {
+            own.push(("relpersistence", "t".into()));
+        }
+        let schema = names::schema_oid(context, &class.schema).unwrap_or(0);
+        let common = class_cells(class.oid, &class.name, schema, kind, list_attributes(context, class).len());
+        rows.add(common.into_iter().chain(own));
+    }
+}
+
+/// Generates `pg_namespace`.
+pub(crate) fn add_namespaces(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for (name, oid) in names::list_schemas(context) {
+        let acl = ListedAcl::of_schema(context, name);
+        rows.add([
+            ("oid", oid.into()),
+            ("nspname", name.into()),
+            ("nspowner", acl.owner_cell()),
+            ("nspacl", acl.items_cell()),
+        ]);
+    }
+}
+
+/// Generates `pg_description`.
+pub(crate) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let mut add = |catalog: u32, oid: u32, number: i16, text: Option<&String>| {
+        let Some(text) = text else { return };
+        rows.add([
+            ("objoid", oid.into()),
+            ("classoid", catalog.into()),
+            ("objsubid", number.into()),
+            ("description", text.into()),
+        ]);
+    };
+    let objects = context.database_objects();
+    for class in &objects.classes {
+        add(PG_CLASS, class.oid, 0, class.comment());
+        let ClassKind::Table(table) = &class.kind else { continue };
+        names::numbered_columns(table).for_each(|(number, of)| add(PG_CLASS, class.oid, number, of.comment.as_ref()));
+    }
+    objects.constraints.iter().for_each(|constraint| add(PG_CONSTRAINT, constraint.oid, 0, constraint.comment()));
+    for (_, oid) in names::list_schemas(context) {
+        add(PG_NAMESPACE, oid, 0, names::schema_comment(context, oid).as_ref());
+    }
+}
+
+/// Generates `pg_tables`.
+pub(crate) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let mut add = |schema: &str, name: &str, owner: &str, has_indexes: bool, has_policies: bool| {
+        rows.add([
+            ("schemaname", schema.into()),
+            ("tablename", name.into()),
+            ("tableowner", owner.into()),
+            ("hasindexes", has_indexes.into()),
+            ("hasrules", false.into()),
+            ("hastriggers", false.into()),
+            ("rowsecurity", has_policies.into()),
+        ]);
+    };
+    system_relations().filter(|(of, _)| of.kind == "r").for_each(|(of, _)| add(of.schema, of.name, ROOT, false, false));
+    for class in &context.database_objects().classes {
+        if let ClassKind::Table(table) = &class.kind {
+            let owner = ListedAcl::of_class(context, class).owner;
+            add(
+                &class.schema,
+                &class.name,
+                owner,
+                !listed_indexes(table).is_empty(),
+                grants::has_policies(context, table),
+            );
+        }
+    }
+}
+
+/// Generates `pg_views`.
+pub(crate) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let mut add = |schema: &str, name: &str, owner: &str, query: Cell| {
+        rows.add([
+            ("schemaname", schema.into()),
+            ("viewname", name.into()),
+            ("viewowner", owner.into()),
+            ("definition", query),
+        ]);
+    };
+    system_relations().filter(|(of, _)| of.kind == "v").for_each(|(of, _)| add(of.schema, of.name, ROOT, Cell::Null));
+    for class in &context.database_objects().classes {
+        if let ClassKind::View(view) = &class.kind {
+            add(
+                &class.schema,
+                &class.name,
+                ListedAcl::of_class(context, class).owner,
+                format_view(context, view).into(),
+            );
+        }
+    }
+}
+
+/// Generates `pg_stat_all_tables` or `pg_stat_user_tables`.
+pub(crate) fn add_table_statistics(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for class in context.database_objects().classes.iter().filter(|class| matches!(class.kind, ClassKind::Table(_))) {
+        let size = context.fetched.tables.get(&class.oid).copied().flatten();
+        rows.add([
+            ("relid", class.oid.into()),
+            ("schemaname", (&class.schema).into()),
+            ("relname", (&class.name).into()),
+            ("n_live_tup", size.map(|size| size.rows).into()),
+        ]);
+    }
+}

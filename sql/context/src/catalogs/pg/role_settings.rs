@@ -1,0 +1,26 @@
+//! Exposes the default settings of users and databases in the catalogs where PostgreSQL has them, which psql's `\drds`
+//! reads.
+
+use model::presets::SettingValues;
+
+use crate::catalogs::rows::{Cell, RowsBuilder};
+use crate::catalogs::{CatalogContext, names};
+
+/// Adds the rows of `pg_db_role_setting`.
+pub(crate) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let presets = &context.catalog.presets;
+    let users = presets.users.iter().map(|(name, values)| (0, names::user_oid(name), values));
+    let databases = presets.databases.iter().map(|(id, own)| (names::database_oid(*id), 0, &own.settings));
+    for (database, user, values) in users.chain(databases).filter(|(.., values)| !values.is_empty()) {
+        rows.add([("setdatabase", database.into()), ("setrole", user.into()), ("setconfig", config_cell(values))]);
+    }
+}
+
+/// Returns a user's default settings as an array of `name=value`, for `pg_roles.rolconfig`.
+pub(crate) fn user_config(context: &CatalogContext, name: &str) -> Cell {
+    context.catalog.presets.users.get(name).map_or(Cell::Null, config_cell)
+}
+
+fn config_cell(values: &SettingValues) -> Cell {
+    Cell::Texts(values.iter().map(|(name, value)| format!("{name}={value}")).collect())
+}

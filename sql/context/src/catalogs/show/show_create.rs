@@ -1,0 +1,275 @@
+//! SHOW CREATE: generates the statement that recreates a table, view or database, in the dialect of the current
+//! session.
+
+mod constraints;
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use arrow::datatypes::{DataType as Arrow, Field, Schema};
+use model::catalog::{Database, View};
+use model::presets::Lifetime;
+use model::schema::{Column, Relation, RelationKind, Table};
+use model::sequence::{Identity, SequenceOptions};
+use model::{DataType, Error, Result, Value};
+
+use super::describe::quote_literal;
+use crate::catalogs::names::quote_ident;
+use crate::catalogs::tdengine::format_minutes;
+use syntax::parser::{from_stored_text, quote_with};
+use syntax::statement::ParserOptions;
+
+/// Generates CREATE statements in the dialect of one session.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct DefinitionWriter {
+    /// The session's rules for quotes and backslashes.
+    pub(crate) parser_options: ParserOptions,
+    /// Whether names, tags and durations are formatted as TDengine prints them.
+    pub(crate) tdengine_results: bool,
+}
+
+impl DefinitionWriter {
+    /// Returns the result of SHOW CREATE TABLE: one row with the columns `Table` and `Create Table`. `lifetime` is the
+    /// TTL or KEEP option to print. It is ignored for a child table, which carries its own TTL.
+    pub(crate) fn show_table(
+        self,
+        database: &Database,
+        table: &Table,
+        lifetime: Option<Lifetime>,
+    ) -> Result<RecordBatch> {
+        let (name, text) = match table {
+            Table::Relation(relation) => (&relation.name, self.create_relation(database, relation)?),
+            Table::Child(child) => {
+                let tags: Vec<_> = child.parent.tags.iter().map(|tag| self.quote_name(&tag.name)).collect();
+                let pairs = child.parent.tags.iter().zip(&child.tags);
+                let values: Vec<_> = pairs.map(|(tag, value)| self.format_tag(tag.data_type, value)).collect();
+                let mut text = format!(
+                    "CREATE TABLE {} USING {} ({}) TAGS ({})",
+                    self.quote_name(&child.name),
+                    self.quote_name(&child.parent.name),
+                    tags.join(", "),
+                    values.join(", ")
+                );
+                if let Some(comment) = &child.comment {
+                    let _ = write!(text, " COMMENT {}", quote_literal(comment));
+                }
+                (&child.name, text)
+            }
+        };
+        let lifetime = if let Table::Child(child) = table { child.ttl.map(Lifetime::Ttl) } else { lifetime };
+        let text = append_lifetime(text, lifetime);
+        let text = match table {
+            Table::Relation(relation) => text + &self.format_indexes(relation)?,
+            Table::Child(_) => text,
+        };
+        definition_batch("Table", "Create Table", name, text)
+    }
+
+    /// Returns the result of SHOW CREATE DATABASE: one row with the columns `Database` and `Create Database`.
+    pub(crate) fn show_database(
+        self,
+        database: &Database,
+        catalog: &model::Catalog,
+        shows_urls: bool,
+    ) -> Result<RecordBatch> {
+        let of = &database.options;
+        let keep = of.keep_minutes.map(|minutes| format_minutes(minutes, self.tdengine_results)).join(",");
+        let mut text = format!(
+            "CREATE DATABASE {} BUFFER {} CACHESIZE {} CACHEMODEL '{}' COMP {} DURATION {} WAL_FSYNC_PERIOD {} MAXROWS {} \
+         MINROWS {} STT_TRIGGER {} KEEP {keep} PAGES {} PAGESIZE {} PRECISION '{}' REPLICA {} WAL_LEVEL {} VGROUPS {} \
+         SINGLE_STABLE {} WAL_RETENTION_PERIOD {} WAL_RETENTION_SIZE {}",
+            self.quote_name(&database.name),
+            of.buffer_mb,
+            of.cachesize_mb,
+            of.cachemodel.name(),
+            of.comp,
+            format_minutes(of.duration_minutes, self.tdengine_results),
+            of.wal_fsync_period_ms,
+            of.maxrows,
+            of.minrows,
+            of.stt_trigger,
+            of.pages,
+            of.pagesize_kb,
+            of.precision.name(),
+            of.replica,
+            of.wal_level,
+            of.vgroups,
+            u8::from(of.single_stable),
+            of.wal_retention_period_s,
+            of.wal_retention_size_kb,
+        );
+        if let Some(comment) = &of.comment {
+            let _ = write!(text, " COMMENT {}", quote_literal(comment));
+        }
+        if let Some(zone) = catalog.work.leader_zones.get(&database.id) {
+            let _ = write!(text, " LEADER_ZONE {}", quote_literal(zone));
+        }
+        if let Some(own) = catalog.recovery.archives.get(&database.id).filter(|_| shows_urls) {
+            let _ = match catalog.remote_wals.get(&database.id) {
+                Some(linger_ms) => write!(text, " WAL_REMOTE {} LINGER {linger_ms}", quote_literal(&own.url)),
+                None => write!(text, " WAL_ARCHIVE {} ARCHIVE_INTERVAL {}", quote_literal(&own.url), own.interval_s),
+            };
+        }
+        definition_batch("Database", "Create Database", &database.name, text)
+    }
+
+    /// Returns the result of SHOW CREATE DATABASE for a system database, which has no options.
+    pub(crate) fn show_system_database(self, name: &str) -> Result<RecordBatch> {
+        definition_batch("Database", "Create Database", name, format!("CREATE DATABASE {}", self.quote_name(name)))
+    }
+
+    /// Returns the result of SHOW CREATE VIEW: one row with the columns `View` and `Create View`.
+    pub(crate) fn show_view(self, view: &View) -> Result<RecordBatch> {
+        definition_batch(
+            "View",
+            "Create View",
+            &view.name,
+            format!(
+                "CREATE VIEW {} AS {}",
+                self.quote_stored_name(&view.name),
+                from_stored_text(&view.query, self.parser_options)?
+            ),
+        )
+    }
+
+    pub(crate) fn create_relation(self, database: &Database, relation: &Relation) -> Result<String> {
+        let word = if relation.kind == RelationKind::Super { "STABLE" } else { "TABLE" };
+        let mut columns: Vec<_> =
+            relation.columns.iter().map(|column| self.create_column(relation, column)).collect::<Result<_>>()?;
+        columns.extend(self.format_constraints(database, relation)?);
+        let mut text = format!("CREATE {word} {} ({})", self.quote_stored_name(&relation.name), columns.join(", "));
+        if !relation.tags.is_empty() {
+            let tags: Vec<_> =
+                relation.tags.iter().map(|tag| self.create_column(relation, tag)).collect::<Result<_>>()?;
+            let _ = write!(text, " TAGS ({})", tags.join(", "));
+        }
+        let first_is_time = relation.columns.first().is_some_and(|of| of.data_type.is_timestamp());
+        if relation.series().starts_with('.') {
+            text.push_str(" WITH (kind = 'plain', placement = 'spread')");
+        } else if relation.kind == RelationKind::Plain && relation.primary_key.is_empty() && first_is_time {
+            text.push_str(" WITH (kind = 'plain')");
+        }
+        if let Some(comment) = &relation.comment {
+            let _ = write!(text, " COMMENT {}", quote_literal(comment));
+        }
+        Ok(text)
+    }
+
+    fn create_column(self, relation: &Relation, column: &Column) -> Result<String> {
+        let data_type = match column.data_type {
+            // FLOAT would make a double in a new plain table.
+            DataType::Float if !relation.is_time_series() => "REAL".to_owned(),
+            other => other.to_string(),
+        };
+        let mut text = format!("{} {data_type}", self.quote_name(&column.name));
+        let of = &column.compression;
+        for (word, given) in [("ENCODE", &of.encode), ("COMPRESS", &of.compress), ("LEVEL", &of.level)] {
+            if let Some(given) = given {
+                let _ = write!(text, " {word} {}", quote_literal(given));
+            }
+        }
+        if relation.is_time_series() {
+            if column.id != model::ColumnId::KEY && relation.primary_key.contains(&column.id) {
+                text.push_str(" PRIMARY KEY");
+            }
+        } else if !column.nullable && !relation.primary_key.contains(&column.id) {
+            text.push_str(" NOT NULL");
+        }
+        if let Some(generated) = relation.generated_columns().find(|generated| generated.column == column.id) {
+            let _ = write!(
+                text,
+                " GENERATED ALWAYS AS ({}) STORED",
+                from_stored_text(&generated.expression, self.parser_options)?
+            );
+        }
+        if let Some((kind, options)) = relation.sequence_of(column).and_then(|own| Some((own.identity?, own.options))) {
+            let _ = write!(
+                text,
+                " GENERATED {} AS IDENTITY",
+                if kind == Identity::Always { "ALWAYS" } else { "BY DEFAULT" }
+            );
+            if options != SequenceOptions::ascending(column.data_type) {
+                let SequenceOptions { start, increment, min, max, cache, cycle, .. } = options;
+                let cycle = if cycle { " CYCLE" } else { "" };
+                let _ = write!(
+                    text,
+                    " (START {start} INCREMENT {increment} MINVALUE {min} MAXVALUE {max} CACHE {cache}{cycle})"
+                );
+            }
+        } else if let Some(default) = &column.default {
+            let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);
+        }
+        Ok(text)
+    }
+
+    /// Quotes the name of a table or view, with its schema unless that is `public`.
+    fn quote_stored_name(self, stored: &str) -> String {
+        stored.split('.').map(|part| self.quote_name(part)).collect::<Vec<_>>().join(".")
+    }
+
+    fn quote_name(self, name: &str) -> String {
+        if self.tdengine_results || self.parser_options.may_have_escapes(name) {
+            quote_with(name, "`")
+        } else {
+            quote_ident(name)
+        }
+    }
+
+    fn format_tag(self, data_type: DataType, value: &Value) -> String {
+        match value {
+            Value::Text(text) if self.tdengine_results && !text.contains(['"', '\\']) => quote_with(text, "\""),
+            _ => format_literal(data_type, value),
+        }
+    }
+}
+
+/// Appends the TTL or KEEP option to a CREATE statement.
+pub(crate) fn append_lifetime(create: String, lifetime: Option<Lifetime>) -> String {
+    match lifetime {
+        Some(Lifetime::Ttl(ttl)) => format!("{create} TTL {}", ttl.days),
+        Some(Lifetime::KeepMinutes(minutes)) => format!("{create} KEEP {minutes}m"),
+        None => create,
+    }
+}
+
+fn definition_batch(first: &str, second: &str, name: &str, text: String) -> Result<RecordBatch> {
+    let fields = [first, second].map(|name| Field::new(name, Arrow::Utf8, false));
+    let arrays: Vec<ArrayRef> = vec![Arc::new(StringArray::from(vec![name])), Arc::new(StringArray::from(vec![text]))];
+    RecordBatch::try_new(Arc::new(Schema::new(fields.to_vec())), arrays).map_err(Error::internal)
+}
+
+/// Formats a tag value as a literal for a TAGS clause.
+fn format_literal(of: DataType, value: &Value) -> String {
+    match value {
+        Value::Null => "NULL".into(),
+        Value::Bool(value) => value.to_string(),
+        Value::Int(days) if of == DataType::Date => {
+            let midnight = chrono::DateTime::from_timestamp(days * 86_400, 0);
+            midnight.map_or_else(|| days.to_string(), |midnight| format!("'{}'", midnight.date_naive()))
+        }
+        Value::Float(value) if !value.is_finite() => format!("'{value}'"),
+        Value::Int(value) => value.to_string(),
+        Value::UInt(value) => value.to_string(),
+        Value::Float(value) => value.to_string(),
+        Value::Decimal(digits) => match of {
+            DataType::Decimal(_, scale) if scale > 0 => format_decimal(*digits, scale),
+            _ => digits.to_string(),
+        },
+        Value::Text(text) => quote_literal(text),
+        Value::Bytes(bytes) => {
+            let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
+                let _ = write!(hex, "{byte:02x}");
+                hex
+            });
+            format!("'\\x{hex}'")
+        }
+    }
+}
+
+fn format_decimal(digits: i128, scale: i8) -> String {
+    let scale = usize::from(scale.unsigned_abs());
+    let text = format!("{:0>width$}", digits.unsigned_abs(), width = scale + 1);
+    let (whole, rest) = text.split_at(text.len() - scale);
+    format!("{}{whole}.{rest}", if digits < 0 { "-" } else { "" })
+}

@@ -1,0 +1,169 @@
+//! Generates the system tables that operators use to watch the cluster: `ins_transactions`, `ins_alerts`,
+//! `ins_backups` and `ins_versions`.
+
+use model::Result;
+use model::backup::{BackupCommand, BackupProgress};
+use model::moves::{Split, Transaction, TransactionKind};
+use model::plane::{Command, Reply, Status};
+
+use crate::catalogs::CatalogContext;
+use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
+
+/// Adds one row to `ins_transactions` for each long-running cluster operation. In the progress figure, a finished
+/// replica move counts fully, and a running move counts in proportion to the bytes transferred.
+pub(crate) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) -> Result<()> {
+    let (work, transfers) = (&context.catalog.work, fetch_backup_progress(context).await?);
+    for (id, own) in &work.transactions {
+        let open: Vec<_> = work.moves.iter().filter(|(_, of)| of.transaction == *id).map(|(of, _)| *of).collect();
+        let finished = u64::from(own.moves).saturating_sub(open.len() as u64);
+        let (mut share, mut bytes, mut done, mut stages) = (finished * 100, 0, 0, Vec::new());
+        for vgroup in &open {
+            let Some(of) = status.moves.iter().find(|of| of.vgroup == *vgroup) else { continue };
+            let part = of.done.min(of.bytes).saturating_mul(100).checked_div(of.bytes);
+            // Changing the voters is the last step, and it is short.
+            share += part.unwrap_or(0).min(99).max(if of.stage == "vote" || of.stage == "remove" { 99 } else { 0 });
+            bytes += of.bytes;
+            done += of.done.min(of.bytes);
+            stages.push(format!("vgroup {}: {}, {} entries behind", vgroup.0, of.stage, of.lag));
+        }
+        let mut failures = 0;
+        for of in transfers.iter().filter(|of| of.transaction == *id) {
+            (bytes, done, failures) = (bytes + of.bytes, done + of.done, failures + of.failures);
+            stages.extend(of.failure.iter().map(|why| format!("retried after: {why}")));
+        }
+        if let TransactionKind::Restore(restore) = &own.purpose {
+            stages.extend(context.catalog.restore_obstacle(&restore.slice).map(|why| format!("stalled: {why}")));
+        }
+        let percent = share.checked_div(u64::from(own.moves)).or((done * 99).checked_div(bytes)).unwrap_or(0);
+        let number = |value: u64| Cell::Int(i64::try_from(value).unwrap_or(i64::MAX));
+        rows.add([
+            ("id", number(*id)),
+            ("create_time", timestamp_cell(own.created_ms)),
+            ("stage", if own.killed { "undo" } else { "execute" }.into()),
+            ("oper", operation_name(&own.purpose).into()),
+            ("db", database_name(context, own).into()),
+            ("failed_times", failures.into()),
+            ("last_action_info", describe_transaction(own, &stages).into()),
+            ("vgroups", own.moves.into()),
+            ("finished", number(finished)),
+            ("progress(%)", number(percent.min(100))),
+            ("bytes", number(bytes)),
+            ("bytes_done", number(done)),
+        ]);
+    }
+    Ok(())
+}
+
+/// Fetches the progress of running backups and restores. If none is running, no request is sent, because older dnodes
+/// do not support the request.
+async fn fetch_backup_progress(context: &CatalogContext) -> Result<Vec<BackupProgress>> {
+    let mut all = context.catalog.work.transactions.values();
+    if all.any(|own| matches!(own.purpose, TransactionKind::Backup(_) | TransactionKind::Restore(_)))
+        && let Reply::Progress(progress) = context.plane.admin(Command::Recovery(BackupCommand::Progress)).await?
+    {
+        return Ok(progress);
+    }
+    Ok(Vec::new())
+}
+
+fn operation_name(purpose: &TransactionKind) -> &'static str {
+    match purpose {
+        TransactionKind::Redistribute(_) => "redistribute-vgroup",
+        TransactionKind::Balance => "balance-vgroup",
+        TransactionKind::Replica { .. } => "alter-db-replica",
+        TransactionKind::DropDnode { .. } => "drop-dnode",
+        TransactionKind::Split(_) => "split-vgroup",
+        TransactionKind::Backup(_) => "backup",
+        TransactionKind::Restore(_) => "restore",
+    }
+}
+
+fn database_name(context: &CatalogContext, own: &Transaction) -> Option<String> {
+    let id = match &own.purpose {
+        TransactionKind::Replica { database, .. } => *database,
+        TransactionKind::Redistribute(vgroup) | TransactionKind::Split(Split { vgroup, .. }) => {
+            context.catalog.vgroups.get(vgroup)?.database
+        }
+        TransactionKind::Backup(backup) if backup.databases.len() == 1 => backup.databases[0],
+        TransactionKind::Restore(restore) => return Some(restore.slice.database.name.clone()),
+        TransactionKind::Backup(_) | TransactionKind::Balance | TransactionKind::DropDnode { .. } => return None,
+    };
+    context.catalog.database_by_id(id).map(|of| of.name.clone())
+}
+
+fn describe_transaction(own: &Transaction, stages: &[String]) -> String {
+    let mut parts = match &own.purpose {
+        TransactionKind::DropDnode { dnode, force, .. } => {
+            vec![format!("dnode {}{}", dnode.0, if *force { ", by force" } else { "" })]
+        }
+        TransactionKind::Backup(backup) => vec![format!("backup {}", backup.id)],
+        TransactionKind::Restore(restore) => vec![format!("from backup {}", restore.point.backup)],
+        _ => Vec::new(),
+    };
+    parts.extend_from_slice(stages);
+    parts.join("; ")
+}
+
+/// Adds one row for each alert, oldest first. These are the past alerts in the catalog and the currently active ones.
+/// Then adds one row for each vnode that is faulty or offline.
+pub(crate) async fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) -> Result<()> {
+    let mut alerts = context.catalog.work.alerts.clone();
+    if let Reply::Alerts(now) = context.plane.admin(Command::Alerts).await? {
+        alerts.extend(now);
+        alerts.sort_by_key(|alert| alert.time_ms);
+    }
+    for alert in &alerts {
+        rows.add([
+            ("time", timestamp_cell(alert.time_ms)),
+            ("dnode_id", alert.dnode.0.into()),
+            ("name", (&alert.name).into()),
+            ("message", (&alert.message).into()),
+        ]);
+    }
+    for vnode in &status.vnodes {
+        let what = match &vnode.fault {
+            Some(fault) => fault.clone(),
+            None if vnode.role == "offline" => {
+                format!("the vnode is not open; run SHOW ALERTS on dnode {} for the reason", vnode.dnode.0)
+            }
+            None => continue,
+        };
+        rows.add([
+            ("time", timestamp_cell(vnode.role_ms)),
+            ("dnode_id", vnode.dnode.0.into()),
+            ("name", "broken".into()),
+            ("message", format!("the replica of vgroup {} on dnode {}: {what}", vnode.vgroup.0, vnode.dnode.0).into()),
+        ]);
+    }
+    Ok(())
+}
+
+/// Adds one row to `ins_versions` for each dnode, with its software version and the feature level that it supports.
+/// This shows which older dnodes keep the cluster from enabling new features.
+pub(crate) async fn versions(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let Reply::Versions(known) = context.plane.admin(Command::Versions).await? else { return Ok(()) };
+    for dnode in context.catalog.dnodes.values() {
+        let of = known.iter().find(|of| of.dnode == dnode.id);
+        rows.add([
+            ("dnode_id", dnode.id.0.into()),
+            ("endpoint", (&dnode.endpoint).into()),
+            ("version", of.map_or(Cell::Null, |of| (&of.version).into())),
+            ("level", of.map_or(Cell::Null, |of| of.level.into())),
+            ("cluster_level", context.catalog.level.into()),
+        ]);
+    }
+    Ok(())
+}
+
+/// Adds the time of each database's last backup to `ins_backups`. Unlike SHOW BACKUPS, it reads no object store.
+pub(crate) fn add_last_backups(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for database in context.catalog.databases.values() {
+        let time_ms = context.catalog.recovery.backed_up.get(&database.id).copied();
+        let age = time_ms.map(|time_ms| Cell::Float((context.now_us / 1000 - time_ms).max(0) as f64 / 1000.0));
+        rows.add([
+            ("db_name", (&database.name).into()),
+            ("last_backup", time_ms.map(timestamp_cell).into()),
+            ("age_seconds", age.into()),
+        ]);
+    }
+}

@@ -1,0 +1,134 @@
+//! The system tables that list streams, materialized views, topics and consumer groups.
+
+use model::access::{Object, Privileges};
+use model::catalog::Database;
+use model::namespace::split_name;
+use model::stream::{StreamKind, Topic, Trigger};
+use model::{Error, Result};
+
+use super::stream_status::{StreamStatus, lag_ms, list_groups};
+use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
+use crate::catalogs::{CatalogContext, visibility};
+
+fn time_cell(database: &Database, ticks: Option<i64>) -> Cell {
+    // An open start is shown as the epoch, because psycopg fails on `-infinity`.
+    let cell =
+        |ticks| timestamp_cell(if ticks == i64::MIN { 0 } else { database.options.precision.ticks_to_ms(ticks) });
+    ticks.map_or(Cell::Null, cell)
+}
+
+/// Adds the rows of `ins_streams`. An error can quote the source's values, so only the owner sees more than its code.
+pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let owns = |stream: &model::stream::Stream| {
+        context.principal().has_any(Privileges::MANAGE, stream.database.id, &Object::Relation(stream.target.suid))
+    };
+    let mut streams = context.catalog.streams();
+    streams.retain(|stream| owns(stream) || visibility::can_monitor(context));
+    for (stream, status) in
+        streams.iter().zip(StreamStatus::fetch_all(&context.plane, &streams, context.now_us / 1000).await)
+    {
+        let (definition, query) = (&stream.definition, &stream.definition.query);
+        let source = stream.source(&context.catalog).map(|(database, table)| (&database.name, &table.name));
+        let (source_database, source_table) = source.unwrap_or((&query.database, &query.table));
+        let is_shown = can_see_progress(context, definition.source);
+        let trigger = match definition.trigger {
+            Trigger::AtOnce => "at once",
+            Trigger::WindowClose => "window close",
+            Trigger::MaxDelay(_) => "max delay",
+            Trigger::Manual => "manual",
+        };
+        let error =
+            status.failure.as_ref().map(|failure| Error::from(failure.error.clone())).map(|error| match owns(stream) {
+                true => format!("{}: {}", error.state().code(), error.fields().message),
+                false => error.state().code().to_owned(),
+            });
+        rows.add([
+            ("stream_name", (&definition.name).into()),
+            ("create_time", timestamp_cell(definition.created_ms)),
+            ("stream_id", stream.target.suid.0.to_string().into()),
+            ("sql", (&query.statement).into()),
+            ("status", status.state.name().into()),
+            ("source_db", source_database.into()),
+            ("target_db", (&stream.database.name).into()),
+            ("target_table", (&stream.target.name).into()),
+            ("watermark", definition.watermark_ms.into()),
+            ("trigger", trigger.into()),
+            ("kind", definition.kind.noun().into()),
+            ("source_table", query.child.as_ref().unwrap_or(source_table).into()),
+            ("since", time_cell(&stream.database, definition.final_before())),
+            ("oldest_pending", time_cell(&stream.database, status.oldest_pending.filter(|_| is_shown))),
+            ("lag_ms", status.lag_ms.filter(|_| is_shown).into()),
+            ("last_error", error.into()),
+            ("last_error_time", status.failure.map_or(Cell::Null, |failure| timestamp_cell(failure.time_ms))),
+        ]);
+    }
+}
+
+/// Adds the rows of `pg_matviews`.
+pub(crate) fn add_materialized_views(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let streams = context.catalog.streams().into_iter().filter(|stream| stream.database.name == context.database);
+    for view in streams.filter(|stream| stream.definition.kind == StreamKind::View) {
+        let (schema, name) = split_name(&view.definition.name);
+        rows.add([
+            ("schemaname", schema.into()),
+            ("matviewname", name.into()),
+            (
+                "matviewowner",
+                context.catalog.access.owner(view.database.id, &Object::Relation(view.target.suid)).into(),
+            ),
+            ("hasindexes", false.into()),
+            ("ispopulated", true.into()),
+            ("definition", (&view.definition.query.text).into()),
+        ]);
+    }
+}
+
+fn list_visible_topics(context: &CatalogContext) -> Vec<Topic> {
+    let mut topics = context.catalog.topics();
+    topics.retain(|topic| {
+        visibility::can_monitor(context)
+            || context.principal().has_any(Privileges::ALL, topic.database.id, &Object::Relation(topic.record.suid))
+    });
+    topics
+}
+
+/// Adds the rows of `ins_topics`.
+pub(crate) fn add_topics(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for topic in list_visible_topics(context) {
+        rows.add([
+            ("topic_name", (&topic.record.name).into()),
+            ("db_name", (&topic.database.name).into()),
+            ("create_time", timestamp_cell(topic.record.created_ms)),
+            ("sql", (&topic.query.statement).into()),
+            ("meta", "no".into()),
+            ("type", "column".into()),
+        ]);
+    }
+}
+
+/// Adds the rows of `ins_subscriptions`.
+pub(crate) async fn add_subscriptions(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    for topic in list_visible_topics(context) {
+        for (vgroup, group) in list_groups(&context.plane, &topic).await? {
+            let is_shown = can_see_progress(context, group.id.source);
+            rows.add([
+                ("topic_name", (&topic.record.name).into()),
+                ("consumer_group", group.id.group.as_ref().into()),
+                ("vgroup_id", vgroup.0.into()),
+                ("db_name", (&topic.database.name).into()),
+                ("oldest_pending", time_cell(&topic.database, group.oldest.filter(|_| is_shown))),
+                ("lag_ms", is_shown.then(|| lag_ms(&group, context.now_us / 1000)).into()),
+                ("lent_until", if group.lease_end_ms > 0 { timestamp_cell(group.lease_end_ms) } else { Cell::Null }),
+            ]);
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the user may learn when any row of `source` has changed.
+fn can_see_progress(context: &CatalogContext, source: model::Suid) -> bool {
+    let permission = context.catalog.relation(source).map(|(database, _)| {
+        context.principal().permission(Privileges::SELECT, database.id, &Object::Relation(source))
+    });
+    visibility::can_monitor(context) || matches!(permission, Some(model::access::Permission::Full))
+}

@@ -1,0 +1,459 @@
+//! Aggregates over sliding window frames. As in PostgreSQL, each result depends only on the rows in its frame.
+//!
+//! Subtracting a value that leaves the frame would not undo its effect: a large number has already absorbed the digits
+//! of small ones, and infinity or NaN has absorbed everything. [`FrameQueue`] therefore never subtracts. It keeps the
+//! frame in two stacks. With each value, the front stack stores the aggregate of that value and of all newer values in
+//! the stack. A value moves from the back stack to the front stack only once, so the amortized cost of a step does not
+//! depend on the frame's length.
+//!
+//! Start reading at [`FrameQueue`].
+
+mod bits;
+mod regression;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type, UInt64Type};
+use datafusion::common::{Result, ScalarValue, internal_err};
+use datafusion::functions_aggregate::stddev::{stddev_pop_udaf, stddev_udaf};
+use datafusion::functions_aggregate::variance::{var_pop_udaf, var_samp_udaf};
+use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
+
+use crate::floats;
+
+/// Returns DataFusion's statistical and bitwise aggregates, wrapped to use this module's sliding frames.
+pub(super) fn all() -> Vec<AggregateUDF> {
+    let of = |stock: Arc<AggregateUDF>, sample, root| {
+        AggregateUDF::from(VarianceFunction { builtin: stock, formula: VarianceFormula { sample, root } })
+    };
+    let deviations = [
+        of(stddev_udaf(), true, true),
+        of(stddev_pop_udaf(), false, true),
+        of(var_samp_udaf(), true, false),
+        of(var_pop_udaf(), false, false),
+    ];
+    deviations.into_iter().chain(regression::all()).chain(bits::all()).collect()
+}
+
+/// Returns an accumulator for the sum of doubles over a sliding frame, or for their average if `average` is set.
+pub(super) fn sum_accumulator(average: bool) -> Box<dyn Accumulator> {
+    let result = move |of: CompensatedSum| {
+        // Do not add a zero correction, which would turn -0 into 0.
+        let sum = if of.sum.is_finite() && of.compensation != 0.0 { of.sum + of.compensation } else { of.sum };
+        let sum = if sum.is_nan() { f64::NAN } else { sum };
+        (of.count > 0).then(|| if average { sum / of.count as f64 } else { sum })
+    };
+    SlidingAccumulator::boxed(move |queue: &FrameQueue<CompensatedSum>| Ok(result(queue.aggregate()).into()))
+}
+
+/// A partial aggregate of some values, which can be merged with another one.
+trait PartialAggregate: Copy + Default + Debug + Send + Sync + 'static {
+    type Value: Copy + Default + Debug + Send + Sync;
+
+    /// Reads the aggregate's argument columns `args`, and calls `each` with the input value of each row. Skips rows in
+    /// which any argument is NULL.
+    fn read(args: &[ArrayRef], each: impl FnMut(Self::Value)) -> Result<()>;
+    fn add(&mut self, value: Self::Value);
+    fn merge(&mut self, other: Self);
+}
+
+/// A sum with Neumaier compensation: the rounding error of each addition is accumulated separately.
+#[derive(Clone, Copy, Debug, Default)]
+struct CompensatedSum {
+    sum: f64,
+    compensation: f64,
+    count: u64,
+}
+
+impl CompensatedSum {
+    fn add_compensated(&mut self, value: f64) {
+        let new = self.sum + value;
+        if new.is_finite() {
+            self.compensation +=
+                if self.sum.abs() >= value.abs() { (self.sum - new) + value } else { (value - new) + self.sum };
+        }
+        self.sum = new;
+    }
+}
+
+impl PartialAggregate for CompensatedSum {
+    type Value = f64;
+
+    fn read(args: &[ArrayRef], each: impl FnMut(f64)) -> Result<()> {
+        for_each_double(args, each)
+    }
+
+    fn add(&mut self, value: f64) {
+        self.merge(Self { sum: value, compensation: 0.0, count: 1 });
+    }
+
+    fn merge(&mut self, other: Self) {
+        if self.count == 0 {
+            *self = other;
+            return;
+        }
+        self.add_compensated(other.sum);
+        self.compensation += other.compensation;
+        self.count += other.count;
+    }
+}
+
+/// The running state of Welford's variance algorithm.
+#[derive(Clone, Copy, Debug, Default)]
+struct VarianceState {
+    count: u64,
+    mean: f64,
+    /// Sum of the squares of the distances from the mean.
+    squares: f64,
+}
+
+impl PartialAggregate for VarianceState {
+    type Value = f64;
+
+    fn read(args: &[ArrayRef], each: impl FnMut(f64)) -> Result<()> {
+        for_each_double(args, each)
+    }
+
+    fn add(&mut self, value: f64) {
+        self.count += 1;
+        let delta = value - self.mean;
+        self.mean += delta / self.count as f64;
+        self.squares += delta * (value - self.mean);
+    }
+
+    fn merge(&mut self, other: Self) {
+        if self.count == 0 || other.count == 0 {
+            *self = if self.count == 0 { other } else { *self };
+            return;
+        }
+        let count = self.count + other.count;
+        let delta = other.mean - self.mean;
+        let share = other.count as f64 / count as f64;
+        self.mean += delta * share;
+        self.squares += other.squares + delta * delta * (self.count as f64 * share);
+        self.count = count;
+    }
+}
+
+/// The values of a sliding frame and their partial aggregates, stored as a queue made of two stacks.
+#[derive(Debug, Default)]
+struct FrameQueue<P: PartialAggregate> {
+    /// The stack of the frame's older values, with the oldest on top. Each value is stored with the aggregate of itself
+    /// and all values below it, so the top entry has the aggregate of the whole stack.
+    front: Vec<(P::Value, P)>,
+    back: Vec<P::Value>,
+    back_aggregate: P,
+}
+
+impl<P: PartialAggregate> FrameQueue<P> {
+    fn push(&mut self, value: P::Value) {
+        self.back.push(value);
+        self.back_aggregate.add(value);
+    }
+
+    fn pop(&mut self) {
+        if self.front.is_empty() {
+            let mut part = P::default();
+            while let Some(value) = self.back.pop() {
+                part.add(value);
+                self.front.push((value, part));
+            }
+            self.back_aggregate = P::default();
+        }
+        self.front.pop();
+    }
+
+    fn aggregate(&self) -> P {
+        let mut whole = self.front.last().map(|(_, part)| *part).unwrap_or_default();
+        whole.merge(self.back_aggregate);
+        whole
+    }
+
+    /// Returns the aggregate of the frame. A short frame is summed in row order, so it rounds exactly as the same rows
+    /// do under GROUP BY.
+    fn aggregate_in_order(&self) -> P {
+        const ROWS_MAX: usize = 64;
+        if self.front.len() + self.back.len() > ROWS_MAX {
+            return self.aggregate();
+        }
+        let mut whole = P::default();
+        self.front.iter().rev().map(|(value, _)| value).chain(&self.back).for_each(|value| whole.add(*value));
+        whole
+    }
+}
+
+/// The moving average of the last `size` values.
+pub(crate) struct MovingAverage {
+    queue: FrameQueue<CompensatedSum>,
+    size: usize,
+}
+
+impl MovingAverage {
+    /// Creates a moving average over `size` values.
+    pub(crate) fn new(size: usize) -> Self {
+        Self { queue: FrameQueue::default(), size }
+    }
+
+    /// Adds a value and returns the current average, or `None` until `size` values have been added.
+    pub(crate) fn push(&mut self, value: f64) -> Option<f64> {
+        self.queue.push(value);
+        if self.queue.front.len() + self.queue.back.len() < self.size {
+            return None;
+        }
+        let CompensatedSum { sum, compensation: lost, .. } = self.queue.aggregate();
+        self.queue.pop();
+        Some((sum + lost) / self.size as f64)
+    }
+}
+
+/// An accumulator for an aggregate over a sliding window frame. `queue` holds the values that are in the frame, and
+/// `result` computes the SQL result from them.
+struct SlidingAccumulator<P: PartialAggregate, F> {
+    queue: FrameQueue<P>,
+    result: F,
+}
+
+impl<P: PartialAggregate, F: Fn(&FrameQueue<P>) -> Result<ScalarValue> + Send + Sync + 'static>
+    SlidingAccumulator<P, F>
+{
+    fn boxed(result: F) -> Box<dyn Accumulator> {
+        Box::new(Self { queue: FrameQueue::default(), result })
+    }
+}
+
+impl<P: PartialAggregate, F> Debug for SlidingAccumulator<P, F> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.queue.fmt(f)
+    }
+}
+
+/// Calls `each` with every value that is not NULL.
+fn for_each_double(values: &[ArrayRef], mut each: impl FnMut(f64)) -> Result<()> {
+    let values = floats::cast_nearest(&values[0], &DataType::Float64)?;
+    values.as_primitive::<Float64Type>().iter().flatten().for_each(&mut each);
+    Ok(())
+}
+
+impl<P: PartialAggregate, F: Fn(&FrameQueue<P>) -> Result<ScalarValue> + Send + Sync + 'static> Accumulator
+    for SlidingAccumulator<P, F>
+{
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        P::read(values, |value| self.queue.push(value))
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        // The rows that leave the frame are always the oldest ones.
+        P::read(values, |_| self.queue.pop())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        (self.result)(&self.queue)
+    }
+
+    fn size(&self) -> usize {
+        size_of_val(self)
+            + self.queue.front.capacity() * size_of::<(P::Value, P)>()
+            + self.queue.back.capacity() * size_of::<P::Value>()
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        internal_err!("a sliding window accumulator has no partial state")
+    }
+
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        internal_err!("a sliding window accumulator cannot merge partial states")
+    }
+}
+
+/// A wrapper around one of DataFusion's standard deviation or variance functions.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct VarianceFunction {
+    builtin: Arc<AggregateUDF>,
+    formula: VarianceFormula,
+}
+
+impl AggregateUDFImpl for VarianceFunction {
+    fn name(&self) -> &str {
+        self.builtin.name()
+    }
+
+    fn aliases(&self) -> &[String] {
+        self.builtin.aliases()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.builtin.signature()
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        self.builtin.inner().return_type(args)
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        self.builtin.inner().state_fields(args)
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        let is_distinct = args.is_distinct;
+        let stock = self.builtin.inner().accumulator(args)?;
+        Ok(if is_distinct { stock } else { Box::new(VarianceAccumulator { builtin: stock, formula: self.formula }) })
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if args.is_distinct {
+            return self.builtin.inner().create_sliding_accumulator(args);
+        }
+        let conclusion = self.formula;
+        Ok(SlidingAccumulator::boxed(move |queue: &FrameQueue<VarianceState>| {
+            Ok(conclusion.evaluate(queue.aggregate()).into())
+        }))
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
+        self.builtin.inner().groups_accumulator_supported(args)
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        let stock = self.builtin.inner().create_groups_accumulator(args)?;
+        Ok(Box::new(VarianceAccumulator { builtin: stock, formula: self.formula }))
+    }
+}
+
+/// The formula that computes a standard deviation or variance from the accumulated state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct VarianceFormula {
+    /// Whether to compute the sample statistic instead of the population statistic.
+    sample: bool,
+    /// Whether to compute the standard deviation instead of the variance.
+    root: bool,
+}
+
+impl VarianceFormula {
+    fn evaluate(self, of: VarianceState) -> Option<f64> {
+        let divisor = of.count.checked_sub(u64::from(self.sample)).filter(|divisor| *divisor > 0)?;
+        // The result is NaN even for a single infinite value, whose distance from the mean DataFusion treats as 0.
+        let variance = if of.mean.is_finite() { of.squares / divisor as f64 } else { f64::NAN };
+        Some(if self.root { variance.sqrt() } else { variance })
+    }
+
+    /// Computes the statistic of each group from DataFusion's state arrays: counts, means and sums of squares.
+    fn evaluate_states(self, states: &[ArrayRef]) -> Result<Float64Array> {
+        let [counts, means, squares] = states else {
+            return internal_err!("variance accumulator must have three state fields");
+        };
+        let counts = counts.as_primitive::<UInt64Type>();
+        let (means, squares) = (means.as_primitive::<Float64Type>(), squares.as_primitive::<Float64Type>());
+        let spread = |at| VarianceState { count: counts.value(at), mean: means.value(at), squares: squares.value(at) };
+        Ok((0..counts.len()).map(|at| self.evaluate(spread(at))).collect())
+    }
+}
+
+/// Wraps DataFusion's variance accumulator, and computes the final result from its state with this module's formula.
+#[derive(Debug)]
+struct VarianceAccumulator<A> {
+    builtin: A,
+    formula: VarianceFormula,
+}
+
+impl Accumulator for VarianceAccumulator<Box<dyn Accumulator>> {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.builtin.update_batch(values)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.builtin.merge_batch(states)
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let states: Result<Vec<ArrayRef>> = self.builtin.state()?.iter().map(ScalarValue::to_array).collect();
+        ScalarValue::try_from_array(&self.formula.evaluate_states(&states?)?, 0)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        self.builtin.state()
+    }
+
+    fn size(&self) -> usize {
+        self.builtin.size()
+    }
+}
+
+impl GroupsAccumulator for VarianceAccumulator<Box<dyn GroupsAccumulator>> {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        count: usize,
+    ) -> Result<()> {
+        self.builtin.update_batch(values, groups, filter, count)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
+        self.builtin.merge_batch(states, groups, count)
+    }
+
+    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
+        Ok(Arc::new(self.formula.evaluate_states(&self.builtin.state(emit)?)?))
+    }
+
+    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
+        self.builtin.state(emit)
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        self.builtin.convert_to_state(values, filter)
+    }
+
+    fn size(&self) -> usize {
+        self.builtin.size()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queue_aggregate_matches_its_contents() {
+        let values: Vec<f64> = (0..200).map(|n| f64::from(n * 7919 % 1009) - 500.0).collect();
+        let mut queue = FrameQueue::<VarianceState>::default();
+        let mut sums = FrameQueue::<CompensatedSum>::default();
+        for end in 1..=values.len() {
+            queue.push(values[end - 1]);
+            sums.push(values[end - 1]);
+            let start = end.saturating_sub(1 + end % 13);
+            while queue.aggregate().count > (end - start) as u64 {
+                queue.pop();
+                sums.pop();
+            }
+            let frame = &values[end - queue.aggregate().count as usize..end];
+            let mean = frame.iter().sum::<f64>() / frame.len() as f64;
+            let squares: f64 = frame.iter().map(|value| (value - mean).powi(2)).sum();
+            let whole = queue.aggregate();
+            assert!((whole.mean - mean).abs() < 1e-9, "{whole:?}");
+            assert!((whole.squares - squares).abs() <= 1e-9 * squares.max(1.0), "{whole:?}");
+            assert_eq!(sums.aggregate().sum + sums.aggregate().compensation, frame.iter().sum::<f64>());
+            assert_eq!(sums.aggregate().count, frame.len() as u64);
+        }
+    }
+
+    #[test]
+    fn removed_values_do_not_affect_result() {
+        let mut queue = FrameQueue::<CompensatedSum>::default();
+        for value in [f64::NAN, 1e300, f64::INFINITY, 1.0, 2.0] {
+            queue.push(value);
+        }
+        (0..3).for_each(|_| queue.pop());
+        assert_eq!(queue.aggregate().sum, 3.0);
+        (0..2).for_each(|_| queue.pop());
+        assert_eq!(queue.aggregate().count, 0);
+    }
+}

@@ -1,0 +1,6 @@
+//! Casts that Arrow lacks, or whose results differ from PostgreSQL's.
+
+pub(crate) mod convert;
+pub(crate) mod text;
+pub(crate) mod text_casts;
+pub(crate) mod type_label;

@@ -1,0 +1,146 @@
+//! `encode` and `decode`, which convert between bytes and hex, base64 or escaped text, and `octet_length`.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BinaryArray, StringArray};
+use arrow::compute::cast;
+use arrow::compute::kernels::length::length;
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::Result;
+use datafusion::logical_expr::ScalarUDF;
+use model::error;
+
+use crate::pg::batch_function::{BatchFunction, is_text, map_parsed, result_field};
+use sql_context::error::to_datafusion;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::parse_bytea;
+
+const BASE64_DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+/// The number of bytes encoded by one base64 line of 76 characters.
+const BASE64_LINE_BYTES: usize = 57;
+
+/// Returns the functions `octet_length`, `encode` and `decode`.
+pub(super) fn functions() -> [ScalarUDF; 3] {
+    fn accepts(fields: &[FieldRef]) -> bool {
+        matches!(fields, [data, name] if is_text(name) && (is_text(data) || PgType::from_field(data) == PgType::BYTEA))
+    }
+    [
+        octet_length(),
+        BatchFunction::udf(
+            "encode",
+            |fields| result_field("encode", fields, accepts(fields), PgType::TEXT),
+            |_, args, _, _| {
+                Ok(Arc::new(StringArray::from(convert(args, |encoding, bytes| Ok(encoding.encode(bytes)))?)))
+            },
+        ),
+        BatchFunction::udf(
+            "decode",
+            |fields| result_field("decode", fields, accepts(fields), PgType::BYTEA),
+            |_, args, _, _| {
+                let decoded = convert(args, |encoding, text| encoding.decode(&String::from_utf8_lossy(text)))?;
+                Ok(Arc::new(BinaryArray::from_iter(decoded)))
+            },
+        ),
+    ]
+}
+
+/// Returns the function that counts the bytes of a text or a bytea.
+pub(crate) fn octet_length() -> ScalarUDF {
+    BatchFunction::udf(
+        "octet_length",
+        |fields| {
+            let accepted = matches!(fields, [data] if is_text(data) || PgType::from_field(data) == PgType::BYTEA);
+            result_field("octet_length", fields, accepted, PgType::INT4)
+        },
+        |_, args, _, _| Ok(length(&cast(&args[0], &DataType::Binary)?)?),
+    )
+}
+
+fn convert<T>(args: &[ArrayRef], apply: fn(Encoding, &[u8]) -> model::Result<T>) -> Result<Vec<Option<T>>> {
+    let data = cast(&args[0], &DataType::Binary)?;
+    map_parsed(&args[1], Encoding::parse, data.as_binary::<i32>(), |encoding, bytes| {
+        apply(*encoding, bytes).map(Some).map_err(to_datafusion)
+    })
+}
+
+/// A text format for binary data that `encode` and `decode` support.
+#[derive(Clone, Copy)]
+enum Encoding {
+    Hex,
+    Base64 { line_breaks: bool },
+    Escape,
+}
+
+impl Encoding {
+    fn parse(name: &str) -> model::Result<Self> {
+        match name.to_ascii_lowercase().as_str() {
+            "hex" => Ok(Self::Hex),
+            "base64" => Ok(Self::Base64 { line_breaks: true }),
+            "base64pad" => Ok(Self::Base64 { line_breaks: false }),
+            "escape" => Ok(Self::Escape),
+            _ => Err(error!(InvalidParameterValue, "unrecognized encoding: \"{name}\"")),
+        }
+    }
+
+    fn encode(self, bytes: &[u8]) -> String {
+        let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+        let mut out = String::new();
+        match self {
+            Self::Hex => out.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])),
+            Self::Base64 { line_breaks } => {
+                for line in bytes.chunks(BASE64_LINE_BYTES) {
+                    out.push_str(&encode_base64(line));
+                    out.extend((line_breaks && line.len() == BASE64_LINE_BYTES).then_some('\n'));
+                }
+            }
+            Self::Escape => bytes.iter().for_each(|&byte| match byte {
+                0 | 128.. => out.extend(['\\', digit(byte >> 6), digit((byte >> 3) & 7), digit(byte & 7)]),
+                b'\\' => out.push_str("\\\\"),
+                _ => out.push(byte.into()),
+            }),
+        }
+        out
+    }
+
+    fn decode(self, text: &str) -> model::Result<Vec<u8>> {
+        match self {
+            Self::Hex => parse_bytea(&format!("\\x{text}")),
+            Self::Base64 { .. } => decode_base64(text),
+            Self::Escape if text.starts_with("\\x") => {
+                Err(error!(InvalidTextRepresentation, "invalid input syntax for type bytea"))
+            }
+            Self::Escape => parse_bytea(text),
+        }
+    }
+}
+
+/// Encodes bytes as one line of padded base64.
+pub(crate) fn encode_base64(bytes: &[u8]) -> String {
+    let mut out = String::new();
+    for group in bytes.chunks(3) {
+        let bits = group.iter().zip([16, 8, 0]).map(|(byte, shift)| usize::from(*byte) << shift).sum::<usize>();
+        out.extend((0..=group.len()).map(|at| char::from(BASE64_DIGITS[(bits >> (18 - 6 * at)) & 63])));
+        out.push_str(&"=="[group.len() - 1..]);
+    }
+    out
+}
+
+/// Decodes base64. White space is ignored, and the final padding is optional.
+pub(crate) fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
+    let symbols = text.trim_end_matches(|c: char| c == '=' || c.is_ascii_whitespace());
+    let (mut bytes, mut bits, mut count) = (Vec::new(), 0_usize, 0);
+    for symbol in symbols.chars().filter(|c| !c.is_ascii_whitespace()) {
+        let invalid =
+            || error!(InvalidParameterValue, "invalid symbol \"{symbol}\" found while decoding base64 sequence");
+        let value = u8::try_from(symbol).ok().and_then(|byte| memchr::memchr(byte, BASE64_DIGITS));
+        (bits, count) = ((bits << 6) | value.ok_or_else(invalid)?, count + 6);
+        if count >= 8 {
+            count -= 8;
+            bytes.push((bits >> count) as u8);
+        }
+    }
+    if count == 6 || text[symbols.len()..].matches('=').count() > count / 2 {
+        return Err(error!(InvalidParameterValue, "invalid base64 end sequence"));
+    }
+    Ok(bytes)
+}

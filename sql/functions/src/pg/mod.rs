@@ -1,0 +1,101 @@
+//! PostgreSQL's functions and TDengine's scalar functions.
+//!
+//! The functions are registered once per process. Session state (`current_user`, the names of OIDs, TimeZone) is read
+//! at run time from DataFusion's configuration: [`sql_context::catalogs::SessionExtension`] and `execution.time_zone`.
+//!
+//! Start reading at [`scalar::RowFunction`], which turns a row-wise function into a DataFusion function.
+
+mod arrays;
+mod batch_function;
+pub(crate) mod casts;
+mod coalesce;
+pub(crate) mod format;
+mod json;
+mod lag_lead;
+pub(crate) mod math;
+pub(crate) mod numeric;
+mod percentile;
+mod regexp;
+pub mod scalar;
+pub(crate) mod series;
+pub(crate) mod system;
+mod tdengine;
+mod time;
+
+use std::sync::Arc;
+
+use arrays::any;
+pub(crate) use arrays::{
+    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, as_nullable, flatten_function, parse_array, single_element_function,
+    text_function, values_marker, vector_to_array, with_element_type,
+};
+pub(crate) use casts::convert::{conversion, is_conversion};
+use casts::text_casts;
+use datafusion::common::Result;
+use datafusion::execution::FunctionRegistry;
+use datafusion::logical_expr::ScalarUDF;
+pub(crate) use format::number_pattern::parse_number;
+pub(crate) use format::{octet_length, to_nanosecond_timestamp};
+pub(crate) use json::jsonb::{jsonb_scalar, operators as json_operators};
+pub(crate) use json::{encode_key as jsonb_ordering_key, json_field, jsonb_extreme, ordering_key};
+use json::{jsonb, to_json};
+pub(crate) use lag_lead::varying_lag_lead;
+pub(crate) use math::{NORMALIZE_FLOAT, float_negation, float_normalizer, float_nullif};
+pub(crate) use regexp::regex_translate::compile_regex;
+pub(crate) use regexp::regexp_like_function;
+use regexp::similar;
+pub(crate) use series::series_table::{TIMESTAMP_SERIES, TimestampSeriesFunction};
+use system::{acl, advisory, info, notify, objects, privileges, sequences, sleep, statistics_reset, system_values};
+pub(crate) use tdengine::dialect::{as_decimal, as_double};
+use tdengine::{dialect, finalizers};
+pub(crate) use time::infinity::difference;
+pub(crate) use time::zone_function;
+use time::{infinity, precision};
+
+/// Registers all functions of this module, replacing DataFusion's functions of the same names.
+///
+/// # Errors
+///
+/// Fails if the registry does not accept new functions.
+pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
+    for function in all() {
+        registry.register_udf(Arc::new(function))?;
+    }
+    for name in arrays::ELEMENT_FUNCTIONS {
+        registry.register_udf(Arc::new(arrays::accept_mixed_numbers(registry.udf(name)?)))?;
+    }
+    Ok(())
+}
+
+fn all() -> Vec<ScalarUDF> {
+    let lists = [
+        acl::functions(),
+        info::functions(),
+        privileges::functions(),
+        objects::functions(),
+        json::functions(),
+        arrays::functions(),
+        time::functions(),
+        format::functions(),
+        math::functions(),
+        numeric::functions(),
+        tdengine::functions(),
+        dialect::functions(),
+        finalizers::functions(),
+        series::functions(),
+        sleep::functions(),
+        statistics_reset::functions(),
+        advisory::functions(),
+        notify::functions(),
+        sequences::functions(),
+        precision::functions(),
+        system_values::functions(),
+        text_casts::functions(),
+        regexp::functions(),
+        percentile::functions(),
+        jsonb::functions(),
+        to_json::functions(),
+        vec![similar::function(), any::function(), coalesce::function(), infinity::difference().as_ref().clone()],
+    ];
+    lists.concat()
+}

@@ -1,0 +1,178 @@
+//! `SIMILAR TO`, implemented by translating the pattern into a regular expression as PostgreSQL does.
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanBuilder};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::{Result, plan_err};
+use datafusion::logical_expr::ScalarUDF;
+use model::error;
+use regex::Regex;
+
+use crate::pg::batch_function::BatchFunction;
+use crate::pg::scalar::Call;
+use sql_context::catalogs::relations::field;
+use sql_context::error::to_datafusion;
+use syntax::pgtype::PgType;
+
+/// Returns the function `pg_similar(text, pattern[, escape])`.
+pub(crate) fn function() -> ScalarUDF {
+    BatchFunction::udf("pg_similar", similar_type, similar)
+}
+
+fn similar_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    for of in fields {
+        if !(of.data_type().is_string() || of.data_type().is_null()) {
+            let name = syntax::pgvalue::type_name(PgType::from_field(of));
+            let error = error!(UndefinedFunction, "operator does not exist: {name} ~ text");
+            return Err(to_datafusion(error));
+        }
+    }
+    if fields.len() < 2 {
+        return plan_err!("SIMILAR TO requires a string and a pattern");
+    }
+    Ok(std::sync::Arc::new(field("similar", PgType::BOOL, true)))
+}
+
+fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let texts = args.iter().map(|arg| Ok(cast(arg, &DataType::Utf8)?)).collect::<Result<Vec<_>>>()?;
+    let (values, patterns) = (texts[0].as_string::<i32>(), texts[1].as_string::<i32>());
+    let escapes = texts.get(2).map(|of| of.as_string::<i32>());
+    let mut known: Option<((String, Option<String>), Regex)> = None;
+    let mut out = BooleanBuilder::with_capacity(count);
+    for row in 0..count {
+        if values.is_null(row) || patterns.is_null(row) || escapes.is_some_and(|of| of.is_null(row)) {
+            out.append_null();
+            continue;
+        }
+        let key = (patterns.value(row), escapes.map(|of| of.value(row)));
+        let regex = match &known {
+            Some(((pattern, escape), regex)) if pattern == key.0 && escape.as_deref() == key.1 => regex.clone(),
+            _ => {
+                let regex = compile_pattern(key.0, key.1)?;
+                known = Some(((key.0.to_owned(), key.1.map(str::to_owned)), regex.clone()));
+                regex
+            }
+        };
+        out.append_value(regex.is_match(values.value(row)));
+    }
+    Ok(std::sync::Arc::new(out.finish()))
+}
+
+fn compile_pattern(pattern: &str, escape: Option<&str>) -> Result<Regex> {
+    let translated = translate_pattern(pattern, escape).map_err(to_datafusion)?;
+    Regex::new(&translated).map_err(|_| {
+        to_datafusion(error!(
+            InvalidRegularExpression,
+            "invalid regular expression: SIMILAR TO pattern \"{pattern}\" is malformed"
+        ))
+    })
+}
+
+/// Translates a SIMILAR TO pattern like PostgreSQL's `similar_to_escape`, but into the syntax of the `regex` crate.
+fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<String> {
+    let mut escape = escape.unwrap_or("\\").chars();
+    let (escape, more) = (escape.next(), escape.next());
+    if more.is_some() {
+        return Err(error!(InvalidEscapeSequence, "invalid escape string")
+            .with_hint("Escape string must be empty or one character."));
+    }
+    let mut out = String::from("(?s)^(?:");
+    let (mut escaped, mut in_class, mut class_start) = (false, false, false);
+    let mut chars = pattern.chars().peekable();
+    while let Some(c) = chars.next() {
+        if escaped {
+            escaped = false;
+            if c == '"' && !in_class {
+                return Err(error!(
+                    InvalidUseOfEscapeCharacter,
+                    "a double quote after the escape character is not supported in a SIMILAR TO pattern"
+                ));
+            }
+            push_escaped(c, &mut out);
+        } else if Some(c) == escape {
+            escaped = true;
+        } else if in_class {
+            match c {
+                ']' if !class_start => {
+                    out.push(']');
+                    in_class = false;
+                }
+                '[' if matches!(chars.peek(), Some(':')) => copy_posix_class(&mut chars, &mut out),
+                '^' if class_start => out.push('^'),
+                '\\' | '[' | ']' | '&' | '~' => out.extend(['\\', c]),
+                other => out.push(other),
+            }
+            class_start = class_start && c == '^';
+        } else {
+            match c {
+                '[' => {
+                    out.push('[');
+                    (in_class, class_start) = (true, true);
+                }
+                '%' => out.push_str(".*"),
+                '_' => out.push('.'),
+                '(' => out.push_str("(?:"),
+                '\\' | '.' | '^' | '$' => out.extend(['\\', c]),
+                other => out.push(other),
+            }
+        }
+    }
+    if escaped {
+        // PostgreSQL copies a trailing escape character into the regular expression, which makes it invalid.
+        out.push('\\');
+    }
+    out.push_str(")$");
+    Ok(out)
+}
+
+/// Appends an escaped character. A class such as `\d` keeps its meaning, as in PostgreSQL.
+fn push_escaped(c: char, out: &mut String) {
+    let meta = c.is_ascii_punctuation() || matches!(c, 'd' | 'D' | 's' | 'S' | 'w' | 'W' | 'n' | 'r' | 't');
+    if meta {
+        out.push('\\');
+    }
+    out.push(c);
+}
+
+/// Copies a class such as `[:alpha:]` inside a bracket expression unchanged.
+fn copy_posix_class(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, out: &mut String) {
+    out.push('[');
+    for c in chars.by_ref() {
+        out.push(c);
+        if c == ']' {
+            break;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_as_in_postgres() {
+        // The expected values come from PostgreSQL 15.
+        for (text, pattern, escape, expected) in [
+            ("abc", "abc", None, true),
+            ("abc", "a", None, false),
+            ("abc", "%(b|d)%", None, true),
+            ("abc", "(b|c)%", None, false),
+            ("a.c", "a.c", None, true),
+            ("abc", "a.c", None, false),
+            ("a\nc", "a_c", None, true),
+            ("aab", "a+b", None, true),
+            ("10%", "10#%", Some("#"), true),
+            ("10x", "10#%", Some("#"), false),
+            ("a1", "a\\d", None, true),
+            ("x]", "x[]]", None, true),
+            ("b", "[^a]", None, true),
+            ("aaa", "a{2,3}", None, true),
+            ("q7", "[[:alpha:]][0-9]", None, true),
+        ] {
+            let regex = compile_pattern(pattern, escape).expect("it is a pattern");
+            assert_eq!(regex.is_match(text), expected, "{text} SIMILAR TO {pattern}");
+        }
+        assert!(compile_pattern("a", Some("##")).is_err());
+        assert!(compile_pattern("a(", None).is_err());
+    }
+}

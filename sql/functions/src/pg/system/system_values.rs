@@ -1,0 +1,44 @@
+//! Conversions of values that only PostgreSQL's own tools use: `ctid` and option lists.
+
+use datafusion::common::Result;
+use datafusion::logical_expr::ScalarUDF;
+use syntax::pgtype::PgType;
+
+use crate::pg::ArrayLiteral;
+use crate::pg::scalar::{Cell, RowFunction, int, text};
+use sql_context::error::to_datafusion;
+
+/// The number of row ids in one block of a `ctid`.
+const BLOCK_ROWS: i64 = 1 << 15;
+
+/// Returns the functions into which `ctid` and `pg_options_to_table` are rewritten.
+pub(crate) fn functions() -> Vec<ScalarUDF> {
+    let texts = PgType::TEXT.array_type().unwrap_or(PgType::TEXT);
+    let functions = [
+        RowFunction::new("pg_ctid", "i", PgType::TEXT, |_, args| {
+            let before = int(&args[0])?.saturating_sub(1);
+            Ok(format!("({},{})", before / BLOCK_ROWS, before % BLOCK_ROWS + 1).into())
+        }),
+        RowFunction::new("pg_row_id", "t", PgType::INT8, |_, args| {
+            let ctid = text(&args[0])?;
+            let invalid = || model::error!(InvalidTextRepresentation, "invalid input syntax for type tid: \"{ctid}\"");
+            parse_ctid(ctid).map(Cell::Int).ok_or_else(|| to_datafusion(invalid()))
+        }),
+        RowFunction::new("pg_option_names", "a", texts, |_, args| split_options(&args[0], 0)),
+        RowFunction::new("pg_option_values", "a", texts, |_, args| split_options(&args[0], 1)),
+    ];
+    functions.map(RowFunction::udf).into()
+}
+
+fn parse_ctid(ctid: &str) -> Option<i64> {
+    let (block, offset) = ctid.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
+    let offset = offset.trim().parse().ok().filter(|offset| (1..=BLOCK_ROWS).contains(offset))?;
+    block.trim().parse::<i64>().ok()?.checked_mul(BLOCK_ROWS)?.checked_add(offset)
+}
+
+/// Returns the names (`part` 0) or the values (`part` 1) of an array of `name=value`.
+fn split_options(options: &Cell, part: usize) -> Result<Cell> {
+    let options = ArrayLiteral::parse(text(options)?).map_err(to_datafusion)?.elements;
+    let parts = options.iter().flatten().map(|option| option.splitn(2, '=').nth(part).unwrap_or_default().to_owned());
+    Ok(Cell::Texts(parts.collect()))
+}

@@ -1,0 +1,133 @@
+//! Casts and arithmetic for dates and timestamps that may be `infinity` or `-infinity`. Those are stored as the largest
+//! and smallest value of the type, which Arrow would treat as ordinary times.
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::{Array, ArrayRef, AsArray, Int32Array, Int64Array};
+use arrow::compute::kernels::numeric::sub;
+use arrow::datatypes::{DataType, Date32Type, Field, FieldRef, Int32Type, Int64Type};
+use datafusion::common::{Result, plan_err};
+use datafusion::error::DataFusionError;
+use datafusion::logical_expr::ScalarUDF;
+use model::error;
+
+use super::{is_infinite, per_second};
+use crate::pg::batch_function::BatchFunction;
+use crate::pg::scalar::Call;
+use sql_context::error::to_datafusion;
+
+const DAY_S: i64 = 86_400;
+
+/// Returns the infinite timestamp that corresponds to an infinite date, or `None` if the date is finite.
+pub(crate) const fn from_date(days: i32) -> Option<i64> {
+    match days {
+        i32::MAX => Some(i64::MAX),
+        i32::MIN => Some(i64::MIN),
+        _ => None,
+    }
+}
+
+/// Returns the error (22008) for subtracting infinite dates or timestamps, whose difference no interval can represent.
+pub(crate) fn subtraction_error(what: &str) -> DataFusionError {
+    to_datafusion(error!(DatetimeFieldOverflow, "cannot subtract infinite {what}"))
+}
+
+/// Converts each date to the timestamp of its midnight, with `per_second` units per second. An infinite date becomes an
+/// infinite timestamp.
+pub(crate) fn dates_to_ticks(dates: &ArrayRef, per_second: i64) -> Result<Int64Array> {
+    let midnight = |day: i32| {
+        let outside = || to_datafusion(error!(DatetimeFieldOverflow, "date out of range for timestamp"));
+        from_date(day).or_else(|| i64::from(day).checked_mul(DAY_S * per_second)).ok_or_else(outside)
+    };
+    dates.as_primitive::<Date32Type>().iter().map(|day| day.map(midnight).transpose()).collect()
+}
+
+/// Casts between dates and timestamps without a time zone conversion, and preserves infinite values.
+pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    let plain = |array: &dyn Array| Ok(arrow::compute::cast(array, to)?);
+    let unit = match (array.data_type(), to) {
+        (DataType::Date32, DataType::Timestamp(unit, _)) => {
+            return plain(&dates_to_ticks(array, per_second(*unit))?);
+        }
+        (DataType::Timestamp(unit, _), _) => *unit,
+        _ => return plain(array),
+    };
+    let ticks = arrow::compute::cast(array, &DataType::Int64)?;
+    let ticks = ticks.as_primitive::<Int64Type>();
+    if !ticks.iter().flatten().any(is_infinite) {
+        return plain(array);
+    }
+    let (own, outside) = (per_second(unit), || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range")));
+    match to {
+        DataType::Timestamp(unit, _) => {
+            let other = per_second(*unit);
+            let scaled = |ticks: i64| match is_infinite(ticks) {
+                true => Ok(ticks),
+                false if other >= own => ticks.checked_mul(other / own).ok_or_else(outside),
+                false => Ok(ticks.div_euclid(own / other)),
+            };
+            let scaled = ticks.iter().map(|ticks| ticks.map(scaled).transpose()).collect::<Result<Int64Array>>()?;
+            plain(&scaled)
+        }
+        DataType::Date32 => {
+            let day = |ticks: i64| match ticks {
+                i64::MAX => i32::MAX,
+                i64::MIN => i32::MIN,
+                ticks => ticks.div_euclid(own * DAY_S) as i32,
+            };
+            plain(&ticks.unary::<_, Int32Type>(day) as &Int32Array)
+        }
+        // Infinity has no time of day.
+        _ => {
+            let finite = ticks.unary_opt::<_, Int64Type>(|ticks| (!is_infinite(ticks)).then_some(ticks));
+            plain(&arrow::compute::cast(&finite, array.data_type())?)
+        }
+    }
+}
+
+/// Returns the function that subtracts two timestamps of the same type and rejects infinite operands.
+pub(crate) fn difference() -> &'static Arc<ScalarUDF> {
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> =
+        LazyLock::new(|| Arc::new(BatchFunction::udf("pg_time_between", difference_type, subtract_timestamps)));
+    &FUNCTION
+}
+
+fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    match fields.first().map(|of| of.data_type()) {
+        Some(DataType::Timestamp(unit, _)) if fields.len() == 2 => {
+            Ok(Arc::new(Field::new("difference", DataType::Duration(*unit), true)))
+        }
+        _ => plan_err!("timestamp subtraction requires two timestamps of the same type"),
+    }
+}
+
+fn subtract_timestamps(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let (left, right) =
+        (arrow::compute::cast(&args[0], &DataType::Int64)?, arrow::compute::cast(&args[1], &DataType::Int64)?);
+    let mut pairs = left.as_primitive::<Int64Type>().iter().zip(right.as_primitive::<Int64Type>());
+    if pairs.any(|pair| matches!(pair, (Some(left), Some(right)) if is_infinite(left) || is_infinite(right))) {
+        return Err(subtraction_error("timestamps"));
+    }
+    Ok(sub(&args[0], &args[1])?)
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{Date32Array, TimestampMicrosecondArray, TimestampMillisecondArray};
+    use arrow::datatypes::TimeUnit;
+
+    use super::*;
+
+    #[test]
+    fn casts_preserve_infinity() {
+        let times: ArrayRef = Arc::new(TimestampMillisecondArray::from(vec![i64::MAX, i64::MIN, -1]));
+        let finer = cast(&times, &DataType::Timestamp(TimeUnit::Microsecond, None)).expect("they fit");
+        assert_eq!(*finer, TimestampMicrosecondArray::from(vec![i64::MAX, i64::MIN, -1000]));
+        let dates = cast(&times, &DataType::Date32).expect("they fit");
+        assert_eq!(*dates, Date32Array::from(vec![i32::MAX, i32::MIN, -1]));
+        let back = cast(&dates, &DataType::Timestamp(TimeUnit::Microsecond, None)).expect("they fit");
+        assert_eq!(*back, TimestampMicrosecondArray::from(vec![i64::MAX, i64::MIN, -86_400_000_000]));
+        let far: ArrayRef = Arc::new(Date32Array::from(vec![i32::MAX - 1]));
+        assert!(cast(&far, &DataType::Timestamp(TimeUnit::Microsecond, None)).is_err());
+    }
+}

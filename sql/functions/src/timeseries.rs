@@ -1,0 +1,169 @@
+//! The final steps of TDengine's SPREAD, ELAPSED and TWA. SPREAD and ELAPSED are scalar functions over the results of
+//! aggregates. TWA is a window function, because it needs rows from the neighboring time windows.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::compute::kernels::cmp::{gt_eq, lt};
+use datafusion::arrow::compute::kernels::numeric::sub;
+use datafusion::arrow::compute::kernels::zip::zip;
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
+use datafusion::logical_expr::{
+    ColumnarValue, PartitionEvaluator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, WindowUDF,
+    WindowUDFImpl,
+};
+use model::error;
+
+use super::aggregate::twa::{decode_points, window_averages};
+use super::to_numbers;
+use sql_context::error::to_datafusion;
+use syntax::pgvalue::unit_nanos;
+
+/// Returns `__spread` and `__elapsed`, which compute TDengine's SPREAD and ELAPSED from a group's minimum and maximum.
+#[must_use]
+pub fn scalar_functions() -> Vec<ScalarUDF> {
+    let signature = || Signature::variadic_any(Volatility::Immutable);
+    vec![
+        ScalarUDF::from(SpanFunction { elapsed: false, signature: signature() }),
+        ScalarUDF::from(SpanFunction { elapsed: true, signature: signature() }),
+    ]
+}
+
+/// Returns the window function `__twa`, which computes the time-weighted average of each INTERVAL window.
+#[must_use]
+pub fn window_functions() -> Vec<WindowUDF> {
+    vec![WindowUDF::from(TwaWindowFunction { signature: Signature::variadic_any(Volatility::Immutable) })]
+}
+
+/// Computes TDengine's SPREAD or ELAPSED: a group's maximum minus its minimum, as a DOUBLE. The calls are
+/// `__spread(max, min)` and `__elapsed(min, max, unit)`. `unit` is the result's unit in nanoseconds, or 0 for the
+/// timestamp precision.
+///
+/// For a time window, `__elapsed` also takes the first and last timestamp of the whole partition, and the window's
+/// start and end. It measures from the start if there are rows before the window, and up to the end if there are rows
+/// after it.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct SpanFunction {
+    elapsed: bool,
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for SpanFunction {
+    fn name(&self) -> &'static str {
+        if self.elapsed { "__elapsed" } else { "__spread" }
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
+        let time = matches!(args.first(), Some(DataType::Timestamp(..)));
+        let number = args.first().is_some_and(|first| first.is_numeric() || first.is_null());
+        if time || (number && !self.elapsed) {
+            return Ok(DataType::Float64);
+        }
+        let name = if self.elapsed {
+            "elapsed requires a timestamp argument"
+        } else {
+            "spread requires a numeric or timestamp argument"
+        };
+        Err(to_datafusion(error!(UndefinedFunction, "{name}")))
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arrays = ColumnarValue::values_to_arrays(&args.args)?;
+        if !self.elapsed {
+            return Ok(ColumnarValue::Array(Arc::new(subtract_to_doubles(&arrays[1], &arrays[0])?)));
+        }
+        let DataType::Timestamp(of, _) = *arrays[0].data_type() else {
+            return Err(to_datafusion(error!(UndefinedFunction, "elapsed requires a timestamp argument")));
+        };
+        let spans = match arrays.as_slice() {
+            [min, max, _, first, last, start, end] => {
+                // Use the window's boundary if the partition has rows beyond it.
+                let low = zip(&lt(first, start)?, start, min)?;
+                let high = zip(&gt_eq(last, end)?, end, max)?;
+                let spans = subtract_to_doubles(&low, &high)?;
+                let own = min.nulls().cloned();
+                Float64Array::new(spans.values().clone(), own)
+            }
+            _ => subtract_to_doubles(&arrays[0], &arrays[1])?,
+        };
+        let unit = cast(&arrays[2], &DataType::Int64)?;
+        let unit = unit.as_primitive::<Int64Type>().iter().next().flatten().unwrap_or(0);
+        let scale = if unit == 0 { 1.0 } else { unit_nanos(of) as f64 / unit as f64 };
+        Ok(ColumnarValue::Array(Arc::new(spans.unary::<_, Float64Type>(|span| span * scale))))
+    }
+}
+
+/// Returns `high - low` as doubles. Integers and timestamps are subtracted exactly first, because converting large
+/// operands to doubles would lose digits.
+fn subtract_to_doubles(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
+    let of = low.data_type();
+    if *of == DataType::UInt64 {
+        let pairs = low.as_primitive::<UInt64Type>().iter().zip(high.as_primitive::<UInt64Type>());
+        return Ok(pairs.map(|(low, high)| Some(high?.abs_diff(low?) as f64)).collect());
+    }
+    if matches!(of, DataType::Timestamp(..)) || of.is_integer() {
+        let (low, high) = (cast(low, &DataType::Int64)?, cast(high, &DataType::Int64)?);
+        let pairs = low.as_primitive::<Int64Type>().iter().zip(high.as_primitive::<Int64Type>());
+        return Ok(pairs.map(|(low, high)| Some((i128::from(high?) - i128::from(low?)) as f64)).collect());
+    }
+    if of.is_decimal()
+        && let Ok(exact) = sub(high, low)
+    {
+        return to_numbers(&exact);
+    }
+    to_numbers(&sub(&to_numbers::<Float64Type>(high)?, &to_numbers::<Float64Type>(low)?)?)
+}
+
+/// The window function `__twa(points, start, end)`, which returns the time-weighted average of a time window. See
+/// [`super::aggregate::twa`].
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct TwaWindowFunction {
+    signature: Signature,
+}
+
+impl WindowUDFImpl for TwaWindowFunction {
+    fn name(&self) -> &'static str {
+        "__twa"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
+        Ok(Arc::new(Field::new(args.name(), DataType::Float64, true)))
+    }
+
+    fn partition_evaluator(&self, _: PartitionEvaluatorArgs) -> Result<Box<dyn PartitionEvaluator>> {
+        Ok(Box::new(TwaEvaluator))
+    }
+}
+
+/// Evaluates `__twa` for all time windows of a partition at once.
+#[derive(Debug)]
+struct TwaEvaluator;
+
+impl PartitionEvaluator for TwaEvaluator {
+    fn evaluate_all(&mut self, values: &[ArrayRef], _: usize) -> Result<ArrayRef> {
+        let [start, end] = [cast(&values[1], &DataType::Int64)?, cast(&values[2], &DataType::Int64)?];
+        let (start, end) = (start.as_primitive::<Int64Type>(), end.as_primitive::<Int64Type>());
+        // The last tick of a window is the one before its end.
+        let spans: Vec<(i64, i64)> =
+            start.values().iter().zip(end.values()).map(|(start, end)| (*start, end - 1)).collect();
+        let points = |list: Option<ArrayRef>| list.as_ref().map(decode_points).unwrap_or_default();
+        let windows: Vec<_> = values[0].as_list::<i32>().iter().map(points).collect();
+        Ok(Arc::new(Float64Array::from(window_averages(&windows, &spans))))
+    }
+
+    fn evaluate(&mut self, _: &[ArrayRef], _: &Range<usize>) -> Result<ScalarValue> {
+        Err(to_datafusion(model::Error::internal("twa can only be evaluated for a whole partition")))
+    }
+}

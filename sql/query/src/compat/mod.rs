@@ -1,0 +1,127 @@
+//! Rewrites PostgreSQL syntax that DataFusion cannot plan into equivalent SQL that it can. The rewrites work on the
+//! AST.
+//!
+//! Such syntax is most common in the catalog queries of client tools, but users' queries have it too. A rewrite never
+//! changes the meaning of a query. Where DataFusion has no equivalent, the rewrite calls a function of
+//! [`sql_functions::pg`], such as `pg_any`, `pg_only` or `pg_regclass`.
+//!
+//! Start reading at [`rewrite`].
+
+mod aggregates;
+mod arrays;
+mod casts;
+mod datetime;
+mod empty_catalogs;
+mod exprs;
+mod json;
+mod role_recursion;
+mod rows;
+mod series;
+mod subqueries;
+mod tables;
+mod ties;
+mod windows;
+
+use std::ops::ControlFlow;
+
+pub(crate) use exprs::is_keyword_function;
+pub(crate) use json::populated_table;
+use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
+
+use syntax::visit::{VisitMut as _, VisitorMut};
+pub(crate) use tables::contains_set_returning;
+pub(crate) use ties::tied_count;
+
+/// Applies all PostgreSQL compatibility rewrites to a query, in place. Syntax that is not recognized is left for
+/// DataFusion to reject.
+///
+/// # Errors
+///
+/// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
+pub fn rewrite(query: &mut Query) -> model::Result<()> {
+    let mut rewriter = CompatRewriter { has_arrays: false };
+    if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
+        return Err(error);
+    }
+    if rewriter.has_arrays {
+        arrays::rewrite_constructors(query);
+    }
+    Ok(())
+}
+
+/// The AST visitor that applies the rewrites of this module to each node.
+struct CompatRewriter {
+    has_arrays: bool,
+}
+
+impl VisitorMut for CompatRewriter {
+    type Break = model::Error;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
+        empty_catalogs::remove_empty_recursion(query);
+        if let Some(rewritten) = role_recursion::decorrelate(query) {
+            *query = rewritten;
+        }
+        stop_on_error(windows::expand_named_windows(query).and_then(|()| ties::rewrite(query)))
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
+        empty_catalogs::simplify_if_empty(select);
+        series::move_into_from(select);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
+        tables::remove_outer_lateral(select);
+        exprs::deduplicate_names(&mut select.projection);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
+        if let ast::SetExpr::Values(values) = query.body.as_mut() {
+            exprs::mark_values(values);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<model::Error> {
+        stop_on_error(tables::rewrite(table))
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
+        subqueries::rewrite(expr);
+        stop_on_error(json::reject_unsupported(expr).and_then(|()| arrays::rewrite(expr)))
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
+        self.has_arrays |= matches!(expr, Expr::Array(_));
+        match windows::reject_undefined_window(expr)
+            .and_then(|()| datetime::order_named_arguments(expr))
+            .and_then(|()| rows::rewrite(expr))
+        {
+            Ok(Some(fields)) => *expr = fields,
+            Ok(None) => {
+                exprs::rewrite(expr);
+                rows::rewrite_in_subquery(expr);
+            }
+            Err(error) => return ControlFlow::Break(error),
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn stop_on_error(result: model::Result<()>) -> ControlFlow<model::Error> {
+    result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+}
+
+/// Returns the last part of a name, in lower case unless it is quoted. Returns `None` if the name is qualified by
+/// anything other than `pg_catalog` or `information_schema`.
+fn system_name(name: &ast::ObjectName) -> Option<String> {
+    let mut parts = name.0.iter().map(|part| part.as_ident());
+    let last = parts.next_back()??;
+    let of_system = |part: Option<&ast::Ident>| {
+        part.is_some_and(|part| matches!(part.value.to_ascii_lowercase().as_str(), "pg_catalog" | "information_schema"))
+    };
+    let folded = if last.quote_style.is_some() { last.value.clone() } else { last.value.to_ascii_lowercase() };
+    parts.all(of_system).then_some(folded)
+}

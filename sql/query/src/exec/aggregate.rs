@@ -1,0 +1,229 @@
+//! A leaf operator that reads partial aggregates, which are computed by the vgroups that store the rows.
+//!
+//! The rule in `plan/pushdown.rs` substitutes it for a partial aggregation over [`super::scan::VgroupScanExec`]. It has
+//! the same output as that aggregation: the group columns, followed by the state of each function in the form that
+//! DataFusion merges.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, UInt64Array};
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type, SchemaRef};
+use datafusion::common::Result;
+use datafusion::execution::TaskContext;
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
+};
+use futures::StreamExt;
+use model::aggregate::{Aggregate, AggregateRequest, SUM_DIGITS, SeriesKey, Windows};
+use model::scan::{ScanRequest, Series, cell_bytes};
+use model::{ColumnId, DataPlane, VgroupId, error};
+
+use super::boilerplate::plan_methods;
+use super::scan::ScanTargets;
+use super::{rebatch, vgroup_read};
+use sql_context::error::to_datafusion;
+use sql_context::memory::query_context::check_row_width;
+
+/// Describes how one output column is computed from a column of the vgroups' response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateColumn {
+    /// The column at this index in the vgroup's response, passed on unchanged.
+    Column(usize),
+    /// An integer sum that must fit the output type. Overflow fails with 22003.
+    CheckedSum(usize),
+    /// An integer sum, converted to a float.
+    FloatSum(usize),
+    /// The difference between an exact integer sum and its float value, which [`StateColumn::FloatSum`] returns.
+    RoundingError(usize),
+    /// A float column, with NULL replaced by zero.
+    OrZero(usize),
+}
+
+/// Reads partial aggregates of one relation from the vgroups that store its rows.
+pub struct VgroupAggregateExec {
+    plane: Arc<dyn DataPlane>,
+    table: String,
+    requests: Vec<(VgroupId, AggregateRequest)>,
+    state_columns: Arc<[StateColumn]>,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl VgroupAggregateExec {
+    /// Creates the operator with one partition per request. `parts` describes how each column of `schema` is computed.
+    #[must_use]
+    pub fn new(
+        plane: Arc<dyn DataPlane>,
+        table: String,
+        requests: Vec<(VgroupId, AggregateRequest)>,
+        parts: Vec<StateColumn>,
+        schema: SchemaRef,
+    ) -> Self {
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(schema),
+            Partitioning::UnknownPartitioning(requests.len()),
+            EmissionType::Incremental,
+            Boundedness::Bounded,
+        );
+        let (parts, properties) = (parts.into(), Arc::new(properties));
+        Self { plane, table, requests, state_columns: parts, properties, metrics: ExecutionPlanMetricsSet::new() }
+    }
+
+    /// Returns whether the rows of each group are all in one vgroup, and each group appears at most once in a batch.
+    pub(crate) fn has_local_groups(&self) -> bool {
+        let [(_, request), ..] = &self.requests[..] else { return false };
+        let one_vgroup = self.requests.len() == 1 && request.series.is_empty();
+        one_vgroup || (request.series.contains(&SeriesKey::TableName) && !request.groups_by_text())
+    }
+
+    /// Returns the vgroup that each partition reads.
+    pub(crate) fn vgroups(&self) -> Vec<VgroupId> {
+        self.requests.iter().map(|(vgroup, _)| *vgroup).collect()
+    }
+
+    /// Returns a copy of this operator that reads the tables and time range in `places`, for reusing a cached plan.
+    /// Returns `None` if the number of vgroups would change, or if the window boundaries were computed for the old time
+    /// range.
+    pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
+        let of = |((_, request), (vgroup, series)): (&(VgroupId, AggregateRequest), &(VgroupId, Series))| {
+            if matches!(request.windows, Some(Windows::Starts(_))) {
+                return None;
+            }
+            let rows = super::scan::retarget_request(&request.rows, series, places)?;
+            Some((*vgroup, AggregateRequest { rows, ..request.clone() }))
+        };
+        let pairs = self.requests.iter().zip(&places.targets);
+        let requests =
+            (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
+        Some(Self {
+            plane: Arc::clone(&self.plane),
+            table: self.table.clone(),
+            requests,
+            state_columns: Arc::clone(&self.state_columns),
+            properties: Arc::clone(&self.properties),
+            metrics: ExecutionPlanMetricsSet::new(),
+        })
+    }
+}
+
+impl VgroupAggregateExec {
+    /// Returns whether the vgroups compute only first and last values, without time windows.
+    pub(crate) fn reads_only_end_rows(&self) -> bool {
+        self.requests.iter().all(|(_, request)| {
+            request.windows.is_none()
+                && !request.groups_by_text()
+                && request.aggregates.iter().all(|own| own.function.selects_row())
+        })
+    }
+}
+
+impl fmt::Debug for VgroupAggregateExec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("VgroupAggregateExec").field("table", &self.table).field("requests", &self.requests).finish()
+    }
+}
+
+impl DisplayAs for VgroupAggregateExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let vgroups = self.requests.iter().map(|(vgroup, _)| vgroup.to_string()).collect::<Vec<_>>().join(", ");
+        write!(f, "VgroupAggregateExec: {}, vgroups=[{vgroups}]", self.table)?;
+        let Some((_, request)) = self.requests.first() else { return Ok(()) };
+        let name = |id: ColumnId| {
+            let column = request.rows.relation.columns.iter().find(|column| column.id == id);
+            column.map_or("", |column| &column.name)
+        };
+        let of = |one: &Aggregate| format!("{}({})", format!("{:?}", one.function).to_lowercase(), name(one.column));
+        write!(f, ", states=[{}]", request.aggregates.iter().map(of).collect::<Vec<_>>().join(", "))?;
+        request.text_keys().try_for_each(|id| write!(f, ", by {}", name(id)))?;
+        match &request.windows {
+            Some(Windows::Fixed { step, offset: 0 }) => write!(f, ", windows={step}")?,
+            Some(Windows::Fixed { step, offset }) => write!(f, ", windows={step}+{offset}")?,
+            Some(Windows::Starts(starts)) => write!(f, ", windows={} of the calendar", starts.len())?,
+            None => {}
+        }
+        for filter in &request.rows.conditions {
+            write!(f, ", {} in [{:?}, {:?}]", name(filter.column), filter.min, filter.max)?;
+        }
+        if let Some(newest) = request.newest {
+            write!(f, ", newest={newest}")?;
+        }
+        let requests = self.requests.iter().map(|(_, request)| &request.rows);
+        super::scan::describe_requests(f, requests)
+    }
+}
+
+impl ExecutionPlan for VgroupAggregateExec {
+    plan_methods!(name = "VgroupAggregateExec", properties, leaf, no_expressions, metrics);
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let (vgroup, request) = self.requests[partition].clone();
+        let baseline = BaselineMetrics::new(&self.metrics, partition);
+        let (schema, parts) = (self.schema(), Arc::clone(&self.state_columns));
+        // Text keys can be of any width, so their batches are limited like those of a scan.
+        let batch_rows = request.groups_by_text().then(|| context.session_config().batch_size());
+        let request = (vgroup, ScanRequest::Aggregate(request));
+        let groups = vgroup_read::read_vgroup(Arc::clone(&self.plane), request, &self.metrics, partition);
+        let output = Arc::clone(&schema);
+        let batches = groups.map(move |batch| {
+            let batch = batch?;
+            baseline.record_output(batch.num_rows());
+            if let Some(batch_rows) = batch_rows {
+                check_row_width(cell_bytes(&batch), batch.num_rows(), batch_rows)?;
+            }
+            let column = |(at, part): (usize, &StateColumn)| part.compute(&batch, schema.field(at).data_type());
+            let columns = parts.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
+            Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
+        });
+        // This also drops the empty batch of a scan step that has not found a group yet.
+        let batches = rebatch::split_batches(batches, batch_rows.unwrap_or(usize::MAX));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
+    }
+}
+
+impl StateColumn {
+    fn compute(self, batch: &RecordBatch, wanted: &DataType) -> Result<ArrayRef> {
+        let array = match self {
+            Self::Column(at) => Arc::clone(batch.column(at)),
+            Self::CheckedSum(at) => return narrow_sums(batch.column(at), wanted),
+            Self::FloatSum(at) => {
+                let sums = batch.column(at).as_primitive::<Decimal128Type>();
+                Arc::new(sums.iter().map(|sum| Some(sum.unwrap_or(0) as f64)).collect::<Float64Array>())
+            }
+            Self::RoundingError(at) => {
+                let sums = batch.column(at).as_primitive::<Decimal128Type>();
+                let off = |sum: i128| sum.checked_sub(sum as f64 as i128).unwrap_or(0) as f64;
+                Arc::new(sums.iter().map(|sum| Some(sum.map_or(0.0, off))).collect::<Float64Array>())
+            }
+            Self::OrZero(at) => {
+                let values = batch.column(at).as_primitive::<Float64Type>();
+                Arc::new(values.iter().map(|value| Some(value.unwrap_or(0.0))).collect::<Float64Array>())
+            }
+        };
+        if array.data_type() == wanted { Ok(array) } else { Ok(cast(&array, wanted)?) }
+    }
+}
+
+/// Narrows sums of up to [`SUM_DIGITS`] digits to the result type of `sum`. Fails with 22003 on overflow.
+fn narrow_sums(sums: &ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
+    debug_assert!(matches!(sums.data_type(), DataType::Decimal128(SUM_DIGITS, 0)));
+    let sums = sums.as_primitive::<Decimal128Type>();
+    let outside = |name: &str| to_datafusion(error!(NumericValueOutOfRange, "{name} out of range"));
+    Ok(match wanted {
+        DataType::UInt64 => {
+            let narrow = |sum: Option<i128>| sum.map(u64::try_from).transpose();
+            let sums: std::result::Result<UInt64Array, _> = sums.iter().map(narrow).collect();
+            Arc::new(sums.map_err(|_| outside("bigint unsigned"))?)
+        }
+        _ => {
+            let narrow = |sum: Option<i128>| sum.map(i64::try_from).transpose();
+            let sums: std::result::Result<Int64Array, _> = sums.iter().map(narrow).collect();
+            Arc::new(sums.map_err(|_| outside("bigint"))?)
+        }
+    })
+}

@@ -1,0 +1,199 @@
+//! Materializes a CTE that calls volatile functions, so that all its readers see the same rows.
+//!
+//! Start reading at [`materialize_ctes`].
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::Session;
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::datasource::{TableProvider, TableType, provider_as_source};
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SubqueryAlias};
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
+    execute_stream,
+};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use model::scan::cell_bytes;
+use tokio::sync::OnceCell;
+
+use crate::exec::boilerplate::plan_methods;
+use sql_context::asynchronous;
+
+/// Wraps a plan in a table that executes it once and returns the same rows to every scan.
+fn materialize_plan(plan: LogicalPlan, name: &str) -> Result<LogicalPlan> {
+    let rows = MaterializedCte { plan, physical: OnceCell::new(), batches: Arc::default() };
+    LogicalPlanBuilder::scan(name, provider_as_source(Arc::new(rows)), None)?.build()
+}
+
+/// The marker in the name of a CTE that must be evaluated only once.
+pub(crate) const MATERIALIZE_MARKER: &str = "\u{1}once";
+
+/// Makes each CTE with [`MATERIALIZE_MARKER`] in its name run only once, so that all its readers share the rows. A CTE
+/// that refers to an outer query is skipped: `runs_alone` must return false for it.
+///
+/// Subqueries with side effects are materialized too, so that the optimizer cannot remove their unread columns.
+pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -> Result<bool>) -> Result<LogicalPlan> {
+    // Searching a plan is much cheaper than rewriting it.
+    let found = plan.apply_with_subqueries(|node| {
+        Ok(if as_marked_cte(node).is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    if found != TreeNodeRecursion::Stop {
+        return Ok(plan);
+    }
+    let mut known: HashMap<String, LogicalPlan> = HashMap::new();
+    let shared = plan.transform_down_with_subqueries(|node| {
+        let of = match as_marked_cte(&node) {
+            Some(of) if runs_alone(&node)? => of,
+            _ => return Ok(Transformed::no(node)),
+        };
+        let name = of.alias.table();
+        let rows = match known.get(name).filter(|_| name.contains(MATERIALIZE_MARKER)) {
+            Some(rows) => rows.clone(),
+            None => {
+                let rows = materialize_plan(materialize_ctes(of.input.as_ref().clone(), runs_alone)?, name)?;
+                known.insert(name.to_owned(), rows.clone());
+                rows
+            }
+        };
+        Ok(Transformed::new(rows, true, TreeNodeRecursion::Jump))
+    })?;
+    Ok(shared.data)
+}
+
+fn as_marked_cte(node: &LogicalPlan) -> Option<&SubqueryAlias> {
+    match node {
+        LogicalPlan::SubqueryAlias(of)
+            if of.alias.table().contains(MATERIALIZE_MARKER) || has_side_effects(&of.input) =>
+        {
+            Some(of)
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether the select list of a subquery has a call that must happen even if nothing reads its result.
+fn has_side_effects(plan: &LogicalPlan) -> bool {
+    let is_such_call =
+        |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_called_for_effect(call.name())));
+    match plan {
+        LogicalPlan::Projection(list) if list.expr.iter().any(|expr| expr.exists(is_such_call).unwrap_or(false)) => {
+            true
+        }
+        LogicalPlan::SubqueryAlias(_) => false,
+        _ => plan.inputs().into_iter().any(has_side_effects),
+    }
+}
+
+/// Returns whether programs call the function with this name for its effect rather than its result.
+pub(crate) fn is_called_for_effect(name: &str) -> bool {
+    name.contains("_advisory_") || matches!(name, "setval" | "pg_notify")
+}
+
+/// Rows that are computed once, on first use, together with their memory reservation.
+pub(super) type SharedBatches = Arc<OnceCell<(Vec<RecordBatch>, MemoryReservation)>>;
+
+/// The table provider for a materialized CTE.
+#[derive(Debug)]
+struct MaterializedCte {
+    plan: LogicalPlan,
+    physical: OnceCell<Arc<dyn ExecutionPlan>>,
+    batches: SharedBatches,
+}
+
+impl MaterializedCte {
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        _: &[Expr],
+        _: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let input = self.physical.get_or_try_init(|| state.create_physical_plan(&self.plan)).await?;
+        let columns: Vec<usize> = projection.cloned().unwrap_or_else(|| (0..self.schema().fields().len()).collect());
+        let schema = Arc::new(input.schema().project(&columns)?);
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(schema),
+            Partitioning::UnknownPartitioning(1),
+            EmissionType::Final,
+            Boundedness::Bounded,
+        );
+        let (input, made) = (Arc::clone(input), Arc::clone(&self.batches));
+        Ok(Arc::new(OnceExec { input, batches: made, columns, properties: Arc::new(properties) }))
+    }
+}
+
+impl TableProvider for MaterializedCte {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(self.plan.schema().inner())
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    asynchronous!(scan);
+}
+
+/// A scan of a materialized CTE. The first scan that executes computes the rows.
+#[derive(Debug)]
+struct OnceExec {
+    input: Arc<dyn ExecutionPlan>,
+    batches: SharedBatches,
+    columns: Vec<usize>,
+    properties: Arc<PlanProperties>,
+}
+
+impl DisplayAs for OnceExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "OnceExec")
+    }
+}
+
+impl ExecutionPlan for OnceExec {
+    // It is a leaf because its input also belongs to other readers.
+    plan_methods!(name = "OnceExec", properties, leaf, no_expressions);
+
+    fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let (input, made, columns) = (Arc::clone(&self.input), Arc::clone(&self.batches), self.columns.clone());
+        let rows = async move {
+            let (batches, _) = made.get_or_try_init(|| execute_and_collect(input, context)).await?;
+            let chosen: Vec<_> = batches.iter().map(|batch| Ok(batch.project(&columns)?)).collect();
+            Ok::<_, datafusion::error::DataFusionError>(futures::stream::iter(chosen))
+        };
+        let rows = futures::stream::once(rows).try_flatten();
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
+    }
+}
+
+async fn execute_and_collect(
+    input: Arc<dyn ExecutionPlan>,
+    context: Arc<TaskContext>,
+) -> Result<(Vec<RecordBatch>, MemoryReservation)> {
+    let reserved = MemoryConsumer::new("a WITH query").register(context.memory_pool());
+    collect_reserved(execute_stream(input, context)?.boxed(), reserved).await
+}
+
+/// Collects batches, and reserves memory for them.
+pub(super) async fn collect_reserved(
+    mut rows: BoxStream<'static, Result<RecordBatch>>,
+    reserved: MemoryReservation,
+) -> Result<(Vec<RecordBatch>, MemoryReservation)> {
+    let mut batches = Vec::new();
+    while let Some(batch) = rows.next().await {
+        let batch = batch?;
+        reserved.try_grow(cell_bytes(&batch))?;
+        batches.push(batch);
+    }
+    Ok((batches, reserved))
+}

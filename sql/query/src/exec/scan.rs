@@ -1,0 +1,527 @@
+//! The leaf operator that scans a relation. It has one partition per vgroup, each of which streams the result of
+//! [`DataPlane::scan`].
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, make_array};
+use datafusion::arrow::compute::SortOptions;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::scalar::copy_array_data;
+use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, Statistics};
+use datafusion::execution::TaskContext;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr, PhysicalSortExpr};
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::filter_pushdown::{ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
+    StatisticsArgs, apply_expression_roots,
+};
+use futures::StreamExt;
+use model::aggregate::AggregateRequest;
+use model::scan::{
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes,
+};
+use model::{ColumnId, DataPlane, TimeRange, Value, VgroupId};
+
+use super::boilerplate::plan_methods;
+use super::end_rows::{EndRows, SeriesEnd};
+use super::time_bounds::SubqueryBound;
+use super::{join_filter, rebatch, vgroup_read};
+use sql_context::memory::query_context;
+
+/// Reads one relation from the vgroups that store it.
+pub struct VgroupScanExec {
+    plane: Arc<dyn DataPlane>,
+    table: String,
+    requests: Vec<(VgroupId, ScanRequest)>,
+    /// For each output column, its index in the batches that the vgroups return.
+    projection: Vec<usize>,
+    /// Filters that a hash join above the scan fills in after reading its build side. They let the scan skip tables and
+    /// times that cannot match.
+    dynamic_filters: Vec<Arc<dyn PhysicalExpr>>,
+    /// Time bounds whose values are known once the plan's scalar subqueries have run.
+    bounds: Vec<SubqueryBound>,
+    /// The estimated number of rows, if the planner needs one.
+    estimate: Option<usize>,
+    /// The index of this scan among those of the logical plan. A cached plan uses it to give each scan its new tables
+    /// and time range.
+    number: usize,
+    /// Set if the scan reads only the newest or oldest row of each table, which it requests from the vgroups as first
+    /// or last values.
+    end_rows: Option<EndRows>,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl VgroupScanExec {
+    /// Creates a scan with one partition per request. The output consists of the columns at the positions `keep` of
+    /// each response, with the names and types in `schema`.
+    #[must_use]
+    pub fn new(
+        plane: Arc<dyn DataPlane>,
+        table: String,
+        requests: Vec<(VgroupId, ScanRequest)>,
+        keep: Vec<usize>,
+        schema: SchemaRef,
+    ) -> Self {
+        let equivalences = match derive_ordering(&requests, &keep, &schema) {
+            Some(ordering) => EquivalenceProperties::new_with_orderings(schema, [ordering]),
+            None => EquivalenceProperties::new(schema),
+        };
+        let properties = PlanProperties::new(
+            equivalences,
+            Partitioning::UnknownPartitioning(requests.len()),
+            EmissionType::Incremental,
+            Boundedness::Bounded,
+        );
+        let (properties, metrics) = (Arc::new(properties), ExecutionPlanMetricsSet::new());
+        Self {
+            plane,
+            table,
+            requests,
+            projection: keep,
+            dynamic_filters: Vec::new(),
+            bounds: Vec::new(),
+            estimate: None,
+            number: 0,
+            end_rows: None,
+            properties,
+            metrics,
+        }
+    }
+
+    /// Sets the estimated number of rows. Joins use it to choose the smaller side, which they hold in memory.
+    #[must_use]
+    pub fn with_estimate(self, rows: Option<usize>) -> Self {
+        Self { estimate: rows, ..self }
+    }
+
+    /// Sets the index that identifies this scan among those of the logical plan.
+    pub(crate) fn with_number(self, number: usize) -> Self {
+        Self { number, ..self }
+    }
+
+    /// Restricts the scan to the oldest or newest row of each table, if `end_rows` is set.
+    pub(crate) fn with_end_rows(self, end_rows: Option<EndRows>) -> Self {
+        Self { end_rows, ..self }
+    }
+
+    /// Returns the index that identifies this scan among those of the logical plan.
+    pub(crate) fn number(&self) -> usize {
+        self.number
+    }
+
+    /// Returns a copy of the scan whose time range is bounded by the scalar subqueries in `predicate`, the filter above
+    /// it. Returns `None` if there are no such bounds.
+    pub(crate) fn with_subquery_bounds(&self, predicate: &Arc<dyn PhysicalExpr>) -> Option<Self> {
+        let ScanRequest::Rows(rows @ RowsRequest { limit: None, .. }) = &self.requests.first()?.1 else { return None };
+        let key = (0..self.projection.len()).find(|at| self.output(*at) == Some(Output::Column(ColumnId::KEY)))?;
+        let bounds = SubqueryBound::find_all(predicate, key, rows.precision);
+        (!bounds.is_empty()).then(|| Self { bounds, ..self.with_requests(self.requests.clone()) })
+    }
+
+    pub(crate) fn has_dynamic_filters(&self) -> bool {
+        !self.dynamic_filters.is_empty()
+    }
+
+    /// Returns a copy of the scan that also applies the given dynamic filters, once their values are known.
+    pub(crate) fn with_dynamic_filters(&self, awaited: Vec<Arc<dyn PhysicalExpr>>) -> Self {
+        Self { dynamic_filters: awaited, ..self.with_requests(self.requests.clone()) }
+    }
+
+    /// Returns a copy of the scan with other requests. They must have the same number of partitions and the same row
+    /// order.
+    fn with_requests(&self, requests: Vec<(VgroupId, ScanRequest)>) -> Self {
+        Self {
+            plane: Arc::clone(&self.plane),
+            table: self.table.clone(),
+            requests,
+            projection: self.projection.clone(),
+            dynamic_filters: self.dynamic_filters.clone(),
+            bounds: self.bounds.clone(),
+            estimate: self.estimate,
+            number: self.number,
+            end_rows: self.end_rows.clone(),
+            properties: Arc::clone(&self.properties),
+            metrics: ExecutionPlanMetricsSet::new(),
+        }
+    }
+
+    /// Builds the request of one partition, narrowed by the subquery bounds and dynamic filters. Returns `None` if
+    /// there is nothing to read.
+    fn build_request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
+        let (vgroup, mut request) = self.requests[partition].clone();
+        if let ScanRequest::Rows(rows) = &mut request {
+            rows.range = self
+                .bounds
+                .iter()
+                .filter_map(|bound| bound.evaluate(rows.precision))
+                .fold(rows.range, TimeRange::intersect);
+        }
+        let (plane, awaited) = (Arc::clone(&self.plane), self.dynamic_filters.clone());
+
+        let outputs: Vec<Output> = (0..self.projection.len()).map_while(|column| self.output(column)).collect();
+        async move {
+            match request {
+                ScanRequest::Rows(rows) if !awaited.is_empty() => {
+                    let rows = join_filter::narrow_request(plane.as_ref(), vgroup, rows, &awaited, &outputs).await?;
+                    Ok(rows.map(ScanRequest::Rows))
+                }
+                // Narrow only the set of tables. With a different time range, a different row would be the oldest or
+                // newest.
+                ScanRequest::Aggregate(mut request) if !awaited.is_empty() => {
+                    let rows = &request.rows;
+                    let narrowed =
+                        join_filter::narrow_request(plane.as_ref(), vgroup, rows.clone(), &awaited, &rows.output)
+                            .await?;
+                    Ok(narrowed.map(|rows| {
+                        request.rows.series = rows.series;
+                        ScanRequest::Aggregate(request)
+                    }))
+                }
+                request => Ok(Some(request)),
+            }
+        }
+    }
+}
+
+/// Returns the output order, if all requests return rows in the same time order and the key is an output column. The
+/// rows of a single table are always in time order.
+fn derive_ordering(
+    requests: &[(VgroupId, ScanRequest)],
+    keep: &[usize],
+    schema: &SchemaRef,
+) -> Option<Vec<PhysicalSortExpr>> {
+    let descends = |(_, request): &(VgroupId, ScanRequest)| match request {
+        ScanRequest::Rows(rows) => match (rows.order, &rows.series) {
+            (Order::TimeAscending, _) => Some(false),
+            (Order::TimeDescending, _) => Some(true),
+            (Order::SeriesTime, Series::Named(names)) if names.len() == 1 => Some(false),
+            _ => None,
+        },
+        _ => None,
+    };
+    let (first, rest) = requests.split_first()?;
+    let descending = descends(first)?;
+    let ScanRequest::Rows(rows) = &first.1 else { return None };
+    let is_key = |at: &usize| rows.output.get(*at) == Some(&Output::Column(ColumnId::KEY));
+    let column = keep.iter().position(is_key)?;
+    let name = schema.fields().get(column)?.name();
+    rest.iter().all(|request| descends(request) == Some(descending)).then(|| {
+        let options = SortOptions { descending, nulls_first: descending };
+        vec![PhysicalSortExpr::new(Arc::new(Column::new(name, column)), options)]
+    })
+}
+
+/// The part of a relation that a scan reads: its tables, time range and column predicates.
+pub(crate) struct ScanTargets {
+    /// The vgroups to read, with the tables in each.
+    pub(crate) targets: Vec<(VgroupId, Series)>,
+    /// The range of timestamps to read.
+    pub(crate) range: TimeRange,
+    /// Inexact bounds on column values.
+    pub(crate) bounds: Vec<ColumnFilter>,
+    /// Bounds on column values that the rows must satisfy. When a cached plan is reused, the bounds may change but the
+    /// length of this list does not.
+    pub(crate) conditions: Vec<ColumnFilter>,
+    /// The keys to look up, if the predicates list them.
+    pub(crate) keys: Option<KeyList>,
+}
+
+impl VgroupScanExec {
+    /// Returns a copy of the scan that reads in time order, with at most `limit` rows from each vgroup. Returns `None`
+    /// if the scan requests tags or aggregates instead of rows, or has a limit or inexact filters.
+    pub(crate) fn with_time_order(&self, descending: bool, limit: Option<usize>) -> Option<Self> {
+        let order = if descending { Order::TimeDescending } else { Order::TimeAscending };
+        if self
+            .requests
+            .iter()
+            .any(|(_, request)| matches!(request, ScanRequest::Rows(rows) if !rows.filters.is_empty()))
+        {
+            return None;
+        }
+        self.map_requests(|rows| (rows.order, rows.limit) = (order, limit))
+    }
+
+    /// Returns a copy of the scan with `change` applied to its request to each vgroup. Returns `None` if the scan
+    /// requests tags or aggregates instead of rows, or has a limit.
+    pub(crate) fn map_requests(&self, change: impl Fn(&mut RowsRequest)) -> Option<Self> {
+        let mut requests = self.requests.clone();
+        for (_, request) in &mut requests {
+            match request {
+                ScanRequest::Rows(rows) if rows.limit.is_none() => change(rows),
+                _ => return None,
+            }
+        }
+        Some(
+            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.projection.clone(), self.schema())
+                .with_number(self.number),
+        )
+    }
+
+    /// Returns a copy of the scan that reads the tables and time range in `places`. Returns `None` if the number of
+    /// partitions or the row order would change.
+    pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
+        let of = |((_, request), (vgroup, series)): (&(VgroupId, ScanRequest), &(VgroupId, Series))| match request {
+            ScanRequest::Rows(rows) => Some((*vgroup, ScanRequest::Rows(retarget_request(rows, series, places)?))),
+            ScanRequest::Aggregate(request) => {
+                let rows = retarget_request(&request.rows, series, places)?;
+                Some((*vgroup, ScanRequest::Aggregate(AggregateRequest { rows, ..request.clone() })))
+            }
+            ScanRequest::Keyed(request) => {
+                let rows = retarget_request(&request.rows, series, places)?;
+                let (columns, keys) = places.keys.clone()?;
+                Some((*vgroup, ScanRequest::Keyed(KeyedRequest { rows, columns, keys })))
+            }
+            ScanRequest::Tags(tags) => {
+                Some((*vgroup, ScanRequest::Tags(TagsRequest { series: series.clone(), ..tags.clone() })))
+            }
+            _ => None,
+        };
+        let pairs = self.requests.iter().zip(&places.targets);
+        let requests =
+            (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
+        Some(Self { dynamic_filters: Vec::new(), bounds: Vec::new(), ..self.with_requests(requests) })
+    }
+
+    /// Returns the column, tag or pseudo-column that is read into the output at position `column`.
+    pub(crate) fn output(&self, column: usize) -> Option<Output> {
+        match &self.requests.first()?.1 {
+            ScanRequest::Rows(rows) => rows.output.get(*self.projection.get(column)?).copied(),
+            _ => None,
+        }
+    }
+
+    /// Returns the data plane that the scan reads from.
+    pub(crate) fn plane(&self) -> &Arc<dyn DataPlane> {
+        &self.plane
+    }
+
+    /// Returns the name of the scanned table.
+    pub(crate) fn table(&self) -> &str {
+        &self.table
+    }
+
+    /// Returns the vgroup that each partition reads.
+    pub(crate) fn vgroups(&self) -> Vec<VgroupId> {
+        self.requests.iter().map(|(vgroup, _)| *vgroup).collect()
+    }
+
+    /// Returns the request for each vgroup.
+    pub(crate) fn requests(&self) -> &[(VgroupId, ScanRequest)] {
+        &self.requests
+    }
+}
+
+/// Returns a copy of `rows`, the request of a cached plan, for a new execution. The copy takes its tables from
+/// `series`, and its time range and predicates from `places`. It keeps any predicates that were added when an aggregate
+/// was pushed down. Returns `None` if the row order could change.
+pub(super) fn retarget_request(rows: &RowsRequest, series: &Series, places: &ScanTargets) -> Option<RowsRequest> {
+    let alike = match (&rows.series, series) {
+        (Series::All, Series::All) | (Series::Sids(_), Series::Sids(_)) => true,
+        (Series::Named(old), Series::Named(new)) => (old.len() == 1) == (new.len() == 1),
+        _ => false,
+    };
+    let later = rows.conditions.get(places.conditions.len()..)?;
+    let conditions = places.conditions.iter().chain(later).cloned().collect();
+    let filters = if rows.filters.is_empty() { Vec::new() } else { places.bounds.clone() };
+    alike.then(|| RowsRequest { series: series.clone(), range: places.range, conditions, filters, ..rows.clone() })
+}
+
+impl fmt::Debug for VgroupScanExec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("VgroupScanExec").field("table", &self.table).field("requests", &self.requests).finish()
+    }
+}
+
+impl DisplayAs for VgroupScanExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let vgroups = self.requests.iter().map(|(vgroup, _)| vgroup.to_string()).collect::<Vec<_>>().join(", ");
+        write!(f, "VgroupScanExec: {}, vgroups=[{vgroups}]", self.table)?;
+        match self.requests.first() {
+            Some((
+                _,
+                request @ (ScanRequest::Rows(rows)
+                | ScanRequest::Aggregate(AggregateRequest { rows, .. })
+                | ScanRequest::Keyed(KeyedRequest { rows, .. })),
+            )) => {
+                let names: Vec<_> = self.schema().fields().iter().map(|field| field.name().clone()).collect();
+                write!(f, ", columns=[{}]", names.join(", "))?;
+                let requests = self.requests.iter().filter_map(|(_, request)| match request {
+                    ScanRequest::Rows(rows) | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => Some(rows),
+                    ScanRequest::Keyed(keyed) => Some(&keyed.rows),
+                    _ => None,
+                });
+                describe_requests(f, requests)?;
+                if let ScanRequest::Keyed(keyed) = request {
+                    write!(f, ", keys={}", keyed.keys.len())?;
+                }
+                for filter in &rows.filters {
+                    write!(f, ", {} in [{:?}, {:?}]", filter.column, filter.min, filter.max)?;
+                }
+                for condition in &rows.conditions {
+                    let column = rows.relation.columns.iter().find(|column| column.id == condition.column);
+                    let name = column.map_or("", |column| &column.name);
+                    write!(f, ", where {name} in [{:?}, {:?}]", condition.min, condition.max)?;
+                }
+                match rows.order {
+                    Order::TimeAscending => write!(f, ", by time")?,
+                    Order::TimeDescending => write!(f, ", by time descending")?,
+                    Order::Any | Order::SeriesTime => {}
+                }
+                if let Some(limit) = rows.limit {
+                    write!(f, ", limit={limit}")?;
+                }
+                if let Some(EndRows { end, shared_as }) = &self.end_rows {
+                    write!(f, ", {} row of each table", if *end == SeriesEnd::Newest { "newest" } else { "oldest" })?;
+                    shared_as.iter().try_for_each(|name| write!(f, ", shared as {name}"))?;
+                }
+                if !self.bounds.is_empty() {
+                    write!(f, ", range from a subquery")?;
+                }
+                if !self.dynamic_filters.is_empty() {
+                    write!(f, ", with partners only")?;
+                }
+                Ok(())
+            }
+            Some((_, ScanRequest::Tags(_))) => write!(f, ", tags only"),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The maximum number of unused buffer bytes that a column slice may keep alive. Above it, the slice is copied.
+const SHARED_BYTES_MAX: usize = 64 << 10;
+
+/// Copies a column if it is a small slice of a large buffer. Otherwise a few rows of a memtable would keep the whole
+/// buffer alive, and would be accounted at its full size.
+fn copy_small_slice(values: &ArrayRef) -> ArrayRef {
+    let held = values.get_array_memory_size();
+    if held <= SHARED_BYTES_MAX {
+        return Arc::clone(values);
+    }
+    let data = values.to_data();
+    match data.get_slice_memory_size() {
+        Ok(cells) if held > 2 * cells + SHARED_BYTES_MAX => make_array(copy_array_data(&data)),
+        _ => Arc::clone(values),
+    }
+}
+
+fn format_bound(tick: i64) -> String {
+    match tick {
+        i64::MIN => "-∞".into(),
+        i64::MAX => "∞".into(),
+        tick => tick.to_string(),
+    }
+}
+
+/// Writes the number of tables and the time range of a leaf operator's requests, for EXPLAIN.
+pub(super) fn describe_requests<'a>(
+    f: &mut fmt::Formatter<'_>,
+    requests: impl Iterator<Item = &'a RowsRequest> + Clone,
+) -> fmt::Result {
+    if let Some(series) = requests.clone().map(|rows| rows.series.count()).sum::<Option<usize>>() {
+        write!(f, ", series={series}")?;
+    }
+    match requests.map(|rows| rows.range).next() {
+        Some(range) if range != TimeRange::ALL => {
+            write!(f, ", range=[{}, {}]", format_bound(range.min), format_bound(range.max))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl ExecutionPlan for VgroupScanExec {
+    plan_methods!(name = "VgroupScanExec", properties, leaf, metrics);
+
+    fn apply_expressions(
+        &self,
+        f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        apply_expression_roots(&self.dynamic_filters, f)
+    }
+
+    /// Prepares the scan to run again by dropping the filters that a hash join pushed into it, which are valid for only
+    /// one execution.
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(if self.dynamic_filters.is_empty() { self } else { Arc::new(self.with_dynamic_filters(Vec::new())) })
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let baseline = BaselineMetrics::new(&self.metrics, partition);
+        let (schema, keep) = (self.schema(), self.projection.clone());
+        let (vgroup, request) = (self.requests[partition].0, self.build_request(partition));
+        let mut rows =
+            vgroup_read::read_vgroup_lazily(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
+        if let (Some(end_rows), ScanRequest::Aggregate(request)) = (&self.end_rows, &self.requests[partition].1) {
+            rows = end_rows.read_rows(rows, vgroup, request, &context);
+        }
+        let output = Arc::clone(&schema);
+        let most = context.session_config().batch_size();
+        let any_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
+        let is_plain =
+            matches!(&self.requests[partition].1, ScanRequest::Rows(rows) if !rows.relation.is_time_series());
+        let mut join_filters: Vec<_> =
+            self.dynamic_filters.iter().filter(|_| is_plain).map(join_filter::RowFilter::new).collect();
+        let batches = rows.map(move |batch| {
+            let batch = batch?;
+            baseline.record_output(batch.num_rows());
+            let columns = keep.iter().zip(schema.fields()).map(|(at, field)| {
+                syntax::literal::to_query_array(&copy_small_slice(batch.column(*at)), field.data_type())
+            });
+            let columns = columns.collect::<model::Result<_>>().map_err(sql_context::error::to_datafusion)?;
+            let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+            let batch = RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?;
+            if any_width {
+                query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), most)?;
+            }
+            join_filters.iter_mut().try_fold(batch, |batch, filter| filter.apply(batch))
+        });
+        // Drop the empty batches that a vgroup sends when it has scanned much data without a match. Also limit the rows
+        // per batch, because operators measure batches in rows and the limit is low for wide rows.
+        let batches = rebatch::split_batches(batches, most);
+        Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
+    }
+
+    fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        let mut statistics = Statistics::new_unknown(&self.schema());
+        if let Some(rows) = self.estimate {
+            let of = if args.partition().is_some() { rows / self.requests.len().max(1) } else { rows };
+            statistics.num_rows = Precision::Inexact(of);
+        }
+        Ok(Arc::new(statistics))
+    }
+
+    /// Takes the filters that a hash join derives from its build side, and uses them to skip tables and time ranges.
+    /// Reports them to DataFusion as unsupported nonetheless, because the join must still check every row.
+    fn handle_child_pushdown_result(
+        &self,
+        phase: FilterPushdownPhase,
+        result: ChildPushdownResult,
+        _: &ConfigOptions,
+    ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
+        let awaited: Vec<_> =
+            result.parent_filters.iter().filter_map(|of| join_filter::as_dynamic_filter(&of.filter)).collect();
+        let unlimited =
+            |(_, request): &(VgroupId, ScanRequest)| matches!(request, ScanRequest::Rows(rows) if rows.limit.is_none());
+        let can_narrow = match &self.end_rows {
+            Some(end_rows) => end_rows.shared_as.is_none(),
+            None => self.requests.iter().all(unlimited),
+        };
+        let propagation = FilterPushdownPropagation::all_unsupported(result);
+        if phase != FilterPushdownPhase::Post || awaited.is_empty() || !can_narrow {
+            return Ok(propagation);
+        }
+        Ok(propagation.with_updated_node(Arc::new(self.with_dynamic_filters(awaited))))
+    }
+}
+
+/// The columns of a key, and the keys to look up, each with one value per column.
+pub(crate) type KeyList = (Vec<ColumnId>, Arc<[Vec<Value>]>);

@@ -1,0 +1,82 @@
+//! Reads from a vgroup on behalf of the leaf operators, and collects the statistics that EXPLAIN ANALYZE reports per
+//! dnode.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::common::{DataFusionError, Result};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricValue, MetricsSet};
+use futures::{Stream, StreamExt, TryStreamExt};
+use model::scan::ScanRequest;
+use model::{DataPlane, VgroupId};
+
+use sql_context::error::to_datafusion;
+
+/// The name of the operator metric for the bytes read from a vgroup.
+const BYTES_METRIC: &str = "bytes_read";
+/// The name of the operator metric for the time spent waiting for a vgroup.
+const WAIT_METRIC: &str = "waited";
+
+/// Streams the response of a vgroup as partition `partition` of a leaf operator. Records the bytes read and the time
+/// spent waiting.
+pub(super) fn read_vgroup(
+    plane: Arc<dyn DataPlane>,
+    (vgroup, request): (VgroupId, ScanRequest),
+    metrics: &ExecutionPlanMetricsSet,
+    partition: usize,
+) -> impl Stream<Item = Result<RecordBatch>> + Send + 'static {
+    read_vgroup_lazily(plane, vgroup, async { Ok(Some(request)) }, metrics, partition)
+}
+
+/// Like [`read_vgroup`], but computes the request only when the first batch is polled. If the request is `None`,
+/// nothing is read.
+pub(super) fn read_vgroup_lazily(
+    plane: Arc<dyn DataPlane>,
+    vgroup: VgroupId,
+    request: impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static,
+    metrics: &ExecutionPlanMetricsSet,
+    partition: usize,
+) -> impl Stream<Item = Result<RecordBatch>> + Send + 'static {
+    let bytes = MetricBuilder::new(metrics).counter(BYTES_METRIC, partition);
+    let waited = MetricBuilder::new(metrics).subset_time(WAIT_METRIC, partition);
+    let begun = async move {
+        let Some(request) = request.await? else { return Ok(futures::stream::empty().boxed()) };
+        let batches = plane.scan(vgroup, request).await.map_err(to_datafusion)?;
+        Ok::<_, DataFusionError>(batches.map_err(to_datafusion).boxed())
+    };
+    let batches = futures::stream::once(begun).try_flatten().boxed();
+    futures::stream::unfold((batches, bytes, waited), |(mut batches, bytes, waited)| async move {
+        let since = Instant::now();
+        let batch = batches.next().await;
+        waited.add_duration(since.elapsed());
+        let batch = batch?;
+        bytes.add(batch.as_ref().map_or(0, model::scan::cell_bytes));
+        Some((batch, (batches, bytes, waited)))
+    })
+}
+
+/// Statistics of the data that a leaf operator has read from one vgroup.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReadStats {
+    pub(crate) rows: usize,
+    pub(crate) bytes: usize,
+    pub(crate) waited: Duration,
+}
+
+/// Extracts the read statistics for each of `vgroups` from the metrics of a leaf operator.
+pub(crate) fn collect_read_stats(vgroups: &[VgroupId], metrics: &MetricsSet) -> Vec<(VgroupId, ReadStats)> {
+    let mut all: Vec<(VgroupId, ReadStats)> = vgroups.iter().map(|vgroup| (*vgroup, ReadStats::default())).collect();
+    for metric in metrics.iter() {
+        let Some((_, of)) = metric.partition().and_then(|partition| all.get_mut(partition)) else { continue };
+        match metric.value() {
+            MetricValue::OutputRows(count) => of.rows += count.value(),
+            MetricValue::Count { name, count } if name == BYTES_METRIC => of.bytes += count.value(),
+            MetricValue::Time { name, time } if name == WAIT_METRIC => {
+                of.waited += Duration::from_nanos(time.value() as u64)
+            }
+            _ => {}
+        }
+    }
+    all
+}

@@ -1,0 +1,168 @@
+//! Lowers ORDER BY and DISTINCT ON keys that DataFusion cannot resolve.
+//!
+//! DataFusion supports subqueries only in the select list, and it cannot refer to a FROM column that has the same name
+//! as an output column. Such a key becomes an extra column of the SELECT, and an enclosing SELECT sorts by it.
+//!
+//! Start reading at [`Lowering::lower_sort_keys`].
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{Distinct, Expr, Ident, Query, SelectItem};
+
+use super::group::contains_aggregate;
+use super::scope::Scope;
+use super::select::{Clauses, SelectColumn};
+use super::window::replace_exprs;
+use super::{Lowering, QueryColumn};
+use sql_context::error::strip_name_suffix;
+use syntax::build;
+use syntax::build::fold_ident;
+use syntax::visit::{Visit, Visitor};
+
+/// Returns whether an expression contains a subquery.
+pub(super) fn has_subquery(expr: &Expr) -> bool {
+    /// A visitor that stops at the first subquery.
+    struct Subquery;
+    impl Visitor for Subquery {
+        type Break = ();
+        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+            ControlFlow::Break(())
+        }
+    }
+    expr.visit(&mut Subquery).is_break()
+}
+
+/// Returns the unqualified name of a column reference.
+fn column_ident(expr: &Expr) -> Option<&Ident> {
+    match expr {
+        Expr::Identifier(ident) => Some(ident),
+        Expr::CompoundIdentifier(parts) => parts.last(),
+        _ => None,
+    }
+}
+
+/// Returns the expression and alias of a select list item.
+fn as_aliased_expr(item: &SelectItem) -> Option<(&Expr, &Ident)> {
+    match item {
+        SelectItem::ExprWithAlias { expr, alias } => Some((expr, alias)),
+        _ => None,
+    }
+}
+
+/// Returns whether the sort `key` reads an input column whose name is also the alias of a different output, as in
+/// `SELECT -x AS x FROM t ORDER BY t.x`.
+fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> bool {
+    /// A visitor that stops at the first reference to an input column whose name is also the alias of a different
+    /// output.
+    struct Hidden<'a> {
+        items: &'a [SelectItem],
+        scope: &'a Scope,
+        /// Whether the select list has aggregates. If so, `x` in `ORDER BY x + 1` means the output column `x`, not the
+        /// input column. PostgreSQL would reject such a query.
+        grouped: bool,
+    }
+    impl Visitor for Hidden<'_> {
+        type Break = ();
+        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+            let bare = matches!(expr, Expr::Identifier(_));
+            let Some(name) = column_ident(expr).map(fold_ident) else { return ControlFlow::Continue(()) };
+            if self.scope.resolve(expr).is_none() || bare && self.grouped {
+                return ControlFlow::Continue(());
+            }
+            let other = |(value, alias): (&Expr, &Ident)| {
+                strip_name_suffix(&alias.value) == name && column_ident(value).is_none_or(|own| fold_ident(own) != name)
+            };
+            if self.items.iter().filter_map(as_aliased_expr).any(other) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        }
+    }
+    key.visit(&mut Hidden { items, scope, grouped }).is_break()
+}
+
+/// Returns whether a key refers to an output column, by name or position.
+fn is_output(key: &Expr, outs: &[QueryColumn]) -> bool {
+    match key {
+        Expr::Value(_) => true,
+        Expr::Identifier(ident) => outs.iter().any(|out| strip_name_suffix(&out.name) == fold_ident(ident)),
+        _ => false,
+    }
+}
+
+/// Makes a sort key refer to a column of the select list `items` by name. If the list does not compute the key yet,
+/// appends a column that does.
+fn project_sort_key(key: &mut Expr, outs: &[QueryColumn], items: &mut Vec<SelectItem>) {
+    if is_output(key, outs) {
+        return;
+    }
+    let known =
+        items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key).map(|(_, alias)| alias.clone());
+    let alias = known.unwrap_or_else(|| {
+        let name = format!("_k{}", items.len());
+        items.push(build::aliased_item(key.clone(), &name));
+        build::ident(&name)
+    });
+    *key = Expr::Identifier(alias);
+}
+
+/// Replaces each ORDER BY key of SELECT DISTINCT with the number of the matching output column, treating `x` and `t.x`
+/// as equal: `SELECT DISTINCT x FROM t ORDER BY t.x` gets `ORDER BY 1`.
+pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
+    if !matches!(parts.select.distinct, Some(Distinct::Distinct)) {
+        return;
+    }
+    let qualify = |mut expr: Expr| {
+        replace_exprs(&mut expr, &|part| {
+            scope.resolve(part).map(|(item, column)| build::qualified(&item.qualifier, &column.name))
+        });
+        expr
+    };
+    let outputs: Vec<Expr> = list.iter().map(|listed| qualify(listed.expr.clone())).collect();
+    let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
+    for key in parts.order_exprs().into_iter().filter(|key| !super::window::is_output(key, &names)) {
+        let qualified = qualify(key.clone());
+        if let Some(at) = outputs.iter().position(|output| *output == qualified) {
+            *key = build::number(at as i64 + 1);
+        }
+    }
+}
+
+impl Lowering<'_> {
+    /// Moves the sort into a new outer SELECT if DataFusion cannot resolve a sort key. Such a key contains a subquery,
+    /// or reads an input column that has the same name as an output.
+    ///
+    /// The keys become extra columns of the inner SELECT. The outer one returns only the original columns, `outs`.
+    pub(super) fn lower_sort_keys(&mut self, outs: &[QueryColumn], parts: &mut Clauses<'_>, scope: &Scope) {
+        let by_keys = match &parts.select.distinct {
+            None => false,
+            Some(Distinct::On(_)) => true,
+            // With plain DISTINCT, all sort keys are already in the select list.
+            Some(_) => return,
+        };
+        let items = std::mem::take(&mut parts.select.projection);
+        let listed = |key: &Expr| items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key);
+        let mut apart = by_keys && items.iter().filter_map(as_aliased_expr).any(|(value, _)| has_subquery(value));
+        let grouped = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_aggregate(value));
+        for key in parts.order_exprs().into_iter().filter(|key| !is_output(key, outs)) {
+            match listed(key).filter(|_| !by_keys && is_shadowed(key, &items, scope, false)) {
+                Some((_, alias)) => *key = Expr::Identifier(alias.clone()),
+                None => apart |= has_subquery(key) || is_shadowed(key, &items, scope, grouped),
+            }
+        }
+        parts.select.projection = items;
+        if !apart {
+            return;
+        }
+        let mut rows = std::mem::replace(parts.select, build::empty_select());
+        parts.order_exprs().into_iter().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
+        if let Some(Distinct::On(mut keys)) = rows.distinct.take() {
+            keys.iter_mut().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
+            parts.select.distinct = Some(Distinct::On(keys));
+        }
+        parts.select.projection =
+            outs.iter().map(|out| build::aliased_item(build::column(&out.name), &out.name)).collect();
+        parts.select.from = build::from(build::derived(build::query(rows), &self.unique_name("sorted")));
+    }
+}

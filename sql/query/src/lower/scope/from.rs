@@ -1,0 +1,338 @@
+//! Lowers the items of a FROM clause, and adds them to its scope.
+
+use std::sync::Arc;
+
+use model::access::{Object, TagCondition};
+use model::schema::Relation;
+use model::{Result, error, fail};
+use sqlparser::ast::{
+    Expr, Ident, ObjectName, ObjectNamePart, TableAlias, TableAliasColumnDef, TableFactor, TableWithJoins,
+};
+
+use super::sample;
+use super::{ColumnRole, FromItem, LeftSide, Scope, ScopeColumn, StarEntry, StoredRelation};
+use crate::lower::{CteBinding, Env, Lowering, apply_column_aliases, derived_item, expressions};
+use crate::tables::names::ResolvedTable;
+use sql_context::catalogs::relations;
+use syntax::build::{self, ROWS_ALIAS, fold_ident, fold_name_parts};
+use syntax::parser::markers::position_of;
+
+/// Keywords that are not valid table names unless they are quoted. sqlparser's grammar accepts them as names.
+const RESERVED_WORDS: [&str; 8] = ["from", "where", "select", "group", "order", "having", "limit", "union"];
+
+impl Lowering<'_> {
+    /// Lowers a FROM clause in place and returns its scope.
+    pub(in crate::lower) fn lower_from(&mut self, from: &mut [TableWithJoins], env: &Env) -> Result<Scope> {
+        let (mut scope, before) = (Scope::default(), self.time_series);
+        for table in from.iter_mut() {
+            self.lower_joins(table, env, &mut scope)?;
+        }
+        scope.reads_time_series = self.time_series > before || scope.key().is_some();
+        Ok(scope)
+    }
+
+    fn lower_joins(&mut self, table: &mut TableWithJoins, env: &Env, scope: &mut Scope) -> Result<()> {
+        let (first, order) = (scope.items.len(), scope.order.len());
+        self.lower_table_factor(&mut table.relation, env, scope)?;
+        for join in &mut table.joins {
+            let left = LeftSide { items: (first, scope.items.len()), order };
+            self.lower_table_factor(&mut join.relation, env, scope)?;
+            self.lower_join_constraint(join, env, scope, left)?;
+        }
+        Ok(())
+    }
+
+    fn lower_table_factor(&mut self, factor: &mut TableFactor, env: &Env, scope: &mut Scope) -> Result<()> {
+        self.populate_record(factor, env)?;
+        match factor {
+            TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => {
+                Err(sample::unsupported_error())
+            }
+            TableFactor::Table { alias: Some(alias), args: None, .. }
+            | TableFactor::Derived { alias: Some(alias), .. }
+                if alias.columns.iter().any(|column| column.data_type.is_some()) =>
+            {
+                fail!(SyntaxError, "the column list of table alias {} cannot specify types", alias.name)
+            }
+            TableFactor::Table { name, alias, args: None, .. } => {
+                let (name, alias) = (name.clone(), alias.clone());
+                let (lowered, item) = self.lower_table(&name, alias, env)?;
+                *factor = lowered;
+                self.push_item(scope, item)
+            }
+            TableFactor::Derived { subquery, alias, lateral, .. } => {
+                let _ = lateral;
+                let outs = self.lower_derived_table(subquery, env)?;
+                let alias = alias.get_or_insert_with(|| build::alias("unnamed_subquery"));
+                let width = outs.iter().filter(|out| out.sort_key.is_none_or(|sorted| !sorted.hidden)).count();
+                if alias.name.value == ROWS_ALIAS && alias.columns.len() != width {
+                    let much = if alias.columns.len() < width { "many" } else { "few" };
+                    fail!(SyntaxError, "subquery has too {much} columns");
+                }
+                let whole_row = outs.iter().position(|out| out.name == build::WHOLE_ROW);
+                let outs = apply_column_aliases(outs, alias)?;
+                let mut item = derived_item(fold_ident(&alias.name), &outs);
+                if let Some(at) = whole_row {
+                    item.columns[at].in_star = false;
+                }
+                self.push_item(scope, item)
+            }
+            TableFactor::NestedJoin { table_with_joins, alias: None } => self.lower_joins(table_with_joins, env, scope),
+            TableFactor::Table { name, alias, args: Some(args), .. } => {
+                for arg in &mut args.args {
+                    if let sqlparser::ast::FunctionArg::Unnamed(sqlparser::ast::FunctionArgExpr::Expr(expr)) = arg {
+                        self.lower_expr(expr, scope, env)?;
+                    }
+                }
+                let function = fold_name_parts(name).pop().unwrap_or_default();
+                let item = table_function_item(&function, alias);
+                self.push_item(scope, item)
+            }
+            TableFactor::Function { name, alias, .. } => {
+                let function = fold_name_parts(name).pop().unwrap_or_default();
+                let item = table_function_item(&function, alias);
+                self.push_item(scope, item)
+            }
+            TableFactor::UNNEST { alias, .. } => {
+                let item = table_function_item("unnest", alias);
+                self.push_item(scope, item)
+            }
+            other => fail!(FeatureNotSupported, "{other} in FROM is not supported"),
+        }
+    }
+
+    fn push_item(&mut self, scope: &mut Scope, item: FromItem) -> Result<()> {
+        if scope.item(&item.qualifier).is_some() {
+            fail!(DuplicateAlias, "table name \"{}\" specified more than once", item.qualifier);
+        }
+        self.aliases.add_table(&item.qualifier);
+        self.has_today_column |= item.column("today").is_some();
+        scope.order.push(StarEntry::Table(item.qualifier.clone()));
+        scope.items.push(item);
+        Ok(())
+    }
+
+    fn lower_table(
+        &mut self,
+        name: &ObjectName,
+        alias: Option<TableAlias>,
+        env: &Env,
+    ) -> Result<(TableFactor, FromItem)> {
+        let parts = fold_name_parts(name);
+        reject_reserved_word(name)?;
+        let own = parts.last().cloned().unwrap_or_default();
+        let qualifier = alias.as_ref().map_or_else(|| own.clone(), |alias| fold_ident(&alias.name));
+        if let [single] = parts.as_slice()
+            && let Some(known) = env.ctes.iter().rev().find(|known| known.name == *single)
+        {
+            return lower_cte_reference(known, qualifier, name, alias);
+        }
+        if let Some(rows) = self.context.find_changed_rows(&parts) {
+            return self.lower_changed_rows(rows);
+        }
+        if let Some(rows) = self.context.find_step_result(&parts).filter(|_| self.view_owners.is_empty()) {
+            return self.lower_step_result(rows, alias.unwrap_or_else(|| build::alias(&qualifier)), env);
+        }
+        let resolved = self.names.get(&env.name_scope, &parts).cloned().or_else(|| {
+            // A function in FROM may have been rewritten to a system table, which name resolution has not seen.
+            let [schema, table] = parts.as_slice() else { return None };
+            let known = crate::tables::system::exists(schema, table);
+            known.then(|| ResolvedTable::System(schema.clone(), table.clone()))
+        });
+        let Some(resolved) = resolved else { return Err(undefined_table_error(name, &parts)) };
+        let condition = match self.authorize_read(name, &resolved) {
+            Err(_) if self.is_hidden(&resolved) => return Err(undefined_table_error(name, &parts)),
+            outcome => outcome?,
+        };
+        let mut alias = alias.unwrap_or_else(|| build::alias(&qualifier));
+        match resolved {
+            ResolvedTable::View(database, view, query) => {
+                let owner = self.names.catalog.access.owner(database.id, &Object::Relation(view.suid));
+                let (query, outs) = self.lower_view(&database.name, owner, &query)?;
+                let outs = apply_column_aliases(outs, &mut alias)?;
+
+                let factor = TableFactor::Derived {
+                    lateral: false,
+                    subquery: Box::new(query),
+                    alias: Some(alias),
+                    sample: None,
+                };
+                Ok((factor, derived_item(qualifier, &outs)))
+            }
+            ResolvedTable::System(schema, table) => self.lower_system_table(&schema, &table, qualifier, alias),
+            ResolvedTable::Relation(database, relation) => {
+                self.lower_relation(&database, &relation, None, condition, qualifier, alias)
+            }
+            ResolvedTable::Child(database, child) => {
+                self.lower_relation(&database, &child.parent, Some(&child.name), condition, qualifier, alias)
+            }
+        }
+    }
+
+    fn lower_system_table(
+        &mut self,
+        schema_name: &str,
+        table: &str,
+        qualifier: String,
+        mut alias: TableAlias,
+    ) -> Result<(TableFactor, FromItem)> {
+        let provider = crate::tables::system::table_provider(schema_name, table, self.catalogs)?;
+        let schema = provider.schema();
+        let columns = schema.fields().iter().map(|field| ScopeColumn {
+            name: field.name().clone(),
+            role: ColumnRole::Data,
+            is_time: false,
+            is_nchar: false,
+            in_star: true,
+            sort_key: None,
+        });
+        let oid = relations::find(schema_name, table).map(|of| of.oid);
+        let mut item = FromItem { qualifier, columns: columns.collect(), relation: None, oid, nullable: false };
+        alias_columns(&mut item, &mut alias)?;
+        let unique = self.unique_name(table);
+        self.tables.insert(unique.clone(), provider);
+        Ok((named_table(&unique, alias), item))
+    }
+
+    fn lower_relation(
+        &mut self,
+        database: &Arc<model::catalog::Database>,
+        relation: &Arc<Relation>,
+        child: Option<&str>,
+        condition: Option<TagCondition>,
+        qualifier: String,
+        mut alias: TableAlias,
+    ) -> Result<(TableFactor, FromItem)> {
+        let oid = crate::tables::system::table_oid(relation.suid);
+        let provider = self.context.table_provider(self.plane, &self.names.catalog, database, relation, child);
+        let unique = self.unique_name(child.unwrap_or(&relation.name));
+        self.stored_tables.insert(unique.clone(), provider.with_condition(condition));
+        let time_series = relation.is_time_series();
+        self.time_series += usize::from(time_series);
+        let column = |(at, of): (usize, &model::schema::Column)| ScopeColumn {
+            name: of.name.clone(),
+            role: if at == 0 && time_series { ColumnRole::Key } else { ColumnRole::Data },
+            is_time: of.data_type.is_timestamp(),
+            is_nchar: matches!(of.data_type, model::DataType::NChar(_)),
+            in_star: true,
+            sort_key: None,
+        };
+        let mut columns: Vec<ScopeColumn> = relation.columns.iter().enumerate().map(column).collect();
+        let tag = |tag: &model::schema::Column| ScopeColumn {
+            name: tag.name.clone(),
+            role: ColumnRole::Tag,
+            is_time: false,
+            is_nchar: matches!(tag.data_type, model::DataType::NChar(_)),
+            in_star: child.is_none(),
+            sort_key: None,
+        };
+        columns.extend(relation.tags.iter().map(tag));
+        let hidden = if time_series { "tbname" } else { "_rowid" };
+        columns.push(ScopeColumn {
+            name: hidden.to_owned(),
+            role: ColumnRole::Hidden,
+            is_time: false,
+            is_nchar: false,
+            in_star: false,
+            sort_key: None,
+        });
+        let mut item = FromItem { qualifier, columns, relation: None, oid: Some(oid), nullable: false };
+        alias_columns(&mut item, &mut alias)?;
+        let aliased = relation.columns.iter().zip(&item.columns);
+        let key = aliased.filter(|(stored, _)| !time_series && relation.primary_key.contains(&stored.id));
+        let primary_key = key.map(|(_, column)| column.name.clone()).collect();
+        let (suid, kind, table) = (relation.suid, relation.kind, unique.clone());
+        item.relation = Some(StoredRelation { suid, kind, table, child: child.is_some(), primary_key });
+        Ok((named_table(&unique, alias), item))
+    }
+}
+
+/// Fails with a syntax error if a table name is an unquoted reserved word.
+fn reject_reserved_word(name: &ObjectName) -> Result<()> {
+    if let [part] = name.0.as_slice()
+        && let Some(ident) = part.as_ident()
+        && ident.quote_style.is_none()
+        && RESERVED_WORDS.iter().any(|word| ident.value.eq_ignore_ascii_case(word))
+    {
+        let error = error!(SyntaxError, "syntax error at or near \"{}\"", ident.value);
+        return Err(expressions::at_expr(error, &Expr::Identifier(ident.clone())));
+    }
+    Ok(())
+}
+
+/// Builds the FROM item for a reference to a CTE, using the CTE's name in the plan.
+fn lower_cte_reference(
+    known: &CteBinding,
+    qualifier: String,
+    name: &ObjectName,
+    alias: Option<TableAlias>,
+) -> Result<(TableFactor, FromItem)> {
+    let hidden = known.plan_name != known.name;
+    let mut alias = alias.or_else(|| hidden.then(|| build::alias(&qualifier)));
+    let outs = match &mut alias {
+        Some(alias) => apply_column_aliases(known.columns.clone(), alias)?,
+        None => known.columns.clone(),
+    };
+    let item = derived_item(qualifier, &outs);
+    let called = ObjectName(vec![ObjectNamePart::Identifier(build::ident(&known.plan_name))]);
+    Ok((build::table(if hidden { called } else { name.clone() }, alias), item))
+}
+
+/// Builds a reference to the table that has the name `unique` in the plan.
+pub(in crate::lower) fn named_table(unique: &str, alias: TableAlias) -> TableFactor {
+    build::table(ObjectName(vec![ObjectNamePart::Identifier(build::ident(unique))]), Some(alias))
+}
+
+/// Applies the column aliases of `t AS x(a, b)`. They rename the first columns, and the list is extended with the names
+/// of the others.
+fn alias_columns(item: &mut FromItem, alias: &mut TableAlias) -> Result<()> {
+    if alias.columns.is_empty() {
+        return Ok(());
+    }
+    let visible = item.columns.iter().filter(|column| column.role != ColumnRole::Hidden).count();
+    if alias.columns.len() > visible {
+        let (has, given, name) = (visible, alias.columns.len(), &item.qualifier);
+        fail!(InvalidColumnReference, "table \"{name}\" has {has} columns available but {given} columns specified");
+    }
+    for (column, given) in item.columns.iter_mut().zip(&alias.columns) {
+        column.name = fold_ident(&given.name);
+    }
+    let spelled = item.columns.iter();
+    alias.columns =
+        spelled.map(|column| TableAliasColumnDef { name: build::ident(&column.name), data_type: None }).collect();
+    Ok(())
+}
+
+/// Builds the FROM item for a table function. Without column aliases it has one column, named as in PostgreSQL.
+fn table_function_item(function: &str, alias: &mut Option<TableAlias>) -> FromItem {
+    let alias = alias.get_or_insert_with(|| build::alias(function));
+    if alias.columns.is_empty() {
+        alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
+    }
+    let time = function == sql_functions::pg::TIMESTAMP_SERIES;
+    let column = |def: &TableAliasColumnDef| ScopeColumn {
+        name: fold_ident(&def.name),
+        role: ColumnRole::Data,
+        is_time: time,
+        is_nchar: false,
+        in_star: true,
+        sort_key: None,
+    };
+    FromItem {
+        qualifier: fold_ident(&alias.name),
+
+        columns: alias.columns.iter().map(column).collect(),
+        relation: None,
+        oid: None,
+        nullable: false,
+    }
+}
+
+fn undefined_table_error(name: &ObjectName, parts: &[String]) -> model::Error {
+    let first = name.0.first().and_then(ObjectNamePart::as_ident).cloned().unwrap_or_else(|| Ident::new(""));
+    let error = error!(UndefinedTable, "relation \"{}\" does not exist", parts.join("."));
+    match position_of(&Expr::Identifier(first)) {
+        0 => error,
+        position => error.at(position),
+    }
+}

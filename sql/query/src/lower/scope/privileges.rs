@@ -1,0 +1,55 @@
+//! Checks the SELECT privilege for each reference to a table or view. Inside a view, the owner's privileges count.
+
+use model::access::{Object, Privileges, TagCondition};
+use model::{Result, fail};
+use sqlparser::ast::ObjectName;
+
+use crate::lower::Lowering;
+use crate::tables::context::{ReadAccess, is_write_target};
+use crate::tables::names::ResolvedTable;
+use sql_context::access::{AccessCheck, Need, check_child};
+
+impl Lowering<'_> {
+    fn access_check(&self) -> AccessCheck<'_> {
+        let user = self.view_owners.last().unwrap_or(&self.context.user);
+        AccessCheck { catalog: &self.names.catalog, user, missing: &self.catalogs.missing_privileges }
+    }
+
+    /// Checks that the query may read a table. Returns the condition that limits it to some child tables.
+    pub(crate) fn authorize_read(&self, written: &ObjectName, table: &ResolvedTable) -> Result<Option<TagCondition>> {
+        let (database, suid, name) = match table {
+            ResolvedTable::Relation(_, record) if record.topic().is_some() => {
+                fail!(WrongObjectType, "\"{}\" is a topic: read it with CONSUME", record.name)
+            }
+            ResolvedTable::Relation(database, relation) => (database, relation.suid, &relation.name),
+            ResolvedTable::Child(database, child) => (database, child.parent.suid, &child.name),
+            ResolvedTable::View(database, view, _) if database.views.contains_key(&view.name) => {
+                (database, view.suid, &view.name)
+            }
+            // System tables, and the functions that read a sequence, make their own checks.
+            ResolvedTable::View(..) | ResolvedTable::System(..) => return Ok(None),
+        };
+        match &self.context.read_access {
+            ReadAccess::Unchecked => return Ok(None),
+            ReadAccess::Deferred if !self.is_hidden(table) => return Ok(None),
+            ReadAccess::WriteTarget(target, condition) if is_write_target(written) => {
+                if *target != suid {
+                    fail!(SerializationFailure, "table \"{name}\" was replaced by another session");
+                }
+                return Ok(condition.clone());
+            }
+            ReadAccess::Checked | ReadAccess::Deferred | ReadAccess::WriteTarget(..) => {}
+        }
+        let condition =
+            self.access_check().require(Need::Any(Privileges::SELECT), database, &Object::Relation(suid), name)?;
+        if let ResolvedTable::Child(_, child) = table {
+            check_child(condition.as_ref(), child)?;
+        }
+        Ok(condition)
+    }
+
+    /// Returns whether a refused table must appear not to exist.
+    pub(crate) fn is_hidden(&self, table: &ResolvedTable) -> bool {
+        matches!(table, ResolvedTable::Child(database, child) if self.access_check().is_hidden(database, child))
+    }
+}

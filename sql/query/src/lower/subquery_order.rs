@@ -1,0 +1,189 @@
+//! Preserves the order of a subquery in FROM, a view or a CTE in the query that reads it, as PostgreSQL does.
+//!
+//! DataFusion guarantees an order only where one is requested. A query that is read as a table therefore reports the
+//! columns by which it is sorted ([`Lowering::lower_derived_table`]). A SELECT that reads only that table requests the
+//! same order ([`inherit_order`]).
+
+use std::ops::ControlFlow;
+
+use model::Result;
+use sqlparser::ast::{
+    Expr, Function, FunctionArgumentClause, FunctionArguments, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
+    Query, SelectItem, SetExpr, WindowType,
+};
+
+use super::expressions::function_name;
+use super::group::contains_aggregate;
+use super::scope::Scope;
+use super::select::{Clauses, SelectColumn};
+use super::window::WINDOW_START;
+use super::window::row_windows::FIRST_TIME;
+use super::{Env, Lowering, QueryColumn, has_group_by};
+use syntax::build;
+use syntax::build::fold_ident;
+use syntax::parser::markers::WindowClauses;
+use syntax::visit::{VisitMut, VisitorMut};
+
+/// Records that a subquery is sorted by one of its output columns: where in ORDER BY, and in which direction.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct SortKey {
+    /// The column's position in ORDER BY.
+    position: usize,
+    options: OrderByOptions,
+    /// Whether the column was added to the subquery's select list only so that the outer query can sort by it. `*`
+    /// omits it.
+    pub(super) hidden: bool,
+}
+
+impl SortKey {
+    /// Returns whether the rows are sorted by this column first, in descending order.
+    pub(super) fn leads_descending(self) -> bool {
+        self.position == 0 && self.options.asc == Some(false)
+    }
+}
+
+/// The `SortKey::position` of a column whose place in ORDER BY has not been assigned. The outer query does not sort by
+/// such a column. Places are assigned only if the subquery can return all its ORDER BY keys as columns.
+const NO_POSITION: usize = usize::MAX;
+
+impl Lowering<'_> {
+    /// Lowers a subquery in FROM, a view or a CTE. Marks the output columns that it is sorted by, so that the outer
+    /// query can keep that order.
+    pub(super) fn lower_derived_table(&mut self, query: &mut Query, env: &Env) -> Result<Vec<QueryColumn>> {
+        let mut outs = self.lower_query(query, env)?;
+        let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &query.order_by else { return Ok(outs) };
+        let places: Option<Vec<usize>> =
+            order.iter().map(|by| self.ensure_sort_column(&by.expr, &mut query.body, &mut outs)).collect();
+        for (at, (by, place)) in order.iter().zip(places.unwrap_or_default()).enumerate() {
+            let out = &mut outs[place];
+            let hidden = out.sort_key.is_some_and(|sorted| sorted.hidden);
+            // A column that appears twice in ORDER BY keeps its first position.
+            if out.sort_key.is_none_or(|sorted| sorted.position == NO_POSITION) {
+                out.sort_key = Some(SortKey { position: at, options: by.options, hidden });
+            }
+        }
+        Ok(outs)
+    }
+
+    /// Returns the index in `outs` of the column that an ORDER BY key refers to, appending a hidden column if the key
+    /// is not selected. Returns `None` if none can be appended, as with DISTINCT or UNION.
+    fn ensure_sort_column(&mut self, key: &Expr, body: &mut SetExpr, outs: &mut Vec<QueryColumn>) -> Option<usize> {
+        match key {
+            Expr::Value(value) => return value.value.to_string().parse::<usize>().ok()?.checked_sub(1),
+            Expr::Identifier(ident) => {
+                let name = fold_ident(ident);
+                if let Some(at) = outs.iter().position(|out| out.name == name) {
+                    return Some(at);
+                }
+            }
+            _ => {}
+        }
+        let SetExpr::Select(select) = body else { return None };
+        let same = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if expr == key );
+        if select.projection.len() != outs.len() {
+            return None;
+        }
+        if let Some(at) = select.projection.iter().position(same) {
+            return Some(at);
+        }
+        if select.distinct.is_some() {
+            return None;
+        }
+        let name = self.unique_name("order");
+        select.projection.push(build::aliased_item(key.clone(), &name));
+        let sorted = Some(SortKey { position: NO_POSITION, options: OrderByOptions::default(), hidden: true });
+        // A window query has a time column even if its select list omits it.
+        let time = !outs.iter().any(|out| out.is_time)
+            && [WINDOW_START, FIRST_TIME].iter().any(|start| *key == build::column(start));
+        outs.push(QueryColumn { name, is_key: false, is_time: time, is_nchar: false, sort_key: sorted });
+        Some(outs.len() - 1)
+    }
+}
+
+/// Makes a SELECT over a single sorted subquery process and return rows in the order of that subquery.
+pub(super) fn inherit_order(
+    list: &mut [SelectColumn],
+    parts: &mut Clauses<'_>,
+    windowing: &WindowClauses,
+    scope: &Scope,
+) {
+    let [item] = scope.items.as_slice() else { return };
+    let mut sorted: Vec<_> = item
+        .columns
+        .iter()
+        .filter_map(|column| Some((column.sort_key?, column)))
+        .filter(|(sorted, _)| sorted.position != NO_POSITION)
+        .collect();
+    if sorted.is_empty() || !windowing.partition.is_empty() {
+        return;
+    }
+    sorted.sort_by_key(|(sorted, _)| sorted.position);
+    let by = sorted.into_iter().map(|(sorted, column)| OrderByExpr {
+        expr: scope.reference(item, &column.name),
+        options: sorted.options,
+        with_fill: None,
+    });
+    let order: Vec<OrderByExpr> = by.collect();
+    let mut ordered = OrderInjector { order, depth: 0 };
+    for listed in list.iter_mut() {
+        let _ = listed.expr.visit(&mut ordered);
+    }
+    let grouped = has_group_by(parts.select) || parts.select.having.is_some();
+    if parts.order_by.is_none()
+        && parts.select.distinct.is_none()
+        && !grouped
+        && !list.iter().any(|listed| contains_aggregate(&listed.expr))
+    {
+        *parts.order_by = Some(OrderBy { kind: OrderByKind::Expressions(ordered.order), interpolate: None });
+    }
+}
+
+/// A visitor that adds an ORDER BY to order-sensitive function calls that have none.
+struct OrderInjector {
+    order: Vec<OrderByExpr>,
+    depth: usize,
+}
+
+impl VisitorMut for OrderInjector {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        self.depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        self.depth -= 1;
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Expr::Function(function) = expr
+            && self.depth == 0
+        {
+            self.add_order_by(function);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl OrderInjector {
+    fn add_order_by(&self, function: &mut Function) {
+        let name = function_name(function).unwrap_or_default();
+        match (&mut function.over, &mut function.args) {
+            // For other window functions, adding an order would change the frame and thus the result.
+            (Some(WindowType::WindowSpec(window)), _)
+                if window.order_by.is_empty() && matches!(name.as_str(), "row_number" | "ntile" | "lag" | "lead") =>
+            {
+                window.order_by.clone_from(&self.order);
+            }
+            (None, FunctionArguments::List(list)) => {
+                let gathers = matches!(name.as_str(), "string_agg" | "array_agg" | "json_agg" | "jsonb_agg");
+                if gathers && list.clauses.is_empty() && list.duplicate_treatment.is_none() {
+                    list.clauses.push(FunctionArgumentClause::OrderBy(self.order.clone()));
+                }
+            }
+            _ => {}
+        }
+    }
+}

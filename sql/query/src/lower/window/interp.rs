@@ -1,0 +1,144 @@
+//! Lowers INTERP.
+//!
+//! The rows between two adjacent interpolation points form a window, for which the vgroups return only the first and
+//! the last sample. Rows from long before RANGE therefore count, without being transferred. FILL then computes the
+//! points from these windows (`exec::interp`).
+
+use std::cell::RefCell;
+
+use model::{Result, error, fail};
+use sqlparser::ast::{BinaryOperator, Expr};
+
+use super::range::{as_time, build_range_bound};
+use super::{
+    PartitionRange, WINDOW_START, apply_default_order, apply_partition_limits, columns_in, fill_values, grouped_select,
+    is_output, partition_columns, replace_exprs,
+};
+use crate::exec::fill::FillSpec;
+use crate::lower::calls::integer_in_range;
+use crate::lower::expressions::{at_expr, function_name, plain_args, require_time_column};
+use crate::lower::group::{Aggregation, contains_aggregate};
+use crate::lower::scope::Scope;
+use crate::lower::select::{Clauses, SelectColumn, finish_select_list};
+use crate::lower::{Lowering, QueryColumn};
+use syntax::build;
+use syntax::parser::markers::WindowClauses;
+
+/// Returns the arguments of `expr` if it is a call of INTERP.
+fn interp_arguments(expr: &Expr) -> Option<Vec<&Expr>> {
+    let Expr::Function(function) = expr else { return None };
+    (function_name(function)? == "interp").then(|| plain_args(function))?
+}
+
+impl Lowering<'_> {
+    /// Rewrites a SELECT with INTERP and RANGE. A new subquery computes the interpolated values, and the clauses in
+    /// `parts` are changed to read from it.
+    pub(crate) fn lower_interp(
+        &mut self,
+        mut list: Vec<SelectColumn>,
+        mut parts: Clauses<'_>,
+        windowing: &WindowClauses,
+        (from, to): &(Expr, Option<Expr>),
+        scope: &Scope,
+    ) -> Result<Vec<QueryColumn>> {
+        let key = require_time_column(scope, from)?;
+        let width = match (windowing.every, to) {
+            (Some(every), _) if every.count > 0 => every.to_string(),
+            (None, None) => "1".to_owned(),
+            _ => fail!(InvalidParameterValue, "RANGE requires an EVERY clause with a positive duration"),
+        };
+        let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &[])?;
+        let calls = RefCell::new(Vec::new());
+        let mut outer = |expr: &mut Expr| {
+            if contains_aggregate(expr) {
+                return Err(at_expr(
+                    error!(GroupingError, "INTERP cannot be used together with aggregate functions")
+                        .with_hint("compute INTERP in a subquery"),
+                    expr,
+                ));
+            }
+            replace_exprs(expr, &|candidate| lower_point_expr(candidate, &mut calls.borrow_mut()));
+            aggregation.rewrite_references(expr, &mut |column| column)
+        };
+        list.iter_mut().try_for_each(|listed| outer(&mut listed.expr))?;
+        let listed = calls.borrow().len();
+        let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
+        let mut having = parts.select.having.take();
+        parts
+            .order_exprs()
+            .into_iter()
+            .filter(|expr| !is_output(expr, &names))
+            .chain(&mut having)
+            .try_for_each(outer)?;
+        let (calls, groups) = (calls.into_inner(), aggregation.groups.len());
+        if calls.is_empty() {
+            fail!(SyntaxError, "RANGE requires INTERP in the select list");
+        }
+        let spec =
+            FillSpec { width, anchored: true, calls: calls.len(), ..self.resolve_fill(windowing, groups, listed)? };
+        let (first, last) = (lower_range_bound(from, &key)?, lower_range_bound(to.as_ref().unwrap_or(from), &key)?);
+        let point = vec![key.clone(), build::text(&spec.width), first, build::text(""), build::text(&spec.zone), last];
+        let windows = grouped_select(
+            &mut parts,
+            build::call("__window_point", point),
+            &aggregation.groups,
+            sample_aggregates(&calls, &key)?,
+            None,
+        );
+        parts.select.from = build::from(self.wrap_in_fill(windows, spec, fill_values(windowing)));
+        parts.select.selection = having;
+        let (partition, order) = (partition_columns(groups), [build::column(WINDOW_START)]);
+        apply_default_order(&mut parts, &partition, &order);
+        apply_partition_limits(&mut parts, &list, &partition, &PartitionRange::from_windowing(windowing), &order);
+        Ok(finish_select_list(list, parts.select))
+    }
+}
+
+/// Converts the start or end time in `RANGE(start, end)` to the precision of the timestamp column `key`, rounding down.
+fn lower_range_bound(written: &Expr, key: &Expr) -> Result<Expr> {
+    if !columns_in(written).is_empty() || matches!(written, Expr::Subquery(_)) {
+        return Err(at_expr(error!(InvalidParameterValue, "bounds of RANGE must be constant timestamps"), written));
+    }
+    Ok(build_range_bound(&[(BinaryOperator::Eq, as_time(written))], false, key))
+}
+
+/// Rewrites an INTERP call or pseudo-column to read from the subquery that interpolates. The arguments of a call are
+/// appended to `calls`. Returns `None` for other expressions.
+///
+/// The pseudo-columns `_irowts_origin` and `_isfilled` describe the query's first INTERP call.
+fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
+    if let Some(args) = interp_arguments(expr) {
+        calls.push(args.into_iter().cloned().collect());
+        return Some(build::column(&format!("_e{}", 2 * calls.len() - 1)));
+    }
+    let Expr::Identifier(ident) = expr else { return None };
+    let (point, origin) = (build::column(WINDOW_START), build::column("_e0"));
+    match build::fold_ident(ident).as_str() {
+        "_irowts" => Some(point),
+        "_irowts_origin" => Some(origin),
+        "_isfilled" => Some(Expr::Nested(Box::new(Expr::IsDistinctFrom(Box::new(origin), Box::new(point))))),
+        _ => None,
+    }
+}
+
+/// Returns the aggregates that find the first and last row between two adjacent interpolation times, with their
+/// aliases. All can be pushed down to the vgroups.
+///
+/// The first half of the list gives the time and value of the first row, for each INTERP call. The second half does so
+/// for the last row.
+fn sample_aggregates(calls: &[Vec<Expr>], key: &Expr) -> Result<Vec<(Expr, String)>> {
+    let (mut firsts, mut lasts) = (Vec::new(), Vec::new());
+    for args in calls {
+        let value = |name| build::call(name, vec![args[0].clone(), key.clone()]);
+        let time = |name, of: &Expr| build::call(name, vec![key.clone(), of.clone(), key.clone()]);
+        if args.get(1).map_or(Ok(0), |skips| integer_in_range(skips, 0..=1, "the second argument of interp"))? == 1 {
+            firsts.extend([time("__at_first", &args[0]), value("first")]);
+            lasts.extend([time("__at_last", &args[0]), value("last")]);
+        } else {
+            let has_value = build::binary(time("__at_first", &args[0]), BinaryOperator::Eq, time("__at_first", key));
+            firsts.extend([time("__at_first", key), build::case(has_value, value("first"), build::null())]);
+            lasts.extend([time("__at_last", key), value("last_row")]);
+        }
+    }
+    Ok(firsts.into_iter().chain(lasts).enumerate().map(|(n, column)| (column, format!("_e{n}"))).collect())
+}

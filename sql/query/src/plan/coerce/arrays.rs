@@ -1,0 +1,155 @@
+//! Type coercion for arrays: subscripts, array literals, and the common element type of several arrays.
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::utils::{base_type, list_ndims};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions_nested::expr_fn::{array_has_any, make_array};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{Expr, Operator, lit};
+use model::error;
+use sqlparser::ast::BinaryOperator;
+
+use super::operators::call;
+use super::{Coercer, narrow_literal};
+use crate::plan::types::{ExprType, common_type};
+use sql_context::error::to_datafusion;
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
+use sql_functions::pg::{ArrayLiteral, conversion, numeric, vector_to_array, with_element_type};
+use syntax::pgtype::PgType;
+use syntax::pgvalue::numeric::NumericShape;
+
+impl Coercer<'_> {
+    /// Type-checks `value[i]` or `value[i:j]`, and converts array subscripts to one-based integers.
+    pub(super) fn coerce_subscript(&self, mut of: ScalarFunction) -> Result<Expr> {
+        let Some(container) = of.args.first().and_then(|value| self.expr_type(value)) else {
+            return Ok(Expr::ScalarFunction(of));
+        };
+        let is_text = matches!(container.pg, PgType::JSONB | PgType::NAME) && of.name() == "pg_subscript";
+        if !is_text && list_ndims(&container.arrow) == 0 && !container.is_unknown() {
+            let (name, what) = (container.name(), if of.name() == "pg_slice" { "slices" } else { "subscripting" });
+            let error = error!(DatatypeMismatch, "cannot subscript type {name} because it does not support {what}");
+            return Err(to_datafusion(error));
+        }
+        let is_vector = container.pg.vector_element().is_some();
+        for index in &mut of.args[1..] {
+            let Some(given) = self.expr_type(index) else { continue };
+            let is_untyped = given.is_unknown() || given.arrow.is_string();
+            if container.pg == PgType::JSONB && (is_untyped || given.arrow.is_integer()) {
+                continue;
+            }
+            if container.pg == PgType::JSONB || !is_untyped && !given.arrow.is_numeric() {
+                return Err(to_datafusion(error!(
+                    DatatypeMismatch,
+                    "subscript type {} is not supported",
+                    given.name()
+                )));
+            }
+            if given.is_unknown() {
+                *index = self.convert(std::mem::take(index), &given, &ExprType::from_arrow(DataType::Int32))?;
+            } else if !given.arrow.is_integer() {
+                *index = conversion(std::mem::take(index), PgType::INT4, DataType::Int32);
+            }
+            if is_vector {
+                *index = self.coerce_binary(std::mem::take(index), Operator::Plus, lit(1_i64))?;
+            }
+        }
+        if is_vector {
+            of.args[0] = vector_as_array(std::mem::take(&mut of.args[0]));
+        } else if is_text {
+            of.args[0] = attach_label(std::mem::take(&mut of.args[0]), TypeLabel::Scalar(container.pg));
+        }
+        Ok(Expr::ScalarFunction(of))
+    }
+
+    /// Converts numbers and arrays of numbers to a common element type. DataFusion's choice would add trailing zeros to
+    /// numerics.
+    pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
+        let args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
+        let Some(types) = args.iter().map(|arg| self.expr_type(arg)).collect::<Option<Vec<_>>>() else {
+            return Ok(args);
+        };
+        let elements: Vec<ExprType> = types.iter().map(|of| ExprType::from_arrow(base_type(&of.arrow))).collect();
+        let Some(element) = common_type("", &elements).ok().filter(|of| of.arrow.is_numeric()) else { return Ok(args) };
+        let convert = |(arg, from): (Expr, ExprType)| match from.is_unknown() {
+            true => Ok(arg),
+            false => self.convert(arg, &from, &ExprType::from_arrow(with_element_type(&from.arrow, &element.arrow))),
+        };
+        args.into_iter().zip(types).map(convert).collect()
+    }
+
+    /// Turns the number `operand` of `array || operand` into a one-element array, if either side holds decimals.
+    /// DataFusion can concatenate two arrays of decimals, but cannot append a single value.
+    pub(super) fn number_as_array(&self, operand: Expr, array: &Expr) -> Expr {
+        let types = self.arrow_type(&operand).filter(DataType::is_numeric).zip(self.arrow_type(array));
+        let has_numerics = types.is_some_and(|(number, array)| number.is_decimal() || base_type(&array).is_decimal());
+        if has_numerics { make_array(vec![operand]) } else { operand }
+    }
+
+    /// Plans `@>`, `<@` or `&&`. An untyped literal or parameter gets the type of the array beside it.
+    pub(super) fn plan_containment(
+        &self,
+        RawBinaryExpr { op, left, right }: RawBinaryExpr,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        let adopt = |operand: Expr, beside: &Expr| match (self.expr_type(&operand), self.expr_type(beside)) {
+            (Some(own), Some(array)) if own.is_unknown() && list_ndims(&array.arrow) > 0 => {
+                self.convert(operand, &own, &array)
+            }
+            _ => Ok(operand),
+        };
+        let left = adopt(left, &right)?;
+        let right = adopt(right, &left)?;
+        Ok(match op {
+            BinaryOperator::PGOverlap => PlannerResult::Planned(array_has_any(left, right)),
+            op => PlannerResult::Original(RawBinaryExpr { op, left, right }),
+        })
+    }
+
+    /// Resolves the marker around the array of `member < ALL(array)`. It stays if the operand is not an array.
+    pub(super) fn coerce_compared_array(&self, mut marker: ScalarFunction) -> Result<Expr> {
+        let types: Vec<_> = marker.args.iter().map(|arg| self.expr_type(arg)).collect();
+        let [Some(member), Some(array)] = types.as_slice() else { return Ok(Expr::ScalarFunction(marker)) };
+        let element = if member.is_unknown() { PgType::TEXT } else { member.pg };
+        match element.array_type() {
+            _ if list_ndims(&array.arrow) > 0 => Ok(marker.args.swap_remove(1)),
+            Some(pg) if array.is_unknown() => {
+                self.convert(marker.args.swap_remove(1), array, &ExprType { pg, arrow: pg.arrow() })
+            }
+            _ => Ok(Expr::ScalarFunction(marker)),
+        }
+    }
+
+    /// Parses a literal in braces as an array of the same type as the other operand, `beside`.
+    pub(super) fn parse_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
+        let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));
+        match self.expr_type(beside) {
+            Some(array) if has_braces => self.convert(operand, &ExprType::unknown(), &array),
+            _ => Ok(operand),
+        }
+    }
+}
+
+/// Converts an `int2vector` or `oidvector` to an ordinary array.
+pub(super) fn vector_as_array(vector: Expr) -> Expr {
+    call(vector_to_array(), vec![vector])
+}
+
+/// Parses an array of numerics, with an element type that holds all their digits. Returns `None` if the text is not
+/// such an array or contains no number.
+pub(super) fn parse_numeric_array(text: &str) -> Option<ScalarValue> {
+    let ArrayLiteral { dimensions, elements } = ArrayLiteral::parse(text).ok()?;
+    let numbers =
+        elements.iter().map(|element| element.as_deref().map_or(Some(ScalarValue::Null), numeric::parse_literal));
+    let numbers: Vec<ScalarValue> = numbers.collect::<Option<_>>()?;
+    let element = numbers
+        .iter()
+        .filter_map(|number| NumericShape::from_arrow(&number.data_type()))
+        .reduce(NumericShape::union)?
+        .arrow();
+    let mut parts: Vec<_> = numbers.iter().map(|number| number.cast_to(&element).ok()).collect::<Option<_>>()?;
+    for length in dimensions.into_iter().rev() {
+        let list = |row: &[ScalarValue]| ScalarValue::List(ScalarValue::new_list_nullable(row, &row[0].data_type()));
+        parts = parts.chunks(length).map(list).collect();
+    }
+    parts.pop()
+}

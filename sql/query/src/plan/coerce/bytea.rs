@@ -1,0 +1,54 @@
+//! Reads a string such as `'\x6162'` as hexadecimal bytes when it is compared with a `bytea`, as INSERT does.
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::{Expr, lit};
+
+use super::Coercer;
+use super::operators::is_comparison;
+use sql_context::error::to_datafusion;
+use syntax::pgtype::PgType;
+use syntax::pgvalue;
+
+impl Coercer<'_> {
+    /// Decodes the hexadecimal literals in a comparison, BETWEEN or IN list that has a `bytea` operand. DataFusion would
+    /// compare the characters of the literal instead.
+    pub(super) fn decode_hex_operands(&self, expr: Expr) -> Result<Expr> {
+        let is_bytea = |operand: &Expr| self.arrow_type(operand) == Some(DataType::Binary);
+        if !compares_operands(&expr)
+            || !any_operand(&expr, |operand| as_hex(operand).is_some())?
+            || !any_operand(&expr, is_bytea)?
+        {
+            return Ok(expr);
+        }
+        let decode = |operand: Expr| {
+            let Some(text) = as_hex(&operand) else { return Ok(Transformed::no(operand)) };
+            let bytes = pgvalue::decode(PgType::BYTEA, false, text.as_bytes(), &self.context.value_settings());
+            Ok(Transformed::yes(lit(bytes.map_err(to_datafusion)?)))
+        };
+        expr.map_children(decode).data()
+    }
+}
+
+fn as_hex(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::Literal(ScalarValue::Utf8(Some(text)), _) if text.starts_with("\\x") => Some(text),
+        _ => None,
+    }
+}
+
+/// Returns whether `expr` is a comparison, a BETWEEN or an IN list.
+pub(super) fn compares_operands(expr: &Expr) -> bool {
+    match expr {
+        Expr::BinaryExpr(binary) => is_comparison(binary.op),
+        other => matches!(other, Expr::Between(_) | Expr::InList(_)),
+    }
+}
+
+/// Returns whether a direct operand of `expr` satisfies `matches`.
+pub(super) fn any_operand(expr: &Expr, matches: impl Fn(&Expr) -> bool) -> Result<bool> {
+    let visit =
+        |operand: &Expr| Ok(if matches(operand) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    Ok(expr.apply_children(visit)? == TreeNodeRecursion::Stop)
+}

@@ -1,0 +1,354 @@
+//! Type coercion for explicit and implicit casts. Casts of literals are evaluated immediately.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::common::utils::{base_type, list_ndims};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
+use datafusion::logical_expr::{Cast, Expr};
+use model::error;
+
+use super::{Coercer, cast_to};
+use crate::plan::types::{ExprType, category, has_explicit_cast};
+use sql_context::catalogs::relations;
+use sql_context::error::to_datafusion;
+use sql_functions::floats::{nearest_literal, rounds_twice};
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
+use sql_functions::pg::numeric::parse_literal;
+use sql_functions::pg::{conversion, to_nanosecond_timestamp, with_element_type};
+use sql_functions::window::to_ticks;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::decode;
+use syntax::pgvalue::numeric::NumericShape;
+
+impl Coercer<'_> {
+    /// Rewrites an explicit cast so that it behaves as in PostgreSQL.
+    pub(super) fn coerce_cast(&self, cast: Cast) -> Result<Expr> {
+        let to = ExprType::from_field(&cast.field);
+        let Some(from) = self.expr_type(&cast.expr) else { return Ok(Expr::Cast(cast)) };
+        if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !is_oid_alias(to.pg) {
+            if let (Expr::Literal(value, _), true) = (cast.expr.as_ref(), to.arrow.is_string()) {
+                // Keep a cast to text, so that the literal's type is no longer unknown.
+                let _ = value;
+                return Ok(Expr::Cast(cast));
+            }
+            let value = self.convert(*cast.expr, &from, &to)?;
+            // The elements of a numeric array keep the scale with which they were written.
+            return Ok(match self.expr_type(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
+                Some(read) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &read, &to),
+                None => value,
+            });
+        }
+        if from.is_unknown() {
+            return Ok(Expr::Cast(cast));
+        }
+        if from.pg == PgType::JSONB && (to.arrow.is_numeric() || to.pg == PgType::BOOL) {
+            return Ok(super::json::cast_jsonb(*cast.expr, &to));
+        }
+        if !has_explicit_cast(from.pg, to.pg) {
+            let error = error!(CannotCoerce, "cannot cast type {} to {}", from.name(), to.name());
+            return Err(to_datafusion(error));
+        }
+        if matches!(*cast.expr, Expr::Placeholder(_)) && from.pg == to.pg && from.arrow == to.arrow {
+            // Drivers add a cast to each parameter. Removing it lets a scan evaluate the predicate.
+            return Ok(*cast.expr);
+        }
+        if to.arrow == PgType::NUMERIC.arrow() && from.arrow.is_decimal() {
+            // A parameter of unconstrained numeric keeps its own scale.
+            return Ok(*cast.expr);
+        }
+        if from.pg.vector_element().is_some()
+            && to.pg.vector_element().is_none()
+            && matches!(to.arrow, DataType::List(_))
+        {
+            return Ok(Expr::Cast(Cast {
+                expr: Box::new(super::arrays::vector_as_array(*cast.expr)),
+                field: cast.field,
+            }));
+        }
+        if let (DataType::List(_), DataType::List(_)) = (&from.arrow, &to.arrow) {
+            return Ok(cast_array(cast, &from, &to));
+        }
+        if to.arrow.is_integer() && self.has_coarser_ticks(&cast.expr) {
+            let tick_type = self.tick_type(&cast.expr, from.arrow);
+            return Ok(conversion(to_ticks(*cast.expr, &tick_type), to.pg, to.arrow));
+        }
+        let float_or_decimal = from.arrow.is_floating() || from.arrow.is_decimal();
+        let text = from.arrow.is_string() && !to.arrow.is_string() && !is_oid_alias(to.pg);
+        let narrower = from.arrow.is_integer() && to.arrow.is_integer() && from.arrow != to.arrow;
+        let length = |of: &DataType| matches!(of, DataType::Interval(_) | DataType::Duration(_));
+        let clock = |of: &DataType| matches!(of, DataType::Time32(_) | DataType::Time64(_));
+        let odd = length(&from.arrow) && (clock(&to.arrow) || length(&to.arrow)) && from.arrow != to.arrow
+            || clock(&from.arrow) && length(&to.arrow);
+        if (to.arrow.is_integer() && float_or_decimal)
+            || narrower
+            || text
+            || odd
+            || rounds_twice(&from.arrow, &to.arrow)
+        {
+            return Ok(conversion(*cast.expr, to.pg, to.arrow));
+        }
+        Ok(self.cast_temporal(Cast { expr: cast.expr, field: cast.field }))
+    }
+
+    /// Gives a fixed result type to a cast of computed constant text, such as `('1' || '2')::numeric`. Otherwise the
+    /// type of this `pg_numeric` call would change when the optimizer folds the text into a literal. Returns `None` for
+    /// other calls.
+    pub(super) fn cast_constant_numeric(&self, call: &ScalarFunction) -> Option<Expr> {
+        let ("pg_numeric", [text]) = (call.name(), call.args.as_slice()) else { return None };
+        let is_computed = text.as_literal().is_none() && !text.any_column_refs() && self.arrow_type(text)?.is_string();
+        is_computed.then(|| conversion(text.clone(), PgType::NUMERIC, NumericShape::VARIABLE.arrow()))
+    }
+
+    /// Converts an integer expression to a timestamp. The integer counts the database's time units (ms, µs or ns) since
+    /// the epoch.
+    pub(super) fn ticks_to_timestamp(&self, ticks: Expr) -> Expr {
+        cast_to(cast_to(ticks, DataType::Int64), model::DataType::Timestamp.arrow(self.context.precision()))
+    }
+
+    /// Converts the interval literal `length` to a count of the database's time units (ms, µs or ns), if the other
+    /// operand's type, `beside`, is an integer. In TDengine's dialect a duration is such a count, so `now - ts > 1h`
+    /// compares numbers. Returns `None` if the conversion does not apply.
+    pub(super) fn interval_to_ticks(&self, beside: &ExprType, length: &Expr) -> Option<Expr> {
+        let ScalarValue::IntervalMonthDayNano(Some(length)) = length.as_literal()? else { return None };
+        let nanos = i64::from(length.days).checked_mul(86_400_000_000_000)?.checked_add(length.nanoseconds)?;
+        let tick = self.context.precision().nanos_per_tick();
+        let fits =
+            self.context.tdengine_functions && beside.arrow.is_integer() && length.months == 0 && nanos % tick == 0;
+        fits.then(|| Expr::Literal((nanos / tick).into(), None))
+    }
+
+    /// Converts between timestamps and ticks (integer counts in the database's precision) in the arguments of a call.
+    /// TDengine's time functions accept ticks, and its casts of timestamps return ticks.
+    pub(super) fn coerce_tick_arguments(&self, mut call: ScalarFunction) -> ScalarFunction {
+        if call.name() == "to_timestamp"
+            && call.args.len() == 2
+            && self.context.tdengine_functions
+            && self.context.precision() == model::Precision::Nano
+        {
+            call.func = Arc::new(to_nanosecond_timestamp());
+        }
+        // Only a column has its own precision. Other timestamps use that of the database.
+        if matches!(call.name(), "__wrapped" | "__double")
+            && let Some(time) = call.args.first_mut().filter(|time| !matches!(time, Expr::Column(_)))
+            && let Some(DataType::Timestamp(TimeUnit::Microsecond, zone)) = self.arrow_type(time)
+            && self.context.precision().unit() != TimeUnit::Microsecond
+        {
+            *time = cast_to(std::mem::take(time), DataType::Timestamp(self.context.precision().unit(), zone));
+        }
+        self.cast_to_tick_unit(call.func.name(), &mut call.args);
+        let times = match call.name() {
+            "timediff" => 2,
+            "to_iso8601" | "timetruncate" | "week" | "weekday" | "weekofyear" | "dayofweek" => 1,
+            _ => 0,
+        };
+        for arg in call.args.iter_mut().take(times) {
+            if self.arrow_type(arg).is_some_and(|of| of.is_integer()) {
+                *arg = self.ticks_to_timestamp(std::mem::take(arg));
+            }
+        }
+        call
+    }
+
+    /// Rewrites a cast between date and time types. Conversions between types with and without a time zone use the
+    /// session's zone.
+    fn cast_temporal(&self, cast: Cast) -> Expr {
+        let to = cast.field.data_type().clone();
+        let from = self.arrow_type(&cast.expr);
+        if matches!(to, DataType::Timestamp(..)) && from.as_ref().is_some_and(DataType::is_integer) {
+            // A number counts ticks in the database's precision, as it does in INSERT.
+            let instant = self.ticks_to_timestamp(*cast.expr);
+            return self.cast_temporal(Cast { expr: Box::new(instant), field: cast.field });
+        }
+        if let DataType::Timestamp(_, Some(_)) = &to {
+            if let Some(DataType::Timestamp(unit, None)) = from {
+                return self.to_timestamptz(*cast.expr, unit);
+            }
+            if from == Some(DataType::Date32) {
+                let naive = cast_keeping_infinity(*cast.expr, DataType::Timestamp(TimeUnit::Microsecond, None));
+                return self.to_timestamptz(naive, TimeUnit::Microsecond);
+            }
+        }
+        let local = matches!(to, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_));
+        if local && let Some(DataType::Timestamp(_, Some(zone))) = &from {
+            let own = self.context.timezone.arrow_name();
+            if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != own {
+                // A plain cast would only drop the zone, and leave the time in UTC.
+                return cast_keeping_infinity(self.at_session_zone(*cast.expr), to);
+            }
+        }
+        let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
+        if from.as_ref().is_some_and(of_time) && (of_time(&to) || matches!(to, DataType::Time64(_))) {
+            return cast_keeping_infinity(*cast.expr, to);
+        }
+        Expr::Cast(cast)
+    }
+
+    /// Converts `expr` from type `from` to type `to`. The conversion must be an implicit one.
+    pub(super) fn convert(&self, expr: Expr, from: &ExprType, to: &ExprType) -> Result<Expr> {
+        if let Expr::Alias(alias) = expr {
+            return self.convert(*alias.expr, from, to);
+        }
+        if from.is_unknown() {
+            let (value, label) = (self.resolve_unknown(expr, to)?, TypeLabel::Scalar(to.pg));
+            return Ok(if label.is_json() { attach_label(value, label) } else { value });
+        }
+        if (from.pg, to.pg) == (PgType::JSON, PgType::JSONB) {
+            return Ok(conversion(expr, to.pg, DataType::Utf8));
+        }
+        if list_ndims(&from.arrow) > 0 && list_ndims(&from.arrow) < list_ndims(&to.arrow) && !is_empty_array(&expr) {
+            let error = error!(
+                FeatureNotSupported,
+                "arrays with different numbers of dimensions in one column are not supported"
+            );
+            return Err(to_datafusion(error));
+        }
+        if from.arrow == to.arrow && self.arrow_type(&expr).as_ref() == Some(&to.arrow) {
+            return Ok(expr);
+        }
+        if let Expr::Literal(value, metadata) = &expr {
+            if to.arrow == DataType::Float64
+                && let Some(double) = nearest_literal(value, &to.arrow)
+            {
+                return Ok(Expr::Literal(double, metadata.clone()));
+            }
+            if to.arrow.is_numeric() && value.data_type().is_integer() {
+                return Ok(Expr::Literal(value.cast_to(&to.arrow)?, metadata.clone()));
+            }
+        }
+        if from.arrow.is_string() && to.arrow.is_string() {
+            return Ok(expr);
+        }
+        if rounds_twice(&base_type(&from.arrow), &base_type(&to.arrow)) {
+            return Ok(conversion(expr, to.pg, to.arrow.clone()));
+        }
+        let cast = Cast::new(Box::new(expr), to.arrow.clone());
+        Ok(self.cast_temporal(cast))
+    }
+
+    /// Gives a literal or parameter of unknown type the type `to`. A literal is parsed immediately.
+    fn resolve_unknown(&self, expr: Expr, to: &ExprType) -> Result<Expr> {
+        match expr {
+            Expr::Placeholder(Placeholder { id, field: None }) => {
+                let arrow = if to.arrow.is_null() { DataType::Utf8 } else { to.arrow.clone() };
+                let arrow = if to.pg == PgType::NUMERIC { PgType::NUMERIC.arrow() } else { arrow };
+                let is_labelled =
+                    TypeLabel::Scalar(to.pg).is_json() || [to.pg.oid, to.pg.element].contains(&PgType::UUID.oid);
+                let field = Arc::new(if is_labelled {
+                    relations::field(&id, to.pg, true)
+                } else {
+                    Field::new(&id, arrow, true)
+                });
+                Ok(Expr::Placeholder(Placeholder { id, field: Some(field) }))
+            }
+            Expr::Literal(value, metadata) if value.is_null() => {
+                Ok(Expr::Literal(ScalarValue::try_from(&to.arrow)?, metadata))
+            }
+            Expr::Literal(value, metadata) => {
+                let Some(Some(text)) = value.try_as_str() else { return Ok(Expr::Literal(value, metadata)) };
+                if to.arrow.is_string() && category(to.pg) == 'S' {
+                    return Ok(Expr::Literal(value, metadata));
+                }
+                if let DataType::Timestamp(unit, Some(zone)) = &to.arrow {
+                    let finest = if *unit == TimeUnit::Nanosecond { TimeUnit::Microsecond } else { *unit };
+                    return self.timestamp_literal(text, finest, zone);
+                }
+                if to.pg == PgType::TIMESTAMP
+                    && ["now", "today", "tomorrow", "yesterday"].contains(&text.trim().to_ascii_lowercase().as_str())
+                {
+                    let instant = self.timestamp_literal(text, TimeUnit::Microsecond, &Arc::from("UTC"))?;
+                    return Ok(cast_to(self.at_session_zone(instant), to.arrow.clone()));
+                }
+                if to.pg == PgType::NUMERIC
+                    && let Some(number) = parse_literal(text)
+                {
+                    // The literal keeps the scale with which it was written. A caller that needs one exact type
+                    // converts it again.
+                    return Ok(Expr::Literal(number, metadata));
+                }
+                if to.pg.element == PgType::NUMERIC.oid
+                    && let Some(array) = super::arrays::parse_numeric_array(text)
+                {
+                    return Ok(Expr::Literal(array, metadata));
+                }
+                let read =
+                    decode(to.pg, false, text.as_bytes(), &self.context.value_settings()).map_err(to_datafusion)?;
+                // Clients see UNSIGNED and TINYINT columns as wider types, so a number that fits only the wider type is
+                // still valid.
+                let is_deeper = list_ndims(&read.data_type()) > list_ndims(&to.arrow);
+                let arrow = if is_deeper {
+                    with_element_type(&read.data_type(), &base_type(&to.arrow))
+                } else {
+                    to.arrow.clone()
+                };
+                match read.cast_to(&arrow) {
+                    Err(_) if to.arrow.is_integer() && read.data_type().is_numeric() => {
+                        Ok(Expr::Literal(read, metadata))
+                    }
+                    cast => Ok(Expr::Literal(cast?, metadata)),
+                }
+            }
+            other => Ok(other),
+        }
+    }
+}
+
+/// Casts the elements of an array and preserves its dimensions.
+fn cast_array(cast: Cast, from: &ExprType, to: &ExprType) -> Expr {
+    let (given, wanted) = (base_type(&from.arrow), base_type(&to.arrow));
+    if list_ndims(&from.arrow) < list_ndims(&to.arrow) || from.arrow == to.arrow {
+        return Expr::Cast(cast);
+    }
+    let arrow = with_element_type(&from.arrow, &wanted);
+    let is_rounded =
+        wanted.is_integer() && (given.is_floating() || given.is_decimal()) || rounds_twice(&given, &wanted);
+    if wanted == PgType::NUMERIC.arrow() && given.is_decimal() {
+        *cast.expr
+    } else if wanted == PgType::NUMERIC.arrow() && !given.is_null() {
+        let texts = conversion(*cast.expr, PgType::TEXT, with_element_type(&from.arrow, &DataType::Utf8));
+        conversion(texts, to.pg, with_element_type(&from.arrow, &NumericShape::VARIABLE.arrow()))
+    } else if is_rounded || given.is_string() != wanted.is_string() {
+        conversion(*cast.expr, to.pg, arrow)
+    } else {
+        cast_to(*cast.expr, arrow)
+    }
+}
+
+/// Returns whether an array is certain to be NULL or empty. Such an array is compatible with any number of dimensions.
+fn is_empty_array(array: &Expr) -> bool {
+    match array {
+        Expr::Literal(ScalarValue::List(list), _) => list.values().is_empty(),
+        Expr::Literal(value, _) => value.is_null(),
+        Expr::Cast(cast) => is_empty_array(&cast.expr),
+        Expr::ScalarFunction(call) if call.name() == "make_array" => call.args.is_empty(),
+        Expr::ScalarFunction(call) => matches!(call.args.as_slice(), [inner] if is_empty_array(inner)),
+        _ => false,
+    }
+}
+
+/// Returns whether a date or timestamp may be `infinity`. Columns never hold that value, and Arrow's casts do not
+/// support it.
+fn may_be_infinite(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_) => false,
+        Expr::Literal(value, _) => matches!(
+            value,
+            ScalarValue::Date32(Some(i32::MIN | i32::MAX))
+                | ScalarValue::TimestampMillisecond(Some(i64::MIN | i64::MAX), _)
+                | ScalarValue::TimestampMicrosecond(Some(i64::MIN | i64::MAX), _)
+                | ScalarValue::TimestampNanosecond(Some(i64::MIN | i64::MAX), _)
+        ),
+        _ => true,
+    }
+}
+
+/// Casts a date or timestamp to another date or time type, preserving `infinity`.
+fn cast_keeping_infinity(expr: Expr, to: DataType) -> Expr {
+    if may_be_infinite(&expr) { conversion(expr, PgType::from_arrow(&to), to) } else { cast_to(expr, to) }
+}
+
+/// Returns whether `pg` is an OID alias type, whose text form is an object name that must be looked up.
+fn is_oid_alias(pg: PgType) -> bool {
+    matches!(pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
+}

@@ -1,0 +1,302 @@
+//! Tracks which text values are `json`, `jsonb` or `uuid`, so that they do not decay to `text`.
+//!
+//! Only a [`TypeLabel`] distinguishes these types, and DataFusion drops it in CASE, rows, arrays, aggregates, unnest
+//! and elsewhere. Before coercion, one pass therefore infers the labels from the tables upwards, and attaches them
+//! explicitly to every expression that has one.
+//!
+//! Start reading at [`infer`].
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::utils::base_type;
+use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
+use datafusion::logical_expr::expr::{Exists, InSubquery, ScalarFunction, SetComparison};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
+use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
+
+use super::as_aggregate_call;
+use super::fields::{field_of, type_of};
+use crate::plan::decorrelate::is_lateral;
+use crate::plan::runtime::planner_pool::check_planning_cancelled;
+use sql_functions::concatenation::TEXTCAT;
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
+use sql_functions::pg::{AS_NULLABLE, values_marker};
+use syntax::pgtype::PgType;
+
+/// For each output column of a plan node, the label that marks it as holding `json` or `jsonb`, or `None`.
+type Labels = Vec<Option<TypeLabel>>;
+
+/// Infers the type labels in a plan and attaches them to its expressions. A plan without any is returned
+/// unchanged.
+pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if !has_labels(&plan)? {
+        return Ok(plan);
+    }
+    Ok(LabelInference::default().label_plan(plan)?.0)
+}
+
+fn has_labels(plan: &LogicalPlan) -> Result<bool> {
+    let stop_if = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
+    let is_labelled = |expr: &Expr| match expr {
+        Expr::ScalarFunction(call) => declares_label(call),
+        Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
+        _ => false,
+    };
+    let search = plan.apply_with_subqueries(|node| match node {
+        LogicalPlan::TableScan(_) => {
+            Ok(stop_if(node.schema().fields().iter().any(|of| TypeLabel::from_field(of).is_some())))
+        }
+        _ => node.apply_expressions(|expr| expr.apply(|part| Ok(stop_if(is_labelled(part))))),
+    })?;
+    Ok(search == TreeNodeRecursion::Stop)
+}
+
+/// Returns whether the result field of a call may have a label of its own.
+fn declares_label(call: &ScalarFunction) -> bool {
+    is_json_function(call) || call.name().starts_with("pg_uuid")
+}
+
+fn is_json_function(call: &ScalarFunction) -> bool {
+    call.name().contains("json")
+}
+
+/// The schema of one input of a plan node, with the type label of each column.
+struct LabelledInput {
+    schema: DFSchemaRef,
+    labels: Labels,
+}
+
+/// The state of the plan traversal that infers which text values are really `json` or `jsonb`.
+#[derive(Default)]
+struct LabelInference {
+    /// The plan inputs whose columns are in scope, as a stack: first those of enclosing queries, then those of the
+    /// current node.
+    inputs: Vec<LabelledInput>,
+    /// The name of each recursive CTE that encloses the current node, with the type labels of its columns. The
+    /// labels come from its non-recursive term.
+    recursions: Vec<(String, Labels)>,
+}
+
+/// The facts that JSON type inference needs about the plan node whose expressions it is visiting.
+struct NodeContext {
+    schema: DFSchema,
+    /// The index in `LabelInference::inputs` at which this node's inputs start. Earlier entries belong to enclosing
+    /// queries.
+    first_input: usize,
+    /// Whether the node is a join or an aggregate. Its column references then get no JSON label. A label wraps the
+    /// column in a function call, and the column could no longer serve as a join or grouping key.
+    reads_tables: bool,
+}
+
+impl LabelInference {
+    fn label_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Labels)> {
+        check_planning_cancelled()?;
+        let (first_input, recursions) = (self.inputs.len(), self.recursions.len());
+        let mut recursion =
+            if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
+        let mut inputs = Vec::new();
+        let is_join = matches!(plan, LogicalPlan::Join(_));
+        let label_input = |input: LogicalPlan| {
+            if is_join && is_lateral(&input) {
+                self.inputs.append(&mut inputs);
+            }
+            let (input, labels) = self.label_plan(input)?;
+            self.recursions.extend(recursion.take().map(|name| (name, labels.clone())));
+            inputs.push(LabelledInput { schema: Arc::clone(input.schema()), labels });
+            Ok(Transformed::yes(input))
+        };
+        let mut plan = plan.map_children(label_input)?.data;
+        self.inputs.append(&mut inputs);
+        let reads_tables = is_join || matches!(plan, LogicalPlan::Aggregate(_));
+        let site = NodeContext { schema: merge_schema(&plan.inputs()), first_input, reads_tables };
+        if !matches!(plan, LogicalPlan::Unnest(_)) {
+            let (names, is_values) = (NamePreserver::new(&plan), matches!(plan, LogicalPlan::Values(_)));
+            let mut label = |expr: Expr| {
+                let name = names.save(&expr);
+                let expr = expr.transform_up(|part| self.label_expr(part, &site).map(Transformed::yes))?;
+                Ok(expr.update_data(|expr| if is_values { expr } else { name.restore(expr) }))
+            };
+            let each = |expr| if let Expr::GroupingSet(_) = expr { expr.map_children(&mut label) } else { label(expr) };
+            plan = plan.map_expressions(each)?.data;
+        }
+        let labels = self.output_labels(&plan, &site)?;
+        self.inputs.truncate(first_input);
+        self.recursions.truncate(recursions);
+        Ok((plan, labels))
+    }
+
+    fn output_labels(&self, plan: &LogicalPlan, site: &NodeContext) -> Result<Labels> {
+        let (inputs, fields) = (&self.inputs[site.first_input..], plan.schema().fields());
+        let of = |expr: &Expr| self.existing_label(expr, site);
+        let of_inputs = |at: usize| inputs.iter().find_map(|input| input.labels.get(at)?.clone());
+        Ok(match plan {
+            LogicalPlan::Projection(node) => node.expr.iter().map(of).collect(),
+            LogicalPlan::Distinct(Distinct::On(node)) => node.select_expr.iter().map(of).collect(),
+            LogicalPlan::Aggregate(node) => {
+                let mut labels: Labels = grouping_set_to_exprlist(&node.group_expr)?.into_iter().map(of).collect();
+                labels.resize(fields.len() - node.aggr_expr.len(), None);
+                labels.into_iter().chain(node.aggr_expr.iter().map(of)).collect()
+            }
+            LogicalPlan::Window(node) => {
+                inputs[0].labels.iter().cloned().chain(node.window_expr.iter().map(of)).collect()
+            }
+            LogicalPlan::Unnest(node) => node.dependency_indices.iter().copied().map(of_inputs).collect(),
+            LogicalPlan::Values(node) => {
+                (0..fields.len()).map(|at| node.values.iter().find_map(|row| of(row.get(at)?))).collect()
+            }
+            LogicalPlan::TableScan(scan) => match self.recursions.iter().rfind(|of| of.0 == scan.table_name.table()) {
+                Some((_, labels)) => labels.clone(),
+                None => fields.iter().map(|field| TypeLabel::from_field(field)).collect(),
+            },
+            LogicalPlan::Join(_) | LogicalPlan::Extension(_) => {
+                plan.schema().columns().iter().map(|column| find_label(inputs, column)).collect()
+            }
+            _ => (0..fields.len()).map(of_inputs).collect(),
+        })
+    }
+
+    /// Attaches a type label to `expr` if its value holds JSON. Its subexpressions must have been processed
+    /// already.
+    fn label_expr(&mut self, mut expr: Expr, site: &NodeContext) -> Result<Expr> {
+        if let Some(label) = TypeLabel::from_expr(&expr).cloned()
+            && let Expr::ScalarFunction(call) = &mut expr
+        {
+            return Ok(attach_label(call.args.swap_remove(0), label));
+        }
+        let is_scalar_subquery = matches!(expr, Expr::ScalarSubquery(_));
+        let label = match &mut expr {
+            Expr::ScalarSubquery(subquery)
+            | Expr::Exists(Exists { subquery, .. })
+            | Expr::InSubquery(InSubquery { subquery, .. })
+            | Expr::SetComparison(SetComparison { subquery, .. }) => {
+                let (plan, labels) = self.label_plan(subquery.subquery.as_ref().clone())?;
+                subquery.subquery = Arc::new(plan);
+                labels.into_iter().next().flatten().filter(|_| is_scalar_subquery)
+            }
+            other => self.derive_label(other, site),
+        };
+        // JSON functions read the labels at run time, and by then the optimizer may have dropped the label of a column.
+        if matches!(&expr, Expr::ScalarFunction(call) if is_json_function(call) && !call.name().starts_with("__")) {
+            let restate = |arg: Expr| {
+                let label = self.existing_label(&arg, site);
+                Ok(Transformed::yes(with_label(arg, label)))
+            };
+            expr = expr.map_children(restate).data()?;
+        }
+        Ok(with_label(expr, label))
+    }
+
+    /// Returns the type label that inference has already assigned to `expr`, if any.
+    fn existing_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
+        let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|of| can_hold_json(&of));
+        match expr {
+            Expr::Column(column) => find_label(&self.inputs[site.first_input..], column),
+            Expr::Alias(alias) => self.existing_label(&alias.expr, site),
+            // Explicit casts to text have already been rewritten to function calls.
+            Expr::Cast(cast) => self.existing_label(&cast.expr, site).filter(|_| can_hold_json()),
+            Expr::ScalarFunction(call) if call.name() == values_marker::NAME => {
+                self.existing_label(call.args.first()?, site)
+            }
+            _ => match as_aggregate_call(expr) {
+                Some(("string_agg", _)) => None,
+                Some((_, args)) => self.existing_label(args.first()?, site).filter(|_| can_hold_json()),
+                None => TypeLabel::from_expr(expr).filter(|label| **label != TypeLabel::TEXT).cloned(),
+            },
+        }
+    }
+
+    /// Derives the type label that must be attached to `expr`. Returns `None` if it needs none.
+    fn derive_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
+        let declared = || TypeLabel::from_field(field_of(expr, &site.schema).ok()?.as_ref());
+        match expr {
+            Expr::Column(_) if site.reads_tables => None,
+            Expr::Column(_) => self.existing_label(expr, site).filter(|label| declared().as_ref() != Some(label)),
+            Expr::OuterReferenceColumn(_, column) => find_label(&self.inputs[..site.first_input], column),
+            Expr::Literal(_, Some(_)) | Expr::Placeholder(_) => declared(),
+            Expr::Case(case) => {
+                let mut results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
+                results.find_map(|result| self.existing_label(result, site))
+            }
+            Expr::BinaryExpr(binary) if binary.op == Operator::StringConcat => {
+                self.concatenation_label([&*binary.left, &*binary.right].into_iter(), site)
+            }
+            Expr::ScalarFunction(call) => {
+                self.call_label(call, site).or_else(|| declares_label(call).then(declared)?)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the type label that a function's result inherits from its arguments. For example, `coalesce` of
+    /// `jsonb` values is `jsonb`.
+    fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
+        let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));
+        match call.name() {
+            "coalesce" | "nvl" | "nullif" | "greatest" | "least" | "make_array" | "array_append" | "array_prepend"
+            | "array_concat" => args.flatten().next(),
+            "__json_get"
+            | "pg_json_path"
+            | "pg_array"
+            | "pg_only"
+            | "pg_subscript"
+            | "pg_slice"
+            | "pg_flatten"
+            | "pg_distinct_elements"
+            | "pg_array_remove"
+            | "array_replace_all"
+            | "array_element"
+            | AS_NULLABLE => args.next()?,
+            // The optimizer removes these casts if the argument is already stored as text.
+            "pg_text" => args.next()?.map(|_| TypeLabel::TEXT),
+            "pg_varchar" => args.next()?.map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
+            "struct" => Some(TypeLabel::Row { fields: args.collect(), is_anonymous: true }),
+            "named_struct" => Some(TypeLabel::Row { fields: args.skip(1).step_by(2).collect(), is_anonymous: false }),
+            "get_field" => {
+                let (label, [row, name]) = (args.next()??, call.args.as_slice()) else { return None };
+                let DataType::Struct(fields) = type_of(row, &site.schema).ok()? else { return None };
+                label.field(fields.find(name.as_literal()?.try_as_str()??)?.0).cloned()
+            }
+            name if name.starts_with(TEXTCAT.name()) => self.concatenation_label(call.args.iter(), site),
+            _ => None,
+        }
+    }
+
+    /// Returns the `jsonb` type label if `||` on these operands concatenates JSON rather than text: at least one is
+    /// JSON, and the rest are JSON, untyped literals or parameters.
+    fn concatenation_label<'a>(
+        &self,
+        operands: impl Iterator<Item = &'a Expr>,
+        site: &NodeContext,
+    ) -> Option<TypeLabel> {
+        let is_untyped = |operand: &Expr| match operand {
+            // A parameter becomes a literal before the query runs.
+            Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|of| of.data_type().is_string()),
+            other => other.as_literal().is_some_and(|value| value.is_null() || value.data_type().is_string()),
+        };
+        let mut typed = operands.filter(|operand| !is_untyped(operand)).peekable();
+        typed.peek()?;
+        typed
+            .all(|operand| self.existing_label(operand, site).is_some_and(|label| label.is_json()))
+            .then_some(TypeLabel::JSONB)
+    }
+}
+
+/// Attaches `label` to an expression, or returns the expression unchanged if there is no label.
+pub(super) fn with_label(expr: Expr, label: Option<TypeLabel>) -> Expr {
+    match label {
+        Some(label) => attach_label(expr, label),
+        None => expr,
+    }
+}
+
+fn find_label(inputs: &[LabelledInput], column: &Column) -> Option<TypeLabel> {
+    inputs.iter().rev().find_map(|input| input.labels.get(input.schema.maybe_index_of_column(column)?))?.clone()
+}
+
+fn can_hold_json(data_type: &DataType) -> bool {
+    let element = base_type(data_type);
+    element.is_string() || matches!(element, DataType::Null | DataType::Struct(_))
+}

@@ -1,0 +1,237 @@
+//! Type coercion for `x IN (…)`, and for `x = ANY(array)` with a constant array.
+//!
+//! A short list keeps one expression per value, which scans and the optimizer can inspect. A long list becomes a single
+//! set, whose cost does not depend on its length. This matters because clients look up thousands of ids at once.
+//!
+//! Start reading at [`Coercer::coerce_any`].
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, ArrayRef, Int64Array, StringArray, new_empty_array};
+use datafusion::arrow::compute::concat;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::TreeNode;
+use datafusion::common::utils::list_ndims;
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::expr::{InList, ScalarFunction};
+use datafusion::logical_expr::{Expr, Operator};
+
+use super::operators::{binary, call, is_oid_name, undefined_operator};
+use super::{Coercer, times};
+use crate::plan::types::{ExprType, category, common_type};
+use sql_functions::pg::arrays::any::in_set_expr;
+use sql_functions::pg::{as_nullable, flatten_function, parse_array};
+use syntax::pgtype::PgType;
+
+/// The maximum length of an IN list that is planned as one literal per value. Longer lists become a lookup in a set.
+const SHORT_LIST_MAX: usize = 32;
+/// The number of elements of a long `= ANY(array)` that are coerced at a time. It limits how many temporary literal
+/// expressions exist at once.
+const CHUNK_VALUES: usize = 1024;
+
+impl Coercer<'_> {
+    /// Coerces `x IN (…)`, and converts a long list to a set.
+    pub(super) fn coerce_in_list(&self, list: InList) -> Result<Expr> {
+        let mut list = match self.compare_elements(self.unify_list(list)?)? {
+            Expr::InList(list) => list,
+            other => return Ok(other),
+        };
+        self.normalize_list_zeros(&mut list);
+        let looked_up = if list.list.len() > SHORT_LIST_MAX { self.list_to_set(list)? } else { Expr::InList(list) };
+        match looked_up {
+            Expr::InList(list) if list.list.iter().any(is_null_or_variable) => Ok(prevent_list_merge(list)),
+            other => Ok(other),
+        }
+    }
+
+    /// Coerces `x = ANY(array)`. It becomes `x IN (…)` if the array is constant and PostgreSQL can compare the types.
+    pub(super) fn coerce_any(&self, call: ScalarFunction) -> Result<Expr> {
+        let [expr, array] = call.args.as_slice() else { return self.coerce_arguments(call) };
+        if self.arrow_type(array).is_some_and(|of| list_ndims(&of) > 1) {
+            return Ok(call.func.call(vec![expr.clone(), flatten_function().call(vec![array.clone()])]));
+        }
+        let (Some(array), Some(of)) = (literal_value(array), self.expr_type(expr)) else {
+            return self.coerce_arguments(call);
+        };
+        let (values, item): (ArrayRef, _) = match &array {
+            _ if array.is_null() => return Ok(Expr::Literal(ScalarValue::Boolean(None), None)),
+            ScalarValue::Utf8(Some(text)) => (Arc::new(StringArray::from(parse_array(text)?)), ExprType::unknown()),
+            ScalarValue::List(list) => (list.value(0), ExprType::from_arrow(list.value_type())),
+            _ => return self.coerce_arguments(call),
+        };
+        // Numbers that are compared with a timestamp are ticks.
+        let time = matches!(of.arrow, DataType::Timestamp(_, Some(_)));
+        if is_oid_name(&of) || !time && common_type("", &[of.clone(), item.clone()]).is_err() {
+            return match (category(of.pg), category(item.pg)) {
+                ('S', 'N') | ('N', 'S') if !is_oid_name(&of) => Err(undefined_operator(&of, "=", &item)),
+                _ => self.coerce_arguments(call),
+            };
+        }
+        if values.is_empty() {
+            return Ok(Expr::Literal(ScalarValue::from(false), None));
+        }
+        if values.len() <= SHORT_LIST_MAX || matches!(of.pg, PgType::JSONB | PgType::BPCHAR) {
+            return match self
+                .ignore_padding(self.compare_jsonb(expr.clone().in_list(array_to_literals(&values)?, false))?)?
+            {
+                Expr::InList(list) => self.coerce_in_list(list),
+                other => Ok(other),
+            };
+        }
+        let own = self.arrow_type(expr).unwrap_or(DataType::Null);
+        match in_set_expr(expr, &own, &values)? {
+            Some(set) => Ok(set),
+            None => self.convert_long_list(expr, &values),
+        }
+    }
+
+    /// Builds the membership test for a long list whose values must first be converted to the type of `expr`.
+    fn convert_long_list(&self, expr: &Expr, values: &ArrayRef) -> Result<Expr> {
+        let (mut operand, mut pieces) = (None, Vec::new());
+        for start in (0..values.len()).step_by(CHUNK_VALUES) {
+            let piece = array_to_literals(&values.slice(start, CHUNK_VALUES.min(values.len() - start)))?;
+            let Expr::InList(list) = self.unify_list(InList::new(Box::new(expr.clone()), piece, false))? else { break };
+            let of = self.arrow_type(&list.expr).unwrap_or(DataType::Null);
+            let Some(read) = literals_to_array(&list.list, &of)? else { break };
+            if operand.get_or_insert_with(|| list.expr.clone()) != &list.expr {
+                break;
+            }
+            pieces.push(read);
+        }
+        let read: Vec<&dyn Array> = pieces.iter().map(AsRef::as_ref).collect();
+        let whole = read.iter().map(|piece| piece.len()).sum::<usize>() == values.len();
+        if let (Some(operand), true) = (operand, whole) {
+            let of = self.arrow_type(&operand).unwrap_or(DataType::Null);
+            if let Some(set) = in_set_expr(&operand, &of, &concat(&read)?)? {
+                return Ok(set);
+            }
+        }
+        self.coerce_in_list(InList::new(Box::new(expr.clone()), array_to_literals(values)?, false))
+    }
+
+    /// Converts a long list to a set, if its values are literals of one type.
+    fn list_to_set(&self, list: InList) -> Result<Expr> {
+        let of = self.arrow_type(&list.expr).unwrap_or(DataType::Null);
+        let set = match literals_to_array(&list.list, &of)? {
+            Some(values) => in_set_expr(&list.expr, &of, &values)?,
+            None => None,
+        };
+        Ok(match set {
+            Some(set) if list.negated => Expr::Not(Box::new(set)),
+            Some(set) => set,
+            None => Expr::InList(list),
+        })
+    }
+
+    /// Converts the operand and the members of `x IN (…)` to the type in which PostgreSQL compares them.
+    fn unify_list(&self, list: InList) -> Result<Expr> {
+        let InList { expr, list, negated } = list;
+        let rest = |expr, list| Ok(Expr::InList(InList { expr, list, negated }));
+        let Some(expr_type) = self.expr_type(&expr) else { return rest(expr, list) };
+        if matches!(expr_type.arrow, DataType::Timestamp(_, Some(_))) {
+            let list: Vec<Expr> =
+                list.into_iter().map(|item| self.coerce_time_operand(&expr, item)).collect::<Result<_>>()?;
+            if list.iter().any(|item| times::is_finer(item, &expr_type.arrow)) {
+                if list.len() > SHORT_LIST_MAX && list.iter().all(|item| matches!(item, Expr::Literal(..))) {
+                    let list =
+                        list.into_iter().filter_map(|item| times::to_exact_ticks(item, &expr_type.arrow)).collect();
+                    return self.list_to_set(InList { expr, list, negated });
+                }
+                let (op, join) = if negated { (Operator::NotEq, Operator::And) } else { (Operator::Eq, Operator::Or) };
+                let each = list.into_iter().map(|item| self.compare_timestamps((*expr).clone(), op, item));
+                return Ok(each.reduce(|a, b| binary(a, join, b)).unwrap_or(*expr));
+            }
+            return rest(expr, list);
+        }
+        let Some(types) = list.iter().map(|item| self.expr_type(item)).collect::<Option<Vec<_>>>() else {
+            return rest(expr, list);
+        };
+        let all: Vec<ExprType> = std::iter::once(expr_type.clone()).chain(types.iter().cloned()).collect();
+        let odd = |of: &ExprType| is_oid_name(of) || category(of.pg) == 'U';
+        if all.iter().any(odd) || all.iter().all(|of| of.arrow.is_integer() || of.arrow.is_null() && !of.is_unknown()) {
+            return rest(expr, list);
+        }
+        let to = match common_type("", &all) {
+            Ok(to) => to,
+            Err(_) => {
+                let wrong = types.iter().find(|of| !of.is_unknown() && category(of.pg) != category(expr_type.pg));
+                let wrong = wrong.unwrap_or(&expr_type);
+                return Err(undefined_operator(&expr_type, if negated { "<>" } else { "=" }, wrong));
+            }
+        };
+        if matches!(to.arrow, DataType::Interval(_)) {
+            let op = if negated { Operator::NotEq } else { Operator::Eq };
+            let join = if negated { Operator::And } else { Operator::Or };
+            let each = list.into_iter().map(|item| self.coerce_binary((*expr).clone(), op, item));
+            let each = each.collect::<Result<Vec<_>>>()?;
+            return Ok(each.into_iter().reduce(|a, b| binary(a, join, b)).unwrap_or(*expr));
+        }
+        let items = list.into_iter().zip(&types).map(|(item, of)| self.convert(item, of, &to));
+        rest(Box::new(self.convert(*expr, &expr_type, &to)?), items.collect::<Result<_>>()?)
+    }
+}
+
+/// Returns whether a list member is NULL or can differ between rows.
+fn is_null_or_variable(item: &Expr) -> bool {
+    literal_value(item).is_some_and(|value| value.is_null()) || varies_by_row(item)
+}
+
+/// Returns whether an expression reads a column or a subquery.
+pub(super) fn varies_by_row(expr: &Expr) -> bool {
+    let is_read =
+        |part: &Expr| Ok(matches!(part, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_)));
+    expr.exists(is_read).unwrap_or(true)
+}
+
+/// Rewrites an IN list so that the optimizer cannot merge it with another, as in `x IN (…) AND x IN (…)`. Merging would
+/// assume that different expressions have different values, and would treat NULL as an ordinary value.
+fn prevent_list_merge(mut list: InList) -> Expr {
+    match list.list.as_mut_slice() {
+        [only] => binary(*list.expr, if list.negated { Operator::NotEq } else { Operator::Eq }, std::mem::take(only)),
+        _ => call(as_nullable(), vec![Expr::InList(list)]),
+    }
+}
+
+/// Returns the value of a literal, looking through casts and aliases.
+fn literal_value(expr: &Expr) -> Option<ScalarValue> {
+    match expr {
+        Expr::Literal(value, _) => Some(value.clone()),
+        Expr::Alias(alias) => literal_value(&alias.expr),
+        Expr::Cast(cast) => literal_value(&cast.expr)?.cast_to(cast.field.data_type()).ok(),
+        _ => None,
+    }
+}
+
+fn array_to_literals(values: &ArrayRef) -> Result<Vec<Expr>> {
+    (0..values.len()).map(|at| Ok(Expr::Literal(ScalarValue::try_from_array(values, at)?, None))).collect()
+}
+
+/// Converts literals to an array of type `of`, or of bigint if `of` is an integer type. Returns `None` if a member is
+/// not such a literal.
+fn literals_to_array(list: &[Expr], of: &DataType) -> Result<Option<ArrayRef>> {
+    let value = |item: &Expr| match item {
+        Expr::Literal(value, _) => Some(value.clone()),
+        _ => None,
+    };
+    if of.is_integer() {
+        let number = |item: &Expr| match value(item)? {
+            ScalarValue::Null => Some(None),
+            ScalarValue::Int64(number) => Some(number),
+            ScalarValue::Int32(number) => Some(number.map(i64::from)),
+            ScalarValue::Int16(number) => Some(number.map(i64::from)),
+            ScalarValue::Int8(number) => Some(number.map(i64::from)),
+            _ => None,
+        };
+        let numbers: Option<Int64Array> = list.iter().map(number).collect();
+        return Ok(numbers.map(|numbers| Arc::new(numbers) as ArrayRef));
+    }
+    let typed = |item: &Expr| match value(item)? {
+        ScalarValue::Null => ScalarValue::try_from(of).ok(),
+        value => (value.data_type() == *of).then_some(value),
+    };
+    match list.iter().map(typed).collect::<Option<Vec<_>>>() {
+        Some(values) if values.is_empty() => Ok(Some(new_empty_array(of))),
+        Some(values) => ScalarValue::iter_to_array(values).map(Some),
+        None => Ok(None),
+    }
+}

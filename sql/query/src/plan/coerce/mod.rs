@@ -1,0 +1,447 @@
+//! Applies the type coercions of PostgreSQL and TDengine that DataFusion lacks. This runs on the logical plan before
+//! optimization.
+//!
+//! - Operators, CASE, COALESCE, lists, VALUES and set operations get PostgreSQL's result types: [`operators`],
+//!   [`lists`], [`unify`], [`sets`].
+//! - Casts round, fail and parse text as in PostgreSQL: [`casts`].
+//! - A quoted string that is combined with a timestamp is a time in the session's time zone. A number is a count of
+//!   [`ticks`] in the precision of the timestamp's database.
+//! - A timestamp without time zone that is combined with one that has a zone is a local time in the session's time
+//!   zone.
+//! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
+//! - Sums and averages of integers divide and round as numerics: [`totals`].
+//! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`].
+//! - Arrays compare by the values of their [`elements`].
+//! - Integer literals are `int4` if they fit, as in PostgreSQL, rather than `int8`.
+//! - With `division = 'double'`, `7 / 2` is 3.5. With `functions = 'tdengine'`, operators accept more operand types:
+//!   [`dialect`].
+//! - `now()` is the start time of the statement or transaction.
+//!
+//! Every node is rewritten after its inputs, so an expression sees their final types. The rewrite is idempotent.
+//!
+//! Start reading at [`coerce`].
+
+mod arrays;
+mod bytea;
+mod casts;
+mod dialect;
+mod elements;
+mod fields;
+mod json;
+mod keys;
+mod labels;
+mod lists;
+mod operators;
+
+mod padding;
+mod recursion;
+mod sets;
+mod ticks;
+mod times;
+pub(super) mod totals;
+mod unify;
+mod uuids;
+mod zeros;
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::common::metadata::FieldMetadata;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
+use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
+use sqlparser::ast::BinaryOperator;
+
+use super::runtime::planner_pool::check_planning_cancelled;
+use super::types::ExprType;
+use crate::tables::PlanContext;
+use sql_functions::chain;
+use sql_functions::pg::{AS_NULLABLE, COMPARED_ARRAY, as_nullable, is_conversion};
+use syntax::pgtype::{PG_OID, PgType};
+use syntax::pgvalue::timestamp_scalar;
+pub use times::parse_instant;
+
+/// Applies type coercion to every expression of `plan`, including those in subqueries.
+///
+/// # Errors
+///
+/// 22P02 or a similar code for a literal that is not a valid value of its type. 42804 or 42883 for incompatible types.
+pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
+    // The non-recursive term determines the types of a recursive query, so it must be coerced before the recursive
+    // term.
+    let plan = labels::infer(plan)?.transform_down_with_subqueries(|node| match node {
+        LogicalPlan::RecursiveQuery(query) => {
+            Ok(Transformed::new(recursion::coerce_recursive_query(query, context)?, true, TreeNodeRecursion::Jump))
+        }
+        LogicalPlan::Union(union) => Ok(Transformed::yes(LogicalPlan::Union(sets::flatten_union(union)))),
+        other => Ok(Transformed::no(other)),
+    })?;
+    let rewritten = plan.data.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Values(values) => sets::coerce_values(values, context).map(Transformed::yes),
+        LogicalPlan::Union(union) => sets::coerce_union(union, context).map(Transformed::yes),
+        other => coerce_node(other, context),
+    })?;
+    Ok(rewritten.data)
+}
+
+/// Coerces the expressions of one plan node.
+fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<LogicalPlan>> {
+    check_planning_cancelled()?;
+    let mut schema = merge_schema(&node.inputs());
+    if let LogicalPlan::TableScan(scan) = &node {
+        schema = scan.projected_schema.as_ref().clone();
+    }
+    let limit = matches!(node, LogicalPlan::Limit(_));
+    let numbers = matches!(node, LogicalPlan::Projection(_));
+    let condition = match &node {
+        LogicalPlan::Filter(_) => Some("WHERE"),
+        LogicalPlan::Join(_) => Some("JOIN/ON"),
+        _ => None,
+    };
+    let rewriter = Coercer { schema: &schema, context };
+    let names = NamePreserver::new(&node);
+    let mut node = node.map_expressions(|expr| {
+        let name = names.save(&expr);
+        let expr = if limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
+        let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };
+        let expr = expr.transform_data(|expr| rewriter.rewrite(expr))?;
+        let expr = match condition {
+            Some("WHERE") => {
+                Transformed::new_transformed(rewriter.coerce_to_boolean(expr.data, "WHERE")?, expr.transformed)
+            }
+            _ => expr,
+        };
+        Ok(expr.update_data(|expr| name.restore(expr)))
+    })?;
+    rewriter.replace_keys(&mut node.data);
+    match &mut node.data {
+        LogicalPlan::Sort(sort) => {
+            rewriter.normalize_sort_zeros(&mut sort.expr);
+            sort.expr = rewriter.separate_null_order(std::mem::take(&mut sort.expr));
+        }
+        LogicalPlan::Join(join) => rewriter.unify_join_keys(&mut join.on)?,
+        _ => {}
+    }
+    node.map_data(LogicalPlan::recompute_schema)?.map_data(keys::group_by_derived_keys)
+}
+
+/// Coerces the operands of binary operators while the SQL is being planned. DataFusion's planner would otherwise reject
+/// some type combinations before [`coerce`] runs.
+#[derive(Debug)]
+pub struct EarlyCoercion(pub Arc<PlanContext>);
+
+impl ExprPlanner for EarlyCoercion {
+    fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+        check_planning_cancelled()?;
+        let op = match raw.op {
+            BinaryOperator::Plus => Operator::Plus,
+            BinaryOperator::Minus => Operator::Minus,
+            BinaryOperator::Multiply => Operator::Multiply,
+            BinaryOperator::Divide => Operator::Divide,
+            BinaryOperator::Modulo => Operator::Modulo,
+            BinaryOperator::Eq => Operator::Eq,
+            BinaryOperator::NotEq => Operator::NotEq,
+            BinaryOperator::Lt => Operator::Lt,
+            BinaryOperator::LtEq => Operator::LtEq,
+            BinaryOperator::Gt => Operator::Gt,
+            BinaryOperator::GtEq => Operator::GtEq,
+            BinaryOperator::StringConcat => Operator::StringConcat,
+            BinaryOperator::And => Operator::And,
+            BinaryOperator::Or => Operator::Or,
+            BinaryOperator::AtArrow | BinaryOperator::ArrowAt | BinaryOperator::PGOverlap => {
+                return Coercer { schema, context: &self.0 }.plan_containment(raw);
+            }
+            _ => return Ok(PlannerResult::Original(raw)),
+        };
+        let rewriter = Coercer { schema, context: &self.0 };
+        // Array concatenation is left to DataFusion.
+        let list = |expr: &Expr| matches!(rewriter.arrow_type(expr), Some(DataType::List(_)));
+        if op == Operator::StringConcat && (list(&raw.left) || list(&raw.right)) {
+            // An untyped NULL counts as an array here, and concatenating a NULL array changes nothing.
+            let null = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Null, _));
+            if null(&raw.left) || null(&raw.right) {
+                return Ok(PlannerResult::Planned(if null(&raw.left) { raw.right } else { raw.left }));
+            }
+            let left = rewriter.parse_array_literal(raw.left, &raw.right)?;
+            let right = rewriter.parse_array_literal(raw.right, &left)?;
+            let left = rewriter.number_as_array(left, &right);
+            let right = rewriter.number_as_array(right, &left);
+            return Ok(PlannerResult::Original(RawBinaryExpr { op: raw.op, left, right }));
+        }
+        if op == Operator::Minus
+            && let Some(deferred) = rewriter.defer_subtraction(&raw.left, &raw.right)
+        {
+            return Ok(PlannerResult::Planned(deferred));
+        }
+        // The numbers in a CASE or a UNION have no common type yet, and a cast added here would be permanent. Leave
+        // this to [`coerce`], which sees the final types.
+        if rewriter.casts_numbers(&raw.left, op, &raw.right) {
+            return Ok(PlannerResult::Planned(operators::binary(raw.left, op, raw.right)));
+        }
+        Ok(PlannerResult::Planned(rewriter.coerce_binary(raw.left, op, raw.right)?))
+    }
+}
+
+/// Narrows an integer literal to `int4` if it fits, as in PostgreSQL.
+fn narrow_literal(expr: Expr) -> Expr {
+    match expr {
+        Expr::Literal(ScalarValue::Int64(Some(n)), metadata) => match i32::try_from(n) {
+            // PostgreSQL parses the minimum int4 as the negation of 2147483648, which is an int8.
+            Ok(n) if n != i32::MIN => Expr::Literal(ScalarValue::Int32(Some(n)), metadata),
+            _ => Expr::Literal(ScalarValue::Int64(Some(n)), metadata),
+        },
+        other => other,
+    }
+}
+
+/// Narrows the integer literals outside of function calls to `int4` where they fit. Arguments are narrowed by the code
+/// that coerces the call.
+fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
+    expr.transform_down(|expr| match expr {
+        number @ Expr::Literal(ScalarValue::Int64(Some(_)), _) => Ok(Transformed::yes(narrow_literal(number))),
+        call @ (Expr::ScalarFunction(_)
+        | Expr::AggregateFunction(_)
+        | Expr::WindowFunction(_)
+        | Expr::HigherOrderFunction(_)) => Ok(Transformed::new(call, false, TreeNodeRecursion::Jump)),
+        other => Ok(Transformed::no(other)),
+    })
+}
+
+/// Gives the untyped parameters of LIMIT or OFFSET the type bigint.
+fn type_limit_parameters(expr: Expr) -> Result<Transformed<Expr>> {
+    expr.transform_up(|expr| {
+        Ok(match expr {
+            Expr::Placeholder(Placeholder { id, field: None }) => {
+                let field = Arc::new(Field::new(&id, DataType::Int64, true));
+                Transformed::yes(Expr::Placeholder(Placeholder { id, field: Some(field) }))
+            }
+            other => Transformed::no(other),
+        })
+    })
+}
+
+/// Coerces the expressions of one plan node, whose input has the given schema.
+struct Coercer<'a> {
+    schema: &'a DFSchema,
+    context: &'a PlanContext,
+}
+
+impl Coercer<'_> {
+    fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
+        expr.transform_up(|expr| {
+            let expr = self.normalize_uuid_operands(self.decode_hex_operands(expr)?)?;
+            let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
+                Expr::BinaryExpr(binary) => {
+                    let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;
+                    Transformed::yes(operators::put_column_first(operated))
+                }
+                Expr::Between(between) => Transformed::yes(self.coerce_between(between)?),
+                Expr::InList(list) => Transformed::yes(self.coerce_in_list(list)?),
+                Expr::InSubquery(subquery) => Transformed::yes(self.coerce_in_subquery(subquery)?),
+                Expr::Like(like) => Transformed::yes(Expr::Like(self.coerce_like(like)?)),
+                Expr::Case(case) => Transformed::yes(self.coerce_case(case)?),
+                Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.coerce_to_boolean(*inner, "NOT")?))),
+                Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
+                Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
+                Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
+                Expr::ScalarFunction(call) => Transformed::yes(self.coerce_call(self.coerce_tick_arguments(call))?),
+                // DataFusion assumes that a scalar subquery always returns a row, and so is never NULL.
+                Expr::ScalarSubquery(query) if may_appear_non_null(&query) => {
+                    let query = vec![Expr::ScalarSubquery(query)];
+                    Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(as_nullable()), query)))
+                }
+                Expr::AggregateFunction(mut call) => {
+                    let name = call.func.name().to_owned();
+                    call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
+                    self.normalize_aggregate_zeros(&mut call.params);
+                    Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
+                }
+                Expr::WindowFunction(mut call) => {
+                    self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
+                    if matches!(call.fun.name(), "lag" | "lead") {
+                        self.unify_lag_lead(&mut call)?;
+                    }
+                    if ["stddev", "var", "covar_", "regr_", "corr"].iter().any(|kind| call.fun.name().starts_with(kind))
+                    {
+                        call.params.args =
+                            self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
+                    }
+                    let params = &mut call.params;
+                    self.normalize_window_zeros(params);
+                    params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
+                    let parts = std::mem::take(&mut params.partition_by);
+                    params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
+                    Transformed::yes(Expr::WindowFunction(call))
+                }
+                other => Transformed::no(other),
+            };
+            coerced.map_data(|expr| self.compare_elements(expr))
+        })
+    }
+
+    fn arrow_type(&self, expr: &Expr) -> Option<DataType> {
+        fields::type_of(expr, self.schema).ok()
+    }
+
+    /// Returns the PostgreSQL type of an expression, or `None` if it cannot be determined.
+    fn expr_type(&self, expr: &Expr) -> Option<ExprType> {
+        Some(match expr {
+            Expr::Literal(value, metadata) if value.is_null() && (value.data_type().is_null() || is_text(value)) => {
+                let _ = metadata;
+                ExprType::unknown()
+            }
+            Expr::Literal(value, None) if is_text(value) => ExprType::unknown(),
+            Expr::Placeholder(Placeholder { field: None, .. }) => ExprType::unknown(),
+            Expr::Literal(ScalarValue::Int64(Some(_)), _) => {
+                ExprType::from_arrow(narrow_literal(expr.clone()).get_type(self.schema).ok()?)
+            }
+            Expr::Alias(alias) => self.expr_type(&alias.expr)?,
+            _ => ExprType::from_field(fields::field_of(expr, self.schema).ok()?.as_ref()),
+        })
+    }
+
+    fn coerce_call(&self, call: ScalarFunction) -> Result<Expr> {
+        if is_conversion(&call.func) {
+            return Ok(Expr::ScalarFunction(call));
+        }
+        if matches!(call.name(), "now" | "current_timestamp") && call.args.is_empty() {
+            let now = timestamp_scalar(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
+            return Ok(Expr::Literal(now, None));
+        }
+        if call.name() == "pg_typeof"
+            && let [of] = call.args.as_slice()
+            && let Some(of) = self.expr_type(of)
+        {
+            let metadata = [(PG_OID.to_owned(), PgType::REGTYPE.oid.to_string())].into();
+            let metadata = FieldMetadata::new(metadata);
+            let oid = if of.is_unknown() { PgType::UNKNOWN.oid } else { of.pg.oid };
+            return Ok(Expr::Literal(ScalarValue::Int32(Some(oid.cast_signed())), Some(metadata)));
+        }
+        if let Some(read) = self.coerce_json_call(&call)?.or_else(|| self.cast_constant_numeric(&call)) {
+            return Ok(read);
+        }
+        if call.name() == "pg_signed"
+            && let [of] = call.args.as_slice()
+            && let Some(typed) = self.expr_type(of)
+        {
+            return Ok(self.to_signed(of.clone(), &typed));
+        }
+        if call.name() == "abs"
+            && let [of] = call.args.as_slice()
+            && self.arrow_type(of) == Some(DataType::Int8)
+        {
+            let args = vec![cast_to(of.clone(), DataType::Int16)];
+            return self.coerce_arguments(ScalarFunction { func: call.func, args });
+        }
+        if call.name() == AS_NULLABLE
+            && let [Expr::ScalarFunction(inner)] = call.args.as_slice()
+            && inner.name() == AS_NULLABLE
+        {
+            return Ok(Expr::ScalarFunction(inner.clone()));
+        }
+        if matches!(call.name(), "pg_subscript" | "pg_slice" | "array_element") {
+            return self.coerce_subscript(call);
+        }
+        if matches!(call.name(), "__query_start" | "__query_end") {
+            return self.coerce_range_bounds(call);
+        }
+        if call.name() == COMPARED_ARRAY {
+            return self.coerce_compared_array(call);
+        }
+        if call.name() == "pg_any" {
+            return self.coerce_any(call);
+        }
+        if let Some(chosen) = self.coerce_selection_call(&call)? {
+            return Ok(chosen);
+        }
+        let steps = match chain::steps_of(&call) {
+            Some(steps) => steps,
+            None if operators::operator_of(&call.func).is_some() => vec![Arc::clone(&call.func)],
+            None => return self.coerce_arguments(call),
+        };
+        let mut args = call.args.into_iter();
+        let Some(first) = args.next() else { return internal_err!("operator call has no arguments") };
+        steps
+            .iter()
+            .filter_map(|step| operators::operator_of(step))
+            .zip(args)
+            .try_fold(first, |left, (op, right)| self.coerce_binary(left, op, right))
+    }
+}
+
+/// Returns whether DataFusion might conclude that an uncorrelated scalar subquery is never NULL.
+fn may_appear_non_null(query: &Subquery) -> bool {
+    let first = query.subquery.schema().fields().first();
+    let certain = first.is_some_and(|column| !column.is_nullable()) || is_computed(&query.subquery, 0);
+    query.outer_ref_columns.is_empty() && certain
+}
+
+/// Returns whether column `at` of a plan may be a computed value, which simplification could prove to be non-null.
+fn is_computed(plan: &LogicalPlan, at: usize) -> bool {
+    match plan {
+        LogicalPlan::Projection(of) => match of.expr.get(at).map(|expr| expr.clone().unalias_nested().data) {
+            Some(Expr::Column(column)) => {
+                of.input.schema().maybe_index_of_column(&column).is_none_or(|at| is_computed(&of.input, at))
+            }
+            _ => true,
+        },
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Limit(_) | LogicalPlan::Sort(_) | LogicalPlan::Filter(_) => {
+            is_computed(plan.inputs()[0], at)
+        }
+        LogicalPlan::Aggregate(of) => !of.group_expr.is_empty(),
+        LogicalPlan::TableScan(_) => false,
+        _ => true,
+    }
+}
+
+fn is_text(value: &ScalarValue) -> bool {
+    matches!(value, ScalarValue::Utf8(_) | ScalarValue::LargeUtf8(_) | ScalarValue::Utf8View(_))
+}
+
+/// Converts a number literal to numeric if DataFusion gave it a type that PostgreSQL lacks: an integer above the bigint
+/// range, or a decimal with a negative scale, such as `1e3`.
+fn coerce_number_literal(value: ScalarValue, metadata: Option<FieldMetadata>) -> Transformed<Expr> {
+    let wide = |value: &ScalarValue, digits: u8| value.cast_to(&DataType::Decimal128(digits, 0)).ok();
+    let better = match &value {
+        ScalarValue::UInt64(Some(n)) if i64::try_from(*n).is_err() => wide(&value, 20),
+        ScalarValue::Decimal128(_, precision, scale) if *scale < 0 => {
+            let digits = i16::from(*precision) - i16::from(*scale);
+            match u8::try_from(digits).ok().filter(|digits| *digits <= 38) {
+                Some(digits) => wide(&value, digits),
+                None => value.cast_to(&DataType::Decimal256(76, 0)).ok(),
+            }
+        }
+        ScalarValue::Decimal256(_, _, scale) if *scale < 0 => value.cast_to(&DataType::Decimal256(76, 0)).ok(),
+        _ => None,
+    };
+    match better {
+        Some(better) => Transformed::yes(Expr::Literal(better, metadata)),
+        None => Transformed::no(Expr::Literal(value, metadata)),
+    }
+}
+
+fn cast_to(expr: Expr, data_type: DataType) -> Expr {
+    Expr::Cast(Cast::new(Box::new(expr), data_type))
+}
+
+fn as_integer_literal(expr: &Expr) -> Option<i64> {
+    match expr {
+        Expr::Literal(ScalarValue::Int32(Some(n)), _) => Some((*n).into()),
+        Expr::Literal(ScalarValue::Int64(Some(n)), _) => Some(*n),
+        Expr::Negative(inner) => as_integer_literal(inner).map(i64::wrapping_neg),
+        _ => None,
+    }
+}
+
+/// Returns the name and the arguments of an aggregate or window function call.
+fn as_aggregate_call(expr: &Expr) -> Option<(&str, &[Expr])> {
+    match expr {
+        Expr::AggregateFunction(call) => Some((call.func.name(), &call.params.args)),
+        Expr::WindowFunction(call) => Some((call.fun.name(), &call.params.args)),
+        _ => None,
+    }
+}

@@ -1,0 +1,662 @@
+//! Resolves operators as PostgreSQL does, and substitutes our own functions where DataFusion's operator behaves
+//! differently.
+//!
+//! Start reading at [`Coercer::coerce_binary`].
+
+mod timestamps;
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{Result, ScalarValue, plan_datafusion_err};
+use datafusion::error::DataFusionError;
+use datafusion::logical_expr::expr::{InSubquery, ScalarFunction};
+use datafusion::logical_expr::{Between, BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility};
+use model::error;
+
+use super::{Coercer, as_integer_literal, cast_to, narrow_literal, times};
+use crate::plan::types::{ExprType, category, common_type};
+use sql_context::error::to_datafusion;
+use sql_functions::chain;
+use sql_functions::checked::{self, checked};
+use sql_functions::concatenation::TEXTCAT;
+use sql_functions::pg::time::{datetime_ops, interval_compare};
+use sql_functions::pg::{
+    difference, float_negation, json_operators, numeric, ordering_key, regexp_like_function, text_function,
+};
+use syntax::pgtype::PgType;
+use syntax::pgvalue::unit_nanos;
+
+/// Returns the operator that `function` implements, if it is one of our operator functions.
+pub(super) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
+    let inner = function.inner().as_ref() as &dyn std::any::Any;
+    if let Some(of) = inner.downcast_ref::<numeric::NumericOperator>() {
+        return Some(of.operator);
+    }
+    if let Some(of) = inner.downcast_ref::<datetime_ops::DatetimeOperator>() {
+        return Some(of.operator);
+    }
+    if function.name() == TEXTCAT.name() {
+        return Some(Operator::StringConcat);
+    }
+    checked::operator_of(function).or_else(|| chain::operator_of(function))
+}
+
+/// Returns whether `function` implements an operator whose result is the same in every session.
+fn is_cacheable_operator(function: &ScalarUDF) -> bool {
+    operator_of(function).is_some() && function.signature().volatility == Volatility::Immutable
+}
+
+/// Builds a call of `function`.
+pub(super) fn call(function: &Arc<ScalarUDF>, arguments: Vec<Expr>) -> Expr {
+    Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(function), arguments))
+}
+
+/// Puts the operand that reads columns on the left of a comparison. Otherwise DataFusion treats `x = f() AND f() = x`
+/// as a contradiction.
+pub(super) fn put_column_first(comparison: Expr) -> Expr {
+    match comparison {
+        Expr::BinaryExpr(BinaryExpr { left, op, right })
+            if let Some(swapped) = op.swap()
+                && !left.any_column_refs()
+                && right.any_column_refs() =>
+        {
+            binary(*right, swapped, *left)
+        }
+        other => other,
+    }
+}
+
+/// Builds the expression `left op right`, without any coercion.
+pub(super) fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
+    Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
+}
+
+/// Builds the arithmetic `left op right` as a call that reports errors such as overflow. Uses DataFusion's plain
+/// operator if there is no such function for the operand `types`.
+fn checked_binary(left: Expr, op: Operator, right: Expr, types: [&DataType; 2]) -> Expr {
+    // The processor gives a sign to the NaN of `inf - inf` or `inf * 0`. Neither has an ordinary constant.
+    let is_ordinary =
+        |operand: &Expr| matches!(operand, Expr::Literal(ScalarValue::Float64(Some(value)), _) if value.is_normal());
+    let may_create_nan = types[0].is_floating() && !is_ordinary(&left) && !is_ordinary(&right);
+    match checked(op, types).or_else(|| chain::operator_function(op).filter(|_| may_create_nan)) {
+        Some(function) => call(function, vec![left, right]),
+        None => binary(left, op, right),
+    }
+}
+
+/// Returns error 42883 for an operator that does not exist for these operand types.
+pub(super) fn undefined_operator(left: &ExprType, op: &str, right: &ExprType) -> DataFusionError {
+    let error = error!(UndefinedFunction, "operator does not exist: {} {op} {}", left.name(), right.name());
+    to_datafusion(
+        error.with_hint(
+            "No operator matches the given name and argument types. You might need to add explicit type casts.",
+        ),
+    )
+}
+
+/// Returns whether `op` is a comparison, including `IS [NOT] DISTINCT FROM`.
+pub(super) fn is_comparison(op: Operator) -> bool {
+    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
+}
+
+impl Coercer<'_> {
+    /// Builds `left op right` with PostgreSQL's semantics, converting the operands as needed.
+    pub(super) fn coerce_binary(&self, left: Expr, op: Operator, right: Expr) -> Result<Expr> {
+        use Operator::{
+            And, Divide, Minus, Modulo, Multiply, Or, Plus, RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch,
+            StringConcat,
+        };
+        if self.context.tdengine_functions
+            && let Some(time) = self.shift_time(&left, op, &right)?
+        {
+            return Ok(time);
+        }
+        let (left, right) =
+            if self.context.tdengine_functions { self.convert_operands(left, op, right)? } else { (left, right) };
+        let (Some(left_type), Some(right_type)) = (self.expr_type(&left), self.expr_type(&right)) else {
+            return Ok(binary(left, op, right));
+        };
+        if let Some(done) = self.coerce_json_operator((&left, &left_type), op, (&right, &right_type)) {
+            return Ok(done);
+        }
+        match op {
+            And | Or => {
+                let name = if op == And { "AND" } else { "OR" };
+                Ok(binary(self.coerce_to_boolean(left, name)?, op, self.coerce_to_boolean(right, name)?))
+            }
+            Plus | Minus | Multiply | Divide | Modulo | StringConcat => {
+                let (left, right) = ((left, left_type), (right, right_type));
+                let text = op == StringConcat;
+                let done = if text {
+                    self.coerce_concatenation(left, right)?
+                } else {
+                    self.coerce_arithmetic(left, op, right)?
+                };
+                Ok(chain::flatten_chain(done, is_cacheable_operator, |expr| self.arrow_type(expr)))
+            }
+            _ if is_comparison(op)
+                && let Some(ticks) = self.interval_to_ticks(&left_type, &right) =>
+            {
+                Ok(binary(left, op, ticks))
+            }
+            _ if is_comparison(op) => self.coerce_comparison((left, left_type), op, (right, right_type)),
+            RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch => {
+                let insensitive = matches!(op, RegexIMatch | RegexNotIMatch);
+                let symbol = if insensitive { "~*" } else { "~" };
+                let other = |of: &ExprType| !of.is_unknown() && matches!(category(of.pg), 'N' | 'B' | 'D' | 'T');
+                if other(&left_type) || other(&right_type) {
+                    return Err(undefined_operator(&left_type, symbol, &right_type));
+                }
+                let flags = insensitive.then(|| Expr::Literal(ScalarValue::from("i"), None));
+                let matches = call(regexp_like_function(), [left, right].into_iter().chain(flags).collect());
+                Ok(if matches!(op, RegexMatch | RegexIMatch) { matches } else { Expr::Not(Box::new(matches)) })
+            }
+            Operator::BitwiseShiftLeft | Operator::BitwiseShiftRight
+                if left_type.arrow == DataType::Int16
+                    && matches!(right_type.arrow, DataType::Int16 | DataType::Int32) =>
+            {
+                // A smallint is shifted as an integer, and the low 16 bits of the result are kept.
+                let half = || Expr::Literal(16_i32.into(), None);
+                let shifted = binary(cast_to(left, DataType::Int32), op, narrow_literal(right));
+                Ok(cast_to((shifted << half()) >> half(), DataType::Int16))
+            }
+            _ => Ok(binary(left, op, right)),
+        }
+    }
+
+    /// Builds the expression that implements a comparison, `||`, `-`, `@>` or `<@` on `json` or `jsonb`. Comparisons
+    /// use normalized keys, so that `1` equals `1.0`. Returns `None` for other operators or types.
+    fn coerce_json_operator(&self, left: (&Expr, &ExprType), op: Operator, right: (&Expr, &ExprType)) -> Option<Expr> {
+        let json = |of: &ExprType| matches!(of.pg, PgType::JSON | PgType::JSONB);
+        let both = (json(left.1) || left.1.is_unknown()) && (json(right.1) || right.1.is_unknown());
+        if !json(left.1) && !json(right.1) {
+            return None;
+        }
+        let (one, other) = (left.0.clone(), right.0.clone());
+        let [concat, without, contains] = json_operators();
+        Some(match op {
+            _ if is_comparison(op) && both => {
+                binary(call(ordering_key(), vec![one]), op, call(ordering_key(), vec![other]))
+            }
+            Operator::StringConcat if both => call(concat, vec![one, other]),
+            Operator::Minus if json(left.1) => call(without, vec![one, other]),
+            Operator::AtArrow if both => call(contains, vec![one, other]),
+            Operator::ArrowAt if both => call(contains, vec![other, one]),
+            _ => return None,
+        })
+    }
+
+    fn coerce_comparison(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
+        let (mut left, left_type) = left;
+        let (mut right, right_type) = right;
+        let zoned = |of: &ExprType| matches!(of.arrow, DataType::Timestamp(_, Some(_)));
+        if zoned(&left_type) || zoned(&right_type) {
+            let mismatch = |left: &ExprType, right: &ExprType| undefined_operator(left, operator_symbol(op), right);
+            right = self.coerce_time_operand_or(&left, right, mismatch)?;
+            left = self.coerce_time_operand_or(&right, left, |time, other| mismatch(other, time))?;
+            return Ok(self.compare_timestamps(left, op, right));
+        }
+        if left_type.pg == PgType::BPCHAR || right_type.pg == PgType::BPCHAR {
+            return Ok(binary(self.char_operand(left, &left_type), op, self.char_operand(right, &right_type)));
+        }
+        let as_is = |of: &ExprType| of.is_unknown() || matches!(category(of.pg), 'S' | 'U');
+        if left_type.is_unknown() || right_type.is_unknown() {
+            if as_is(&left_type) && as_is(&right_type) {
+                return Ok(binary(left, op, right));
+            }
+            if is_oid_name(&left_type) || is_oid_name(&right_type) {
+                return Ok(binary(left, op, right));
+            }
+            if left_type.is_unknown() {
+                left = self.convert(left, &left_type, &right_type)?;
+            } else {
+                right = self.convert(right, &right_type, &left_type)?;
+            }
+            return match (self.expr_type(&left), self.expr_type(&right)) {
+                (Some(a), Some(b)) if !a.is_unknown() && !b.is_unknown() => {
+                    self.coerce_comparison((left, a), op, (right, b))
+                }
+                _ => Ok(binary(left, op, right)),
+            };
+        }
+        let length = |of: &ExprType| matches!(of.arrow, DataType::Interval(_) | DataType::Duration(_));
+        if length(&left_type) && length(&right_type) {
+            let of = |expr| call(interval_compare::length_function(), vec![expr]);
+            return Ok(binary(of(left), op, of(right)));
+        }
+        match (category(left_type.pg), category(right_type.pg)) {
+            _ if let Some(to) = super::times::common_time_type(&left_type, &right_type) => {
+                Ok(binary(self.convert(left, &left_type, &to)?, op, self.convert(right, &right_type, &to)?))
+            }
+            ('N', 'N') => {
+                let [left, right] = self.unify_numbers([(left, left_type), (right, right_type)])?;
+                Ok(binary(left, op, right))
+            }
+            ('D', 'D') if left_type.pg != right_type.pg => {
+                match common_type("", &[left_type.clone(), right_type.clone()]) {
+                    Ok(to) => {
+                        let (left, right) =
+                            (self.convert(left, &left_type, &to)?, self.convert(right, &right_type, &to)?);
+                        Ok(binary(left, op, right))
+                    }
+                    Err(_) => Err(undefined_operator(&left_type, &op.to_string(), &right_type)),
+                }
+            }
+            ('D', 'N') if self.has_coarser_ticks(&left) => self.coerce_binary(self.at_session_zone(left), op, right),
+            ('N', 'D') if self.has_coarser_ticks(&right) => self.coerce_binary(left, op, self.at_session_zone(right)),
+            // DataFusion compares ticks with timestamps, and the types that PostgreSQL does not have.
+            ('D', 'N') | ('N', 'D') | ('U', _) | (_, 'U') => Ok(binary(left, op, right)),
+            (a, b) if a == b => Ok(binary(left, op, right)),
+            _ => Err(undefined_operator(&left_type, operator_symbol(op), &right_type)),
+        }
+    }
+
+    /// Converts two numbers to one type: double if either is a float, and otherwise a numeric that holds both. Two
+    /// integers are left unchanged.
+    fn unify_numbers(&self, sides: [(Expr, ExprType); 2]) -> Result<[Expr; 2]> {
+        let decimal = sides.iter().any(|(_, of)| of.pg == PgType::NUMERIC && !of.arrow.is_integer());
+        let float = sides.iter().any(|(_, of)| of.arrow.is_floating());
+        let same = sides[0].1.arrow == sides[1].1.arrow;
+        if same || !(decimal || float) {
+            return Ok(sides.map(|(expr, _)| expr));
+        }
+        let to = if float {
+            ExprType::from_arrow(DataType::Float64)
+        } else {
+            let types = [sides[0].1.clone(), sides[1].1.clone()];
+            common_type("", &types).map_err(|(error, _)| to_datafusion(error))?
+        };
+        let [(left, left_type), (right, right_type)] = sides;
+        Ok([self.convert(left, &left_type, &to)?, self.convert(right, &right_type, &to)?])
+    }
+
+    /// Returns whether applying `op` would cast one of two numeric operands, given their current types.
+    pub(super) fn casts_numbers(&self, left: &Expr, op: Operator, right: &Expr) -> bool {
+        let (Some(left), Some(right)) = (self.expr_type(left), self.expr_type(right)) else { return false };
+        if !left.arrow.is_numeric() || !right.arrow.is_numeric() || is_oid_name(&left) || is_oid_name(&right) {
+            return false;
+        }
+        let sides = [&left.arrow, &right.arrow];
+        let differ = left.arrow != right.arrow;
+        let decimal = sides.iter().any(|of| of.is_decimal());
+        sides.iter().any(|of| of.is_unsigned_integer())
+            || differ && sides.iter().any(|of| of.is_floating())
+            || differ && decimal && is_comparison(op)
+            || op == Operator::Divide && self.context.double_division
+    }
+
+    /// Coerces a call of the internal function `__query_start` or `__query_end`, which computes one end of the query's
+    /// time range. The first argument is the time column. The third, the fifth and so on are bounds. Each bound becomes
+    /// a timestamp, as it would in a comparison with that column.
+    pub(super) fn coerce_range_bounds(&self, call: ScalarFunction) -> Result<Expr> {
+        let ScalarFunction { func, args } = call;
+        let Some(time) = args.first().cloned() else { return Ok(Expr::ScalarFunction(ScalarFunction { func, args })) };
+        let bound = |(at, arg): (usize, Expr)| {
+            if at > 0 && at % 2 == 0 { self.coerce_time_operand(&time, arg) } else { Ok(arg) }
+        };
+        let args = args.into_iter().enumerate().map(bound).collect::<Result<_>>()?;
+        Ok(Expr::ScalarFunction(ScalarFunction { func, args }))
+    }
+
+    fn coerce_concatenation(&self, left: (Expr, ExprType), right: (Expr, ExprType)) -> Result<Expr> {
+        let text = |of: &ExprType| of.is_unknown() || category(of.pg) == 'S' || of.arrow.is_string();
+        let other = |of: &ExprType| matches!(category(of.pg), 'N' | 'B' | 'D' | 'T') && !of.arrow.is_string();
+        if other(&left.1) && other(&right.1) {
+            return Err(undefined_operator(&left.1, "||", &right.1));
+        }
+        let shown = |(expr, of): (Expr, ExprType)| {
+            if other(&of) || of.pg == PgType::BPCHAR { call(text_function(), vec![expr]) } else { expr }
+        };
+        if !text(&left.1) && !other(&left.1) || !text(&right.1) && !other(&right.1) {
+            return Ok(binary(left.0, Operator::StringConcat, right.0));
+        }
+        let (left, right) = (shown(left), shown(right));
+        if [&left, &right].into_iter().all(|side| self.arrow_type(side) == Some(DataType::Utf8)) {
+            return Ok(call(&TEXTCAT, vec![left, right]));
+        }
+        Ok(binary(left, Operator::StringConcat, right))
+    }
+
+    fn coerce_arithmetic(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
+        let (left, left_type) = left;
+        let (right, right_type) = right;
+        match (left_type.is_unknown(), right_type.is_unknown()) {
+            (true, true) => self.untyped_arithmetic(left, op, right),
+            (true, false) => {
+                let to = infer_arithmetic_operand(&right_type, op, true)?;
+                let left = self.convert(left, &left_type, &to)?;
+                self.coerce_arithmetic((left, to), op, (right, right_type))
+            }
+            (false, true) => {
+                let to = infer_arithmetic_operand(&left_type, op, false)?;
+                let right = self.convert(right, &right_type, &to)?;
+                self.coerce_arithmetic((left, left_type), op, (right, to))
+            }
+            _ => self.typed_arithmetic((left, left_type), op, (right, right_type)),
+        }
+    }
+
+    /// Resolves arithmetic on two operands of unknown type. `NULL + NULL` is NULL, and `$1 + $2` adds integers. Two
+    /// quoted literals are ambiguous.
+    fn untyped_arithmetic(&self, left: Expr, op: Operator, right: Expr) -> Result<Expr> {
+        let literal = |expr: &Expr| matches!(expr, Expr::Literal(value, _) if !value.is_null());
+        if literal(&left) && literal(&right) {
+            let error = error!(AmbiguousFunction, "operator is not unique: unknown {op} unknown");
+            return Err(to_datafusion(
+                error.with_hint(
+                    "Could not choose a best candidate operator. You might need to add explicit type casts.",
+                ),
+            ));
+        }
+        let integer = ExprType::from_arrow(DataType::Int64);
+        let unknown = ExprType::unknown();
+        let (left, right) = (self.convert(left, &unknown, &integer)?, self.convert(right, &unknown, &integer)?);
+        Ok(binary(left, op, right))
+    }
+
+    fn typed_arithmetic(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
+        let (left, left_type) = (self.to_signed(left.0, &left.1), left.1);
+        let (right, right_type) = (self.to_signed(right.0, &right.1), right.1);
+        let (Some(left_arrow), Some(right_arrow)) = (self.arrow_type(&left), self.arrow_type(&right)) else {
+            return Ok(binary(left, op, right));
+        };
+        if category(left_type.pg) == 'N' && category(right_type.pg) == 'N' {
+            return self.number_arithmetic((left, left_arrow), op, (right, right_arrow));
+        }
+        if let (DataType::Timestamp(unit, _), Some(n)) = (&left_arrow, as_integer_literal(&right))
+            && matches!(op, Operator::Plus | Operator::Minus)
+        {
+            return Ok(self.tick_arithmetic(left, op, n, *unit));
+        }
+        if let Some(function) = datetime_ops::operator(&left_arrow, op, &right_arrow) {
+            return Ok(call(function, vec![narrow_literal(left), narrow_literal(right)]));
+        }
+        let moment = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
+        if op == Operator::Minus && moment(&left_arrow) && moment(&right_arrow) {
+            let to =
+                common_type("", &[left_type.clone(), right_type.clone()]).map_err(|(error, _)| to_datafusion(error))?;
+            let (left, right) = (self.convert(left, &left_type, &to)?, self.convert(right, &right_type, &to)?);
+            if self.context.tdengine_functions
+                && let DataType::Timestamp(_, zone) = &to.arrow
+            {
+                // Literals have no precision of their own, so use that of the database.
+                let same = left_arrow == right_arrow && left.any_column_refs() && right.any_column_refs();
+                let time = if same {
+                    self.tick_type(&left, left_arrow)
+                } else {
+                    DataType::Timestamp(self.context.precision().unit(), zone.clone())
+                };
+                let ticks = |expr| cast_to(cast_to(expr, time.clone()), DataType::Int64);
+                return Ok(binary(ticks(left), op, ticks(right)));
+            }
+            return Ok(call(difference(), vec![left, right]));
+        }
+        let known = |of: &ExprType| !matches!(category(of.pg), 'U' | 'A');
+        let ticks = matches!(left_arrow, DataType::Timestamp(..))
+            && right_arrow.is_integer()
+            && matches!(op, Operator::Plus | Operator::Minus);
+        if known(&left_type) && known(&right_type) && !ticks {
+            return Err(undefined_operator(&left_type, operator_symbol(op), &right_type));
+        }
+        Ok(binary(left, op, right))
+    }
+
+    /// Casts an unsigned integer to the signed type that represents it in PostgreSQL, so that arithmetic on it is
+    /// signed.
+    pub(super) fn to_signed(&self, expr: Expr, of: &ExprType) -> Expr {
+        match of.arrow {
+            DataType::UInt8 => cast_to(expr, DataType::Int16),
+            DataType::UInt16 => cast_to(expr, DataType::Int32),
+            DataType::UInt32 => cast_to(expr, DataType::Int64),
+            DataType::UInt64 => cast_to(expr, DataType::Decimal128(20, 0)),
+            _ => expr,
+        }
+    }
+
+    fn number_arithmetic(&self, left: (Expr, DataType), op: Operator, right: (Expr, DataType)) -> Result<Expr> {
+        let (mut left, left_arrow) = left;
+        let (mut right, right_arrow) = right;
+        if left_arrow.is_floating() || right_arrow.is_floating() {
+            if left_arrow != right_arrow {
+                let double = ExprType::from_arrow(DataType::Float64);
+                left = self.convert(left, &ExprType::from_arrow(left_arrow.clone()), &double)?;
+                right = self.convert(right, &ExprType::from_arrow(right_arrow.clone()), &double)?;
+            }
+            let types =
+                [&self.arrow_type(&left).unwrap_or(left_arrow), &self.arrow_type(&right).unwrap_or(right_arrow)];
+            return Ok(checked_binary(left, op, right, types));
+        }
+        if (left_arrow.is_decimal() || right_arrow.is_decimal())
+            && !(op == Operator::Divide && self.context.double_division)
+        {
+            return self.decimal_arithmetic(left, op, right);
+        }
+        if op == Operator::Divide && self.context.double_division {
+            let double = ExprType::from_arrow(DataType::Float64);
+            let left = self.convert(left, &ExprType::from_arrow(left_arrow), &double)?;
+            let right = self.convert(right, &ExprType::from_arrow(right_arrow), &double)?;
+            return Ok(checked_binary(left, op, right, [&DataType::Float64, &DataType::Float64]));
+        }
+        Ok(checked_binary(narrow_literal(left), op, narrow_literal(right), [&left_arrow, &right_arrow]))
+    }
+
+    /// Builds arithmetic on exact numbers, of which at least one is a decimal.
+    fn decimal_arithmetic(&self, left: Expr, op: Operator, right: Expr) -> Result<Expr> {
+        if op == Operator::Divide
+            && let (Expr::Literal(a, _), Expr::Literal(b, _)) = (&left, &right)
+            && let Some(quotient) = numeric::literal_quotient(a, b)?
+        {
+            return Ok(Expr::Literal(quotient, None));
+        }
+        let function = numeric::operator(op)
+            .ok_or_else(|| plan_datafusion_err!("operator {op} is not supported for type numeric"))?;
+        Ok(call(function, vec![integer_to_decimal(left), integer_to_decimal(right)]))
+    }
+
+    /// Builds an expression such as `ts + 1000`, which shifts a timestamp by `n` of its own units (ms, µs or ns).
+    fn tick_arithmetic(&self, left: Expr, op: Operator, n: i64, unit: TimeUnit) -> Expr {
+        let nanos =
+            i64::try_from(i128::from(n) * i128::from(unit_nanos(self.tick_unit(&left, unit)))).unwrap_or(i64::MAX);
+        let length = Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None);
+        let interval = DataType::Interval(datafusion::arrow::datatypes::IntervalUnit::MonthDayNano);
+        let zoned = DataType::Timestamp(unit, Some(Arc::from("UTC")));
+        match datetime_ops::operator(&zoned, op, &interval) {
+            Some(function) => call(function, vec![left, length]),
+            None => binary(left, op, length),
+        }
+    }
+
+    /// Builds the negation of `inner` with PostgreSQL's semantics.
+    pub(super) fn coerce_negation(&self, inner: Expr) -> Result<Expr> {
+        let Some(of) = self.expr_type(&inner) else { return Ok(Expr::Negative(Box::new(inner))) };
+        if matches!(of.arrow, DataType::Interval(_) | DataType::Duration(_)) {
+            return Ok(call(datetime_ops::negation(), vec![inner]));
+        }
+        if of.is_unknown() {
+            let double = ExprType::from_arrow(DataType::Float64);
+            return Ok(Expr::Negative(Box::new(self.convert(inner, &of, &double)?)));
+        }
+        if of.arrow == DataType::Int8 {
+            // The negation of the smallest tinyint needs a smallint.
+            return Ok(Expr::Negative(Box::new(cast_to(inner, DataType::Int16))));
+        }
+        let number = matches!(&inner, Expr::Literal(ScalarValue::Float64(Some(of)), _) if !of.is_nan());
+        if of.arrow.is_floating() && !number {
+            return Ok(call(float_negation(), vec![inner]));
+        }
+        Ok(Expr::Negative(Box::new(self.to_signed(inner, &of))))
+    }
+
+    /// Coerces BETWEEN. It stays a single predicate if the bounds convert to the operand's type, and becomes two
+    /// comparisons otherwise.
+    pub(super) fn coerce_between(&self, between: Between) -> Result<Expr> {
+        let Between { expr, negated, low, high } = between;
+        let types = [self.expr_type(&expr), self.expr_type(&low), self.expr_type(&high)];
+        let [Some(expr_type), Some(low_type), Some(high_type)] = types else {
+            return Ok(Expr::Between(Between::new(expr, negated, low, high)));
+        };
+        let zoned = matches!(expr_type.arrow, DataType::Timestamp(_, Some(_)));
+        if zoned {
+            let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
+            let low = self.coerce_time_operand_or(&expr, *low, |time, of| undefined_operator(time, low_op, of))?;
+            let high = self.coerce_time_operand_or(&expr, *high, |time, of| undefined_operator(time, high_op, of))?;
+            if times::is_finer(&low, &expr_type.arrow) || times::is_finer(&high, &expr_type.arrow) {
+                let at_least = self.compare_timestamps((*expr).clone(), Operator::GtEq, low);
+                let both = binary(at_least, Operator::And, self.compare_timestamps(*expr, Operator::LtEq, high));
+                return Ok(if negated { Expr::Not(Box::new(both)) } else { both });
+            }
+            return Ok(Expr::Between(Between::new(expr, negated, Box::new(low), Box::new(high))));
+        }
+        // With the same type on all sides, keep a single predicate, which a scan can use. A real that is compared with
+        // another kind of number does not qualify, because it is compared as a double.
+        let real = |of: &ExprType| of.is_unknown() || of.arrow == DataType::Float32;
+        let widened = expr_type.arrow == DataType::Float32 && !(real(&low_type) && real(&high_type));
+        let all = [expr_type.clone(), low_type.clone(), high_type.clone()];
+        let plain =
+            !matches!(expr_type.arrow, DataType::Interval(_) | DataType::Duration(_)) && !expr_type.is_unknown();
+        if plain
+            && !is_oid_name(&expr_type)
+            && !expr_type.arrow.is_integer()
+            && !widened
+            && let Ok(to) = common_type("", &all)
+            && to.arrow == expr_type.arrow
+        {
+            let (low, high) = (self.convert(*low, &low_type, &to)?, self.convert(*high, &high_type, &to)?);
+            return Ok(Expr::Between(Between::new(expr, negated, Box::new(low), Box::new(high))));
+        }
+        let whole = |of: &ExprType| of.arrow.is_integer() || of.arrow.is_null() && of.pg != PgType::UNKNOWN;
+        if whole(&expr_type) && whole(&low_type) && whole(&high_type) {
+            return Ok(Expr::Between(Between::new(expr, negated, low, high)));
+        }
+        let at_least = self.coerce_binary((*expr).clone(), Operator::GtEq, *low)?;
+        let at_most = self.coerce_binary(*expr, Operator::LtEq, *high)?;
+        let both = binary(at_least, Operator::And, at_most);
+        Ok(if negated { Expr::Not(Box::new(both)) } else { both })
+    }
+
+    /// Converts the operand and the subquery's column in `x IN (SELECT …)` to their common type.
+    pub(super) fn coerce_in_subquery(&self, of: InSubquery) -> Result<Expr> {
+        let InSubquery { expr, mut subquery, negated } = of;
+        let field = subquery.subquery.schema().fields().first().cloned();
+        if let (Some(expr_type), Some(field)) = (self.expr_type(&expr), field) {
+            let given = ExprType::from_field(&field);
+            let types = [expr_type.clone(), given.clone()];
+            let differ = expr_type.arrow != given.arrow && !(expr_type.arrow.is_integer() && given.arrow.is_integer());
+            let known = types.iter().all(|of| category(of.pg) != 'U' && !is_oid_name(of)) && !given.is_unknown();
+            if differ && known {
+                let Ok(to) = common_type("", &types) else { return Err(undefined_operator(&expr_type, "=", &given)) };
+                let plan = super::sets::convert_columns(
+                    Arc::unwrap_or_clone(subquery.subquery),
+                    std::slice::from_ref(&to),
+                    self.context,
+                )?;
+                subquery.subquery = Arc::new(plan);
+                let expr = Box::new(self.convert(*expr, &expr_type, &to)?);
+                return Ok(Expr::InSubquery(InSubquery { expr, subquery, negated }));
+            }
+        }
+        Ok(Expr::InSubquery(InSubquery { expr, subquery, negated }))
+    }
+
+    /// Checks the operand types of `expr LIKE pattern`. PostgreSQL defines it only for text.
+    pub(super) fn coerce_like(&self, like: Like) -> Result<Like> {
+        let (Some(of), Some(pattern)) = (self.expr_type(&like.expr), self.expr_type(&like.pattern)) else {
+            return Ok(like);
+        };
+        let other = |of: &ExprType| !of.is_unknown() && matches!(category(of.pg), 'N' | 'B' | 'D' | 'T');
+        if other(&of) || other(&pattern) {
+            let op = match (like.case_insensitive, like.negated) {
+                (false, false) => "~~",
+                (false, true) => "!~~",
+                (true, false) => "~~*",
+                (true, true) => "!~~*",
+            };
+            return Err(undefined_operator(&of, op, &pattern));
+        }
+        Ok(like)
+    }
+
+    /// Converts `expr` to a boolean condition. If that fails, the error refers to the enclosing syntax as `construct`.
+    pub(super) fn coerce_to_boolean(&self, expr: Expr, construct: &str) -> Result<Expr> {
+        if self.context.tdengine_functions
+            && let Some(condition) = self.to_condition(&expr)
+        {
+            return condition;
+        }
+        let Some(of) = self.expr_type(&expr) else { return Ok(expr) };
+        let boolean = ExprType::from_arrow(DataType::Boolean);
+        if of.is_unknown() {
+            return self.convert(expr, &of, &boolean);
+        }
+        if of.pg == PgType::BOOL {
+            return Ok(expr);
+        }
+
+        let error = error!(DatatypeMismatch, "argument of {construct} must be type boolean, not type {}", of.name());
+        Err(to_datafusion(error))
+    }
+}
+
+/// Converts an integer literal to a decimal with only as many digits as it has, for arithmetic with numerics.
+fn integer_to_decimal(expr: Expr) -> Expr {
+    let short = |n: i64| {
+        let digits = n.unsigned_abs().checked_ilog10().map_or(1, |log| log as u8 + 1);
+        ScalarValue::Decimal128(Some(n.into()), digits, 0)
+    };
+    match expr {
+        Expr::Literal(ScalarValue::Int64(Some(n)), metadata) => Expr::Literal(short(n), metadata),
+        Expr::Literal(ScalarValue::Int32(Some(n)), metadata) => Expr::Literal(short(n.into()), metadata),
+        other => other,
+    }
+}
+
+/// Returns PostgreSQL's symbol for an operator.
+fn operator_symbol(op: Operator) -> &'static str {
+    match op {
+        Operator::Plus => "+",
+        Operator::Minus => "-",
+        Operator::Multiply => "*",
+        Operator::Divide => "/",
+        Operator::Modulo => "%",
+        Operator::NotEq => "<>",
+        Operator::Lt => "<",
+        Operator::LtEq => "<=",
+        Operator::Gt => ">",
+        Operator::GtEq => ">=",
+        _ => "=",
+    }
+}
+
+/// Returns whether a type is `regclass` or another OID alias, which accepts object names as input.
+pub(super) fn is_oid_name(of: &ExprType) -> bool {
+    matches!(of.pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
+}
+
+/// Returns the type that an unknown literal takes in arithmetic with an operand of type `known`. `before` is true if
+/// the literal is the left operand.
+fn infer_arithmetic_operand(known: &ExprType, op: Operator, before: bool) -> Result<ExprType> {
+    let interval = || ExprType::from_arrow(PgType::INTERVAL.arrow());
+    let double = || ExprType::from_arrow(DataType::Float64);
+    Ok(match (known.pg, op) {
+        (PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::TIME, Operator::Plus) => interval(),
+        (PgType::DATE, Operator::Plus) => {
+            let sides = if before { "unknown + date" } else { "date + unknown" };
+            let error = error!(AmbiguousFunction, "operator is not unique: {sides}");
+            return Err(to_datafusion(
+                error.with_hint(
+                    "Could not choose a best candidate operator. You might need to add explicit type casts.",
+                ),
+            ));
+        }
+        (PgType::INTERVAL, Operator::Plus | Operator::Minus) => interval(),
+        (PgType::INTERVAL, _) => double(),
+        (of, _) if category(of) == 'S' => {
+            let unknown = ExprType::unknown();
+            let (left, right) = if before { (&unknown, known) } else { (known, &unknown) };
+            return Err(undefined_operator(left, operator_symbol(op), right));
+        }
+        _ => known.clone(),
+    })
+}

@@ -1,0 +1,85 @@
+//! Makes comparisons ignore the spaces that pad a CHAR(n). Table columns are stored without padding, but casts add it,
+//! so a union can contain both forms.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, FieldRef};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions::string::expr_fn::rtrim;
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
+
+use super::Coercer;
+use super::bytea::any_operand;
+use super::fields::field_of;
+use super::operators::is_comparison;
+use crate::plan::types::ExprType;
+use crate::tables::layout::ATTNUM;
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
+use sql_functions::pg::text_function;
+use syntax::pgtype::PgType;
+
+/// Returns whether a field is a CHAR(n) that may have padding.
+pub(super) fn is_padded(field: &Field) -> bool {
+    field.data_type().is_string()
+        && PgType::from_field(field) == PgType::BPCHAR
+        && !field.metadata().contains_key(ATTNUM)
+}
+
+/// Converts a CHAR(n) to text by removing its padding.
+pub(super) fn unpad(value: Expr) -> Expr {
+    attach_label(rtrim(vec![value]), TypeLabel::TEXT)
+}
+
+impl Coercer<'_> {
+    fn char_field(&self, expr: &Expr) -> Option<FieldRef> {
+        let may_be_char = match expr {
+            Expr::ScalarFunction(call) => call.name() == "pg_bpchar",
+            other => matches!(other, Expr::Column(_) | Expr::OuterReferenceColumn(..)),
+        };
+        let field = may_be_char.then(|| field_of(expr, self.schema))?.ok()?;
+        (field.data_type().is_string() && PgType::from_field(&field) == PgType::BPCHAR).then_some(field)
+    }
+
+    /// Removes the trailing spaces of `value` if it is a CHAR(n) that may be padded. Returns other expressions
+    /// unchanged.
+    pub(super) fn without_padding(&self, value: Expr) -> Expr {
+        if self.char_field(&value).is_some_and(|field| is_padded(&field)) { unpad(value) } else { value }
+    }
+
+    /// Removes CHAR(n) padding from the operands of a comparison, a length function or a cast to text.
+    pub(super) fn ignore_padding(&self, mut expr: Expr) -> Result<Expr> {
+        match &mut expr {
+            Expr::BinaryExpr(binary) if is_comparison(binary.op) => {}
+            Expr::ScalarFunction(call) if matches!(call.name(), "pg_text" | "length" | "character_length") => {}
+            Expr::Between(_) | Expr::InList(_) => {}
+            Expr::InSubquery(test) => {
+                let rows = Arc::clone(&test.subquery.subquery);
+                if matches!(&rows.schema().fields()[..], [field] if is_padded(field)) {
+                    let texts = rows.schema().columns().into_iter().map(Expr::Column).map(unpad).collect();
+                    test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(texts, rows)?));
+                }
+            }
+            _ => return Ok(expr),
+        }
+        if !any_operand(&expr, |operand| self.char_field(operand).is_some())? {
+            return Ok(expr);
+        }
+        expr.map_children(|operand| Ok(Transformed::yes(self.trim_operand(operand)))).data()
+    }
+
+    /// Converts an operand of type `of` for a comparison in which one side is a CHAR(n).
+    pub(super) fn char_operand(&self, operand: Expr, of: &ExprType) -> Expr {
+        let is_char = of.pg == PgType::BPCHAR && !matches!(operand, Expr::Placeholder(_));
+        if is_char { text_function().call(vec![operand]) } else { self.trim_operand(operand) }
+    }
+
+    /// Removes the trailing spaces of a literal, parameter or CHAR(n) that is compared with a CHAR(n).
+    fn trim_operand(&self, operand: Expr) -> Expr {
+        match operand {
+            Expr::Literal(ScalarValue::Utf8(Some(text)), None) => lit(text.trim_end_matches(' ')),
+            Expr::Placeholder(_) if self.arrow_type(&operand).is_some_and(|of| of.is_string()) => unpad(operand),
+            other => self.without_padding(other),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Finds the unit of a number that is combined with a timestamp. It is the precision of the timestamp's database, even
+//! where a plain table stores microseconds in a millisecond database.
+
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::{Column, ExprSchema};
+use datafusion::logical_expr::Expr;
+use model::Precision;
+
+use super::Coercer;
+use crate::tables::layout::TABLE_OID;
+use sql_context::catalogs::names::relation_oid;
+
+impl Coercer<'_> {
+    /// Returns whether `time` is a timestamp in microseconds whose ticks are milliseconds.
+    pub(super) fn has_coarser_ticks(&self, time: &Expr) -> bool {
+        let tables = self.context.table_precision;
+        tables.has_finer_columns
+            && matches!(self.arrow_type(time), Some(DataType::Timestamp(TimeUnit::Microsecond, _)))
+            && match tables.common {
+                Some(_) => super::lists::varies_by_row(time),
+                None => time
+                    .column_refs()
+                    .into_iter()
+                    .any(|column| self.database_precision(column) == Some(Precision::Milli)),
+            }
+    }
+
+    /// Returns the unit of the ticks of `time`, a timestamp that is stored in `unit`.
+    pub(super) fn tick_unit(&self, time: &Expr, unit: TimeUnit) -> TimeUnit {
+        if self.has_coarser_ticks(time) { TimeUnit::Millisecond } else { unit }
+    }
+
+    /// Returns `arrow`, the type of `time`, with the unit of its ticks.
+    pub(super) fn tick_type(&self, time: &Expr, arrow: DataType) -> DataType {
+        match arrow {
+            DataType::Timestamp(unit, zone) => DataType::Timestamp(self.tick_unit(time, unit), zone),
+            other => other,
+        }
+    }
+
+    /// Casts the timestamp arguments of a function whose result counts ticks to the unit of their ticks.
+    pub(super) fn cast_to_tick_unit(&self, function: &str, args: &mut [Expr]) {
+        let times = match (function, args.len()) {
+            ("__wrapped" | "__double" | "__window_ticks" | "to_unixtimestamp", 1..) | ("timediff", 2) => &mut args[..1],
+            ("__diff", 2..) => &mut args[1..2],
+            ("__spread" | "__elapsed" | "__query_ticks", _) => args,
+            _ => return,
+        };
+        for time in times.iter_mut().filter(|time| self.has_coarser_ticks(time)) {
+            let tick_type = self.tick_type(time, self.arrow_type(time).unwrap_or(DataType::Null));
+            *time = super::cast_to(std::mem::take(time), tick_type);
+        }
+    }
+
+    /// Returns the precision of the database that stores `column`, or of the current one for a computed column.
+    fn database_precision(&self, column: &Column) -> Option<Precision> {
+        let field = self.schema.field_from_column(column).ok()?;
+        let Some(oid) = field.metadata().get(TABLE_OID) else { return Some(self.context.precision()) };
+        let oid: u32 = oid.parse().ok()?;
+        let mut databases = self.context.catalog.databases.values();
+        let owner =
+            databases.find(|database| database.relations.values().any(|table| relation_oid(table.suid) == oid))?;
+        Some(owner.options.precision)
+    }
+}

@@ -1,0 +1,374 @@
+//! Converts several expressions to a common type: in CASE, COALESCE, GREATEST, LEAST, NULLIF and arrays, and in
+//! functions whose result has the type of their arguments.
+
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::error::DataFusionError;
+use datafusion::functions_nested::expr_fn::array_compact;
+use datafusion::logical_expr::expr::{NullTreatment, ScalarFunction, WindowFunction};
+use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
+use model::{Error, error};
+
+use super::operators::{call, undefined_operator};
+use super::{Coercer, cast_to, narrow_literal};
+use crate::plan::types::{ExprType, category, common_type};
+use sql_context::error::{located_error, to_datafusion};
+use sql_functions::pg::{float_nullif, octet_length, varying_lag_lead};
+use syntax::pgtype::PgType;
+use syntax::pgvalue::numeric::{DisplayScale, NumericShape};
+
+/// The functions that accept arguments of the SQL type `numeric` as they are. For most other functions, such arguments
+/// are cast to double.
+const NUMERIC_FUNCTIONS: &[&str] = &[
+    "sum",
+    "avg",
+    "min",
+    "max",
+    "count",
+    "array_agg",
+    "first_value",
+    "last_value",
+    "nth_value",
+    "lag",
+    "lead",
+    "first",
+    "last",
+    "last_row",
+    "spread",
+    "round",
+    "trunc",
+    "ceil",
+    "ceiling",
+    "floor",
+    "abs",
+    "sign",
+    "signum",
+    "div",
+    "mod",
+    "to_char",
+    "pg_text",
+    "pg_varchar",
+    "pg_numeric",
+    "pg_typeof",
+    "scale",
+    "min_scale",
+    "trim_scale",
+    "width_bucket",
+    "format",
+    "concat",
+    "concat_ws",
+    "quote_literal",
+    "quote_nullable",
+    "grouping",
+    "pg_any",
+    "make_array",
+    "named_struct",
+    "struct",
+];
+
+fn accepts_numerics(name: &str) -> bool {
+    static NAMES: OnceLock<HashSet<&str>> = OnceLock::new();
+    NAMES.get_or_init(|| NUMERIC_FUNCTIONS.iter().copied().collect()).contains(name)
+        || name.starts_with("__")
+        || name.starts_with("pg_")
+        || name.starts_with("json")
+        || name.starts_with("to_json")
+}
+
+/// Chooses a common `numeric` type for `exprs` that has the scale of the columns among them. Columns take priority over
+/// literals because they supply most result values. Returns `None` if the columns have no common fixed scale, or if a
+/// literal needs more decimal places.
+fn scale_of_columns(exprs: &[Expr], types: &[ExprType], to: &ExprType) -> Option<DataType> {
+    if to.pg != PgType::NUMERIC {
+        return None;
+    }
+    let literal = |expr: &Expr| matches!(expr, Expr::Literal(..));
+    let columns = exprs.iter().zip(types).filter(|(expr, of)| of.arrow.is_decimal() && !literal(expr));
+    let mut shapes = columns.filter_map(|(_, of)| NumericShape::from_arrow(&of.arrow));
+    let first = shapes.next().filter(|of| of.display == DisplayScale::Fixed)?;
+    if !shapes.all(|of| of.display == DisplayScale::Fixed && of.scale == first.scale) {
+        return None;
+    }
+    let all = || types.iter().filter_map(|of| NumericShape::from_arrow(&of.arrow));
+    if all().any(|of| of.scale > first.scale) {
+        return None;
+    }
+    let whole = all().map(|of| of.int_digits).max()?;
+    Some(NumericShape::fixed(whole, first.scale).arrow())
+}
+
+/// Functions that accept only text. They do not exist for numbers, booleans, dates and intervals.
+const TEXT_FUNCTIONS: [&str; 24] = [
+    "upper",
+    "lower",
+    "length",
+    "char_length",
+    "character_length",
+    "octet_length",
+    "bit_length",
+    "initcap",
+    "reverse",
+    "btrim",
+    "ltrim",
+    "rtrim",
+    "trim",
+    "replace",
+    "translate",
+    "split_part",
+    "starts_with",
+    "strpos",
+    "left",
+    "right",
+    "lpad",
+    "rpad",
+    "repeat",
+    "ascii",
+];
+
+impl Coercer<'_> {
+    /// Fails with 42883 if a text function is called with an argument of another type.
+    fn check_text_arguments(&self, name: &str, args: &[Expr]) -> Result<()> {
+        let Some(first) = args.first().filter(|_| TEXT_FUNCTIONS.contains(&name)) else { return Ok(()) };
+        let Some(of) = self.expr_type(first).filter(|of| !of.is_unknown()) else { return Ok(()) };
+        if !matches!(category(of.pg), 'N' | 'B' | 'D' | 'T') {
+            return Ok(());
+        }
+        let types = args.iter().map(|arg| self.expr_type(arg).map_or_else(|| "unknown".to_owned(), |of| of.name()));
+        let types: Vec<String> = types.collect();
+        let error = error!(UndefinedFunction, "function {name}({}) does not exist", types.join(", "));
+        Err(to_datafusion(error.with_hint(
+            "No function matches the given name and argument types. You might need to add explicit type casts.",
+        )))
+    }
+
+    /// Parses the untyped arguments of a time function as timestamps in the session's time zone, as for the operands of
+    /// an operator.
+    fn coerce_time_arguments(&self, name: &str, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
+        let first = match name {
+            "date_bin" => 1,
+            "to_unixtimestamp" => 0,
+            _ => return Ok(args),
+        };
+        let types: Vec<Option<ExprType>> = args.iter().skip(first).take(2).map(|arg| self.expr_type(arg)).collect();
+        let times = types.iter().flatten().find(|of| matches!(of.arrow, DataType::Timestamp(..))).cloned();
+        let times = times.unwrap_or_else(|| ExprType::from_arrow(PgType::TIMESTAMPTZ.arrow()));
+        for (arg, of) in args.iter_mut().skip(first).zip(types) {
+            if let Some(of) = of.filter(ExprType::is_unknown) {
+                *arg = self.convert(std::mem::take(arg), &of, &times)?;
+            }
+        }
+        Ok(args)
+    }
+
+    /// Parses a literal first argument as a bytea, rather than using the bytes of its text.
+    fn coerce_bytea_argument(&self, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
+        if let Some(first @ Expr::Literal(..)) = args.first_mut()
+            && let Some(of) = self.expr_type(first).filter(ExprType::is_unknown)
+        {
+            *first = self.convert(std::mem::take(first), &of, &ExprType::from_arrow(PgType::BYTEA.arrow()))?;
+        }
+        Ok(args)
+    }
+
+    /// Converts expressions to their common type. Their order matters for choosing that type.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`common_type`] does, and with 22P02 for a literal that is not a valid value of the type.
+    pub(super) fn unify_exprs(&self, construct: &str, exprs: Vec<Expr>) -> Result<Vec<Expr>> {
+        let exprs: Vec<Expr> = exprs.into_iter().map(narrow_literal).collect();
+        let Some(mut types) = exprs.iter().map(|expr| self.expr_type(expr)).collect::<Option<Vec<_>>>() else {
+            return Ok(exprs);
+        };
+        let fault = |(error, at): (Error, usize)| located_error(error, construct, at, 0);
+        let mut to = common_type(construct, &types).map_err(fault)?;
+        let mut exprs = exprs;
+        if [to.pg.oid, to.pg.element].contains(&PgType::NUMERIC.oid) && types.iter().any(ExprType::is_unknown) {
+            // Each literal has its own scale, which the common type must be able to hold.
+            for (expr, of) in exprs.iter_mut().zip(&mut types).filter(|(_, of)| of.is_unknown()) {
+                *expr = self.convert(std::mem::take(expr), of, &to)?;
+                *of = self.expr_type(expr).unwrap_or_else(ExprType::unknown);
+            }
+            to = common_type(construct, &types).map_err(fault)?;
+        }
+        if let Some(arrow) = scale_of_columns(&exprs, &types, &to) {
+            to.arrow = arrow;
+        }
+        exprs.into_iter().zip(&types).map(|(expr, of)| self.convert(expr, of, &to)).collect()
+    }
+
+    /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric.
+    pub(super) fn unify_join_keys(&self, keys: &mut [(Expr, Expr)]) -> Result<()> {
+        for (left, right) in keys {
+            if [&*left, &*right]
+                .iter()
+                .any(|key| self.arrow_type(key).is_some_and(|of| of.is_decimal() || matches!(of, DataType::Time64(_))))
+                && let Expr::BinaryExpr(equal) = self.coerce_binary(left.clone(), Operator::Eq, right.clone())?
+            {
+                (*left, *right) = (*equal.left, *equal.right);
+            }
+        }
+        Ok(())
+    }
+
+    /// Converts the value and the default of `lag` or `lead` to a common type, and selects the implementation that
+    /// supports its arguments.
+    pub(super) fn unify_lag_lead(&self, shift: &mut WindowFunction) -> Result<()> {
+        if let [value, _, default] = shift.params.args.as_mut_slice() {
+            let both = self.unify_exprs("", vec![value.clone(), default.clone()])?;
+            for (place, arg) in [value, default].into_iter().zip(both) {
+                *place = arg;
+            }
+        }
+        let [_, offset, ..] = shift.params.args.as_slice() else { return Ok(()) };
+        let is_null = offset.as_literal().is_some_and(|offset| offset.is_null());
+        if !is_null && !shift.params.args[1..].iter().any(|arg| super::lists::varies_by_row(arg) || arg.is_volatile()) {
+            return Ok(());
+        }
+        let name = shift.fun.name();
+        if let Some(offset) = self.expr_type(offset).filter(|of| !of.is_unknown() && !of.arrow.is_integer()) {
+            return Err(to_datafusion(error!(
+                UndefinedFunction,
+                "offset of {name} must be an integer, not {}",
+                offset.name()
+            )));
+        }
+        if shift.params.null_treatment == Some(NullTreatment::IgnoreNulls) {
+            let error =
+                error!(FeatureNotSupported, "{name} with IGNORE NULLS supports only a constant offset and default");
+            return Err(to_datafusion(error));
+        }
+        shift.fun = varying_lag_lead(name == "lag").into();
+        Ok(())
+    }
+
+    /// Coerces the conditions of a CASE, and converts its results to their common type.
+    pub(super) fn coerce_case(&self, case: Case) -> Result<Expr> {
+        let Case { expr, when_then_expr, else_expr } = case;
+        let (mut whens, thens): (Vec<Expr>, Vec<Expr>) = when_then_expr.into_iter().map(|(w, t)| (*w, *t)).unzip();
+        let mut operand = expr.map(|expr| *expr);
+        match operand.take() {
+            Some(of) => {
+                let all = std::iter::once(of.clone()).chain(whens.iter().cloned()).collect();
+                match self.unify_exprs("CASE", all) {
+                    Ok(mut all) => {
+                        all.iter_mut().for_each(|compared| self.normalize_zero(compared));
+                        operand = Some(all.remove(0));
+                        whens = all;
+                    }
+                    Err(fault) => return Err(self.find_comparison_error(&of, &whens).unwrap_or(fault)),
+                }
+            }
+            None => {
+                whens =
+                    whens.into_iter().map(|when| self.coerce_to_boolean(when, "CASE/WHEN")).collect::<Result<_>>()?;
+            }
+        }
+        // The ELSE result comes first in choosing the common type.
+        let otherwise = else_expr.map(|expr| *expr);
+        let has_else = otherwise.is_some();
+        let mut results: Vec<Expr> = otherwise.into_iter().collect();
+        results.extend(thens);
+        let mut results = self.unify_exprs("CASE", results)?.into_iter();
+        let else_expr = if has_else { results.next().map(Box::new) } else { None };
+        let when_then_expr = whens.into_iter().zip(results).map(|(w, t)| (Box::new(w), Box::new(t))).collect();
+        Ok(Expr::Case(Case { expr: operand.map(Box::new), when_then_expr, else_expr }))
+    }
+
+    fn find_comparison_error(&self, operand: &Expr, whens: &[Expr]) -> Option<DataFusionError> {
+        let of = self.expr_type(operand)?;
+        let types = whens.iter().filter_map(|when| self.expr_type(when));
+        let wrong = types.into_iter().find(|when| common_type("", &[of.clone(), when.clone()]).is_err())?;
+        Some(undefined_operator(&of, "=", &wrong))
+    }
+
+    /// Coerces the arguments of a function call. They are converted to a common type if the function needs that, and to
+    /// doubles if it does not accept numerics.
+    pub(super) fn coerce_arguments(&self, call: ScalarFunction) -> Result<Expr> {
+        let ScalarFunction { func, args } = call;
+        let rebuilt = |args| Ok(Expr::ScalarFunction(ScalarFunction { func: func.clone(), args }));
+        let construct = match func.name() {
+            "coalesce" => "COALESCE",
+            "greatest" => "GREATEST",
+            "least" => "LEAST",
+            "make_array" => "ARRAY",
+            "array_position" | "array_positions" | "pg_array_remove" if args.len() == 2 => {
+                return rebuilt(self.unify_elements(args)?);
+            }
+            "array_append" | "array_prepend" | "array_concat" | "array_replace_all" => {
+                return rebuilt(self.unify_elements(args)?);
+            }
+            "array_remove_all" | "array_position" => {
+                return rebuilt(args.into_iter().map(narrow_literal).collect());
+            }
+            // A NULL element matches nothing.
+            "array_has_any" | "array_has_all"
+                if args.len() == 2 && matches!(self.arrow_type(&args[0]), Some(DataType::List(_))) =>
+            {
+                return rebuilt(vec![array_compact(args[0].clone()), args[1].clone()]);
+            }
+            "length" | "character_length" if args.len() == 1 && self.arrow_type(&args[0]) == Some(DataType::Binary) => {
+                return Ok(octet_length().call(args));
+            }
+            "nullif" => return self.coerce_nullif(&func, args),
+            "encode" => return rebuilt(self.coerce_bytea_argument(args)?),
+            "to_hex" => return rebuilt(args.into_iter().map(narrow_literal).collect()),
+            name => {
+                self.check_text_arguments(name, &args)?;
+                let args = self.decimals_to_doubles(name, self.coerce_time_arguments(name, args)?);
+                return rebuilt(args);
+            }
+        };
+        rebuilt(self.unify_exprs(construct, args)?)
+    }
+
+    fn coerce_nullif(&self, general: &Arc<ScalarUDF>, args: Vec<Expr>) -> Result<Expr> {
+        let own = args.first().and_then(|first| self.expr_type(first)).map(|of| of.arrow);
+        let args = self.unify_nullif_arguments(args)?;
+        let floats = args.iter().all(|arg| self.is_float(arg));
+        let result = call(if floats { float_nullif() } else { general }, args);
+        // The result keeps the first argument's type if that is a numeric or a real, regardless of the type in which it
+        // was compared.
+        Ok(match (own, self.expr_type(&result).map(|of| of.arrow)) {
+            (Some(own), Some(compared)) if own == compared => result,
+            (Some(own), Some(compared)) if own.is_decimal() && compared.is_decimal() => cast_to(result, own),
+            (Some(own @ DataType::Float32), _) => cast_to(result, own),
+            _ => result,
+        })
+    }
+
+    /// Converts the arguments of NULLIF to the types in which `=` would compare them.
+    fn unify_nullif_arguments(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
+        let args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
+        let [left, right] = args.as_slice() else { return Ok(args) };
+        let (Some(left_type), Some(right_type)) = (self.expr_type(left), self.expr_type(right)) else {
+            return Ok(args);
+        };
+        match self.coerce_binary(left.clone(), Operator::Eq, right.clone())? {
+            Expr::BinaryExpr(binary) if !matches!(left_type.arrow, DataType::Interval(_)) => {
+                Ok(vec![*binary.left, *binary.right])
+            }
+            _ if left_type.arrow == right_type.arrow => Ok(args),
+            _ => Err(undefined_operator(&left_type, "=", &right_type)),
+        }
+    }
+
+    /// Converts decimal arguments to doubles, unless the function `name` accepts numerics.
+    pub(super) fn decimals_to_doubles(&self, name: &str, args: Vec<Expr>) -> Vec<Expr> {
+        if accepts_numerics(name) {
+            return args;
+        }
+        let one = |expr: Expr| match self.expr_type(&expr) {
+            Some(of) if of.arrow.is_decimal() => {
+                let double = ExprType::from_arrow(DataType::Float64);
+                let copy = expr.clone();
+                self.convert(expr, &of, &double).unwrap_or_else(|_| cast_to(copy, DataType::Float64))
+            }
+            _ => expr,
+        };
+        args.into_iter().map(one).collect()
+    }
+}

@@ -1,0 +1,290 @@
+//! Expands IN, ANY, ALL and EXISTS according to PostgreSQL's three-valued logic, wherever they are not a plain WHERE
+//! condition.
+//!
+//! DataFusion's joins treat NULL as false, which is correct only where the result merely decides whether a row is kept.
+//!
+//! Start reading at [`expand_predicates`].
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{Column, DFSchema, Result, ScalarValue, Spans};
+use datafusion::functions_aggregate::array_agg::array_agg_udaf;
+use datafusion::functions_aggregate::expr_fn::{count, max, min};
+use datafusion::logical_expr::expr::{
+    AggregateFunction, Exists, InSubquery, ScalarFunction, SetComparison, SetQuantifier,
+};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
+use datafusion::logical_expr::utils::{conjunction, merge_schema};
+use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, Subquery, lit, when};
+
+use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
+use sql_functions::pg::single_element_function;
+
+/// Expands the IN, ANY, ALL and EXISTS subqueries of `plan` that DataFusion would evaluate incorrectly, at every level.
+///
+/// # Errors
+///
+/// Fails if DataFusion rejects the rewritten plan.
+pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if !has_subqueries(&plan)? {
+        return Ok(plan);
+    }
+    let spelled = plan.transform_up_with_subqueries(|node| {
+        if !node_has_subqueries(&node)? {
+            return Ok(Transformed::no(node));
+        }
+        let speller = SubqueryRewriter { schema: merge_schema(&node.inputs()) };
+        let condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
+        let names = NamePreserver::new(&node);
+        let node = node.map_expressions(|expr| {
+            let name = names.save(&expr);
+            let spelled =
+                if condition { speller.rewrite_condition(expr, true)? } else { speller.rewrite_value(expr)? };
+            Ok(Transformed::yes(name.restore(spelled)))
+        })?;
+        node.map_data(LogicalPlan::recompute_schema)
+    })?;
+    Ok(spelled.data)
+}
+
+/// Rewrites `EXISTS (…)` as `(SELECT count(1) > 0 FROM …)`.
+pub(super) fn exists_as_count(query: &Subquery, negated: bool) -> Result<Expr> {
+    let rows = || count(lit(1_i64));
+    aggregate_subquery(query, vec![rows()], |columns| {
+        let [count] = columns else { return lit(true) };
+        if negated { count.clone().eq(lit(0_i64)) } else { count.clone().gt(lit(0_i64)) }
+    })
+}
+
+/// Builds the scalar subquery `(SELECT value FROM (SELECT aggregates FROM …))` over `query`.
+fn aggregate_subquery(query: &Subquery, aggregates: Vec<Expr>, value: impl Fn(&[Expr]) -> Expr) -> Result<Expr> {
+    let groups = Aggregate::try_new(Arc::clone(&query.subquery), Vec::new(), aggregates)?;
+    let columns: Vec<Expr> = groups.schema.columns().into_iter().map(Expr::Column).collect();
+    let value = value(&columns).alias("value");
+    let plan = LogicalPlan::Projection(Projection::try_new(vec![value], Arc::new(LogicalPlan::Aggregate(groups)))?);
+    Ok(Expr::ScalarSubquery(to_subquery(plan)))
+}
+
+fn to_subquery(plan: LogicalPlan) -> Subquery {
+    let outer_ref_columns = plan.all_out_ref_exprs();
+    Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }
+}
+
+/// Returns the only output column of a subquery.
+fn only_column(query: &Subquery) -> Expr {
+    Expr::Column(Column::from(query.subquery.schema().qualified_field(0)))
+}
+
+fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
+    Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
+}
+
+/// Returns the fields of `expr` if it is a row constructor, such as the `(a, b)` in `(a, b) IN (SELECT …)`.
+fn row_fields(expr: &Expr) -> Option<&[Expr]> {
+    match expr {
+        Expr::Alias(alias) => row_fields(&alias.expr),
+        Expr::ScalarFunction(call) if call.name() == "struct" => Some(&call.args),
+        _ => None,
+    }
+}
+
+/// Returns whether a plan is `SELECT max(…)` or `SELECT min(…)` without GROUP BY or HAVING.
+fn is_scalar_min_max(plan: &LogicalPlan) -> bool {
+    let LogicalPlan::Projection(projection) = plan else { return false };
+    let LogicalPlan::Aggregate(aggregate) = &*projection.input else { return false };
+    projection.expr.len() == 1 && aggregate.group_expr.is_empty() && aggregate.aggr_expr.iter().all(is_min_or_max)
+}
+
+fn is_column(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column(_) => true,
+        Expr::Cast(cast) => is_column(&cast.expr),
+        _ => false,
+    }
+}
+
+/// Rewrites the IN, ANY, ALL and EXISTS subqueries of one plan node into forms that handle NULL as PostgreSQL does.
+struct SubqueryRewriter {
+    schema: DFSchema,
+}
+
+impl SubqueryRewriter {
+    /// Rewrites the subqueries in a filter condition, where NULL may be treated as false. `whole` is true if `expr` is
+    /// the entire condition or one of its AND terms, and false below an OR.
+    fn rewrite_condition(&self, expr: Expr, whole: bool) -> Result<Expr> {
+        match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
+                let whole = whole && op == Operator::And;
+                Ok(binary(self.rewrite_condition(*left, whole)?, op, self.rewrite_condition(*right, whole)?))
+            }
+            Expr::Not(inner) => match *inner {
+                Expr::Exists(Exists { subquery, negated }) => {
+                    self.rewrite_condition(Expr::Exists(Exists { subquery, negated: !negated }), whole)
+                }
+                Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
+                    self.rewrite_condition(Expr::InSubquery(InSubquery { expr, subquery, negated: !negated }), whole)
+                }
+                other => self.rewrite_value(Expr::Not(Box::new(other))),
+            },
+            Expr::Exists(of) if whole || datafusion_can_decorrelate(&of.subquery.subquery, false) => {
+                Ok(Expr::Exists(of))
+            }
+            Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => {
+                let negated = match (&quantifier, op) {
+                    (SetQuantifier::Any, Operator::Eq) => false,
+                    (SetQuantifier::All, Operator::NotEq) => true,
+                    _ => {
+                        return self.rewrite_value(Expr::SetComparison(SetComparison {
+                            expr,
+                            subquery,
+                            op,
+                            quantifier,
+                        }));
+                    }
+                };
+                self.rewrite_condition(Expr::InSubquery(InSubquery { expr, subquery, negated }), whole)
+            }
+            Expr::InSubquery(of) => self.rewrite_in(of, whole),
+            other => self.rewrite_value(other),
+        }
+    }
+
+    /// Rewrites `x IN (SELECT …)` in a filter condition.
+    fn rewrite_in(&self, mut of: InSubquery, whole: bool) -> Result<Expr> {
+        let alone = outer_columns(&of.subquery.subquery)?.is_empty();
+        // A `min` or `max` without GROUP BY returns exactly one row, so IN is the same as `=`.
+        if !alone && !of.negated && row_fields(&of.expr).is_none() && is_scalar_min_max(&of.subquery.subquery) {
+            return self.rewrite_value(binary(*of.expr, Operator::Eq, Expr::ScalarSubquery(of.subquery)));
+        }
+        let joined =
+            alone && (whole || !of.negated) || !of.negated && datafusion_can_decorrelate(&of.subquery.subquery, false);
+        // An anti join treats a computed NULL as a value that matches nothing. Any operand other than a column may turn
+        // out to be such a NULL.
+        let joined = joined && (!of.negated || is_column(&of.expr));
+        if joined && row_fields(&of.expr).is_none() {
+            // Below an OR, DataFusion would select an unqualified column of the subquery twice.
+            let output = of.subquery.subquery.head_output_expr()?;
+            if alone
+                && !whole
+                && output.is_some_and(|output| output.column_refs().iter().any(|column| column.relation.is_none()))
+            {
+                of.subquery =
+                    to_subquery(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(of.subquery.subquery, "__members")?));
+            }
+            return Ok(Expr::InSubquery(InSubquery { expr: Box::new(self.rewrite_value(*of.expr)?), ..of }));
+        }
+        if of.negated {
+            return self.rewrite_value(Expr::InSubquery(of));
+        }
+        self.rewrite_condition(Expr::Exists(self.exists_matching(*of.expr, Operator::Eq, &of.subquery)?), whole)
+    }
+
+    /// Rewrites an expression whose result is used as a value, so that NULL and false must be distinguished.
+    fn rewrite_value(&self, expr: Expr) -> Result<Expr> {
+        let spelled = expr.transform_up(|expr| {
+            Ok(match expr {
+                Expr::Exists(of) => Transformed::yes(exists_as_count(&of.subquery, of.negated)?),
+                Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
+                    let any = self.expand_any(*expr, Operator::Eq, &subquery)?;
+                    Transformed::yes(if negated { Expr::Not(Box::new(any)) } else { any })
+                }
+                Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => {
+                    let every = matches!(quantifier, SetQuantifier::All);
+                    let Some(op) = (if every { op.negate() } else { Some(op) }) else {
+                        return Err(super::to_datafusion(super::unsupported_subquery()));
+                    };
+                    let any = self.expand_any(*expr, op, &subquery)?;
+                    Transformed::yes(if every { Expr::Not(Box::new(any)) } else { any })
+                }
+                Expr::ScalarSubquery(query) => match self.enforce_single_row(&query)? {
+                    Some(only) => Transformed::yes(only),
+                    None => Transformed::no(Expr::ScalarSubquery(query)),
+                },
+                other => Transformed::no(other),
+            })
+        })?;
+        Ok(spelled.data)
+    }
+
+    /// Expands `x op ANY (…)`. The result is true if any comparison is true, otherwise NULL if any is NULL, and
+    /// otherwise false.
+    fn expand_any(&self, expr: Expr, op: Operator, query: &Subquery) -> Result<Expr> {
+        if row_fields(&expr).is_some() {
+            let found = self.exists_matching(expr.clone(), op, query)?;
+            let unknown = self.exists_where(expr, op, query, Expr::is_null)?;
+            return when(exists_as_count(&found.subquery, false)?, lit(true))
+                .when(exists_as_count(&unknown.subquery, false)?, Expr::Literal(ScalarValue::Boolean(None), None))
+                .otherwise(lit(false));
+        }
+        let extreme = |of: fn(Expr) -> Expr| {
+            aggregate_subquery(query, vec![of(only_column(query))], |columns| columns[0].clone())
+        };
+        let found = match op {
+            Operator::Lt | Operator::LtEq => binary(expr.clone(), op, extreme(max)?),
+            Operator::Gt | Operator::GtEq => binary(expr.clone(), op, extreme(min)?),
+            Operator::NotEq => {
+                let (least, most) = (extreme(min)?, extreme(max)?);
+                binary(binary(expr.clone(), op, least), Operator::Or, binary(expr.clone(), op, most))
+            }
+            _ => {
+                let Exists { subquery, negated } = self.exists_matching(expr.clone(), op, query)?;
+                exists_as_count(&subquery, negated)?
+            }
+        };
+        // The state is 0 for no rows, 1 for rows without a NULL, and 2 for rows with a NULL.
+        let state = aggregate_subquery(query, vec![count(lit(1_i64)), count(only_column(query))], |columns| {
+            let [all, known] = columns else { return lit(0_i64) };
+            let null = all.clone().gt(known.clone());
+            let some = all.clone().gt(lit(0_i64));
+            let state = when(null, lit(2_i64)).when(some, lit(1_i64)).otherwise(lit(0_i64));
+            state.unwrap_or_else(|_| lit(0_i64))
+        })?;
+        let unknown = binary(expr.is_null(), Operator::Or, state.clone().eq(lit(2_i64)));
+        when(found, lit(true))
+            .when(state.eq(lit(0_i64)), lit(false))
+            .when(unknown, Expr::Literal(ScalarValue::Boolean(None), None))
+            .otherwise(lit(false))
+    }
+
+    /// Builds `EXISTS (SELECT FROM (…) WHERE x op value)`.
+    fn exists_matching(&self, expr: Expr, op: Operator, query: &Subquery) -> Result<Exists> {
+        self.exists_where(expr, op, query, |condition| condition)
+    }
+
+    /// Builds `EXISTS (SELECT FROM query WHERE holds(expr op column))`, where `column` is the subquery's output.
+    /// `holds` can wrap the comparison, for example in IS NULL.
+    fn exists_where(&self, expr: Expr, op: Operator, query: &Subquery, holds: fn(Expr) -> Expr) -> Result<Exists> {
+        let outside = expr.transform_up(|expr| match expr {
+            Expr::Column(column) => {
+                let field = Arc::clone(self.schema.qualified_field_from_column(&column)?.1);
+                Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
+            }
+            other => Ok(Transformed::no(other)),
+        })?;
+        let (condition, rows) = match (row_fields(&outside.data), query.subquery.as_ref()) {
+            (Some(ours), LogicalPlan::Projection(Projection { expr, input, .. })) if op == Operator::Eq => {
+                let theirs = expr.first().and_then(row_fields).unwrap_or_default();
+                let pairs = ours.iter().zip(theirs).map(|(one, other)| one.clone().eq(other.clone()));
+                (conjunction(pairs).unwrap_or_else(|| lit(true)), input)
+            }
+            _ => (binary(outside.data, op, only_column(query)), &query.subquery),
+        };
+        let plan = LogicalPlan::Filter(Filter::try_new(holds(condition), Arc::clone(rows))?);
+        Ok(Exists { subquery: to_subquery(plan), negated: false })
+    }
+
+    /// Adds a run-time check to a correlated scalar subquery that may return more than one row. Returns `None` if no
+    /// check is needed.
+    fn enforce_single_row(&self, query: &Subquery) -> Result<Option<Expr>> {
+        let plan = &query.subquery;
+        if plan.max_rows().is_some_and(|rows| rows <= 1) || outer_columns(plan)?.is_empty() {
+            return Ok(None);
+        }
+        let call =
+            AggregateFunction::new_udf(array_agg_udaf(), vec![only_column(query)], false, None, Vec::new(), None);
+        let rows = aggregate_subquery(query, vec![Expr::AggregateFunction(call)], |columns| columns[0].clone())?;
+        Ok(Some(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(single_element_function()), vec![rows]))))
+    }
+}

@@ -1,0 +1,246 @@
+//! Implements EXPLAIN, which prints a plan as text, with runtime statistics if the plan was executed.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{RecordBatch, StringArray};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::catalog::Session;
+use datafusion::common::ScalarValue;
+use datafusion::physical_plan::metrics::{MetricValue, MetricsSet};
+use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
+use futures::StreamExt;
+use model::scan::RowStream;
+use model::{DnodeId, Result, VgroupId};
+use syntax::statement::ExplainFormat;
+
+use super::{PlannedQuery, Planner};
+use crate::exec::aggregate::VgroupAggregateExec;
+use crate::exec::scan::VgroupScanExec;
+use crate::exec::vgroup_read::{ReadStats, collect_read_stats};
+use sql_context::catalogs::tdengine::fetch_status;
+use sql_context::error::strip_name_suffix;
+use sql_context::memory::admission::QuerySlot;
+
+/// The options of an EXPLAIN statement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExplainOptions {
+    /// Whether to run the query and show the rows, time and bytes of each operator.
+    pub analyze: bool,
+    /// Whether to show the logical plan too.
+    pub verbose: bool,
+    /// The output format.
+    pub format: ExplainFormat,
+}
+
+impl Planner {
+    /// Explains a planned query. The result has one text column, `QUERY PLAN`, with one row per line, or a single row
+    /// for JSON and XML.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Planner::execute`] does.
+    pub async fn explain(
+        &self,
+        planned: &PlannedQuery,
+        values: Vec<ScalarValue>,
+        options: ExplainOptions,
+    ) -> Result<(SchemaRef, RowStream)> {
+        let begun = std::time::Instant::now();
+        let (state, plan) = self.build_physical(planned, values, true).await?;
+        let planning = begun.elapsed();
+        let mut rows = None;
+        if options.analyze {
+            // Do not let the query restart, so that the statistics of all operators come from a single run.
+            let mut stream = self.run_with_slot(Arc::clone(&plan), state.task_ctx(), QuerySlot::non_blocking())?;
+            let mut count = 0;
+            while let Some(batch) = stream.next().await {
+                count += batch?.num_rows();
+            }
+            rows = Some(count);
+        }
+        let near = planned.context.lookup_plane(self.plane.as_ref()).follower_read_dnodes();
+        let leaders = if options.analyze { Some(self.read_sources(&near).await?) } else { None };
+        let lines = if options.format == ExplainFormat::Xml {
+            let plan = format_xml("Plan", &plan_to_json(&plan, leaders.as_ref()));
+            vec![format!("<explain xmlns=\"http://www.postgresql.org/2009/explain\"><Query>{plan}</Query></explain>")]
+        } else if options.format == ExplainFormat::Json {
+            let tree = serde_json::json!([{ "Plan": plan_to_json(&plan, leaders.as_ref()) }]);
+            vec![serde_json::to_string_pretty(&tree).map_err(model::Error::internal)?]
+        } else {
+            let mut lines = Vec::new();
+            if options.verbose {
+                lines.extend(planned.plan.display_indent().to_string().lines().map(str::to_owned));
+                lines.push(String::new());
+            }
+            describe_plan(&plan, 0, leaders.as_ref(), &mut lines);
+            if let Some(leaders) = leaders.filter(|leaders| !leaders.by_vgroup.is_empty()) {
+                lines.push(format!("Received From Other Dnodes: {} bytes", leaders.remote_bytes(&plan)));
+            }
+            if options.analyze && !near.is_empty() {
+                let all: Vec<_> =
+                    near.iter().map(|(vgroup, at)| format!("vgroup {} on dnode {}", vgroup.0, at.0)).collect();
+                lines.push(format!("Near Replicas: {}", all.join(", ")));
+            }
+            lines.push(format!("Planning Time: {:.3} ms", planning.as_secs_f64() * 1e3));
+            if let Some(rows) = rows {
+                let elapsed = begun.elapsed().saturating_sub(planning);
+                lines.push(format!("Execution Time: {:.3} ms, {rows} rows", elapsed.as_secs_f64() * 1e3));
+            }
+            lines
+        };
+        Ok(lines_to_result(lines))
+    }
+
+    async fn read_sources(&self, near: &BTreeMap<VgroupId, DnodeId>) -> Result<ReadSources> {
+        let status = fetch_status(self.plane.as_ref()).await?;
+        let alone = status.dnodes.len() < 2;
+        let leads = status.vnodes.iter().filter(|vnode| !alone && vnode.role == "leader");
+        let of = leads.map(|vnode| (vnode.vgroup, vnode.dnode)).chain(near.clone()).collect();
+        Ok(ReadSources { local: status.dnode, by_vgroup: of })
+    }
+}
+
+/// Records which dnode served the reads of each vgroup.
+struct ReadSources {
+    /// The dnode on which the query ran.
+    local: DnodeId,
+    /// The dnode that served each vgroup. Empty if the cluster has no other dnodes.
+    by_vgroup: BTreeMap<VgroupId, DnodeId>,
+}
+
+impl ReadSources {
+    /// Returns, for each dnode, the read statistics of a leaf operator and the vgroups that it read there.
+    fn stats_by_dnode(&self, plan: &Arc<dyn ExecutionPlan>) -> BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> {
+        let scan = plan.downcast_ref::<VgroupScanExec>().map(VgroupScanExec::vgroups);
+        let vgroups = scan.or_else(|| plan.downcast_ref::<VgroupAggregateExec>().map(VgroupAggregateExec::vgroups));
+        let mut all: BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> = BTreeMap::new();
+        let (Some(vgroups), Some(metrics)) = (vgroups, plan.metrics()) else { return all };
+        for (vgroup, reading) in collect_read_stats(&vgroups, &metrics) {
+            let Some(dnode) = self.by_vgroup.get(&vgroup) else { continue };
+            let (sum, vgroups) = all.entry(*dnode).or_default();
+            sum.rows += reading.rows;
+            sum.bytes += reading.bytes;
+            sum.waited = sum.waited.max(reading.waited);
+            vgroups.push(vgroup);
+        }
+        all
+    }
+
+    /// Returns the number of bytes that a plan received from other dnodes.
+    fn remote_bytes(&self, plan: &Arc<dyn ExecutionPlan>) -> usize {
+        let read = self.stats_by_dnode(plan);
+        let here: usize = read.iter().filter(|(dnode, _)| **dnode != self.local).map(|(_, (of, _))| of.bytes).sum();
+        here + plan.children().into_iter().map(|child| self.remote_bytes(child)).sum::<usize>()
+    }
+}
+
+/// Converts lines of text into a result with one column.
+fn lines_to_result(lines: Vec<String>) -> (SchemaRef, RowStream) {
+    let schema = Arc::new(Schema::new(vec![Field::new("QUERY PLAN", DataType::Utf8, false)]));
+    let plain = lines.iter().map(|line| line.replace('\u{1}', "_"));
+    let column = Arc::new(StringArray::from_iter_values(plain));
+    let batch = RecordBatch::try_new(Arc::clone(&schema), vec![column]).map_err(model::Error::internal);
+    (schema, Box::pin(futures::stream::iter([batch])))
+}
+
+/// Appends one line for each operator. `ran` is set if the plan was executed, and the lines then include runtime
+/// statistics.
+fn describe_plan(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&ReadSources>, lines: &mut Vec<String>) {
+    let mut line = "  ".repeat(depth);
+    if depth > 0 {
+        line.push_str("-> ");
+    }
+    line.push_str(&operator_label(plan));
+    if ran.is_some()
+        && let Some(metrics) = plan.metrics()
+    {
+        let _ = write!(line, "  ({})", format_metrics(&metrics.aggregate_by_name()));
+    }
+    lines.push(line);
+    for (dnode, (of, vgroups)) in ran.map(|leaders| leaders.stats_by_dnode(plan)).unwrap_or_default() {
+        let vgroups = vgroups.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let (indent, waited) = ("  ".repeat(depth + 2), of.waited.as_secs_f64() * 1e3);
+        let (rows, bytes) = (of.rows, of.bytes);
+        lines.push(format!(
+            "{indent}dnode {}: rows={rows}, bytes={bytes}, waited={waited:.3} ms, vgroups=[{vgroups}]",
+            dnode.0
+        ));
+    }
+    for child in plan.children() {
+        describe_plan(child, depth + 1, ran, lines);
+    }
+}
+
+fn operator_label(plan: &Arc<dyn ExecutionPlan>) -> String {
+    /// Displays a single operator, without its children.
+    struct One<'p>(&'p dyn ExecutionPlan);
+    impl std::fmt::Display for One<'_> {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            self.0.fmt_as(DisplayFormatType::Default, f)
+        }
+    }
+    strip_name_suffix(&One(plan.as_ref()).to_string()).to_owned()
+}
+
+/// Formats the rows, time and bytes of one operator for display.
+fn format_metrics(metrics: &MetricsSet) -> String {
+    let mut parts = Vec::new();
+    if let Some(rows) = metrics.output_rows() {
+        parts.push(format!("rows={rows}"));
+    }
+    if let Some(nanos) = metrics.elapsed_compute() {
+        parts.push(format!("time={:.3} ms", nanos as f64 / 1e6));
+    }
+    for metric in metrics.iter() {
+        match metric.value() {
+            MetricValue::Count { name, count } if name.contains("bytes") => {
+                parts.push(format!("{name}={}", count.value()));
+            }
+            MetricValue::SpillCount(count) if count.value() > 0 => parts.push(format!("spills={}", count.value())),
+            MetricValue::SpilledBytes(count) if count.value() > 0 => {
+                parts.push(format!("spilled_bytes={}", count.value()));
+            }
+            _ => {}
+        }
+    }
+    parts.join(", ")
+}
+
+fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> serde_json::Value {
+    let mut node = serde_json::json!({ "Node Type": plan.name(), "Details": operator_label(plan) });
+    if let Some(leaders) = ran
+        && let Some(metrics) = plan.metrics()
+    {
+        let metrics = metrics.aggregate_by_name();
+        node["Actual Rows"] = metrics.output_rows().into();
+        node["Actual Total Time"] = metrics.elapsed_compute().map(|nanos| nanos as f64 / 1e6).into();
+        let dnode = |(dnode, (of, _)): (DnodeId, (ReadStats, Vec<VgroupId>))| {
+            let waited = of.waited.as_secs_f64() * 1e3;
+            serde_json::json!({ "Dnode": dnode.0, "Rows": of.rows, "Bytes": of.bytes, "Waited": waited })
+        };
+        let dnodes: Vec<_> = leaders.stats_by_dnode(plan).into_iter().map(dnode).collect();
+        if !dnodes.is_empty() {
+            node["Dnodes"] = dnodes.into();
+        }
+    }
+    let children: Vec<_> = plan.children().into_iter().map(|child| plan_to_json(child, ran)).collect();
+    if !children.is_empty() {
+        node["Plans"] = children.into();
+    }
+    node
+}
+
+/// Formats a part of the JSON plan as an XML element. The items of a list are named by its singular.
+fn format_xml(name: &str, value: &serde_json::Value) -> String {
+    use serde_json::Value;
+    let content: String = match value {
+        Value::Null => return String::new(),
+        Value::Object(fields) => fields.iter().map(|(key, field)| format_xml(&key.replace(' ', "-"), field)).collect(),
+        Value::Array(items) => items.iter().map(|item| format_xml(name.trim_end_matches('s'), item)).collect(),
+        Value::String(text) => text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+        other => other.to_string(),
+    };
+    format!("<{name}>{content}</{name}>")
+}

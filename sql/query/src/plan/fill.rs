@@ -1,0 +1,294 @@
+//! Plans FILL: the logical node, and its conversion to [`FillExec`].
+//!
+//! Lowering gives a unique name to the derived table below FILL and describes the clause in a [`FillSpec`]. After type
+//! coercion, [`insert_nodes`] adds the node above that table, with the time bounds from WHERE.
+
+mod buckets;
+
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue, internal_err};
+
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{
+    Between, BinaryExpr, Expr, Extension, LogicalPlan, Operator, Projection, SubqueryAlias, UserDefinedLogicalNode,
+    UserDefinedLogicalNodeCore,
+};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
+use model::{TimeRange, error};
+
+use crate::exec::fill::{FillExec, FillGrid, FillSpec};
+use crate::exec::time_bounds::comparison_to_range;
+use sql_context::asynchronous;
+use sql_context::error::to_datafusion;
+
+use syntax::pgvalue::unit_nanos;
+
+/// The logical plan node for FILL.
+#[derive(Clone, Debug)]
+struct FillNode {
+    input: LogicalPlan,
+    spec: FillSpec,
+    schema: DFSchemaRef,
+    /// The bounds that WHERE sets on the time column.
+    bounds: Vec<(Operator, Expr)>,
+    /// Constant expressions that are evaluated during physical planning: the values of `FILL(VALUE, …)`, or the width,
+    /// zone, start and finish of `time_bucket_gapfill`.
+    constants: Vec<Expr>,
+}
+
+/// Inserts a FILL node above each derived table that is named in `fills`.
+///
+/// # Errors
+///
+/// 22023 if the time range of the query is unbounded.
+pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<LogicalPlan> {
+    if fills.is_empty() {
+        return Ok(plan);
+    }
+    let filled = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::SubqueryAlias(alias) if fills.contains_key(alias.alias.table()) => {
+            let spec = fills[alias.alias.table()].clone();
+            let input = Arc::unwrap_or_clone(alias.input);
+            let node = FillNode::new(input, spec)?;
+            let plan = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(node) }));
+            Ok(Transformed::yes(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(plan, alias.alias)?)))
+        }
+        // Recompute the schema, because filled columns are now nullable.
+        other => Ok(Transformed::yes(other.recompute_schema()?)),
+    })?;
+    Ok(filled.data)
+}
+
+impl FillNode {
+    fn new(input: LogicalPlan, spec: FillSpec) -> Result<Self> {
+        let (input, constants) = split_constants(input, spec.constants)?;
+        let bounds = find_time_bounds(&input, spec.gap_fills.is_some())?;
+        let has = |ops: [Operator; 3]| bounds.iter().any(|(op, _)| ops.contains(op));
+        let bounded =
+            has([Operator::Eq, Operator::Gt, Operator::GtEq]) && has([Operator::Eq, Operator::Lt, Operator::LtEq]);
+        if !bounded && spec.gap_fills.is_none() {
+            let error =
+                error!(InvalidParameterValue, "FILL requires a WHERE clause with a lower and an upper time bound");
+            return Err(to_datafusion(error.with_hint("add ts >= '…' AND ts < '…' to the WHERE of the same SELECT")));
+        }
+        let filled = input.schema().fields().len() - 1 - spec.groups;
+
+        let first = 1 + spec.groups;
+        let field = |(at, (qualifier, field)): (usize, (Option<&_>, &Arc<Field>))| {
+            let nullable = at >= first || field.is_nullable();
+            let field: Arc<Field> = Arc::new(field.as_ref().clone().with_nullable(nullable));
+            (Option::<&datafusion::common::TableReference>::cloned(qualifier), field)
+        };
+        let fields = input.schema().iter().take(first + filled - 2 * spec.calls).enumerate().map(field).collect();
+        let schema = Arc::new(DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?);
+        Ok(Self { input, spec, schema, bounds, constants })
+    }
+}
+
+/// Removes the last `count` columns of a SELECT, and returns their expressions.
+fn split_constants(plan: LogicalPlan, count: usize) -> Result<(LogicalPlan, Vec<Expr>)> {
+    let LogicalPlan::Projection(mut select) = plan else {
+        return internal_err!("the input of FILL is not a projection");
+    };
+    let constants = select.expr.split_off(select.expr.len() - count).into_iter().map(Expr::unalias).collect();
+    Ok((LogicalPlan::Projection(Projection::try_new(select.expr, select.input)?), constants))
+}
+
+/// Returns the conjuncts of the WHERE below `plan` that compare the windows' time column with a constant. For INTERP,
+/// returns the bounds of its RANGE.
+fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>> {
+    let mut key = None;
+    let mut node = plan;
+    let mut found = Vec::new();
+    loop {
+        if of_buckets
+            && key.is_none()
+            && let LogicalPlan::Aggregate(groups) = node
+            && let Some(Expr::ScalarFunction(bucket)) = groups.group_expr.first().cloned().map(Expr::unalias)
+        {
+            key = bucket.args.get(1).cloned();
+        }
+        for expr in node.expressions() {
+            expr.apply(|part| {
+                if let Expr::ScalarFunction(call) = part
+                    && let ("__window_point", [_, _, Expr::ScalarFunction(first), _, _, Expr::ScalarFunction(last)]) =
+                        (call.name(), call.args.as_slice())
+                {
+                    let ends = [(Operator::GtEq, first), (Operator::LtEq, last)];
+                    found.extend(ends.into_iter().filter_map(|(op, end)| Some((op, end.args.last()?.clone()))));
+                }
+                if let Expr::ScalarFunction(call) = part
+                    && matches!(call.name(), "__window_start" | "__window_starts")
+                {
+                    key = call.args.first().cloned();
+                    return Ok(TreeNodeRecursion::Stop);
+                }
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+        }
+        if key.is_none() && !found.is_empty() {
+            return Ok(found);
+        }
+        if let (LogicalPlan::Filter(filter), Some(key)) = (node, &key) {
+            collect_bounds(&filter.predicate, key, &mut found);
+        }
+        let inputs = node.inputs();
+        match inputs.as_slice() {
+            // Above the grouping SELECT there may be an extra level that combines adjacent windows.
+            [input] if key.is_none() || !matches!(node, LogicalPlan::SubqueryAlias(_)) => node = input,
+            _ => return Ok(found),
+        }
+    }
+}
+
+fn collect_bounds(expr: &Expr, key: &Expr, found: &mut Vec<(Operator, Expr)>) {
+    let constant = |expr: &Expr| expr.column_refs().is_empty() && !matches!(expr, Expr::ScalarSubquery(_));
+    match expr {
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
+            collect_bounds(left, key, found);
+            collect_bounds(right, key, found);
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if left.as_ref() == key && constant(right) => {
+            found.push((*op, right.as_ref().clone()));
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if right.as_ref() == key && constant(left) => {
+            found.extend(op.swap().map(|op| (op, left.as_ref().clone())));
+        }
+        Expr::Between(Between { expr, negated: false, low, high })
+            if expr.as_ref() == key && constant(low) && constant(high) =>
+        {
+            found.push((Operator::GtEq, low.as_ref().clone()));
+            found.push((Operator::LtEq, high.as_ref().clone()));
+        }
+        _ => {}
+    }
+}
+
+impl PartialEq for FillNode {
+    fn eq(&self, other: &Self) -> bool {
+        self.input == other.input
+            && self.spec == other.spec
+            && self.bounds == other.bounds
+            && self.constants == other.constants
+    }
+}
+
+impl Eq for FillNode {}
+
+impl Hash for FillNode {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.input.hash(state);
+        self.spec.hash(state);
+        self.bounds.hash(state);
+        self.constants.hash(state);
+    }
+}
+
+impl PartialOrd for FillNode {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        (self == other).then_some(Ordering::Equal)
+    }
+}
+
+impl UserDefinedLogicalNodeCore for FillNode {
+    fn name(&self) -> &'static str {
+        "Fill"
+    }
+
+    fn inputs(&self) -> Vec<&LogicalPlan> {
+        vec![&self.input]
+    }
+
+    fn schema(&self) -> &DFSchemaRef {
+        &self.schema
+    }
+
+    fn expressions(&self) -> Vec<Expr> {
+        self.bounds.iter().map(|(_, expr)| expr).chain(&self.constants).cloned().collect()
+    }
+
+    fn fmt_for_explain(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "Fill: {:?}, interval={}", self.spec.mode, self.spec.width)
+    }
+
+    fn with_exprs_and_inputs(&self, mut exprs: Vec<Expr>, mut inputs: Vec<LogicalPlan>) -> Result<Self> {
+        let input = inputs.pop().ok_or_else(|| to_datafusion(model::Error::internal("FILL node has no input")))?;
+        let constants = exprs.split_off(self.bounds.len());
+        let bounds = self.bounds.iter().zip(exprs).map(|((op, _), expr)| (*op, expr)).collect();
+        Ok(Self { input, bounds, constants, spec: self.spec.clone(), schema: Arc::clone(&self.schema) })
+    }
+}
+
+/// Converts the logical FILL node to a [`FillExec`].
+pub(super) struct FillPlanner;
+
+impl FillPlanner {
+    async fn plan_extension(
+        &self,
+        planner: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        _: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        session: &dyn Session,
+        context: &PhysicalPlanningContext,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        let Some(fill) = node.as_any().downcast_ref::<FillNode>() else { return Ok(None) };
+        let input = Arc::clone(&inputs[0]);
+        let schema = input.schema();
+        let time = schema.field(0).data_type();
+        let DataType::Timestamp(unit, _) = time else {
+            return Err(to_datafusion(error!(FeatureNotSupported, "gap filling requires a timestamp column")));
+        };
+        let empty = DFSchema::empty();
+        let evaluate = |expr: &Expr| {
+            let expr = planner.create_physical_expr(expr, &empty, session, context)?;
+            let one_row = RecordBatchOptions::new().with_row_count(Some(1));
+            let batch = RecordBatch::try_new_with_options(Arc::clone(empty.inner()), Vec::new(), &one_row)?;
+            ScalarValue::try_from_array(&expr.evaluate(&batch)?.into_array(1)?, 0)
+        };
+        let constants = fill.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
+        let mut range = TimeRange::ALL;
+        for (op, expr) in fill.bounds.iter().filter(|(op, _)| *op != Operator::NotEq) {
+            let value = evaluate(expr)?;
+            let value = if value.data_type().is_integer() { value.cast_to(time)? } else { value };
+            let bound = match op {
+                // The first point of INTERP is the tick that contains the start of RANGE.
+                Operator::GtEq if fill.spec.calls > 0 && !value.is_null() => {
+                    comparison_to_range(Operator::LtEq, &value, unit_nanos(*unit))
+                        .map(|until| TimeRange { min: until.max, max: i64::MAX })
+                }
+                op => comparison_to_range(*op, &value, unit_nanos(*unit)),
+            };
+            range = range.intersect(bound.ok_or_else(|| {
+                to_datafusion(error!(
+                    DatatypeMismatch,
+                    "time bound of FILL must be a timestamp, not {}",
+                    value.data_type()
+                ))
+            })?);
+        }
+        let (grid, values) = match &fill.spec.gap_fills {
+            Some(methods) => {
+                (FillGrid::Buckets(buckets::plan_buckets(&constants, methods, time, &mut range, session)?), &[][..])
+            }
+            None => (FillGrid::Windows(fill.spec.parse_windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
+        };
+        let filling = fill.spec.resolve(grid, values, range, *unit, fill.schema.fields())?;
+        let schema = Arc::new(fill.schema.as_arrow().clone());
+        Ok(Some(Arc::new(FillExec::try_new(input, schema, filling)?)))
+    }
+}
+
+impl ExtensionPlanner for FillPlanner {
+    asynchronous!(plan_extension);
+}

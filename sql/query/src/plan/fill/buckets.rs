@@ -1,0 +1,58 @@
+//! Plans the buckets of `time_bucket_gapfill`, after its arguments have been evaluated.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{DataType, Field, Schema};
+use datafusion::catalog::Session;
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::{Operator, col, lit};
+use model::{TimeRange, error};
+
+use crate::exec::gapfill::{Buckets, GapFill};
+use crate::exec::time_bounds::comparison_to_range;
+use sql_context::error::to_datafusion;
+use syntax::pgvalue::unit_nanos;
+
+/// Defines the time buckets of a `time_bucket_gapfill` call from its evaluated `arguments`: width, zone, start and
+/// finish. `range` holds the time bounds from WHERE, and a non-NULL start or finish overwrites them.
+pub(super) fn plan_buckets(
+    arguments: &[ScalarValue],
+    methods: &[GapFill],
+    time: &DataType,
+    range: &mut TimeRange,
+    session: &dyn Session,
+) -> Result<Buckets> {
+    let (
+        [interval @ ScalarValue::IntervalMonthDayNano(Some(width)), zone, start, finish],
+        DataType::Timestamp(unit, time_zone),
+    ) = (arguments, time)
+    else {
+        return Err(to_datafusion(error!(InvalidParameterValue, "bucket width of time_bucket_gapfill cannot be NULL")));
+    };
+    let tick_nanos = unit_nanos(*unit);
+    for (op, bound) in
+        [(Operator::GtEq, start), (Operator::Lt, finish)].into_iter().filter(|(_, bound)| !bound.is_null())
+    {
+        let fits = matches!(bound.data_type(), DataType::Timestamp(_, zone) if zone.is_some() == time_zone.is_some());
+        let Some(bound) = comparison_to_range(op, bound, tick_nanos).filter(|_| fits) else {
+            let error = error!(
+                DatatypeMismatch,
+                "start and finish of time_bucket_gapfill must have the same type as its time argument"
+            );
+            return Err(to_datafusion(error.with_hint("Cast the time and both bounds to timestamptz.")));
+        };
+        if op == Operator::GtEq { range.min = bound.min } else { range.max = bound.max }
+    }
+    if range.min == i64::MIN || range.max == i64::MAX {
+        let error = error!(InvalidParameterValue, "time_bucket_gapfill requires a start and a finish time");
+        return Err(to_datafusion(
+            error.with_hint("Pass them as arguments, or add a lower and an upper time bound to WHERE."),
+        ));
+    }
+    let schema = Arc::new(Schema::new(vec![Field::new("time", time.clone(), false)]));
+    let has_zone = !zone.is_null();
+    let arguments = [lit(interval.clone()), col("time")].into_iter().chain(has_zone.then(|| lit(zone.clone())));
+    let call = session.scalar_functions()["time_bucket"].call(arguments.collect());
+    let call = session.create_physical_expr(call, &DFSchema::try_from(Arc::clone(&schema))?)?;
+    Ok(Buckets { call, schema, width: *width, has_zone, tick_nanos, methods: methods.to_vec() })
+}

@@ -1,0 +1,485 @@
+//! Plans and runs queries. Names are resolved first, and [`crate::lower`] converts TDengine's SQL to plain SQL.
+//! DataFusion then builds a plan, whose leaves scan the vgroups.
+//!
+//! Only name resolution is asynchronous. The rest of planning is a pure function of the statement, the resolved names
+//! and the [`PlanContext`].
+//!
+//! Start reading at [`Planner::plan_query`].
+
+mod asof_join;
+pub mod coerce;
+pub(crate) mod decorrelate;
+mod dependencies;
+mod depth;
+mod error_position;
+mod explain;
+pub(crate) mod fast_path;
+pub mod fill;
+mod join_order;
+mod latest;
+mod origin;
+mod output;
+mod parameters;
+mod planned_query;
+mod provider;
+mod range_delete;
+mod rules;
+mod runtime;
+mod scans;
+pub(crate) mod semantics;
+pub mod template;
+#[cfg(test)]
+mod tests;
+pub mod types;
+mod views;
+pub(crate) mod workarounds;
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, FieldRef, SchemaRef};
+use datafusion::catalog::Session;
+use datafusion::common::ScalarValue;
+use datafusion::execution::TaskContext;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::sql::planner::{NullOrdering, ParserOptions, PlannerContext, SqlToRel};
+use futures::StreamExt;
+use model::scan::RowStream;
+use model::{DataPlane, Result, fail};
+use sqlparser::ast;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+pub use explain::ExplainOptions;
+pub use planned_query::PlannedQuery;
+
+use crate::lower::{LoweredQuery, lower};
+use crate::tables::{LayoutCache, PlanContext, names, system};
+use dependencies::PlanDependencies;
+use rules::tuning;
+use runtime::execution::QueryExecution;
+use runtime::planner_pool::PlannerPool;
+use runtime::prefetch;
+use runtime::query_state::QueryState;
+use runtime::result_stream::spawn_stream;
+use runtime::shared_states::SharedStates;
+use semantics::{frame_offsets, lateral, outer_aggregates, sequence_calls};
+use sql_context::error::from_datafusion;
+use sql_context::memory::admission::QuerySlot;
+use sql_context::memory::{PlannerSettings, SqlMemory};
+use syntax::pgtype::PgType;
+use views::ViewColumnCache;
+
+/// The maximum number of times that a query is restarted because a vgroup was split just as it started to read.
+const SPLIT_RETRIES_MAX: usize = 8;
+
+/// The maximum number of parameters in a statement, which is the most that the wire protocol can represent.
+pub const PARAMETERS_MAX: usize = 65_535;
+
+/// Plans and runs the queries of one process.
+#[derive(Clone)]
+pub struct Planner {
+    plane: Arc<dyn DataPlane>,
+    memory: SqlMemory,
+    states: Arc<SharedStates>,
+    layouts: Arc<LayoutCache>,
+    pool: PlannerPool,
+    threads: Option<Handle>,
+    views: Arc<ViewColumnCache>,
+}
+
+impl Planner {
+    /// Creates a planner that reads from `plane`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if DataFusion rejects the settings.
+    pub fn new(plane: Arc<dyn DataPlane>, settings: &PlannerSettings) -> Result<Self> {
+        sql_functions::pg::series::set_memory_limit(settings.memory_bytes);
+        let memory = SqlMemory::new(settings).map_err(from_datafusion)?;
+        let (states, layouts) = (Arc::new(SharedStates::new(settings, &memory)?), Arc::default());
+        let threads = settings.threads.clone();
+        Ok(Self {
+            plane,
+            memory,
+            states,
+            layouts,
+            pool: PlannerPool::new(threads.clone()),
+            threads,
+            views: Arc::default(),
+        })
+    }
+
+    /// Returns the cache of column layouts that all statements share.
+    #[must_use]
+    pub fn layouts(&self) -> &Arc<LayoutCache> {
+        &self.layouts
+    }
+
+    /// Returns the memory pools of queries and of statements in progress.
+    #[must_use]
+    pub fn memory(&self) -> &SqlMemory {
+        &self.memory
+    }
+
+    /// Plans a query. `parameter_types[n]` is the type that the client declared for `$n+1`. Types that are `None` or
+    /// missing are inferred.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the query is invalid. The error has a SQLSTATE and a position in the SQL text.
+    pub async fn plan_query(
+        &self,
+        query: &ast::Query,
+        mut context: Arc<PlanContext>,
+        parameter_types: &[Option<PgType>],
+    ) -> Result<PlannedQuery> {
+        let mut may_refresh = true;
+        loop {
+            let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
+            names.views = self.view_columns(&names, &context).await;
+            let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types).await {
+                Err(error) if error.state() == model::SqlState::InsufficientPrivilege && may_refresh => error,
+                outcome => return outcome,
+            };
+            // The privilege may just have been granted through another dnode.
+            let newest = context.catalog_plane(self.plane.as_ref()).refresh().await.ok();
+            let newer = newest.filter(|newest| newest.index > context.catalog.index).ok_or(refusal)?;
+            (Arc::make_mut(&mut context).catalog, may_refresh) = (newer, false);
+        }
+    }
+
+    /// Plans a query whose names are resolved. A large query is planned on the planner pool, where it does not block
+    /// other clients.
+    async fn plan_resolved(
+        &self,
+        query: &ast::Query,
+        names: names::ResolvedNames,
+        context: Arc<PlanContext>,
+        parameter_types: &[Option<PgType>],
+    ) -> Result<PlannedQuery> {
+        if !names.size.is_large() {
+            return self.plan_inline(query, names, context, parameter_types);
+        }
+        let (planner, query, types) = (self.clone(), query.clone(), parameter_types.to_vec());
+        self.pool.run(move || planner.plan_inline(&query, names, context, &types)).await
+    }
+
+    /// Runs long, CPU-bound `work` on the planner pool, so that it does not block other clients.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work`.
+    pub(crate) async fn run_on_pool<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.pool.run(work).await
+    }
+
+    /// Plans a query whose names are resolved, on the current thread.
+    fn plan_inline(
+        &self,
+        query: &ast::Query,
+        names: names::ResolvedNames,
+        context: Arc<PlanContext>,
+        parameter_types: &[Option<PgType>],
+    ) -> Result<PlannedQuery> {
+        let context = context.with_precision(names.table_precision());
+        let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
+        if !names.views.is_empty() {
+            Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);
+        }
+        let without_void = parameters::remove_void_arguments(query, parameter_types);
+        let query = without_void.as_ref().unwrap_or(query);
+        let mut types = collect_parameter_types(query, parameter_types)?;
+        let described = if types.known().is_empty() { None } else { frame_offsets::bind(query, &[])? };
+        let unbound_frames = described.is_some().then(|| Arc::new(query.clone()));
+        let lowered = lower(described.as_ref().unwrap_or(query), &names, &context, &catalogs)?;
+        let state = self.states.for_planning(&context, &catalogs);
+        let place = |error: model::Error| error_position::add_position(error, query);
+        self.infer_parameters(&state, &lowered, &context, &mut types, query).map_err(place)?;
+        let parameters = types.finish();
+        let fields = parameters.iter().enumerate().map(|(n, pg)| Some(parameter_field(n, *pg))).collect();
+        let plan = self.build_logical(&state, &lowered, &context, fields, query).map_err(place)?;
+        let columns = output::describe_plan(&plan);
+        let dependencies = Arc::new(PlanDependencies::new(&names));
+        let (large, lookups) = (names.size.is_large(), names.lookups.into());
+        Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups, dependencies, unbound_frames })
+    }
+
+    /// Builds the logical plan of a lowered query.
+    fn build_logical(
+        &self,
+        state: &QueryState,
+        lowered: &LoweredQuery,
+        context: &Arc<PlanContext>,
+        parameters: Vec<Option<FieldRef>>,
+        query: &ast::Query,
+    ) -> Result<LogicalPlan> {
+        let mut provider = provider::StatementProvider::new(state, &lowered.tables, context);
+        provider.expr_planners.insert(0, Arc::new(rules::duplicates::DistinctNames::default()));
+        let options = ParserOptions {
+            parse_float_as_decimal: true,
+            enable_ident_normalization: true,
+            support_varchar_with_length: true,
+            enable_options_value_normalization: false,
+            collect_spans: false,
+            map_string_types_to_utf8view: false,
+            default_null_ordering: if context.tdengine_results {
+                NullOrdering::NullsMin
+            } else {
+                NullOrdering::NullsMax
+            },
+        };
+        let planner = SqlToRel::new_with_options(&provider, options);
+        let plan = rules::duplicates::plan_with_distinct_keys(&lowered.query, |query| {
+            let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters.clone());
+            planner.sql_statement_to_plan_with_context(ast::Statement::Query(Box::new(query)), &mut planning)
+        });
+        let place = |fault| error_position::to_positioned_error(fault, query);
+        let plan = plan
+            .and_then(outer_aggregates::lift)
+            .and_then(|plan| coerce::totals::convert_operands(plan, context))
+            .and_then(lateral::flatten)
+            .and_then(decorrelate::expand_predicates)
+            .map_err(place)?;
+        let plan = coerce_with_references(plan, context).map_err(place)?;
+        fill::insert_nodes(plan, &lowered.fills).and_then(sequence_calls::preserve_calls).map_err(from_datafusion)
+    }
+
+    /// Infers the parameter types that are still unknown. Builds a trial plan with those parameters untyped, and takes
+    /// their types from the expressions around them.
+    fn infer_parameters(
+        &self,
+        state: &QueryState,
+        lowered: &LoweredQuery,
+        context: &Arc<PlanContext>,
+        types: &mut parameters::ParameterTypes,
+        query: &ast::Query,
+    ) -> Result<()> {
+        if types.known().iter().all(Option::is_some) {
+            return Ok(());
+        }
+        let field = |(n, of): (usize, &Option<PgType>)| of.map(|of| parameter_field(n, of));
+        let known = types.known().iter().enumerate().map(field).collect();
+        // If planning fails without all types, the unknown ones default to text.
+        if let Ok(plan) = self.build_logical(state, lowered, context, known, query) {
+            parameters::infer_from_plan(&plan, types).map_err(from_datafusion)?;
+        }
+        Ok(())
+    }
+
+    /// Runs a planned query. `values` must have one value per parameter, of the type given by `PgType::arrow`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors that occur before the first row. Later errors are reported in the stream.
+    pub async fn execute(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
+        for _ in 0..SPLIT_RETRIES_MAX {
+            match self.start_query(planned, values.clone()).await {
+                // A vgroup has been split and its tables have moved. Refresh the catalog and retry.
+                Err(error) if error.state() == model::SqlState::SerializationFailure => self.plane.refresh().await?,
+                begun => return begun,
+            };
+        }
+        self.start_query(planned, values).await
+    }
+
+    /// Starts a query.
+    ///
+    /// During a vgroup split, and if a hash join may run out of memory, this waits for the first batch. The query can
+    /// then be retried after a failure, because the client has not seen any rows yet.
+    async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
+        let splitting = self.plane.catalog().pending_vgroups().next().is_some();
+        let (state, plan) = self.build_physical(planned, values.clone(), true).await?;
+        let schema = plan.schema();
+        let joins = rules::spills::has_hash_join(&plan);
+        let mut stream = self.run_plan(plan, state.task_ctx())?;
+        if !joins && !splitting {
+            return Ok((schema, stream));
+        }
+        let first = match stream.next().await {
+            Some(Err(error)) if error.state() == model::SqlState::SerializationFailure => return Err(error),
+            Some(Err(error)) if joins && error.state() == model::SqlState::OutOfMemory => {
+                drop(stream);
+                let (state, plan) = self.build_physical(planned, values, false).await?;
+                let schema = plan.schema();
+                return Ok((schema, self.run_plan(plan, state.task_ctx())?));
+            }
+            first => first,
+        };
+        Ok((schema, futures::stream::iter(first).chain(stream).boxed()))
+    }
+
+    /// Runs a physical plan on the query thread pool. The rows have no deadline, because each statement that fetches
+    /// some has its own timeout.
+    fn run_plan(&self, plan: Arc<dyn ExecutionPlan>, tasks: Arc<TaskContext>) -> Result<RowStream> {
+        self.run_with_slot(plan, tasks, QuerySlot::default())
+    }
+
+    /// Runs a physical plan on the query thread pool. `slot` tracks the query in admission control, which decides when
+    /// it may use memory.
+    fn run_with_slot(
+        &self,
+        plan: Arc<dyn ExecutionPlan>,
+        tasks: Arc<TaskContext>,
+        slot: QuerySlot,
+    ) -> Result<RowStream> {
+        let threads = self.threads.clone().unwrap_or_else(Handle::current);
+        let slot = Arc::new(slot);
+        let entered = threads.enter();
+        let running = QueryExecution::start(&self.memory, plan, tasks, Arc::clone(&slot))?;
+        drop(entered);
+        let stream =
+            spawn_stream(rules::coalesce::coalesce_rows(running.into_stream()), slot, &threads, self.memory.clone());
+        // Fuse the stream, because a cursor may be fetched again after its end.
+        Ok(stream.fuse().boxed())
+    }
+
+    /// Builds the physical plan with the parameter values filled in. Without `hash_joins`, it uses sort-merge joins
+    /// where possible.
+    async fn build_physical(
+        &self,
+        planned: &PlannedQuery,
+        values: Vec<ScalarValue>,
+        hash_joins: bool,
+    ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
+        let deadline = planned.context.deadline;
+        let replanned;
+        let planned = match &planned.unbound_frames {
+            Some(query) if let Some(bound) = frame_offsets::bind(query, &values)? => {
+                let types: Vec<_> = planned.parameters.iter().copied().map(Some).collect();
+                replanned = Box::pin(self.plan_query(&bound, Arc::clone(&planned.context), &types)).await?;
+                &replanned
+            }
+            _ => planned,
+        };
+        if !planned.large {
+            return with_deadline(deadline, self.build_physical_inline(planned, values, hash_joins)).await;
+        }
+        let (planner, planned, here) = (self.clone(), planned.clone(), Handle::current());
+        let making = move || here.block_on(planner.build_physical_inline(&planned, values, hash_joins));
+        with_deadline(deadline, self.pool.run(making)).await
+    }
+
+    async fn build_physical_inline(
+        &self,
+        planned: &PlannedQuery,
+        values: Vec<ScalarValue>,
+        hash_joins: bool,
+    ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
+        let hash_joins = hash_joins && planned.context.pushdown.hash_joins;
+        let plan = self.bind_parameters(planned, values)?;
+        let catalogs = prefetch::complete_context(&plan, &planned.catalogs).await?;
+        let mut state = self.states.for_execution(&plan, &planned.context, &catalogs);
+        if !hash_joins {
+            state.prefer_merge_joins();
+        }
+        let mut plan = Session::optimize(&state, &plan).map_err(planning_error)?;
+        if planned.large {
+            depth::check(&plan).map_err(from_datafusion)?;
+        }
+        if hash_joins {
+            plan = tuning::tune_plan(&mut state, plan).await.map_err(planning_error)?;
+            // Rows must get their numbers in order.
+            if sequence_calls::changes_sequences(&plan) {
+                state.use_single_partition();
+            }
+        }
+        let plan = state.query_planner().create_physical_plan(&plan, &state).await.map_err(planning_error)?;
+        Ok((state, plan))
+    }
+
+    /// Returns the logical plan with `values` substituted for its parameters.
+    pub(crate) fn bind_parameters(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<LogicalPlan> {
+        let (given, wanted) = (values.len(), planned.parameters.len());
+        if given != wanted {
+            fail!(ProtocolViolation, "bind message supplies {given} parameters, but the statement requires {wanted}");
+        }
+        if planned.unbound_frames.is_some() {
+            fail!(FeatureNotSupported, "a parameter in a window frame is not supported in this statement");
+        }
+        if values.is_empty() {
+            return Ok(planned.plan.clone());
+        }
+        let plan = planned.plan.clone().with_param_values(values).map_err(from_datafusion)?;
+        // Coerce again, because a parameter that is compared with a timestamp has only now become a literal.
+        coerce_with_references(plan, &planned.context).map_err(from_datafusion)
+    }
+}
+
+/// Coerces a plan repeatedly, until its outer references have the types of their columns. Each round settles one more
+/// level of subqueries.
+fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> datafusion::common::Result<LogicalPlan> {
+    const ROUNDS_MAX: usize = 128;
+    for _ in 0..ROUNDS_MAX {
+        let retyped = decorrelate::retype_references(coerce::coerce(plan, context)?)?;
+        if !retyped.transformed {
+            return Ok(retyped.data);
+        }
+        plan = retyped.data;
+    }
+    Err(sql_context::error::to_datafusion(sql_context::error::unsupported_subquery()))
+}
+
+/// Converts an error from optimization or physical planning. All names were resolved earlier, so a missing name here
+/// means that a subquery could not be decorrelated.
+fn planning_error(fault: datafusion::error::DataFusionError) -> model::Error {
+    let error = from_datafusion(fault);
+    match error.state() {
+        model::SqlState::UndefinedColumn | model::SqlState::UndefinedTable => {
+            sql_context::error::unsupported_subquery()
+        }
+        _ => error,
+    }
+}
+
+/// Collects the parameter types that the client declared or that the SQL text states.
+fn collect_parameter_types(query: &ast::Query, given: &[Option<PgType>]) -> Result<parameters::ParameterTypes> {
+    let count = output::highest_parameter(query)?.max(given.len());
+    if count > PARAMETERS_MAX {
+        fail!(StatementTooComplex, "a statement can have at most {PARAMETERS_MAX} parameters");
+    }
+    let mut types = parameters::ParameterTypes::from_declared(given, count);
+    if count > 0 {
+        parameters::infer_from_syntax(query, &mut types);
+    }
+    Ok(types)
+}
+
+fn parameter_field(n: usize, pg: PgType) -> FieldRef {
+    let field = Field::new(format!("${}", n + 1), pg.arrow(), true);
+    if PgType::from_field(&field) == pg {
+        return Arc::new(field);
+    }
+    // The type shares its Arrow type with another one, so record its OID in the metadata.
+    let oid = (syntax::pgtype::PG_OID.to_owned(), pg.oid.to_string());
+    Arc::new(field.with_metadata([oid].into()))
+}
+
+fn register_functions(state: &mut datafusion::execution::context::SessionState) -> datafusion::common::Result<()> {
+    use datafusion::execution::FunctionRegistry;
+    for function in sql_functions::window::all().into_iter().chain(sql_functions::timeseries::scalar_functions()) {
+        state.register_udf(Arc::new(function))?;
+    }
+    for function in sql_functions::aggregate::all() {
+        state.register_udaf(Arc::new(function))?;
+    }
+    for function in sql_functions::timeseries::window_functions().into_iter().chain(sql_functions::streaming::all()) {
+        state.register_udwf(Arc::new(function))?;
+    }
+    state.register_udf(Arc::new(sql_functions::asof_marker::function()))?;
+    sql_functions::pg::register(state)?;
+    sql_functions::size_limit::limit_result_sizes(state)
+}
+
+/// Awaits `work`, and fails with a statement timeout if `deadline` passes first.
+async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    match deadline {
+        None => work.await,
+        Some(deadline) => tokio::time::timeout_at(deadline, work)
+            .await
+            .map_err(|_| model::error!(QueryCanceled, "canceling statement due to statement timeout"))?,
+    }
+}

@@ -1,0 +1,145 @@
+//! Selects the optimizer rules: DataFusion's, with our corrections, and our own.
+
+pub(super) mod coalesce;
+pub mod pushdown;
+pub(super) mod rule_wrapper;
+pub(super) mod spills;
+mod streaming_windows;
+pub(crate) mod tuning;
+mod widening_casts;
+
+use std::sync::Arc;
+
+use datafusion::optimizer::Optimizer;
+use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+
+use super::asof_join;
+use super::runtime::planner_pool::CancellableRule;
+use super::workarounds::{
+    duplicates, dynamic_filters, equal_literals, false_orders, filters, in_lists, lost_orders, merge_joins, merges,
+    offsets, per_row, pinned_filters, top_k,
+};
+use pushdown;
+use rule_wrapper::{PhysicalRule, Rule};
+
+/// Logical rules that have no effect on a single-table query without subqueries.
+const MULTI_TABLE_RULES: [&str; 13] = [
+    "rewrite_set_comparison",
+    "optimize_unions",
+    "unions_to_filter",
+    "eliminate_join",
+    "decorrelate_predicate_subquery",
+    "scalar_subquery_to_join",
+    "decorrelate_lateral_join",
+    "extract_equijoin_predicate",
+    "eliminate_cross_join",
+    "filter_null_join_keys",
+    "eliminate_outer_join",
+    "extract_leaf_expressions",
+    "push_down_leaf_projections",
+];
+
+/// Physical rules that a single-table query does not need. They deal with joins, window functions and files, or check
+/// the work of other rules.
+const MULTI_TABLE_PHYSICAL_RULES: [&str; 6] = [
+    "aggregate_statistics",
+    "join_selection",
+    "WindowTopN",
+    "LimitPushPastWindows",
+    "HashJoinBuffering",
+    "SanityCheckPlan",
+];
+
+/// The name of DataFusion's physical filter pushdown rule, which is always disabled. If both sides of a join have a
+/// column with the same name, it mistakes a predicate on both sides for a predicate on one. The logical rules have
+/// already pushed predicates down as far as possible.
+const DISABLED_RULE: &str = "FilterPushdown";
+
+/// The DataFusion rules that run even with `optimizer = off`, because some plans cannot execute without them. For
+/// example, `coalesce` works only after simplification, and a scan that reads only tags needs the other columns pruned.
+const REQUIRED_RULES: [&str; 15] = [
+    "rewrite_set_comparison",
+    "simplify_expressions",
+    "replace_distinct_aggregate",
+    "decorrelate_predicate_subquery",
+    "scalar_subquery_to_join",
+    "decorrelate_lateral_join",
+    "extract_equijoin_predicate",
+    "eliminate_duplicated_expr",
+    "eliminate_limit",
+    "optimize_projections",
+    "OutputRequirements",
+    "join_selection",
+    "EnsureRequirements",
+    "EnsureCooperative",
+    "SanityCheckPlan",
+];
+
+/// The set of optimizer rules with which a query is planned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RuleSet {
+    All,
+    /// Only the rules that affect a single-table query without subqueries or window functions.
+    OneTable,
+    /// Only the rules that are needed to make a plan executable. Used with `optimizer = off`.
+    Required,
+}
+
+impl RuleSet {
+    fn includes(self, name: &str) -> bool {
+        match self {
+            _ if name == DISABLED_RULE => false,
+            Self::All => true,
+            Self::OneTable => !MULTI_TABLE_RULES.contains(&name) && !MULTI_TABLE_PHYSICAL_RULES.contains(&name),
+            Self::Required => REQUIRED_RULES.contains(&name),
+        }
+    }
+
+    /// Returns the logical optimizer rules of this set, in the order in which they run.
+    pub(super) fn logical(self) -> Vec<Rule> {
+        let rules = Optimizer::new().rules.into_iter().filter(|rule| self.includes(rule.name()));
+        let rules = rules
+            .map(asof_join::preserve_outer_joins)
+            .map(in_lists::prevent_unsafe_merges)
+            .map(equal_literals::remove_metadata)
+            .map(pinned_filters::pin_conditions)
+            .map(|rule| if self == Self::Required { rule } else { widening_casts::narrow_literals(rule) });
+        let rules = rules.map(duplicates::remove_repeated_keys).chain([Arc::new(per_row::PerRowListRule) as Rule]);
+        rules.map(|rule| Arc::new(CancellableRule(rule)) as _).collect()
+    }
+
+    /// Returns the physical optimizer rules of this set, in the order in which they run. `memory_bytes` is the memory
+    /// available to all queries.
+    pub(super) fn physical(self, memory_bytes: usize) -> Vec<PhysicalRule> {
+        let mut rules = PhysicalOptimizer::default().rules;
+        rules.retain(|rule| self.includes(rule.name()));
+        if self == Self::All
+            && let Some(second) = rules.iter().rposition(|rule| rule.name() == "ProjectionPushdown")
+        {
+            rules.insert(second, Arc::new(filters::SplitFilterProjectionRule));
+        }
+        let corrected = rules
+            .into_iter()
+            .map(offsets::fence_offsets)
+            .map(false_orders::hide_false_orders)
+            .map(merge_joins::keep_filters)
+            .map(dynamic_filters::route_by_position)
+            .map(lost_orders::restore_orders);
+        rules = corrected.map(|rule| Arc::new(CancellableRule(rule)) as _).collect();
+        rules.insert(0, Arc::new(pushdown::PushdownRule));
+        rules.insert(1, Arc::new(crate::exec::grouping_sets::GroupingSetsRule));
+        rules.push(Arc::new(top_k::PartitionedTopKRule));
+        rules.push(Arc::new(merges::FullMergeOrderRule));
+        rules.push(Arc::new(spills::LargeLimitRule::new(memory_bytes)));
+        if self != Self::OneTable {
+            rules.insert(2, Arc::new(streaming_windows::StreamingWindowRule));
+            rules.push(Arc::new(streaming_windows::FinalizeInputsRule));
+            rules.push(Arc::new(crate::exec::memory_accounting::MemoryAccountingRule));
+            rules.push(Arc::new(coalesce::CoalesceCrossJoinRule));
+        }
+        if self == Self::All {
+            rules.push(Arc::new(crate::exec::rank::SortedRankRule));
+        }
+        rules
+    }
+}

@@ -1,0 +1,126 @@
+//! Executes a physical plan. Until the first row is returned, execution restarts if the query needs an admission slot
+//! and none is free, or if its rows are too wide for its batch size.
+//!
+//! The memory limits are described in [`sql_context::memory::admission`].
+//!
+//! Start reading at [`QueryExecution::into_stream`].
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::execution_plan::reset_plan_states;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::memory::LazyMemoryExec;
+use datafusion::physical_plan::unnest::UnnestExec;
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
+use futures::{StreamExt, TryStreamExt};
+use model::Result;
+use model::scan::RowStream;
+
+use crate::exec::end_rows::SharedReads;
+use crate::exec::rebatch::limit_batch_size;
+use sql_context::error::from_datafusion;
+use sql_context::memory::admission::{QueryPool, QuerySlot};
+use sql_context::memory::query_context::ScopedStream;
+use sql_context::memory::{SpillGuard, SqlMemory};
+
+/// A plan that is being executed, with its output stream and its memory pool. The fields are dropped in declaration
+/// order.
+pub(in crate::plan) struct QueryExecution {
+    rows: SendableRecordBatchStream,
+    spill_guard: SpillGuard,
+    plan: Arc<dyn ExecutionPlan>,
+    tasks: Arc<TaskContext>,
+    pool: Arc<QueryPool>,
+    slot: Arc<QuerySlot>,
+    memory: SqlMemory,
+}
+
+impl QueryExecution {
+    /// Starts executing a plan. Must be called inside a Tokio runtime, because some operators spawn tasks immediately.
+    pub(in crate::plan) fn start(
+        memory: &SqlMemory,
+        plan: Arc<dyn ExecutionPlan>,
+        tasks: Arc<TaskContext>,
+        slot: Arc<QuerySlot>,
+    ) -> Result<Self> {
+        let pool = Arc::new(QueryPool::new(memory.admission(), &slot));
+        let runtime = RuntimeEnv { memory_pool: Arc::clone(&pool) as _, ..memory.runtime().as_ref().clone() };
+        let (session, mut config) = (tasks.session_id(), tasks.session_config().clone());
+        config.set_extension(Arc::new(SharedReads::default()));
+        let plan = match slot.batch_rows() {
+            Some(rows) => {
+                config = config.with_batch_size(rows);
+                apply_batch_size(plan, rows).map_err(from_datafusion)?
+            }
+            None => plan,
+        };
+        let own = TaskContext::new(
+            None,
+            session,
+            config,
+            HashMap::new(),
+            HashMap::new(),
+            HashMap::new(),
+            HashMap::new(),
+            Arc::new(runtime),
+        );
+        let spilling = memory.track_spills(&plan);
+        let rows = ScopedStream::start(&pool, || execute_stream(Arc::clone(&plan), Arc::new(own)));
+        let rows = rows.map_err(from_datafusion)?;
+        Ok(Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory: memory.clone() })
+    }
+
+    /// Returns the stream of result rows. The query may restart as long as it has returned no batch. It does so if it
+    /// must queue for an admission slot, or if it needs smaller batches.
+    pub(in crate::plan) fn into_stream(mut self) -> RowStream {
+        let begun = async move {
+            loop {
+                let first = tokio::select! {
+                    biased;
+                    () = self.pool.wait_for_restart() => None,
+                    first = self.rows.next() => first,
+                };
+                if self.pool.begin_output() {
+                    let rest = futures::stream::unfold(self, |mut running| async move {
+                        running.rows.next().await.map(|batch| (batch, running))
+                    });
+                    return Ok::<_, model::Error>(futures::stream::iter(first).chain(rest).map_err(from_datafusion));
+                }
+                self = self.restart().await?;
+            }
+        };
+        futures::stream::once(begun).try_flatten().boxed()
+    }
+
+    /// Releases all resources, waits for an admission slot if the query needs one, and restarts execution.
+    async fn restart(self) -> Result<Self> {
+        let Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory } = self;
+        let waits = pool.needs_slot();
+        drop((rows, spilling, pool));
+        // Discard the state that operators keep in the plan.
+        let plan = reset_plan_states(plan).map_err(from_datafusion)?;
+        if waits {
+            memory.admission().acquire_slot(&slot).await;
+        }
+        Self::start(&memory, plan, tasks, slot)
+    }
+}
+
+/// Limits batches to `rows` rows in the operators that ignore the session's batch size. A filter keeps the size that it
+/// was planned with. Row generators and `unnest` need an operator above them that splits their batches.
+fn apply_batch_size(plan: Arc<dyn ExecutionPlan>, rows: usize) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
+    plan.transform_up(|node| {
+        if let Some(filter) = node.downcast_ref::<FilterExec>() {
+            return Ok(Transformed::yes(Arc::new(filter.with_batch_size(rows)?) as _));
+        }
+        if node.is::<LazyMemoryExec>() || node.is::<UnnestExec>() {
+            return Ok(Transformed::yes(limit_batch_size(node)));
+        }
+        Ok(Transformed::no(node))
+    })
+    .data()
+}

@@ -1,0 +1,120 @@
+//! Splits deeply nested subqueries into parts that are planned separately.
+//!
+//! DataFusion checks a subquery, and all those inside it, once for each enclosing subquery, so planning time doubles
+//! with every level. Uncorrelated subqueries are therefore planned on their own, a few levels at a time.
+//!
+//! Start reading at [`split_deep_subqueries`].
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::Session;
+use datafusion::common::alias::AliasGenerator;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, Result};
+use datafusion::datasource::{TableProvider, TableType, provider_as_source};
+use datafusion::logical_expr::logical_plan::Subquery;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::physical_plan::ExecutionPlan;
+use model::error;
+
+use sql_context::asynchronous;
+use sql_context::error::to_datafusion;
+
+/// The number of subquery levels that are planned together.
+const LEVELS_PER_PLAN: usize = 4;
+
+/// The maximum nesting depth of correlated subqueries.
+const CORRELATED_DEPTH_MAX: usize = 12;
+
+/// Replaces the uncorrelated subqueries that are nested more than [`LEVELS_PER_PLAN`] levels deep with tables that are
+/// planned when they are scanned.
+///
+/// # Errors
+///
+/// 54001 if too many levels remain.
+pub(crate) fn split_deep_subqueries(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
+    if subquery_depth(&plan) <= LEVELS_PER_PLAN {
+        return Ok(plan);
+    }
+    let plan = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Subquery(of)
+            if subquery_depth(&of.subquery) >= LEVELS_PER_PLAN && !is_correlated(&of.subquery) =>
+        {
+            let apart = provider_as_source(Arc::new(DeferredSubquery(Arc::clone(&of.subquery))));
+            let scan = LogicalPlanBuilder::scan(names.next("nested"), apart, None)?.build()?;
+            Ok(Transformed::yes(LogicalPlan::Subquery(Subquery { subquery: Arc::new(scan), ..of })))
+        }
+        other => Ok(Transformed::no(other)),
+    })?;
+    if subquery_depth(&plan.data) > CORRELATED_DEPTH_MAX {
+        let error = error!(
+            StatementTooComplex,
+            "correlated subqueries are nested too deeply: more than {CORRELATED_DEPTH_MAX} levels"
+        );
+        return Err(to_datafusion(error.with_hint("Use joins or WITH queries instead.")));
+    }
+    Ok(plan.data)
+}
+
+/// Returns the maximum nesting depth of the subqueries in a plan's expressions.
+fn subquery_depth(plan: &LogicalPlan) -> usize {
+    let mut most = 0;
+    let visited = plan.apply(|node| {
+        node.apply_expressions(|expr| {
+            expr.apply(|expr| {
+                let inner = match expr {
+                    Expr::ScalarSubquery(of) => Some(of),
+                    Expr::Exists(of) => Some(&of.subquery),
+                    Expr::InSubquery(of) => Some(&of.subquery),
+                    Expr::SetComparison(of) => Some(&of.subquery),
+                    _ => None,
+                };
+                most = most.max(inner.map_or(0, |of| subquery_depth(&of.subquery) + 1));
+                Ok(TreeNodeRecursion::Continue)
+            })
+        })
+    });
+    visited.map_or(usize::MAX, |_| most)
+}
+
+/// Returns whether a plan or any of its subqueries has an outer reference.
+fn is_correlated(plan: &LogicalPlan) -> bool {
+    let mut found = false;
+    let visited = plan.apply_with_subqueries(|node| {
+        found |= node.contains_outer_reference();
+        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    found || visited.is_err()
+}
+
+/// A table provider that plans its query when it is scanned.
+#[derive(Debug)]
+struct DeferredSubquery(Arc<LogicalPlan>);
+
+impl DeferredSubquery {
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        _: &[Expr],
+        _: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let Some(projection) = projection else { return state.create_physical_plan(&self.0).await };
+        let columns = projection.iter().map(|at| Expr::Column(Column::from(self.0.schema().qualified_field(*at))));
+        let plan = LogicalPlanBuilder::from(Arc::clone(&self.0)).project(columns)?.build()?;
+        state.create_physical_plan(&plan).await
+    }
+}
+
+impl TableProvider for DeferredSubquery {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(self.0.schema().inner())
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    asynchronous!(scan);
+}

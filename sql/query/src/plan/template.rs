@@ -1,0 +1,510 @@
+//! Plan templates, which are shared by queries that differ only in their literal values.
+//!
+//! A [`PlanTemplate`] is an optimized logical plan with parameters in its predicates and in LIMIT. After its first
+//! execution, its physical plan can be cached too ([`CachedPhysicalPlan`]), provided that the scans evaluate all
+//! parameterized predicates themselves. For the same LIMIT, only the leaves then differ: they read other tables,
+//! another time range or other value ranges.
+//!
+//! A template is verified rather than assumed to be equivalent to its query: binding the query's own values must yield
+//! the query's own plan. The functions in a template see a copy of the session's settings. Only functions that depend
+//! on no more session state than [`PlanContext::is_plan_compatible`] compares are allowed.
+//!
+//! Start reading at [`Planner::build_template`].
+
+pub(crate) mod literal_type;
+mod physical;
+pub(crate) mod relative_time;
+
+use std::mem::Discriminant;
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{FieldRef, SchemaRef};
+use datafusion::catalog::default_table_source::source_as_provider;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Result as DataFusionResult, ScalarValue};
+
+use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
+use datafusion::optimizer::Optimizer;
+use datafusion::optimizer::push_down_limit::PushDownLimit;
+use futures::StreamExt;
+use model::scan::RowStream;
+use model::{Result, SqlState};
+use parking_lot::Mutex;
+use sqlparser::ast;
+
+use super::dependencies::PlanDependencies;
+use super::latest::has_narrowed_scan;
+use super::rules::spills::has_hash_join;
+use super::rules::tuning::{has_join, is_large_aggregation, tune_plan};
+use super::runtime::inline;
+use super::runtime::query_state::QueryState;
+use super::runtime::shared_states::PlanShape;
+use super::scans::{all_nodes, list_scans, map_tables, number_scans};
+use super::{PlannedQuery, Planner, parameter_field, planning_error, with_deadline};
+use crate::tables::PlanContext;
+use crate::tables::filter::{ScanPredicate, has_parameter};
+use crate::tables::table::RelationTable;
+use physical::{CachedPhysicalPlan, PlanInstance, TemplateTargets, is_optimized_away};
+use relative_time;
+use sql_functions::pg::is_conversion;
+use syntax::pgtype::{OutputColumn, PgType};
+
+/// Functions that a template may call although they are not immutable. The only session state that they read is the
+/// time zone.
+const TIME_ZONE_FUNCTIONS: [&str; 3] = ["date_trunc", "date_bin", "timezone"];
+
+/// A reusable plan for queries that differ only in their literal values.
+pub struct PlanTemplate {
+    planned: PlannedQuery,
+    /// The optimized plan. Parameters occur only in predicates and in LIMIT.
+    plan: LogicalPlan,
+    /// The scans of the plan, indexed by scan number.
+    scans: Vec<TemplateScan>,
+    /// Whether the plan is a simple single-table plan; see [`PlanShape`].
+    is_simple: bool,
+    /// The indexes of the parameters in LIMIT and OFFSET.
+    limit_parameters: Vec<usize>,
+    /// The distances from `now()` of the last parameters, which the template supplies itself.
+    time_offsets: Vec<i64>,
+    /// The physical plans that earlier executions have cached.
+    cache: Mutex<PhysicalPlanCache>,
+}
+
+/// One table scan of a template, with its parameterized predicates.
+struct TemplateScan {
+    table: RelationTable,
+    /// The scan's predicates, each with the kind of pushdown that was planned for it, such as a time range or a tag
+    /// filter. The template is usable only if new parameter values keep that kind.
+    filters: Vec<(Expr, Discriminant<ScanPredicate>)>,
+}
+
+impl TemplateScan {
+    fn new((table, filters): (RelationTable, Vec<Expr>)) -> Self {
+        let filters = filters.iter().map(|filter| (filter.clone(), table.predicate_kind(filter))).collect();
+        Self { table, filters }
+    }
+
+    fn bind_filters(&self, values: &[ScalarValue]) -> Option<Vec<Expr>> {
+        let bind = |(filter, kind): &(Expr, Discriminant<ScanPredicate>)| {
+            let bound = bind_expr(filter.clone(), values).ok()?;
+            (!bound.transformed || self.table.predicate_kind(&bound.data) == *kind).then_some(bound.data)
+        };
+        self.filters.iter().map(bind).collect()
+    }
+}
+
+/// The maximum number of physical plans cached for one template. A separate plan is needed for each LIMIT, each number
+/// of vgroups read, and so on.
+const CACHED_PLANS_MAX: usize = 8;
+
+/// The cache of physical plans of one template.
+#[derive(Clone)]
+struct PhysicalPlanCache {
+    plans: Vec<Arc<CachedPhysicalPlan>>,
+    /// Whether caching is disabled, because the plan has operators or parameters that cannot be reused.
+    disabled: bool,
+}
+
+impl std::fmt::Debug for PlanTemplate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Template({})", self.plan.display())
+    }
+}
+
+impl PlanTemplate {
+    /// Returns the columns of the result.
+    #[must_use]
+    pub fn columns(&self) -> Arc<[OutputColumn]> {
+        Arc::clone(&self.planned.columns)
+    }
+
+    /// Returns whether the plan reads one table, without subqueries or window functions.
+    pub(crate) fn is_simple(&self) -> bool {
+        self.is_simple
+    }
+
+    /// Returns the super table of `child`, if the template reads only that table and could read any of its siblings instead.
+    pub(crate) fn parent_of(&self, child: &str) -> Option<model::Suid> {
+        let [TemplateScan { table, .. }] = &self.scans[..] else { return None };
+        (self.is_simple && table.single_table() == Some(child) && !table.has_condition()).then(|| table.suid())
+    }
+
+    /// Returns whether the template is valid in the catalog version that `context` uses.
+    #[must_use]
+    pub fn matches_catalog(&self, context: &PlanContext) -> bool {
+        self.planned.dependencies.hold_in(&context.catalog)
+    }
+
+    /// Binds `values` into the predicates of each scan. Returns `None` if the plan is not valid for these values, for
+    /// example because a scan can no longer evaluate a predicate in the way that was planned.
+    fn bind_filters(&self, values: &[ScalarValue]) -> Option<Vec<Vec<Expr>>> {
+        // LIMIT 0 needs a different plan, which returns no rows.
+        let nothing = self.limit_parameters.iter().any(|at| values.get(*at) == Some(&ScalarValue::Int64(Some(0))));
+        if nothing || values.iter().any(ScalarValue::is_null) {
+            return None;
+        }
+        self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
+    }
+
+    /// Returns whether a statement in `context` would be planned in the same way as this template.
+    #[must_use]
+    pub fn is_valid_for(&self, context: &PlanContext) -> bool {
+        self.planned.is_valid_for(context)
+    }
+
+    /// Determines what the scans read with the bound predicates `filters`.
+    async fn find_targets(
+        &self,
+        state: &QueryState,
+        filters: &[Vec<Expr>],
+        child: Option<&str>,
+        now_us: i64,
+    ) -> DataFusionResult<TemplateTargets> {
+        let (mut scans, mut narrow) = (Vec::new(), self.scans.len() <= 1);
+        for (scan, filters) in self.scans.iter().zip(filters) {
+            let other = child.map(|name| scan.table.with_child(name));
+            let found = other.as_ref().unwrap_or(&scan.table).scan_targets(state, filters, now_us).await?;
+            narrow &= found.as_ref().is_some_and(|(_, narrow)| *narrow);
+            scans.push(found.map(|(targets, _)| targets));
+        }
+        if narrow && matches!(&scans[..], [Some(only)] if only.keys.is_none()) {
+            narrow = !is_large_aggregation(state, &self.plan).await?;
+        }
+        Ok(TemplateTargets { scans, narrow })
+    }
+}
+
+impl Planner {
+    /// Builds a template from `query`, whose parameters have the types in `fields`. Its relative times become further
+    /// parameters. With `values`, it must mean the same as `original`.
+    pub(crate) async fn generalize(
+        &self,
+        mut query: ast::Query,
+        mut fields: Vec<FieldRef>,
+        values: &[ScalarValue],
+        original: &PlannedQuery,
+    ) -> Option<PlanTemplate> {
+        let context = Arc::new(PlanContext { embeds_now: Arc::default(), ..PlanContext::clone(&original.context) });
+        let time_offsets = match original.context.embeds_now() {
+            true => relative_time::replace_with_parameters(&mut query, fields.len(), &context),
+            false => Vec::new(),
+        };
+        let values = relative_time::append_values(values, &time_offsets, context.now_us);
+        fields.extend((fields.len()..values.len()).map(|index| parameter_field(index, PgType::TIMESTAMPTZ)));
+        let general = self.plan_parameterized(&query, context, fields).await.ok()?;
+        let template = self.build_template(&general, &values, &original.plan)?;
+        (template.columns() == original.columns).then_some(PlanTemplate { time_offsets, ..template })
+    }
+
+    /// Applies [`Self::generalize`] to a prepared query.
+    pub(crate) async fn generalize_prepared(
+        &self,
+        query: &ast::Query,
+        values: &[ScalarValue],
+        planned: &PlannedQuery,
+    ) -> Option<PlanTemplate> {
+        let fields = planned.parameters.iter().enumerate().map(|(index, own)| parameter_field(index, *own)).collect();
+        let original = PlannedQuery { plan: self.bind_parameters(planned, values.to_vec()).ok()?, ..planned.clone() };
+        self.generalize(query.clone(), fields, values, &original).await
+    }
+
+    async fn plan_parameterized(
+        &self,
+        query: &ast::Query,
+        context: Arc<PlanContext>,
+        fields: Vec<FieldRef>,
+    ) -> Result<PlannedQuery> {
+        let names = crate::tables::names::resolve(self.plane.as_ref(), query, &context).await?;
+        let context = context.with_precision(names.table_precision());
+        let catalogs = crate::tables::system::catalog_context(&self.plane, &names.catalog, &context);
+        let lowered = crate::lower::lower(query, &names, &context, &catalogs)?;
+        let state = self.states.for_planning(&context, &catalogs);
+        let fields = fields.into_iter().map(Some).collect();
+        let plan = self.build_logical(&state, &lowered, &context, fields, query)?;
+        let columns = super::output::describe_columns(plan.schema().fields());
+        let dependencies = Arc::new(PlanDependencies::new(&names));
+        let (large, lookups) = (names.size.is_large(), names.lookups.into());
+        Ok(PlannedQuery {
+            plan,
+            columns,
+            parameters: Vec::new(),
+            context,
+            catalogs,
+            large,
+            lookups,
+            dependencies,
+            unbound_frames: None,
+        })
+    }
+
+    /// Builds a template from the parameterized query `planned`, or returns `None` if the query is not suitable.
+    ///
+    /// `original` is the plan of the same query written with literals, and `values` are those literals. As a check, the
+    /// template must give an equivalent plan when it is bound to `values`.
+    pub(crate) fn build_template(
+        &self,
+        planned: &PlannedQuery,
+        values: &[ScalarValue],
+        original: &LogicalPlan,
+    ) -> Option<PlanTemplate> {
+        let is_simple = PlanShape::from_plan(&planned.plan).simple;
+        let lasting = !planned.large
+            && planned.is_cacheable()
+            && (is_simple || planned.context.pushdown.hash_joins)
+            && has_only_cacheable_functions(&planned.plan);
+        if !lasting || values.iter().any(ScalarValue::is_null) {
+            return None;
+        }
+        let context = Arc::new(planned.context.detached());
+        let catalogs = crate::tables::system::catalog_context(&self.plane, &context.catalog, &context);
+        let state = self.states.for_execution(&planned.plan, &context, &catalogs);
+        let plan = Session::optimize(&state, &planned.plan).and_then(number_scans).ok()?;
+        let scans: Vec<_> = list_scans(&plan)?.into_iter().map(TemplateScan::new).collect();
+        let keeps_physical = match scans.first() {
+            None => {
+                inline::has_cheap_expressions(&planned.plan)
+                    && planned.plan.inputs().iter().all(|input| matches!(input, LogicalPlan::EmptyRelation(_)))
+            }
+            Some(scan) if is_simple => scan.table.reads_stored_rows(),
+            Some(_) => has_narrowed_scan(&plan),
+        };
+        // The order of other joins follows the sizes of their tables, so it is chosen for each execution.
+        let is_supported = keeps_physical || (has_join(&plan) && super::join_order::is_supported(&plan));
+        if !is_supported || !has_only_bindable_parameters(&plan) {
+            return None;
+        }
+        let bound = bind_plan(&plan, values, &state).ok()?;
+        // Use a fresh state, so that the optimizer generates the same aliases again.
+        let state = self.states.for_execution(&planned.plan, &context, &catalogs);
+        let wanted = Session::optimize(&state, original).ok()?;
+        let planned = PlannedQuery { context, catalogs, ..planned.clone() };
+        let counts = find_limit_parameters(&plan);
+        are_plans_equivalent(&bound, &wanted).then(|| PlanTemplate {
+            planned,
+            plan,
+            scans,
+            is_simple,
+            limit_parameters: counts,
+            time_offsets: Vec::new(),
+            cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: !keeps_physical }),
+        })
+    }
+
+    /// Runs a template with `values`, none of which may be NULL. Returns `None` if the statement must be planned from
+    /// scratch instead. `child` replaces the child table that the template reads, and must have the same
+    /// [`PlanTemplate::parent_of`].
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Planner::execute`] does.
+    pub(crate) async fn run_template(
+        &self,
+        template: &PlanTemplate,
+        values: &[ScalarValue],
+        child: Option<&str>,
+        context: &PlanContext,
+    ) -> Result<Option<(SchemaRef, RowStream)>> {
+        // During a vgroup split a query may need to restart, which only `Planner::execute` supports.
+        let splitting = context.catalog.pending_vgroups().next().is_some();
+        if splitting || !template.is_valid_for(context) {
+            return Ok(None);
+        }
+        let values = &relative_time::append_values(values, &template.time_offsets, context.now_us);
+        let Some(filters) = template.bind_filters(values) else { return Ok(None) };
+        let making = async {
+            if child.is_none() && !template.planned.revalidate_lookups(self.plane.as_ref()).await? {
+                return Ok(None);
+            }
+            self.instantiate_template(template, values, &filters, child, context.now_us)
+                .await
+                .map(Some)
+                .map_err(planning_error)
+        };
+        let Some(PlanInstance { root: plan, tasks, runs_inline }) = with_deadline(context.deadline, making).await?
+        else {
+            return Ok(None);
+        };
+        let schema = plan.schema();
+        if runs_inline {
+            return Ok(Some((schema, inline::run(&plan, tasks)?)));
+        }
+        let joins = has_hash_join(&plan);
+        let mut stream = self.run_plan(plan, tasks)?;
+        if joins {
+            stream = match stream.next().await {
+                // When planned from scratch, the query can fall back to sort-merge joins.
+                Some(Err(error)) if matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) => {
+                    return Ok(None);
+                }
+                first => futures::stream::iter(first).chain(stream).boxed(),
+            };
+        }
+        Ok(Some((schema, stream)))
+    }
+
+    /// Returns the physical plan of a template for `values`, from the cache if possible. `filters` holds the bound
+    /// predicates of each scan.
+    async fn instantiate_template(
+        &self,
+        template: &PlanTemplate,
+        values: &[ScalarValue],
+        filters: &[Vec<Expr>],
+        child: Option<&str>,
+        now_us: i64,
+    ) -> DataFusionResult<PlanInstance> {
+        let (cache, mut targets) = (template.cache.lock().clone(), None);
+        if let Some(first) = cache.plans.first() {
+            let targets = targets.insert(template.find_targets(&first.state, filters, child, now_us).await?);
+            if let Some(found) = cache.plans.iter().find_map(|plan| plan.instantiate(values, targets).transpose()) {
+                return found;
+            }
+        }
+        let context = PlanContext { now_us, ..template.planned.context.as_ref().clone() };
+        let mut state = self.states.for_execution(&template.plan, &context, &template.planned.catalogs);
+        if targets.is_none() && !cache.disabled {
+            targets = Some(template.find_targets(&state, filters, child, now_us).await?);
+        }
+        if targets.as_ref().is_some_and(|targets| targets.narrow) {
+            state.use_single_partition();
+        }
+        let mut plan = bind_plan(&template.plan, values, &state)?;
+        if let Some(name) = child {
+            plan = map_tables(plan, |table| table.with_child(name))?;
+        }
+        let plan = Box::pin(tune_plan(&mut state, plan)).await?;
+        let root = state.query_planner().create_physical_plan(&plan, &state).await?;
+        let has_room =
+            !cache.disabled && cache.plans.len() < CACHED_PLANS_MAX && !is_optimized_away(&root, template.scans.len())?;
+        let fresh = PlanInstance { root, tasks: state.task_ctx(), runs_inline: false };
+        let Some(targets) = targets.filter(|_| has_room) else { return Ok(fresh) };
+        if let Some(plan) = CachedPhysicalPlan::new(template, values, Arc::clone(&fresh.root), targets.narrow, state)
+            && let Some(instance) = plan.instantiate(values, &targets)?
+        {
+            let plans = &mut template.cache.lock().plans;
+            plans.extend((plans.len() < CACHED_PLANS_MAX).then(|| Arc::new(plan)));
+            return Ok(instance);
+        }
+        template.cache.lock().disabled = true;
+        Ok(fresh)
+    }
+}
+
+/// Returns the table and the predicates of a plan's scan, if the plan has exactly one scan and that reads a stored
+/// table.
+pub(crate) fn only_scan(plan: &LogicalPlan) -> Option<(Arc<dyn TableProvider>, Vec<Expr>)> {
+    let mut found = None;
+    let mut scans = 0;
+    plan.apply(|node| {
+        if let LogicalPlan::TableScan(scan) = node {
+            scans += 1;
+            found = source_as_provider(&scan.source).ok().map(|table| (table, scan.filters.clone()));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })
+    .ok()?;
+    found.filter(|(table, _)| scans == 1 && table.is::<RelationTable>())
+}
+
+/// Returns the schemas of the tables that a plan reads, if all are stored tables.
+pub(crate) fn scanned_schemas(plan: &LogicalPlan) -> Option<Vec<SchemaRef>> {
+    Some(list_scans(plan)?.iter().map(|(table, _)| table.schema()).collect())
+}
+
+/// Returns whether parameters occur only in scans, filters and LIMIT.
+fn has_only_bindable_parameters(plan: &LogicalPlan) -> bool {
+    all_nodes(plan, |node| match node {
+        LogicalPlan::TableScan(_) | LogicalPlan::Filter(_) | LogicalPlan::Limit(_) => true,
+        other => !other.expressions().iter().any(has_parameter),
+    })
+}
+
+/// Returns the indexes of the parameters in LIMIT and OFFSET.
+fn find_limit_parameters(plan: &LogicalPlan) -> Vec<usize> {
+    let mut places = Vec::new();
+    let _ = plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::Limit(_) = node {
+            node.apply_expressions(|expr| {
+                expr.apply(|expr| {
+                    places.extend(parameter_index(expr));
+                    Ok(TreeNodeRecursion::Continue)
+                })
+            })?;
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    places
+}
+
+/// Returns the zero-based index of the parameter if `expr` is one.
+fn parameter_index(expr: &Expr) -> Option<usize> {
+    let Expr::Placeholder(parameter) = expr else { return None };
+    parameter.id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+fn has_only_cacheable_functions(plan: &LogicalPlan) -> bool {
+    let lasting = |expr: &Expr| match expr {
+        Expr::ScalarFunction(call) => match call.func.signature().volatility {
+            Volatility::Immutable => true,
+            Volatility::Stable => {
+                TIME_ZONE_FUNCTIONS.contains(&call.name()) || is_conversion(&call.func) && call.name() == "int8"
+            }
+            Volatility::Volatile => false,
+        },
+        Expr::HigherOrderFunction(_) | Expr::ScalarVariable(..) => false,
+        _ => true,
+    };
+    let only = |expr: &Expr| !expr.exists(|expr| Ok(!lasting(expr))).unwrap_or(true);
+    all_nodes(plan, |node| node.expressions().iter().all(only))
+}
+
+/// Substitutes `values` for the parameters of a plan. Then pushes limits down, which is possible only once they are
+/// literals.
+fn bind_plan(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> DataFusionResult<LogicalPlan> {
+    if values.is_empty() {
+        return Ok(plan.clone());
+    }
+    let mut limited = false;
+    let plan = plan.clone().transform_up_with_subqueries(|node| match node {
+        LogicalPlan::TableScan(_) | LogicalPlan::Filter(_) | LogicalPlan::Limit(_) => {
+            limited |= matches!(node, LogicalPlan::Limit(_));
+            node.map_expressions(|expr| bind_expr(expr, values))
+        }
+        other => Ok(Transformed::no(other)),
+    });
+    let plan = plan.data()?;
+    if !limited {
+        return Ok(plan);
+    }
+    Optimizer::with_rules(vec![Arc::new(PushDownLimit::new())]).optimize(plan, state, |_, _| {})
+}
+
+fn bind_expr(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transformed<Expr>> {
+    expr.transform(|expr| match (&expr, parameter_index(&expr).and_then(|at| values.get(at))) {
+        (_, Some(value)) => Ok(Transformed::yes(Expr::Literal(value.clone(), None))),
+        (Expr::Placeholder(parameter), None) => {
+            datafusion::common::plan_err!("no value supplied for parameter {}", parameter.id)
+        }
+        _ => Ok(Transformed::no(expr)),
+    })
+}
+
+/// Returns whether two optimized plans are equivalent. Scans are compared by the data that they read rather than by the
+/// form of their predicates.
+fn are_plans_equivalent(one: &LogicalPlan, other: &LogicalPlan) -> bool {
+    let (Some(scans), Some(others)) = (list_scans(one), list_scans(other)) else { return false };
+    let alike = scans.iter().zip(&others).all(|((table, filters), (other, others))| {
+        table.reads_end_rows() == other.reads_end_rows() && table.reads_same_data(filters, others)
+    });
+    let outline = |plan: &LogicalPlan| {
+        let bare = plan.clone().transform_up_with_subqueries(|node| match node {
+            LogicalPlan::TableScan(mut scan) => {
+                scan.filters.clear();
+                Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
+            }
+            other => Ok(Transformed::no(other)),
+        });
+        bare.data().ok()
+    };
+    alike && outline(one).is_some_and(|one| Some(one) == outline(other))
+}

@@ -1,0 +1,54 @@
+//! Makes each merge of sorted partitions use their full sort order.
+//!
+//! DataFusion may merge partitions that are sorted by (a, b) on a alone, if nothing at that point requires more. It
+//! still treats the result as sorted by (a, b), so a later sort by (a, b) is removed and rows come out of order.
+//! Merging on the full order makes that assumption true.
+//!
+//! Start reading at [`FullMergeOrderRule`].
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::physical_expr::LexOrdering;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+
+/// The rule that extends each sort-preserving merge to the full order of its input. It must run last, so that no other
+/// rule adds a merge after it.
+#[derive(Debug)]
+pub(crate) struct FullMergeOrderRule;
+
+impl PhysicalOptimizerRule for FullMergeOrderRule {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        plan.transform_up(|node| {
+            let Some(merge) = node.downcast_ref::<SortPreservingMergeExec>() else { return Ok(Transformed::no(node)) };
+            let Some(whole) = find_full_order(merge) else { return Ok(Transformed::no(node)) };
+            let merge = SortPreservingMergeExec::new(whole, Arc::clone(merge.input())).with_fetch(merge.fetch());
+            Ok(Transformed::yes(Arc::new(merge) as Arc<dyn ExecutionPlan>))
+        })
+        .data()
+    }
+
+    fn name(&self) -> &'static str {
+        "whole_merges"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Returns the longest sort order of the input that extends the keys of `merge`. For example, a merge on `a` may have
+/// input sorted by `(a, b)`. Constant keys are ignored, and columns known to equal each other count as one.
+fn find_full_order(merge: &SortPreservingMergeExec) -> Option<LexOrdering> {
+    let mut input = merge.input().properties().eq_properties.clone();
+    input.clear_per_partition_constants();
+    let own = input.normalize_sort_exprs(merge.expr().iter().cloned());
+    let own: Vec<_> = own.iter().flat_map(|order| order.iter()).collect();
+    let orders = input.normalized_oeq_class();
+    let begins = |order: &&LexOrdering| order.len() > own.len() && order.iter().zip(&own).all(|(a, b)| a == *b);
+    orders.iter().filter(begins).max_by_key(|order| order.len()).cloned()
+}

@@ -1,0 +1,16 @@
+//! Workarounds for bugs in DataFusion's optimizer.
+
+pub(crate) mod duplicates;
+pub(crate) mod dynamic_filters;
+pub(crate) mod equal_literals;
+pub(crate) mod false_orders;
+pub(crate) mod fence;
+pub(crate) mod filters;
+pub(crate) mod in_lists;
+pub(crate) mod lost_orders;
+pub(crate) mod merge_joins;
+pub(crate) mod merges;
+pub(crate) mod offsets;
+pub(crate) mod per_row;
+pub(crate) mod pinned_filters;
+pub(crate) mod top_k;

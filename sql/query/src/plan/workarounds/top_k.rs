@@ -1,0 +1,59 @@
+//! Prevents a top-k sort from dropping rows of one partition because of rows in another.
+//!
+//! The partitions of such a sort share a threshold: the worst key that is still needed. But DataFusion omits sort keys
+//! that are constant within each partition, like the label in `SELECT 'a', v … UNION ALL SELECT 'b', v … ORDER BY 1, 2
+//! LIMIT 9`. The remaining keys are not comparable across partitions.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::physical_expr::AcrossPartitions;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::limit::LocalLimitExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// The rule that keeps a parallel top-k sort from losing rows. DataFusion drops a sort key that is constant within each
+/// partition, even if its value differs between partitions. This rule runs afterwards and repairs such sorts.
+#[derive(Debug)]
+pub(crate) struct PartitionedTopKRule;
+
+impl PhysicalOptimizerRule for PartitionedTopKRule {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        plan.transform_up(|parent| Arc::clone(&parent).map_children(|child| Ok(correct_sort(child, &parent)))).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "separate_top_rows"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+/// Repairs `node` if it is a top-k sort that may have lost a key; see [`PartitionedTopKRule`]. If `parent` merges the
+/// sorted partitions, the sort takes over the keys of that merge. Otherwise each partition is sorted in full and then
+/// limited.
+fn correct_sort(node: Plan, parent: &Plan) -> Transformed<Plan> {
+    let Some((sort, limit)) = node.downcast_ref::<SortExec>().and_then(|sort| Some((sort, sort.fetch()?))) else {
+        return Transformed::no(node);
+    };
+    let constants = sort.input().equivalence_properties().constants();
+    let partitions_differ =
+        constants.iter().any(|constant| constant.across_partitions == AcrossPartitions::Heterogeneous);
+    if !partitions_differ || node.output_partitioning().partition_count() == 1 {
+        return Transformed::no(node);
+    }
+    let sort_by = |keys| SortExec::new(keys, Arc::clone(sort.input())).with_preserve_partitioning(true);
+    let merge = parent.downcast_ref::<SortPreservingMergeExec>();
+    Transformed::yes(match merge.filter(|merge| sort.expr().iter().all(|key| merge.expr().contains(key))) {
+        Some(merge) => Arc::new(sort_by(merge.expr().clone()).with_fetch(Some(limit))),
+        None => Arc::new(LocalLimitExec::new(Arc::new(sort_by(sort.expr().clone())), limit)),
+    })
+}

@@ -1,0 +1,376 @@
+//! All inputs of planning other than the statement itself. They are collected in one value, so that planning is a pure
+//! function.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use model::access::TagCondition;
+use model::catalog::Database;
+use model::namespace::SearchPath;
+use model::schema::{Column, Relation};
+use model::write::Overlay;
+use model::{Catalog, DataPlane, Precision, Suid};
+use sqlparser::ast::{ObjectName, ObjectNamePart, TableFactor};
+use tokio::time::Instant;
+
+use super::changed_rows::ChangedRowsTable;
+use super::layout::LayoutCache;
+use super::table::{RelationTable, RelationTableArgs};
+use sql_context::catalogs::CatalogContext;
+use sql_context::settings::Pushdown;
+use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
+
+/// The timestamp precision of the tables that a statement reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TablePrecision {
+    /// The precision of their databases, if all have the same one.
+    pub(crate) common: Option<Precision>,
+    /// Whether a plain table has a timestamp column that is finer than the precision of its database.
+    pub(crate) has_finer_columns: bool,
+}
+
+impl TablePrecision {
+    /// Describes one table, whose database has the given precision.
+    pub(crate) fn new(relation: &Relation, precision: Precision) -> Self {
+        let has_finer_columns =
+            relation.columns.iter().any(|column| column.data_type.precision(precision) != precision);
+        Self { common: Some(precision), has_finer_columns }
+    }
+
+    /// Describes the tables of both arguments together.
+    pub(crate) fn merge(self, other: Self) -> Self {
+        Self {
+            common: self.common.filter(|_| self.common == other.common),
+            has_finer_columns: self.has_finer_columns || other.has_finer_columns,
+        }
+    }
+}
+
+/// The settings of a follower read, which may miss the most recent writes.
+#[derive(Clone)]
+pub struct FollowerRead {
+    /// The time by which a replica may lag behind its leader and still serve the read: the `max_staleness` setting.
+    pub staleness: Duration,
+    /// The handle for reading from replicas that lag by at most `staleness`. It comes from
+    /// [`DataPlane::with_follower_reads`].
+    pub plane: Arc<dyn DataPlane>,
+}
+
+impl PartialEq for FollowerRead {
+    fn eq(&self, other: &Self) -> bool {
+        self.staleness == other.staleness
+    }
+}
+
+impl std::fmt::Debug for FollowerRead {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Near({:?})", self.staleness)
+    }
+}
+
+/// A data plane whose catalog includes the uncommitted DDL of the session's transaction.
+#[derive(Clone)]
+pub(crate) struct DdlOverlay(pub(crate) Arc<dyn DataPlane>);
+
+impl std::fmt::Debug for DdlOverlay {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DdlOverlay")
+    }
+}
+
+/// The privileges that a query needs on the tables that it reads.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ReadAccess {
+    /// SELECT on each.
+    Checked,
+    /// The same, except for the reference to this table that [`mark_write_target`] has marked. The session has
+    /// authorized that one, for the child tables that satisfy the condition.
+    WriteTarget(Suid, Option<TagCondition>),
+    /// None yet, because the query defines a view. Child tables outside the user's conditions stay hidden.
+    Deferred,
+    /// None, because the server has written the query, or only wants to know its columns.
+    Unchecked,
+}
+
+/// The line on which the name of a write target ends. No client can write a name there.
+const WRITE_TARGET_LINE: u64 = u64::MAX;
+
+/// Marks the table in FROM that an UPDATE or DELETE changes.
+pub(crate) fn mark_write_target(table: &mut TableFactor) {
+    if let TableFactor::Table { name, .. } = table
+        && let Some(ObjectNamePart::Identifier(last)) = name.0.last_mut()
+    {
+        last.span.end.line = WRITE_TARGET_LINE;
+    }
+}
+
+/// Returns whether [`mark_write_target`] has marked a name.
+pub(crate) fn is_write_target(name: &ObjectName) -> bool {
+    name.0.last().and_then(ObjectNamePart::as_ident).is_some_and(|last| last.span.end.line == WRITE_TARGET_LINE)
+}
+
+/// The session state on which planning depends.
+#[derive(Clone, Debug)]
+pub struct PlanContext {
+    /// The catalog version against which the statement is planned.
+    pub catalog: Arc<Catalog>,
+    /// The current database.
+    pub database: String,
+    /// The timestamp precision of the tables that the statement reads, unless it is simply the current database's.
+    pub(crate) table_precision: TablePrecision,
+    /// The indexes of the query's outputs that will be written to integer columns, as by `INSERT … SELECT`. An average
+    /// in such an output is rounded by the rules for `numeric`, as in PostgreSQL.
+    pub(crate) integer_outputs: Vec<usize>,
+    /// The value of `search_path`. `pg_catalog` is always searched.
+    pub search_path: SearchPath,
+    /// The value of `TimeZone`, used for calendar windows and for times without a zone.
+    pub timezone: TimeZone,
+    /// The field order of `DateStyle`, used to parse dates such as 05/06/2024.
+    pub date_order: DateOrder,
+    /// The value of `IntervalStyle`, which determines whether a leading sign applies to all fields of an interval.
+    pub interval_style: IntervalStyle,
+    /// The value of `now()` in this statement or transaction, in microseconds since the epoch. Code that embeds it in a
+    /// plan must call [`PlanContext::now`] instead.
+    pub now_us: i64,
+    /// Whether the current time has been embedded in the plan.
+    pub(crate) embeds_now: Arc<AtomicBool>,
+    /// The name of the user who runs the statement.
+    pub user: String,
+    pub(crate) read_access: ReadAccess,
+    /// The backend process id that is reported to the client.
+    pub backend: i32,
+    /// Whether `division = 'double'` is set, so that `7 / 2` is 3.5.
+    pub double_division: bool,
+    /// Whether `functions = 'tdengine'` is set, so that functions that both systems have behave as in TDengine.
+    pub tdengine_functions: bool,
+    /// Whether `results = 'tdengine'` is set, so that a query returns TDengine's rows where they differ from
+    /// PostgreSQL's.
+    pub tdengine_results: bool,
+    /// The kinds of work that may be pushed down to the vgroups.
+    pub pushdown: Pushdown,
+    /// The follower read settings, or `None` to read from the leaders.
+    pub follower_read: Option<FollowerRead>,
+    /// The data plane that resolves names while the transaction has uncommitted DDL.
+    pub(crate) ddl_overlay: Option<DdlOverlay>,
+    /// The transaction's uncommitted writes, which its own reads must see.
+    pub overlay: HashMap<Suid, Overlay>,
+    /// The rows that the statement changes, if this context plans its RETURNING clause.
+    pub(crate) changed_rows: Vec<ChangedRowsTable>,
+    /// The session state that system tables and session functions read, such as settings and the client address. The
+    /// planner copies it and sets the copy's catalog version to the statement's. If this is `None`, the planner builds
+    /// the state from the other fields.
+    pub catalogs: Option<Arc<CatalogContext>>,
+    /// The time at which planning is cancelled with 57014.
+    pub deadline: Option<Instant>,
+    /// The SQL text of the statement, for error positions. Empty if unknown.
+    pub text: Arc<str>,
+    /// The cache of the Arrow schemas of tables, which is shared between statements.
+    pub layouts: Arc<LayoutCache>,
+}
+
+impl PlanContext {
+    /// Creates a context with PostgreSQL's defaults: UTC, integer division, no uncommitted writes and no deadline.
+    #[must_use]
+    pub fn new(catalog: Arc<Catalog>, database: impl Into<String>, now_us: i64) -> Self {
+        Self {
+            catalog,
+            database: database.into(),
+            table_precision: TablePrecision::default(),
+            integer_outputs: Vec::new(),
+            search_path: SearchPath::default(),
+            timezone: TimeZone::UTC,
+            date_order: DateOrder::Mdy,
+            interval_style: IntervalStyle::Postgres,
+            now_us,
+            embeds_now: Arc::default(),
+            user: "root".into(),
+            read_access: ReadAccess::Checked,
+            backend: 0,
+            double_division: false,
+            tdengine_functions: false,
+            tdengine_results: false,
+            pushdown: Pushdown::default(),
+            follower_read: None,
+            ddl_overlay: None,
+            overlay: HashMap::new(),
+            changed_rows: Vec::new(),
+            catalogs: None,
+            deadline: None,
+            text: Arc::from(""),
+            layouts: Arc::default(),
+        }
+    }
+
+    /// Looks up one of the in-memory tables that RETURNING reads, by its [`ChangedRowsTable::name`].
+    pub(crate) fn find_changed_rows(&self, name: &[String]) -> Option<&ChangedRowsTable> {
+        self.changed_rows.iter().find(|table| name == [table.name()])
+    }
+
+    /// Looks up the result of an earlier step of the statement, by its name in the WITH clause.
+    pub(crate) fn find_step_result(&self, name: &[String]) -> Option<&ChangedRowsTable> {
+        self.changed_rows.iter().find(|table| table.result_names.is_some() && name == [table.qualifier.as_str()])
+    }
+
+    /// Returns the handle through which table names are looked up in vgroups: one that may read from followers if the
+    /// session allows that, and `plane` otherwise.
+    pub(crate) fn lookup_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
+        self.follower_read.as_ref().map_or(self.catalog_plane(plane), |near| near.plane.as_ref())
+    }
+
+    /// Returns the data plane whose catalog the statement must use.
+    pub(crate) fn catalog_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
+        self.ddl_overlay.as_ref().map_or(plane, |overlay| &*overlay.0)
+    }
+
+    /// Returns the table provider through which this statement reads `relation`, or only its child table `child`.
+    /// `catalog` is the version in which the relation was found.
+    pub(crate) fn table_provider(
+        &self,
+        plane: &Arc<dyn DataPlane>,
+        catalog: &Arc<Catalog>,
+        database: &Arc<Database>,
+        relation: &Arc<Relation>,
+        child: Option<&str>,
+    ) -> RelationTable {
+        RelationTable::new(RelationTableArgs {
+            plane: self.follower_read.as_ref().map_or(plane, |near| &near.plane),
+            catalog,
+            database,
+            relation,
+            child,
+            layouts: &self.layouts,
+            now_us: self.now_us,
+            overlay: self.overlay.get(&relation.suid).cloned().unwrap_or_default(),
+            exact_filters: self.pushdown.conditions,
+            use_keys: self.can_look_up_keys(),
+        })
+    }
+
+    /// Returns whether the session's settings and the cluster's feature level allow lookups by primary key.
+    pub(crate) fn can_look_up_keys(&self) -> bool {
+        self.pushdown.keys && self.catalog.level >= model::feature_level::KEY_LOOKUPS
+    }
+
+    /// Returns a copy that shares no mutable state with the session, and has no deadline or statement text.
+    pub(crate) fn detached(&self) -> Self {
+        let catalogs = self.catalogs.as_ref().map(|own| {
+            let settings = own.settings.detached_copy();
+            Arc::new(CatalogContext { settings, observer: None, sequences: None, ..own.as_ref().clone() })
+        });
+        Self { catalogs, deadline: None, text: Arc::from(""), embeds_now: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns the value of `now()`, and marks the plan as valid only for this statement.
+    pub(crate) fn now(&self) -> i64 {
+        self.embeds_now.store(true, Ordering::Relaxed);
+        self.now_us
+    }
+
+    /// Returns the time precision in which an integer is read as a timestamp or duration when no column determines the
+    /// unit.
+    pub(crate) fn precision(&self) -> Precision {
+        self.table_precision
+            .common
+            .or_else(|| Some(self.catalog.database(&self.database)?.options.precision))
+            .unwrap_or_default()
+    }
+
+    /// Returns this context with `precision`, the timestamp precision of the statement's tables, overriding that of the
+    /// current database.
+    pub(crate) fn with_precision(mut self: Arc<Self>, precision: TablePrecision) -> Arc<Self> {
+        if precision.has_finer_columns || precision.common.is_some_and(|precision| precision != self.precision()) {
+            Arc::make_mut(&mut self).table_precision = precision;
+        }
+        self
+    }
+
+    /// Returns this context for a query whose results are written to the table columns `columns`. Records which of them
+    /// are integers, so that averages stored there round as in PostgreSQL.
+    pub(crate) fn with_target_columns<'c>(
+        mut self: Arc<Self>,
+        columns: impl Iterator<Item = Option<&'c Column>>,
+    ) -> Arc<Self> {
+        let is_integer = |column: &Column| column.data_type.arrow(Precision::default()).is_integer();
+        let places = columns.enumerate().filter(|(_, column)| column.is_some_and(is_integer));
+        Arc::make_mut(&mut self).integer_outputs = places.map(|(at, _)| at).collect();
+        self
+    }
+
+    /// Returns this context with another rule for the privileges on tables.
+    pub(crate) fn with_read_access(mut self: Arc<Self>, access: ReadAccess) -> Arc<Self> {
+        Arc::make_mut(&mut self).read_access = access;
+        self
+    }
+
+    /// Returns the settings for parsing literals.
+    pub(crate) fn value_settings(&self) -> ValueSettings {
+        ValueSettings {
+            time_zone: self.timezone,
+            date_order: self.date_order,
+            interval_style: self.interval_style,
+            ..ValueSettings::default()
+        }
+    }
+
+    /// Returns whether a plan built in this context has the current time embedded in it.
+    pub(crate) fn embeds_now(&self) -> bool {
+        self.embeds_now.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether both contexts produce the same plan for a query that reads neither the current time nor a system
+    /// table.
+    ///
+    /// The catalogs are not compared. A plan's dependencies do that.
+    #[must_use]
+    pub fn is_plan_compatible(&self, other: &Self) -> bool {
+        // List every field, so that a new one causes a compile error here.
+        let Self {
+            catalog: _,
+            database,
+            search_path,
+            timezone,
+            date_order,
+            interval_style,
+            now_us: _,
+            table_precision: _,
+            integer_outputs,
+            embeds_now: _,
+            user,
+            read_access,
+            backend: _,
+            double_division,
+            tdengine_functions,
+            tdengine_results,
+            pushdown,
+            follower_read: near,
+            ddl_overlay,
+            overlay,
+            changed_rows,
+            catalogs: _,
+            deadline: _,
+            text: _,
+            layouts: _,
+        } = self;
+        *database == other.database
+            && *integer_outputs == other.integer_outputs
+            && *search_path == other.search_path
+            && *timezone == other.timezone
+            && *date_order == other.date_order
+            && *interval_style == other.interval_style
+            && *user == other.user
+            && *read_access == other.read_access
+            && *double_division == other.double_division
+            && *tdengine_functions == other.tdengine_functions
+            && *tdengine_results == other.tdengine_results
+            && *pushdown == other.pushdown
+            && *near == other.follower_read
+            && ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
+                == other.ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
+            && overlay.is_empty()
+            && other.overlay.is_empty()
+            && changed_rows.is_empty()
+            && other.changed_rows.is_empty()
+    }
+}

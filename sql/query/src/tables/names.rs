@@ -1,0 +1,383 @@
+//! Resolves the table names in a query, at any depth.
+//!
+//! This is the only asynchronous part of planning, because child tables are looked up in the vgroups that own their
+//! names. An unknown name causes one [`DataPlane::refresh`] and a second attempt. If it is still unknown, lowering
+//! reports 42P01, because only lowering knows which names are CTEs.
+//!
+//! Start reading at [`resolve`].
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use model::access::{Object, Privileges};
+use model::catalog::{Catalog, Database, View};
+use model::namespace::{PUBLIC, SearchPath, split_name};
+use model::schema::{ChildTable, Relation, Table};
+use model::sequence::Sequence;
+use model::{DataPlane, DatabaseId, Result};
+use sqlparser::ast::{ObjectName, Query};
+
+use super::PlanContext;
+use super::context::TablePrecision;
+use super::query_size::{QuerySize, ReferenceCounts, TableReferences, collect_references};
+use sql_context::access::{AccessCheck, Need};
+use sql_context::catalogs::is_system_schema;
+use sql_context::catalogs::names::quote_ident;
+use sql_context::catalogs::namespaces::qualified_name;
+use syntax::build::fold_name_parts;
+
+/// The object that a table name refers to.
+#[derive(Clone, Debug)]
+pub enum ResolvedTable {
+    /// A super, normal or plain table.
+    Relation(Arc<Database>, Arc<Relation>),
+    /// A child table.
+    Child(Arc<Database>, Box<ChildTable>),
+    /// A view with its parsed query.
+    View(Arc<Database>, Arc<View>, Box<Query>),
+    /// A system table, by schema and name.
+    System(String, String),
+}
+
+impl ResolvedTable {
+    /// Returns the names of the object's database and schema. The database of a system table is empty.
+    pub(crate) fn location(&self) -> (String, String) {
+        let (database, stored) = match self {
+            Self::Relation(database, relation) => (database, relation.name.as_str()),
+            Self::Child(database, child) => (database, child.parent.name.as_str()),
+            Self::View(database, view, _) => (database, view.name.as_str()),
+            Self::System(schema, _) => return (String::new(), schema.clone()),
+        };
+        (database.name.clone(), split_name(stored).0.to_owned())
+    }
+}
+
+/// The scope of the names in the statement itself, which are resolved with the session's database and search path.
+pub(crate) const SESSION_SCOPE: &str = "";
+
+/// A table name with the context needed to resolve it: `(scope, dot-separated parts of the name)`. Inside a view's
+/// definition, the scope is the name of the view's database. Elsewhere it is [`SESSION_SCOPE`].
+pub(crate) type ScopedName = (String, Vec<String>);
+
+/// The resolved table names of a statement.
+#[derive(Debug)]
+pub struct ResolvedNames {
+    /// The catalog version in which the names were resolved.
+    pub catalog: Arc<Catalog>,
+    tables: HashMap<ScopedName, ResolvedTable>,
+    /// The child table names that were looked up in vgroups, with the results. A cached plan repeats these lookups
+    /// before it is reused.
+    pub(crate) lookups: Vec<TableLookup>,
+    /// The size of the query with its views expanded.
+    pub(crate) size: QuerySize,
+    /// The columns of views, if the statement reads a system catalog that lists them.
+    pub(crate) views: Arc<sql_context::catalogs::ViewColumns>,
+}
+
+/// Names that were looked up in vgroups, with the results. These can change without a new catalog version, so a cached
+/// plan must check them again.
+#[derive(Clone, Debug)]
+pub(crate) struct TableLookup {
+    database: DatabaseId,
+    names: Vec<String>,
+    found: Vec<Option<Table>>,
+}
+
+impl TableLookup {
+    /// Repeats the lookup and returns whether the names still resolve to the same tables.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`DataPlane::lookup`] does.
+    pub(crate) async fn revalidate(&self, plane: &dyn DataPlane) -> Result<bool> {
+        let found = plane.lookup(self.database, &self.names).await?;
+        let same = |(old, new): (&Option<Table>, &Option<Table>)| match (old, new) {
+            (Some(Table::Relation(old)), Some(Table::Relation(new))) => old == new,
+            (Some(Table::Child(old)), Some(Table::Child(new))) => {
+                old.uid == new.uid && old.vgroup == new.vgroup && old.tags == new.tags && old.parent == new.parent
+            }
+            (None, None) => true,
+            _ => false,
+        };
+        Ok(found.len() == self.found.len() && self.found.iter().zip(&found).all(same))
+    }
+}
+
+impl ResolvedNames {
+    /// Returns each part of the names in the statement, and the names of the tables and views that they stand for.
+    pub(crate) fn list_name_parts(&self) -> std::collections::BTreeSet<String> {
+        let found = self.tables.values().map(|table| match table {
+            ResolvedTable::Relation(_, relation) => &relation.name,
+            ResolvedTable::Child(_, child) => &child.parent.name,
+            ResolvedTable::View(_, view, _) => &view.name,
+            ResolvedTable::System(_, name) => name,
+        });
+        let written = self.tables.keys().flat_map(|(_, parts)| parts).cloned();
+        found.map(|name| model::namespace::split_name(name).1.to_owned()).chain(written).collect()
+    }
+
+    /// Returns the timestamp precision of the statement's tables.
+    pub(crate) fn table_precision(&self) -> TablePrecision {
+        let precisions = self.tables.values().filter_map(|found| match found {
+            ResolvedTable::Relation(database, relation) => {
+                Some(TablePrecision::new(relation, database.options.precision))
+            }
+            ResolvedTable::Child(database, child) => {
+                Some(TablePrecision::new(&child.parent, database.options.precision))
+            }
+            ResolvedTable::View(..) | ResolvedTable::System(..) => None,
+        });
+        precisions.reduce(TablePrecision::merge).unwrap_or_default()
+    }
+
+    /// Returns the object that the name `parts` refers to in a scope; see [`ScopedName`].
+    #[must_use]
+    pub fn get(&self, scope: &str, parts: &[String]) -> Option<&ResolvedTable> {
+        self.tables.get(&(scope.to_owned(), parts.to_vec()))
+    }
+
+    /// Returns the plain tables that the statement reads, also through views.
+    pub(crate) fn plain_tables(&self) -> impl Iterator<Item = sql_context::locks::PlainTable> {
+        self.tables.values().filter_map(|found| match found {
+            ResolvedTable::Relation(database, relation) => sql_context::locks::PlainTable::new(database, relation),
+            _ => None,
+        })
+    }
+
+    /// Returns whether the statement itself names the relation `suid` or one of its child tables.
+    pub(crate) fn names_relation(&self, suid: model::Suid) -> bool {
+        self.tables.iter().filter(|((scope, _), _)| scope == SESSION_SCOPE).any(|(_, found)| match found {
+            ResolvedTable::Relation(_, relation) => relation.suid == suid,
+            ResolvedTable::Child(_, child) => child.parent.suid == suid,
+            ResolvedTable::View(..) | ResolvedTable::System(..) => false,
+        })
+    }
+
+    /// Returns whether the statement reads a system table that lists the columns of views.
+    pub(crate) fn lists_columns(&self) -> bool {
+        self.tables.values().any(|found| match found {
+            ResolvedTable::System(schema, name) => {
+                matches!(
+                    (schema.as_str(), name.as_str()),
+                    ("pg_catalog", "pg_class" | "pg_attribute")
+                        | (_, "columns" | "column_privileges" | "role_column_grants")
+                )
+            }
+            _ => false,
+        })
+    }
+}
+
+/// Resolves every table name in `query` and in the views that it reads.
+///
+/// # Errors
+///
+/// Fails as [`DataPlane::lookup`] and [`DataPlane::refresh`] do, or if the text of a view is invalid.
+pub async fn resolve(plane: &dyn DataPlane, query: &Query, context: &PlanContext) -> Result<ResolvedNames> {
+    let first = try_resolve(plane, query, context, Arc::clone(&context.catalog)).await?;
+    if first.1.is_empty() {
+        return Ok(first.0);
+    }
+    let refreshed = context.catalog_plane(plane).refresh().await?;
+    Ok(try_resolve(plane, query, context, refreshed).await?.0)
+}
+
+/// Resolves a single table name. Returns `None` for views, system tables, unknown names and tables that the user may
+/// not read entirely, without refreshing the catalog.
+///
+/// # Errors
+///
+/// Fails as [`DataPlane::lookup`] does.
+pub(crate) async fn resolve_table(
+    plane: &dyn DataPlane,
+    name: &ObjectName,
+    context: &PlanContext,
+) -> Result<Option<(Arc<Database>, Table)>> {
+    let is_readable = |(database, table): &(Arc<Database>, Table)| {
+        let relation = match table {
+            Table::Relation(relation) => relation,
+            Table::Child(child) => &child.parent,
+        };
+        let missing = context.catalogs.as_ref().map(|own| Arc::clone(&own.missing_privileges)).unwrap_or_default();
+        let check = AccessCheck { catalog: &context.catalog, user: &context.user, missing: &missing };
+        relation.is_table()
+            && matches!(
+                check.require(Need::Any(Privileges::SELECT), database, &Object::Relation(relation.suid), ""),
+                Ok(None)
+            )
+    };
+    match lookup_in_catalog(&context.catalog, &context.database, &fold_name_parts(name), &context.search_path)? {
+        CatalogMatch::Table(ResolvedTable::Relation(database, relation)) => {
+            Ok(Some((database, Table::Relation(relation))).filter(is_readable))
+        }
+        CatalogMatch::MayBeChild(owner, name) => {
+            let Some(database) = context.catalog.database(&owner).cloned() else { return Ok(None) };
+            let found = context.lookup_plane(plane).lookup(database.id, &[name]).await?.pop().flatten();
+            Ok(found.map(|table| (database, table)).filter(is_readable))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Resolves the names against one catalog version. Also returns the names that are neither tables nor CTEs.
+async fn try_resolve(
+    plane: &dyn DataPlane,
+    query: &Query,
+    context: &PlanContext,
+    catalog: Arc<Catalog>,
+) -> Result<(ResolvedNames, BTreeSet<ScopedName>)> {
+    let mut names = ResolvedNames {
+        catalog,
+        tables: HashMap::new(),
+        lookups: Vec::new(),
+        size: QuerySize::default(),
+        views: Arc::default(),
+    };
+    let mut missing = BTreeSet::new();
+    let mut root = collect_references(query);
+    root.tables.retain(|parts| context.find_step_result(parts).is_none());
+    let mut views: HashMap<ScopedName, (String, ReferenceCounts)> = HashMap::new();
+    let counts = root.counts.clone();
+    let mut open = vec![(SESSION_SCOPE.to_owned(), root)];
+    let view_path = context.search_path.for_views();
+    while let Some((scope, collected)) = open.pop() {
+        let (database, path) =
+            if scope == SESSION_SCOPE { (&context.database, &context.search_path) } else { (&scope, &view_path) };
+        let mut unknown: HashMap<String, Vec<(ScopedName, String)>> = HashMap::new();
+        for parts in &collected.tables {
+            let written = (scope.clone(), parts.clone());
+            if names.tables.contains_key(&written) || context.find_changed_rows(parts).is_some() {
+                continue;
+            }
+            match lookup_in_catalog(&names.catalog, database, parts, path)? {
+                CatalogMatch::View(owner, view) => {
+                    let parsed = parse_view(&view)?;
+                    let collected = collect_references(&parsed);
+                    views.insert(written.clone(), (owner.name.clone(), collected.counts.clone()));
+                    open.push((owner.name.clone(), collected));
+                    names.tables.insert(written, ResolvedTable::View(owner, view, Box::new(parsed)));
+                }
+                CatalogMatch::Table(resolved) => {
+                    names.tables.insert(written, resolved);
+                }
+                CatalogMatch::MayBeChild(owner, name) => unknown.entry(owner).or_default().push((written, name)),
+                CatalogMatch::NotFound if parts.len() == 1 && collected.ctes.contains(&parts[0]) => {}
+                CatalogMatch::NotFound => {
+                    missing.insert(written);
+                }
+            }
+        }
+        for (owner, asked) in unknown {
+            resolve_child_tables(context.lookup_plane(plane), &owner, asked, &collected, &mut names, &mut missing)
+                .await?;
+        }
+    }
+    names.size = QuerySize::measure(SESSION_SCOPE, &counts, &views)?;
+    Ok((names, missing))
+}
+
+async fn resolve_child_tables(
+    plane: &dyn DataPlane,
+    owner: &str,
+    asked: Vec<(ScopedName, String)>,
+    collected: &TableReferences,
+    names: &mut ResolvedNames,
+    missing: &mut BTreeSet<ScopedName>,
+) -> Result<()> {
+    let Some(database) = names.catalog.database(owner).cloned() else { return Ok(()) };
+    // A name that is used for a CTE somewhere most likely refers only to that CTE, so skip the lookup.
+    let (ctes, asked): (Vec<_>, Vec<_>) =
+        asked.into_iter().partition(|((_, parts), name)| parts.len() == 1 && collected.ctes.contains(name));
+    drop(ctes);
+    if asked.is_empty() {
+        return Ok(());
+    }
+    let wanted: Vec<String> = asked.iter().map(|(_, name)| name.clone()).collect();
+    let tables = plane.lookup(database.id, &wanted).await?;
+    names.lookups.push(TableLookup { database: database.id, names: wanted, found: tables.clone() });
+    for ((written, _), table) in asked.into_iter().zip(tables) {
+        let resolved = match table {
+            Some(Table::Relation(relation)) => ResolvedTable::Relation(Arc::clone(&database), relation),
+            Some(Table::Child(child)) => ResolvedTable::Child(Arc::clone(&database), Box::new(child)),
+            None => {
+                missing.insert(written);
+                continue;
+            }
+        };
+        names.tables.insert(written, resolved);
+    }
+    Ok(())
+}
+
+/// The result of looking up a table name in the catalog alone, without asking a vgroup.
+pub(crate) enum CatalogMatch {
+    Table(ResolvedTable),
+    View(Arc<Database>, Arc<View>),
+    MayBeChild(String, String),
+    NotFound,
+}
+
+/// Looks up a table name in the catalog alone. Child tables are not listed there.
+pub(crate) fn lookup_in_catalog(
+    catalog: &Catalog,
+    current: &str,
+    parts: &[String],
+    path: &SearchPath,
+) -> Result<CatalogMatch> {
+    let Some((name, qualifier)) = parts.split_last().filter(|_| parts.len() <= 3) else {
+        return Ok(CatalogMatch::NotFound);
+    };
+    let system = |schema: &str| {
+        (is_system_schema(schema) && crate::tables::system::exists(schema, name))
+            .then(|| CatalogMatch::Table(ResolvedTable::System(schema.to_owned(), name.to_owned())))
+    };
+    if let Some(schema) = qualifier.last().filter(|schema| is_system_schema(schema)) {
+        return Ok(system(schema).unwrap_or(CatalogMatch::NotFound));
+    }
+    let (database, schema) = path.split_qualifier(catalog, current, qualifier)?;
+    let look_in = |database: &str| {
+        let Some(database) = catalog.database(database) else { return CatalogMatch::NotFound };
+        match path.find(schema, name, |stored| lookup_in_database(database, stored)) {
+            Some(found) => found,
+            None if path.may_be_child(schema) => CatalogMatch::MayBeChild(database.name.clone(), name.clone()),
+            None => CatalogMatch::NotFound,
+        }
+    };
+    Ok(match look_in(database) {
+        found @ (CatalogMatch::Table(_) | CatalogMatch::View(..)) => found,
+        other if qualifier.is_empty() => {
+            ["pg_catalog", current].into_iter().chain(path.visible_schemas()).find_map(system).unwrap_or(other)
+        }
+        _ if qualifier == [PUBLIC] && catalog.databases.contains_key(PUBLIC) => look_in(PUBLIC),
+        other => other,
+    })
+}
+
+fn lookup_in_database(database: &Arc<Database>, stored: &str) -> Option<CatalogMatch> {
+    if let Some(relation) = database.relations.get(stored).filter(|relation| relation.is_table()) {
+        return Some(CatalogMatch::Table(ResolvedTable::Relation(Arc::clone(database), Arc::clone(relation))));
+    }
+    let view =
+        database.views.get(stored).cloned().or_else(|| Some(sequence_view(database, database.sequence(stored)?)));
+    view.map(|view| CatalogMatch::View(Arc::clone(database), view))
+}
+
+/// Returns a view of the single row that a query reads from a sequence.
+fn sequence_view(database: &Database, sequence: &Sequence) -> Arc<View> {
+    let name =
+        syntax::parser::quote_with(&format!("{}.{}", quote_ident(&database.name), qualified_name(&sequence.name)), "'");
+    let query = format!(
+        "SELECT pg_sequence_value({name}) AS last_value, 0::bigint AS log_cnt, \
+         pg_sequence_last_value({name}) IS NOT NULL AS is_called"
+    );
+    Arc::new(View { suid: sequence.relation.suid, name: sequence.name.clone(), query, created_ms: 0 })
+}
+
+/// Parses the stored SQL text of a view.
+pub(crate) fn parse_view(view: &View) -> Result<Query> {
+    let mut parsed = syntax::message::parse(&view.query, &syntax::statement::ParserOptions::default())?;
+    match parsed.pop().map(|parsed| parsed.statement) {
+        Some(syntax::statement::Statement::Query(query)) if parsed.is_empty() => Ok(*query),
+        _ => model::fail!(InternalError, "definition of view {} is not a query", view.name),
+    }
+}

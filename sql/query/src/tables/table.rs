@@ -1,0 +1,624 @@
+//! Presents stored tables to DataFusion as a [`RelationTable`], whose scans read from the vgroups that store the rows.
+//!
+//! The schema of a time series has its columns, its tags and a hidden `tbname`. That of a plain table has its columns
+//! and a hidden `_rowid`. A child table is treated as its super table, restricted to one table name.
+
+use std::fmt;
+use std::mem::Discriminant;
+use std::sync::Arc;
+
+use datafusion::arrow::array::AsArray;
+use datafusion::arrow::datatypes::{FieldRef, Int64Type, Schema, SchemaRef};
+use datafusion::catalog::Session;
+use datafusion::common::{DFSchema, Result};
+use datafusion::datasource::{TableProvider, TableType};
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
+use futures::TryStreamExt;
+use model::access::TagCondition;
+use model::catalog::{Catalog, Database};
+use model::scan::{
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagFilter,
+    TagsRequest,
+};
+use model::schema::{Relation, RelationKind};
+use model::write::Overlay;
+use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
+
+use super::filter::{ScanPredicate, classify};
+use super::keys::{LookupKey, extract_tag_filters};
+use super::layout::{LayoutCache, TableLayout};
+use crate::exec::end_rows::EndRows;
+use crate::exec::join_filter;
+use crate::exec::scan::{KeyList, ScanTargets, VgroupScanExec};
+use sql_context::access::tags::select_series;
+use sql_context::asynchronous;
+use sql_context::catalogs::latest_catalog;
+use sql_context::settings::Pushdown;
+
+/// A marker in a query's configuration that makes scans estimate their row counts. The estimates determine the side
+/// that a join holds in memory.
+pub(crate) struct EstimateRows;
+
+/// The maximum number of tables, selected by name, for which a scan runs on one thread. For so few tables, that is
+/// faster than using several.
+const NARROW_TABLES_MAX: usize = 16;
+
+/// The number of rows assumed for each table under a condition on tags. The real statistics include hidden tables, and
+/// EXPLAIN would reveal them through the order of joins.
+const ASSUMED_TABLE_ROWS: usize = 100_000;
+
+/// The DataFusion table provider for one relation, or one of its child tables, within one statement.
+#[derive(Clone)]
+pub struct RelationTable {
+    plane: Arc<dyn DataPlane>,
+    relation: Arc<Relation>,
+    precision: Precision,
+    /// The name of the child, normal or plain table to read. `None` when reading a super table.
+    single_table: Option<String>,
+    /// The condition that limits the reader to some child tables.
+    condition: Option<Arc<TagCondition>>,
+    /// Whether the scan returns one row per table, built from its tags alone.
+    tags_only: bool,
+    /// Set if the scan returns only the newest or oldest row of each table.
+    end_rows: Option<EndRows>,
+    /// The number that distinguishes this scan from the others in its plan.
+    scan_number: usize,
+    /// The catalog, which lists the relation's vgroups and maps table names to them.
+    catalog: Arc<Catalog>,
+    database: Arc<Database>,
+    /// The time of planning, in microseconds since the epoch. A scan uses it to skip rows that have expired under KEEP.
+    /// If the scan is given the start time of its statement, it uses that instead.
+    now_us: i64,
+    overlay: Overlay,
+    /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
+    /// scan.
+    exact_filters: bool,
+    /// Whether rows may be looked up by primary key, and tables by tag.
+    use_keys: bool,
+    layout: Arc<TableLayout>,
+}
+
+/// A compiled predicate that selects child tables.
+struct TagPredicate {
+    /// The request for the tags that `expression` reads.
+    request: TagsRequest,
+    /// Filters that all selected tables pass. With them, a vgroup need not list every table.
+    filters: Arc<[TagFilter]>,
+    expression: Arc<dyn PhysicalExpr>,
+}
+
+/// The arguments for creating a [`RelationTable`].
+pub struct RelationTableArgs<'a> {
+    /// The data plane to read from.
+    pub plane: &'a Arc<dyn DataPlane>,
+    /// The catalog version against which the statement is planned.
+    pub catalog: &'a Arc<Catalog>,
+    /// The relation's database.
+    pub database: &'a Arc<Database>,
+    /// The relation to read.
+    pub relation: &'a Arc<Relation>,
+    /// The name of the child table, if only one is read.
+    pub child: Option<&'a str>,
+    /// The cache of relation layouts.
+    pub layouts: &'a LayoutCache,
+    /// The current time for retention (KEEP), in microseconds since the epoch.
+    pub now_us: i64,
+    /// The transaction's uncommitted writes to the relation.
+    pub overlay: Overlay,
+    /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
+    /// scan.
+    pub exact_filters: bool,
+    /// Whether rows may be looked up by primary key, and tables by tag.
+    pub use_keys: bool,
+}
+
+impl RelationTable {
+    /// Creates the table provider for the relation or child table in `origin`.
+    #[must_use]
+    pub fn new(origin: RelationTableArgs<'_>) -> Self {
+        let relation = origin.relation;
+        let precision = origin.database.options.precision;
+        let single = (relation.kind != RelationKind::Super).then_some(relation.series());
+        Self {
+            plane: Arc::clone(origin.plane),
+            relation: Arc::clone(relation),
+            precision,
+            single_table: origin.child.or(single).map(str::to_owned),
+            condition: None,
+            tags_only: false,
+            end_rows: None,
+            scan_number: 0,
+            catalog: Arc::clone(origin.catalog),
+            database: Arc::clone(origin.database),
+            now_us: origin.now_us,
+            overlay: origin.overlay,
+            exact_filters: origin.exact_filters,
+            use_keys: origin.use_keys,
+            layout: origin.layouts.get_or_build(relation, precision),
+        }
+    }
+
+    /// Hides the child tables whose tags do not satisfy `condition`. It is evaluated for each execution, before any
+    /// predicate of the query.
+    #[must_use]
+    pub fn with_condition(self, condition: Option<TagCondition>) -> Self {
+        Self { condition: condition.map(Arc::new), ..self }
+    }
+
+    /// Returns whether a condition on tags may hide child tables.
+    pub(crate) fn has_condition(&self) -> bool {
+        self.condition.is_some()
+    }
+
+    /// Makes the table return one row per child table instead of the stored rows. Only tags and `tbname` can then be
+    /// selected.
+    #[must_use]
+    pub fn with_tags_only(mut self) -> Self {
+        self.tags_only = true;
+        self
+    }
+
+    /// Returns a copy that reads only the newest or oldest row of each child table. The vgroups must be able to
+    /// evaluate all predicates of its scan.
+    pub(crate) fn with_end_rows(&self, end_rows: EndRows) -> Self {
+        Self { end_rows: Some(end_rows), ..self.clone() }
+    }
+
+    /// Returns whether the scan is restricted to the newest or oldest row of each table.
+    pub(crate) fn reads_end_rows(&self) -> bool {
+        self.end_rows.is_some()
+    }
+
+    /// Returns whether this is a time series whose scan returns all rows, rather than one row per table.
+    pub(crate) fn reads_all_rows(&self) -> bool {
+        self.relation.is_time_series() && !self.tags_only && self.end_rows.is_none()
+    }
+
+    /// Returns a copy with the given scan number, which identifies the scan within its plan.
+    pub(crate) fn with_scan_number(&self, scan_number: usize) -> Self {
+        Self { scan_number, ..self.clone() }
+    }
+
+    /// Returns the number that identifies this scan within its plan.
+    pub(crate) fn scan_number(&self) -> usize {
+        self.scan_number
+    }
+
+    /// Returns whether both providers read the same version of the same relation or child table, under the same
+    /// condition.
+    pub(crate) fn is_same_table(&self, other: &Self) -> bool {
+        self.database.id == other.database.id
+            && Arc::ptr_eq(&self.relation, &other.relation)
+            && self.single_table == other.single_table
+            && self.condition == other.condition
+    }
+
+    /// Returns, for each column of the schema, what a vgroup must read for it: a data column, a tag or the table name.
+    pub(crate) fn outputs(&self) -> &[Output] {
+        &self.layout.outputs
+    }
+
+    /// Returns the position of the timestamp key column, if the table is a time series.
+    pub(crate) fn key(&self) -> Option<usize> {
+        self.relation.is_time_series().then_some(0)
+    }
+
+    /// Returns the number of leading columns that `*` expands to.
+    pub(crate) fn star_column_count(&self) -> usize {
+        let child = self.relation.kind == RelationKind::Super && self.single_table.is_some();
+        self.relation.columns.len() + if child { 0 } else { self.relation.tags.len() }
+    }
+
+    /// Returns whether `filters` select so few tables that one thread reads them faster than several.
+    #[must_use]
+    pub fn is_narrow(&self, filters: &[Expr]) -> bool {
+        self.collect_restrictions(filters, self.now_us).is_narrow()
+    }
+
+    /// Returns whether `filters` and `others` make a scan read the same data.
+    pub(crate) fn reads_same_data(&self, filters: &[Expr], others: &[Expr]) -> bool {
+        self.collect_restrictions(filters, self.now_us) == self.collect_restrictions(others, self.now_us)
+    }
+
+    /// Returns whether the scan evaluates `filter` exactly, so that no filter operator is needed above it.
+    pub(crate) fn is_exact_filter(&self, filter: &Expr) -> bool {
+        match self.classify(filter) {
+            ScanPredicate::ExactRange(_) | ScanPredicate::Names(_) | ScanPredicate::Tags => true,
+            ScanPredicate::ExactBounds(_) => self.exact_filters,
+            ScanPredicate::InexactRange(_) | ScanPredicate::InexactBounds(_) | ScanPredicate::Unsupported => false,
+        }
+    }
+
+    /// Returns whether the scan evaluates `filter` exactly, on the values of a column.
+    pub(crate) fn is_exact_column_filter(&self, filter: &Expr) -> bool {
+        self.exact_filters && matches!(self.classify(filter), ScanPredicate::ExactBounds(_))
+    }
+
+    /// Returns a copy that reads another child table.
+    pub(crate) fn with_child(&self, name: &str) -> Self {
+        Self { single_table: Some(name.to_owned()), ..self.clone() }
+    }
+
+    pub(crate) fn suid(&self) -> model::Suid {
+        self.relation.suid
+    }
+
+    pub(crate) fn is_plain(&self) -> bool {
+        !self.relation.is_time_series()
+    }
+
+    /// Returns whether `filters` list keys that the scan looks up.
+    pub(crate) fn has_keys(&self, filters: &[Expr]) -> bool {
+        self.collect_restrictions(filters, self.now_us).keys.is_some()
+    }
+
+    /// Returns the number of primary keys that `filters` list, if they do.
+    pub(crate) fn count_unique_keys(&self, filters: &[Expr]) -> Option<usize> {
+        let (columns, keys) = self.collect_restrictions(filters, self.now_us).keys?;
+        (columns == self.relation.primary_key).then(|| keys.len())
+    }
+
+    /// Estimates the number of rows in the tables and the time range that `filters` select.
+    pub(crate) async fn measure(&self, state: &dyn Session, filters: &[Expr]) -> Result<Option<usize>> {
+        Ok(match self.scan_targets(state, filters, self.now_us).await? {
+            Some((found, _)) => self.estimate_rows(&found.targets, found.range).await,
+            None => Some(0),
+        })
+    }
+
+    /// Determines how a scan of this table can use `filter`.
+    pub(crate) fn classify(&self, filter: &Expr) -> ScanPredicate {
+        classify(filter, &self.relation, self.precision)
+    }
+
+    /// Returns the kind of pushdown that `filter` gets, such as a time range or a tag filter, without the specific
+    /// bounds or names.
+    pub(crate) fn predicate_kind(&self, filter: &Expr) -> Discriminant<ScanPredicate> {
+        std::mem::discriminant(&self.classify(filter))
+    }
+
+    /// Returns the table name if the scan is restricted to a single table.
+    pub(crate) fn single_table(&self) -> Option<&str> {
+        self.single_table.as_deref()
+    }
+
+    /// Returns whether the scan reads committed rows and nothing else. This is false if it reads only tags, or includes
+    /// the transaction's uncommitted writes.
+    pub(crate) fn reads_stored_rows(&self) -> bool {
+        !self.tags_only && self.overlay.is_empty()
+    }
+
+    /// Determines what a scan with `filters` reads: its tables, time range and column predicates. Rows that have
+    /// expired by `now_us` are excluded. The returned boolean is true if there are few enough tables for one thread.
+    /// Returns `None` if there is nothing to read.
+    pub(crate) async fn scan_targets(
+        &self,
+        state: &dyn Session,
+        filters: &[Expr],
+        now_us: i64,
+    ) -> Result<Option<(ScanTargets, bool)>> {
+        let chosen = self.collect_restrictions(filters, now_us);
+        if chosen.range.is_empty() {
+            return Ok(None);
+        }
+
+        let targets = self.resolve_vgroups(state, chosen.names, chosen.tags).await?;
+        let tables: Option<usize> = targets.iter().map(|(_, series)| series.count()).sum();
+        let narrow = tables.is_some_and(|tables| tables <= NARROW_TABLES_MAX);
+        let ScanRestrictions { range, bounds, conditions, keys, .. } = chosen;
+        Ok((!targets.is_empty()).then_some((ScanTargets { targets, range, bounds, conditions, keys }, narrow)))
+    }
+
+    /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
+    /// must satisfy the reader's condition and `predicates`.
+    async fn resolve_vgroups(
+        &self,
+        state: &dyn Session,
+        names: Option<Vec<String>>,
+        predicates: Vec<Expr>,
+    ) -> Result<Vec<(VgroupId, Series)>> {
+        let (catalog, database) = latest_catalog(self.plane.as_ref(), &self.catalog, &self.database);
+        let mut targets: Vec<(VgroupId, Series)> = match names {
+            None => database.vgroups.iter().map(|vgroup| (*vgroup, Series::All)).collect(),
+            Some(names) => {
+                let mut per_vgroup = std::collections::BTreeMap::<VgroupId, Vec<String>>::new();
+                for name in names {
+                    per_vgroup.entry(catalog.vgroup_of(&database, &name).id).or_default().push(name);
+                }
+                per_vgroup.into_iter().map(|(vgroup, names)| (vgroup, Series::Named(names.into()))).collect()
+            }
+        };
+        let predicate =
+            conjunction(predicates).map(|predicate| self.compile_tag_predicate(state, predicate)).transpose()?;
+        if predicate.is_some() || self.has_condition() {
+            let chosen =
+                targets.into_iter().map(|(vgroup, series)| self.select_tables(vgroup, series, predicate.as_ref()));
+            targets = futures::future::try_join_all(chosen).await?;
+            targets.retain(|(_, series)| !matches!(series, Series::Sids(sids) if sids.is_empty()));
+        }
+        Ok(targets)
+    }
+
+    /// Returns the tables of one vgroup whose tags satisfy the reader's condition and `predicate`.
+    async fn select_tables(
+        &self,
+        vgroup: VgroupId,
+        mut series: Series,
+        predicate: Option<&TagPredicate>,
+    ) -> Result<(VgroupId, Series)> {
+        // This takes two passes, because an error of the predicate, such as a division by zero, would reveal a tag.
+        if let Some(condition) = &self.condition {
+            let visible = select_series(self.plane.as_ref(), vgroup, &self.relation, self.precision, series, condition);
+            series = visible.await.map_err(sql_context::error::to_datafusion)?;
+        }
+        let Some(TagPredicate { request, filters, expression }) = predicate else { return Ok((vgroup, series)) };
+        let request = TagsRequest { series, ..request.clone() };
+        let request = if filters.is_empty() {
+            ScanRequest::Tags(request)
+        } else {
+            ScanRequest::TagLookup(request, Arc::clone(filters))
+        };
+        let (sids, _) = join_filter::select_tables(self.plane.as_ref(), vgroup, request, expression).await?;
+        Ok((vgroup, Series::Sids(sids.into())))
+    }
+
+    fn compile_tag_predicate(&self, state: &dyn Session, predicate: Expr) -> Result<TagPredicate> {
+        let wanted = predicate.column_refs();
+        let used: Vec<_> =
+            self.relation.tags.iter().filter(|tag| wanted.iter().any(|column| column.name == tag.name)).collect();
+        let can_look_up = self.use_keys && self.catalog.level >= model::feature_level::TAG_LOOKUPS;
+        let filters = if can_look_up { extract_tag_filters(&predicate, &used, self.precision) } else { Vec::new() };
+        let request = TagsRequest {
+            relation: Arc::clone(&self.relation),
+            precision: self.precision,
+            tags: used.iter().map(|tag| tag.id).collect(),
+            series: Series::All,
+            bare: !wanted.iter().any(|column| column.name == "tbname"),
+        };
+        let schema = DFSchema::try_from(self.with_type_metadata(&request.schema()))?;
+        let expression = state.create_physical_expr(super::filter::without_qualifiers(predicate)?, &schema)?;
+        Ok(TagPredicate { request, filters: filters.into(), expression })
+    }
+
+    /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics.
+    async fn estimate_rows(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Option<usize> {
+        let of = |(vgroup, series): &(VgroupId, Series)| {
+            let (vgroup, relation) = (*vgroup, Arc::clone(&self.relation));
+            let some = series.count();
+            async move {
+                if self.has_condition() {
+                    return some.map(|tables| tables * if self.reads_all_rows() { ASSUMED_TABLE_ROWS } else { 1 });
+                }
+                let request = StatisticsRequest { relation, range };
+                let batches = self.plane.scan(vgroup, ScanRequest::Statistics(request)).await;
+                let counts = batches.ok()?.try_next().await.ok()??;
+                let count = |at: usize| counts.column(at).as_primitive::<Int64Type>().value(0) as usize;
+                let (tables, rows) = (count(0), count(1));
+                Some(match some {
+                    _ if self.tags_only || self.reads_end_rows() => some.unwrap_or(tables),
+                    Some(some) => rows / tables.max(1) * some,
+                    None => rows,
+                })
+            }
+        };
+        let counts = futures::future::join_all(targets.iter().map(of)).await;
+        counts.into_iter().sum()
+    }
+
+    /// Adds this table's type metadata to a schema of tags, so that JSON operators can distinguish JSON from text.
+    fn with_type_metadata(&self, tags: &SchemaRef) -> Schema {
+        let of = |field: &FieldRef| {
+            let own = self.layout.schema.field_with_name(field.name()).ok();
+            let metadata = own.map(|own| own.metadata().clone()).unwrap_or_default();
+            field.as_ref().clone().with_metadata(metadata)
+        };
+        Schema::new(tags.fields().iter().map(of).collect::<Vec<_>>())
+    }
+
+    /// Returns the indexes and the schema of the columns in `projection`, or of all columns if it is `None`. The result
+    /// may be empty, as for `count(*)`. The scan then still requests the key column, because vgroups cannot send rows
+    /// without columns.
+    fn project_columns(&self, projection: Option<&Vec<usize>>) -> (Vec<usize>, SchemaRef) {
+        let TableLayout { schema, outputs } = self.layout.as_ref();
+        let all = || (0..outputs.len()).collect();
+        let wanted: Vec<usize> = projection.map_or_else(all, Clone::clone);
+        let schema = Schema::new(wanted.iter().map(|at| Arc::clone(&schema.fields()[*at])).collect::<Vec<_>>());
+        (wanted, Arc::new(schema))
+    }
+
+    fn rows_request(
+        &self,
+        wanted: &[usize],
+        chosen: &ScanRestrictions,
+        limit: Option<usize>,
+        series: Series,
+    ) -> RowsRequest {
+        let output = if wanted.is_empty() {
+            vec![Output::Column(ColumnId::KEY)]
+        } else {
+            wanted.iter().map(|at| self.layout.outputs[*at]).collect()
+        };
+        RowsRequest {
+            relation: Arc::clone(&self.relation),
+            precision: self.precision,
+            output,
+            series,
+            range: chosen.range,
+            filters: chosen.bounds.clone(),
+            conditions: chosen.conditions.clone(),
+            order: if self.single_table.is_some() { Order::SeriesTime } else { Order::Any },
+            limit,
+            overlay: self.overlay.clone(),
+            cachemodel: self.database.options.cachemodel,
+        }
+    }
+
+    fn tags_request(&self, wanted: &[usize], series: Series) -> (TagsRequest, Vec<usize>) {
+        let mut tags = Vec::new();
+        let mut keep = Vec::new();
+        for at in wanted {
+            match self.layout.outputs[*at] {
+                Output::Tag(id) => {
+                    keep.push(4 + tags.len());
+                    tags.push(id);
+                }
+                _ => keep.push(1),
+            }
+        }
+        let (relation, precision) = (Arc::clone(&self.relation), self.precision);
+        let request = TagsRequest { relation, precision, tags, series, bare: false };
+        (request, keep)
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let began = state.execution_props().query_execution_start_time;
+        let chosen = self.collect_restrictions(filters, began.map_or(self.now_us, |began| began.timestamp_micros()));
+        let (wanted, schema) = self.project_columns(projection);
+        let targets = if chosen.range.is_empty() && !self.tags_only {
+            Vec::new()
+        } else {
+            self.resolve_vgroups(state, chosen.names.clone(), chosen.tags.clone()).await?
+        };
+        if targets.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(schema)));
+        }
+        let estimated = state.config().get_extension::<EstimateRows>().is_some();
+        let estimate = match &chosen.keys {
+            _ if !estimated => None,
+            Some((columns, keys)) if *columns == self.relation.primary_key => Some(keys.len()),
+            _ => self.estimate_rows(&targets, chosen.range).await,
+        };
+        let mut keep: Vec<usize> = (0..wanted.len()).collect();
+        let mut requests = Vec::new();
+        for (vgroup, series) in targets {
+            if self.tags_only {
+                let (request, columns) = self.tags_request(&wanted, series);
+                keep = columns;
+                requests.push((vgroup, ScanRequest::Tags(request)));
+            } else if let Some(end_rows) = &self.end_rows {
+                let pushdown = state.config().options().extensions.get::<Pushdown>().copied().unwrap_or_default();
+                let (request, columns) =
+                    end_rows.build_request(self.rows_request(&wanted, &chosen, None, series), pushdown);
+                keep = columns[..wanted.len()].to_vec();
+                requests.push((vgroup, ScanRequest::Aggregate(request)));
+            } else if let Some((columns, keys)) = chosen.keys.clone() {
+                let rows = self.rows_request(&wanted, &chosen, limit, series);
+                requests.push((vgroup, ScanRequest::Keyed(KeyedRequest { rows, columns, keys })));
+            } else {
+                requests.push((vgroup, ScanRequest::Rows(self.rows_request(&wanted, &chosen, limit, series))));
+            }
+        }
+        let child = self.single_table.as_ref().filter(|_| self.relation.kind == RelationKind::Super);
+        let name = child.unwrap_or(&self.relation.name).clone();
+        let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
+        Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
+    }
+}
+
+/// The restrictions that the filters of a scan impose, grouped by kind.
+#[derive(PartialEq)]
+struct ScanRestrictions {
+    range: TimeRange,
+    names: Option<Vec<String>>,
+    bounds: Vec<ColumnFilter>,
+    conditions: Vec<ColumnFilter>,
+    tags: Vec<Expr>,
+    keys: Option<KeyList>,
+}
+
+impl ScanRestrictions {
+    fn is_narrow(&self) -> bool {
+        self.names.as_ref().is_some_and(|names| names.len() <= NARROW_TABLES_MAX)
+    }
+}
+
+impl RelationTable {
+    /// Returns the range of timestamps that have not expired under KEEP. `now_us` is the current time in microseconds
+    /// since the epoch.
+    fn retention_range(&self, now_us: i64) -> TimeRange {
+        if !self.relation.is_time_series() {
+            return TimeRange::ALL;
+        }
+        let now_ms = now_us.div_euclid(1000) - self.plane.clock_lead_ms();
+        TimeRange { min: self.catalog.retention_cutoff(&self.database, self.relation.suid, now_ms), max: i64::MAX }
+    }
+
+    /// Returns the keys by which rows can be looked up.
+    fn lookup_keys(&self) -> Vec<LookupKey<'_>> {
+        if self.use_keys { LookupKey::list(&self.relation, self.precision) } else { Vec::new() }
+    }
+
+    fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {
+        let names = self.single_table.clone().map(|name| vec![name]);
+        let (bounds, conditions, tags) = (Vec::new(), Vec::new(), Vec::new());
+        let keys = self.lookup_keys().iter().find_map(|key| key.extract_keys(filters));
+        let mut chosen =
+            ScanRestrictions { range: self.retention_range(now_us), names, bounds, conditions, tags, keys };
+        for filter in filters {
+            match self.classify(filter) {
+                ScanPredicate::ExactRange(range) | ScanPredicate::InexactRange(range) => {
+                    chosen.range = chosen.range.intersect(range)
+                }
+                ScanPredicate::Names(names) => {
+                    let known = chosen.names.take();
+                    chosen.names = Some(match known {
+                        None => names.into_iter().collect(),
+                        Some(known) => known.into_iter().filter(|name| names.contains(name)).collect(),
+                    });
+                }
+                ScanPredicate::Tags => chosen.tags.push(filter.clone()),
+                ScanPredicate::ExactBounds(condition) if self.exact_filters => chosen.conditions.push(condition),
+                ScanPredicate::ExactBounds(bounds) | ScanPredicate::InexactBounds(bounds) => chosen.bounds.push(bounds),
+                ScanPredicate::Unsupported => {}
+            }
+        }
+        chosen
+    }
+}
+
+impl TableProvider for RelationTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.layout.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        let of = |filter: &&Expr| match self.classify(filter) {
+            ScanPredicate::Names(_) | ScanPredicate::Tags => TableProviderFilterPushDown::Exact,
+            ScanPredicate::ExactRange(_) if !self.tags_only => TableProviderFilterPushDown::Exact,
+            ScanPredicate::ExactBounds(_) if !self.tags_only && self.exact_filters => {
+                TableProviderFilterPushDown::Exact
+            }
+            ScanPredicate::ExactBounds(_) | ScanPredicate::InexactRange(_) | ScanPredicate::InexactBounds(_)
+                if !self.tags_only =>
+            {
+                TableProviderFilterPushDown::Inexact
+            }
+            _ if self.lookup_keys().iter().any(|key| key.is_restricted_by(filter)) => {
+                TableProviderFilterPushDown::Inexact
+            }
+            _ => TableProviderFilterPushDown::Unsupported,
+        };
+        Ok(filters.iter().map(of).collect())
+    }
+
+    asynchronous!(scan);
+}
+
+impl fmt::Debug for RelationTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RelationTable({}, {:?})", self.relation.name, self.single_table)
+    }
+}

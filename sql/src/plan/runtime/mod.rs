@@ -1,6 +1,0 @@
-//! Runs queries: the threads that plan large ones, the execution of a physical plan, and the stream of its results.
-
-pub(super) mod execution;
-pub(super) mod inline;
-pub(super) mod planner_pool;
-pub(super) mod result_stream;
