@@ -8,6 +8,10 @@
 //! This crate does not depend on the cluster, the disk or the wire protocol, and it is the only crate that uses
 //! DataFusion. Its modules are layered: see `MODULE_LAYERS` in `tests/tidy.rs`. Start reading at [`session::Session`].
 
+pub(crate) mod background;
+pub(crate) mod commands;
 pub mod copy;
 pub mod session;
 mod staging;
+pub(crate) mod statement;
+pub(crate) mod values;

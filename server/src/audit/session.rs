@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use model::{Result, SqlState};
-use sql::session::ingest::SchemaAuditor;
+use sql::commands::ingest::SchemaAuditor;
 use sql::session::summary::{self, StatementClass, StatementSummary};
 use sql::session::{Session, TransactionStatus};
 use syntax::statement::ParsedStatement;

@@ -15,8 +15,8 @@ use model::{Result, error, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::dml::insert::BoundParameters;
 use super::{Outcome, Rows, Session};
+use crate::commands::dml::insert::BoundParameters;
 use sql_context::catalogs::session_objects::{CursorInfo, StatementInfo};
 use sql_context::error::from_datafusion;
 use syntax::pgtype::{OutputColumn, PgType};

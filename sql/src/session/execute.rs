@@ -1,8 +1,6 @@
 //! Statement execution. [`Session::prepare`] determines a statement's parameter types and result columns, and
 //! [`Session::execute`] runs it.
 
-mod tick_parameters;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +13,14 @@ use model::{Result, error, fail};
 use sqlparser::ast;
 use tokio::time::Instant;
 
-use super::authorize::statements::authorize;
-use super::authorize::writes::modification_need;
-use super::dml::insert::{BoundParameters, column_type};
-use super::dml::{compound, merge};
-use super::{Outcome, Parameter, PreparedStatement, Rows, Session, objects, streams};
-use crate::session::plan_cache::reuse::PlanCell;
+use super::compound;
+use super::{Outcome, Parameter, PreparedStatement, Rows, Session};
+use crate::commands::dml::insert::{BoundParameters, column_type};
+use crate::commands::dml::merge;
+use crate::commands::rights::authorize;
+use crate::commands::{objects, streams};
+use crate::statement::authorize::writes::modification_need;
+use crate::statement::plan_cache::reuse::PlanCell;
 use sql_context::access::Need;
 use sql_query::plan::{ExplainOptions, PlannedQuery};
 use syntax::insert::template::InsertTemplate;
@@ -150,9 +150,11 @@ impl Session {
             Statement::Fetch { cursor, only_move: false, .. } => {
                 Ok((Vec::new(), self.describe_cursor(cursor).map(|(columns, _)| columns)))
             }
-            Statement::Subscribe => Ok((vec![PgType::BYTEA], Some(super::admin::replication::subscribe_columns()))),
+            Statement::Subscribe => {
+                Ok((vec![PgType::BYTEA], Some(crate::commands::admin::replication::subscribe_columns())))
+            }
             Statement::Consume(consume) => Box::pin(streams::consume::describe(self, consume, given)).await,
-            Statement::VerifyReplica(_) => Ok((Vec::new(), Some(super::admin::verify::columns()))),
+            Statement::VerifyReplica(_) => Ok((Vec::new(), Some(crate::commands::admin::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(self.setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
                 authorize(self, &parsed.statement).await?;
@@ -333,7 +335,9 @@ impl Session {
             Statement::Use(name) => self.use_database(&name).await,
             Statement::CreateTable(create) => self.create_table(*create).await,
             Statement::CreateChildren(children) => self.create_children(children).await,
-            Statement::RestoreTimeSeries(dumped) => super::ddl::dump::restore_time_series(self, &dumped).await,
+            Statement::RestoreTimeSeries(dumped) => {
+                crate::commands::ddl::dump::restore_time_series(self, &dumped).await
+            }
             Statement::CreateTableAs(create) => self.create_table_as(*create).await,
             Statement::AlterTable { table, changes, stable, if_exists } => {
                 self.alter_table(&table, changes, stable, if_exists).await
@@ -341,8 +345,8 @@ impl Session {
             Statement::DropTable { tables, if_exists, stable, behavior } => {
                 self.drop_tables(&tables, if_exists, stable, behavior).await
             }
-            Statement::Index(statement) => super::ddl::plain::index::run(self, statement).await,
-            Statement::Comment(target, text) => super::ddl::plain::comment::run(self, target, text).await,
+            Statement::Index(statement) => crate::commands::ddl::plain::index::run(self, statement).await,
+            Statement::Comment(target, text) => crate::commands::ddl::plain::comment::run(self, target, text).await,
             Statement::Truncate { tables, restart_identity, cascade } => {
                 Box::pin(self.truncate(tables, restart_identity, cascade)).await
             }
@@ -358,7 +362,7 @@ impl Session {
                 self.engine.plane.change_catalog(CatalogChange::CreateMnode { dnode: model::DnodeId(dnode) }).await?;
                 Ok("CREATE MNODE".to_owned())
             }
-            Statement::Access(statement) => Box::pin(super::admin::grants::run(self, *statement)).await,
+            Statement::Access(statement) => Box::pin(crate::commands::admin::grants::run(self, *statement)).await,
             Statement::Stream(statement) => Box::pin(streams::run(self, *statement)).await,
             Statement::Object(statement) => Box::pin(objects::run(self, *statement)).await,
             Statement::CreateUser { name, options, if_not_exists } => {
@@ -394,14 +398,14 @@ impl Session {
         command: fn(model::DatabaseId) -> model::plane::Command,
         tag: &str,
     ) -> Result<String> {
-        let database = super::resolve::database(self.plane(), database).await?;
+        let database = crate::statement::resolve::database(self.plane(), database).await?;
         self.engine.plane.admin(command(database.id)).await?;
         Ok(tag.to_owned())
     }
 
     async fn use_database(&mut self, name: &str) -> Result<String> {
         if !sql_context::catalogs::is_system_schema(name) {
-            super::resolve::database(self.plane(), name).await?;
+            crate::statement::resolve::database(self.plane(), name).await?;
         }
         name.clone_into(&mut self.database);
         Ok("USE".to_owned())
@@ -461,9 +465,7 @@ impl Session {
     /// Evaluates constant expressions and returns their values as text parameters.
     async fn evaluate_arguments(&self, arguments: Vec<ast::Expr>) -> Result<Vec<Parameter>> {
         // Most arguments are simple literals, which need no query to evaluate.
-        if let Some(plain) =
-            arguments.iter().map(crate::session::plan_cache::statement_cache::literal_to_parameter).collect()
-        {
+        if let Some(plain) = arguments.iter().map(super::statement_cache::literal_to_parameter).collect() {
             return Ok(plain);
         }
         let mut select = self.internal_select("SELECT 1")?;
@@ -494,7 +496,7 @@ impl Session {
         let mut types: Vec<Option<PgType>> = given.to_vec();
         for target in &insert.targets {
             let stable = target.using.as_ref().map(|using| &using.stable);
-            let found = super::resolve::table(
+            let found = crate::statement::resolve::table(
                 self.plane(),
                 &self.name_scope(),
                 stable.unwrap_or(&target.table),

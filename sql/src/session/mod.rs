@@ -3,28 +3,15 @@
 //! The server drives a session: it calls [`Session::parse`], and then [`Session::prepare`] and [`Session::execute`] for
 //! each statement. This module does not deal with sockets or protocol messages. Start reading at [`Session::execute`].
 
-mod admin;
-mod authorize;
-mod constraints;
+pub(crate) mod compound;
+pub(crate) mod control;
 mod cursor;
-mod ddl;
-mod dml;
 mod execute;
-mod follower_read;
-pub mod ingest;
-mod internal_queries;
-mod objects;
-mod plan_cache;
-mod resolve;
-mod role;
-mod row_query;
-mod sequences;
-mod show;
-mod streams;
+pub(crate) mod statement_cache;
 pub mod summary;
 #[cfg(test)]
 mod tests;
-mod txn;
+pub(crate) mod tick_parameters;
 mod unsupported;
 
 use std::collections::HashMap;
@@ -41,18 +28,21 @@ use model::{DataPlane, Result, SqlState};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+pub use crate::commands::streams::StreamHealth;
+pub use crate::statement::plan_cache::PlanCounts;
+pub use crate::statement::txn::transaction::BUFFERED_BYTES_MAX;
 pub use cursor::NamedStatement;
-pub use plan_cache::PlanCounts;
-pub use streams::StreamHealth;
-pub use txn::transaction::BUFFERED_BYTES_MAX;
 
-use plan_cache::{normalized, reuse, statement_cache};
+use crate::commands::{admin, ddl, dml, ingest, objects};
+use crate::statement::plan_cache::{normalized, reuse};
+use crate::statement::{authorize, constraints, plan_cache, resolve, role, sequences, txn};
 use sql_context::catalogs::{SessionObserver, Variables};
 use sql_context::locks::SessionLocks;
 use sql_context::memory::SqlMemory;
 use sql_context::settings::{Settings, SharedSettings};
 use sql_query::plan::Planner;
 use sql_query::tables::PlanContext;
+use statement_cache;
 use syntax::literal::LiteralContext;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;

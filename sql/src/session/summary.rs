@@ -15,7 +15,7 @@ use syntax::statement::{
 use syntax::visit::VisitorMut;
 
 use super::Session;
-use super::txn::read_only::write_command_name;
+use crate::statement::txn::read_only::write_command_name;
 
 /// The kinds of statements that the levels of the audit log distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use model::{Precision, SqlState, error};
 use serde_json::json;
+use sql::commands::ingest::LineWriter;
 use sql::session::Session;
-use sql::session::ingest::LineWriter;
 use syntax::points::lines::parse_precision;
 
 use super::Format;

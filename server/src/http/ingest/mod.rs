@@ -11,7 +11,7 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use model::{Error, Precision, SqlState, error};
-use sql::session::ingest::{IngestOptions, IngestReport, PointWriter};
+use sql::commands::ingest::{IngestOptions, IngestReport, PointWriter};
 use syntax::points::quote_input;
 
 use super::HttpState;

@@ -4,8 +4,8 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::IntoResponse;
 use model::{Precision, Result, error, fail};
+use sql::commands::ingest::PointWriter;
 use sql::session::Session;
-use sql::session::ingest::PointWriter;
 use syntax::points::samples::{Sample, SeriesKey, check_series_bytes};
 
 use super::otlp_names::{Labels, add_target_labels, read_labels, translate_metric};

@@ -4,8 +4,8 @@ use axum::body::Body;
 use axum::extract::Path;
 use axum::response::IntoResponse;
 use model::{Precision, Result, error};
+use sql::commands::ingest::PointWriter;
 use sql::session::Session;
-use sql::session::ingest::PointWriter;
 use syntax::points::samples::{Sample, SeriesKey};
 
 use super::protobuf::{Field, Message, malformed_message};

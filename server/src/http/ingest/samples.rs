@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::schema::TAGS_MAX;
 use model::{Result, fail};
+use sql::commands::ingest::PointWriter;
 use sql::session::Session;
-use sql::session::ingest::PointWriter;
 use syntax::points::PointSource;
 use syntax::points::samples::{Sample, SampleBatch};
 

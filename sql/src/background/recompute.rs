@@ -1,0 +1,353 @@
+//! Makes regions of a target equal to the stream's query. The new results are held in memory, the stored ones are
+//! streamed past them, and only the differences are written.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use datafusion::arrow::compute::take_arrays;
+use datafusion::arrow::row::{RowConverter, Rows, SortField};
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::TryStreamExt;
+use model::schema::{Column, Relation};
+use model::stream::Stream;
+use model::watch::StreamClaim;
+use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
+use model::{Error, Name, Result, SqlState, TimeRange, error, fail};
+use sqlparser::ast;
+
+use super::regions::{KeyValue, Region, TableKey};
+use crate::commands::streams::now_ms;
+use crate::commands::streams::shape::QueryShape;
+use crate::commands::streams::source::{from_table, open_owner_session};
+use crate::session::{Engine, Session};
+use crate::statement::internal_queries::{to_strings, to_ticks};
+use crate::statement::row_query::numbered_items;
+use crate::values::coerce::{coerce, value_at};
+use sql_context::error::from_datafusion;
+use sql_query::tables::context::ReadAccess;
+use syntax::build;
+
+/// A region whose results need more memory than this is split.
+const RESULT_BYTES_MAX: usize = 32 << 20;
+/// The memory for each result and each child table, besides their values.
+const ROW_OVERHEAD_BYTES: usize = 80;
+const TABLE_OVERHEAD_BYTES: usize = 400;
+
+/// A stream that is ready to compute, for as long as the catalog is the same.
+pub(crate) struct Recomputer {
+    session: Session,
+    stream: Stream,
+    source: Arc<Relation>,
+    pub(crate) shape: QueryShape,
+    pub(crate) key: Option<TableKey>,
+    /// The converters that make rows of values and of tags comparable as bytes.
+    value_encoder: RowConverter,
+    tag_encoder: RowConverter,
+}
+
+/// Some results, in the target's types.
+struct ResultBatch {
+    /// For each row, the number of its table and the start of its window.
+    ids: Vec<(u32, i64)>,
+    values: Vec<ArrayRef>,
+    encoded: Rows,
+}
+
+/// The results of one region.
+struct Results {
+    batches: Vec<ResultBatch>,
+    tables: Vec<TableRef>,
+    table_numbers: HashMap<Name, u32>,
+    /// The batch and the row of each result that the target is not known to have.
+    missing: HashMap<(u32, i64), (u32, u32)>,
+    /// The range of the starts.
+    seen: TimeRange,
+    memory: MemoryReservation,
+}
+
+impl Recomputer {
+    pub(crate) async fn new(engine: &Arc<Engine>, stream: Stream) -> Result<Self> {
+        let (catalog, target, query) = (engine.plane.catalog(), &stream.target, &stream.definition.query);
+        let (database, source) = stream.source(&catalog)?;
+        stream.definition.check_retention(database.options.precision)?;
+        let session = open_owner_session(engine, &stream.database, target, query).await?;
+        let shape = QueryShape::analyze(&session, query, database, source).await?;
+        if (shape.columns.len(), shape.tags.len()) != (target.columns.len(), target.tags.len()) {
+            fail!(DatatypeMismatch, "the columns of table \"{}\" no longer match the query", target.name);
+        }
+        let encoder = |columns: &[Column]| {
+            let fields =
+                columns.iter().map(|column| SortField::new(column.data_type.arrow(database.options.precision)));
+            RowConverter::new(fields.collect()).map_err(Error::internal)
+        };
+        let (value_encoder, tag_encoder) = (encoder(&target.columns[1..])?, encoder(&target.tags)?);
+        let key = TableKey::choose(&shape, source, target);
+        Ok(Self { session, source: Arc::clone(source), stream, shape, key, value_encoder, tag_encoder })
+    }
+
+    /// Recomputes the regions, and returns the number of results.
+    pub(crate) async fn run(&self, claim: &StreamClaim, mut regions: Vec<Region>) -> Result<u64> {
+        let mut count = 0;
+        while let Some(mut region) = regions.pop() {
+            region.starts = region.starts.intersect(self.changeable_starts());
+            if region.starts.is_empty() {
+                continue;
+            }
+            let mut results = Results {
+                batches: Vec::new(),
+                tables: Vec::new(),
+                table_numbers: HashMap::new(),
+                missing: HashMap::new(),
+                seen: TimeRange::NONE,
+                memory: self.session.engine.memory().query_reservation("the results of a stream"),
+            };
+            match self.compute(&region, &mut results).await {
+                Err(error) if error.state() == SqlState::OutOfMemory => {
+                    regions.extend(Box::pin(self.split_region(region, results)).await?.ok_or(error)?);
+                    continue;
+                }
+                computed => computed?,
+            }
+            // The query has missed rows if they expired meanwhile, or if the source was dropped.
+            self.stream.check_current(&*self.session.engine.plane.refresh().await?)?;
+            region.starts = region.starts.intersect(self.changeable_starts());
+            results.missing.retain(|(_, start), _| region.starts.contains(*start));
+            count += results.missing.len() as u64;
+            self.compare_with_target(claim, &region, &mut results).await?;
+            for batch in &results.batches {
+                self.write_missing(claim, batch, &results).await?;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Splits a region of which only `results` fit in memory: by time, or else by key, or else by hash.
+    async fn split_region(&self, region: Region, results: Results) -> Result<Option<Vec<Region>>> {
+        let seen = results.seen;
+        if let Some(key) = self.key.as_ref().filter(|_| seen.min == seen.max) {
+            let keys =
+                results.tables.iter().filter_map(|table| KeyValue::from_tags(table.create.as_ref()?, key.target_tag));
+            let fitting_keys = keys.collect::<BTreeSet<_>>().len();
+            drop(results);
+            match self.sample_keys(&region, &key.source_name, (fitting_keys / 2).max(1)).await {
+                Ok(borders) if !borders.is_empty() => return Ok(Some(region.split_at_keys(borders))),
+                Err(error) if error.state() != SqlState::OutOfMemory => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(region.split(seen).map(Vec::from))
+    }
+
+    /// Returns every `step`th of the keys that have rows in a region, in ascending order and without the first.
+    async fn sample_keys(&self, region: &Region, key: &str, step: usize) -> Result<Vec<KeyValue>> {
+        let mut select = ast::Select {
+            distinct: Some(ast::Distinct::Distinct),
+            projection: numbered_items(vec![build::column(key)]),
+            from: self.shape.select.from.clone(),
+            selection: region.condition(&self.source, self.shape.grid.contained_rows(region.starts), Some(key)),
+            ..build::empty_select()
+        };
+        build::add_condition(&mut select.selection, ast::Expr::IsNotNull(Box::new(build::column(key))));
+        let kind = ast::OrderByKind::Expressions(vec![build::ordered(build::number(1), true)]);
+        let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
+        let planner = &self.session.engine.planner;
+        let planned = planner.plan_query(&query, self.session.plan_context(), &[]).await?;
+        let (_, mut batches) = planner.execute(&planned, Vec::new()).await?;
+        let (mut samples, mut next) = (Vec::new(), step);
+        while let Some(batch) = batches.try_next().await? {
+            while next < batch.num_rows() {
+                samples.extend(KeyValue::new(&value_at(batch.column(0), next)?));
+                next += step;
+            }
+            next -= batch.num_rows();
+        }
+        Ok(samples)
+    }
+
+    /// Returns the time of the source's newest row, if that is later than `after`.
+    pub(crate) async fn find_newest_row(&self, after: i64) -> Result<Option<i64>> {
+        let time = build::column(&self.source.columns[0].name);
+        let select = ast::Select {
+            projection: numbered_items(vec![build::call("max", vec![time.clone()])]),
+            from: self.shape.select.from.clone(),
+            selection: Some(build::binary(time, ast::BinaryOperator::Gt, build::number(after))),
+            ..build::empty_select()
+        };
+        let batches = Box::pin(self.session.run_internal(select, Vec::new())).await?;
+        batches.iter().try_fold(None, |newest, batch| Ok(newest.max(to_ticks(batch.column(0))?.iter().flatten().max())))
+    }
+
+    /// Returns the starts of the windows that are not final, and that the target keeps.
+    fn changeable_starts(&self) -> TimeRange {
+        let (Stream { database, target, definition }, plane) = (&self.stream, &self.session.engine.plane);
+        let now_ms = now_ms() - plane.clock_lead_ms();
+        let complete = self.stream.source_cutoff(now_ms).saturating_add(self.shape.grid.slack);
+        let kept = plane.catalog().retention_cutoff(database, target.suid, now_ms);
+        TimeRange { min: complete.max(kept).max(definition.since.unwrap_or(i64::MIN)), max: i64::MAX }
+    }
+
+    async fn compute(&self, region: &Region, results: &mut Results) -> Result<()> {
+        let (mut select, times) = (self.shape.select.clone(), self.shape.grid.contained_rows(region.starts));
+        if let Some(condition) =
+            region.condition(&self.source, times, self.key.as_ref().map(|key| key.source_name.as_str()))
+        {
+            build::add_condition(&mut select.selection, condition);
+        }
+        let mut batches = Box::pin(self.session.stream_internal(select, Vec::new())).await?;
+        let mut known_tags = HashMap::new();
+        while let Some(batch) = batches.try_next().await? {
+            self.add_results(region, &batch, results, &mut known_tags)?;
+        }
+        Ok(())
+    }
+
+    /// Converts columns of the query's result to the types of the target.
+    fn convert(&self, arrays: &[ArrayRef], positions: &[usize], columns: &[Column]) -> Result<Vec<ArrayRef>> {
+        let (precision, context) = (self.stream.database.options.precision, self.session.literal_context());
+        let pairs = positions.iter().zip(columns);
+        pairs
+            .map(|(at, column)| {
+                coerce(&arrays[*at], column, precision, &context, || self.session.value_settings())
+                    .map_err(|error| error.with_hint(format!("Cast or round column \"{}\" in the query.", column.name)))
+            })
+            .collect()
+    }
+
+    /// Adds the rows of `batch` that belong to the region. The others can be parts of windows.
+    fn add_results(
+        &self,
+        region: &Region,
+        batch: &RecordBatch,
+        results: &mut Results,
+        known_tags: &mut HashMap<Vec<u8>, u32>,
+    ) -> Result<()> {
+        let (target, shape) = (&self.stream.target, &self.shape);
+        let starts = to_ticks(&self.convert(batch.columns(), &shape.columns[..1], &target.columns)?[0])?;
+        let tags = self.convert(batch.columns(), &shape.tags, &target.tags)?;
+        let encoded_tags = self.tag_encoder.convert_columns(&tags).map_err(Error::internal)?;
+        let (mut ids, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (row, start) in starts.iter().enumerate() {
+            let Some(start) = start.filter(|start| region.starts.contains(*start)) else { continue };
+            let key = encoded_tags.row(row).data();
+            if !known_tags.contains_key(key) {
+                let values = tags.iter().map(|tag| value_at(tag, row)).collect::<Result<Vec<_>>>()?;
+                let name = self.stream.definition.naming.name_child(&values)?;
+                if !region.hashes.contains_table(&name) {
+                    continue;
+                }
+                known_tags.insert(key.to_vec(), results.tables.len() as u32);
+                results.table_numbers.insert(name.clone(), results.tables.len() as u32);
+                results
+                    .tables
+                    .push(TableRef { name, create: Some(target.tags.iter().map(|tag| tag.id).zip(values).collect()) });
+                bytes += TABLE_OVERHEAD_BYTES + 2 * key.len();
+            }
+            let id = (known_tags[key], start);
+            if results.missing.insert(id, (results.batches.len() as u32, ids.len() as u32)).is_some() {
+                fail!(CardinalityViolation, "the query returns several rows with the same time and tags");
+            }
+            ids.push(id);
+            rows.push(row as u32);
+        }
+        let selected = take_arrays(batch.columns(), &UInt32Array::from(rows), None).map_err(Error::internal)?;
+        let values = self.convert(&selected, &shape.columns[1..], &target.columns[1..])?;
+        let encoded = self.value_encoder.convert_columns(&values).map_err(Error::internal)?;
+        results.seen = results.seen.hull(TimeRange::covering(ids.iter().map(|(_, start)| *start)));
+        results
+            .memory
+            .try_grow(bytes + 2 * encoded.size() + ids.len() * ROW_OVERHEAD_BYTES)
+            .map_err(from_datafusion)?;
+        results.batches.push(ResultBatch { ids, values, encoded });
+        if results.memory.size() > RESULT_BYTES_MAX {
+            return Err(error!(OutOfMemory, "one window of the stream has too many results"));
+        }
+        Ok(())
+    }
+
+    /// Finds the results that the target already has, and deletes its rows that are no longer results.
+    async fn compare_with_target(&self, claim: &StreamClaim, region: &Region, results: &mut Results) -> Result<()> {
+        let (target, suid) = (&self.stream.target, self.stream.target.suid);
+        let names = ["tbname"].into_iter().chain(target.columns.iter().map(|column| column.name.as_str()));
+        let select = ast::Select {
+            projection: numbered_items(names.map(build::column).collect()),
+            from: from_table(&self.stream.database.name, &target.name, "target"),
+            selection: region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str())),
+            ..build::empty_select()
+        };
+        let context = self.session.plan_context().with_read_access(ReadAccess::Unchecked);
+        let mut batches = Box::pin(self.session.stream_in_context(select, Vec::new(), context)).await?;
+        let positions: Vec<usize> = (2..=target.columns.len()).collect();
+        while let Some(batch) = batches.try_next().await? {
+            let values = self.convert(batch.columns(), &positions, &target.columns[1..])?;
+            let stored = self.value_encoder.convert_columns(&values).map_err(Error::internal)?;
+            let (starts, mut emptied, mut names, mut keys) =
+                (to_ticks(batch.column(1))?, BTreeSet::new(), Vec::new(), Vec::new());
+            for (row, name) in to_strings(batch.column(0))?.into_iter().enumerate() {
+                let Some(id) = results.table_numbers.get(name.as_str()).map(|table| (*table, starts.value(row))) else {
+                    emptied.extend(Some(name).filter(|name| region.hashes.contains_table(name)));
+                    continue;
+                };
+                match results
+                    .missing
+                    .get(&id)
+                    .map(|(batch, at)| results.batches[*batch as usize].encoded.row(*at as usize))
+                {
+                    Some(result) if result == stored.row(row) => _ = results.missing.remove(&id),
+                    Some(_) => {}
+                    None => {
+                        names.push(name);
+                        keys.push(id.1);
+                    }
+                }
+            }
+            if !emptied.is_empty() {
+                claim
+                    .write(Change::DeleteRange {
+                        suid,
+                        tables: Tables::Named(emptied.into_iter().collect()),
+                        range: region.starts,
+                    })
+                    .await?;
+            }
+            if !keys.is_empty() {
+                claim
+                    .write(Change::DeleteKeys { suid, ordinals: (0..keys.len() as u32).collect(), names, keys })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_missing(&self, claim: &StreamClaim, batch: &ResultBatch, results: &Results) -> Result<()> {
+        let target = &self.stream.target;
+        let (mut rows, mut keys, mut ordinals, mut tables, mut numbers) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new(), HashMap::new());
+        for (row, (table, start)) in (0_u32..).zip(&batch.ids).filter(|(_, id)| results.missing.contains_key(id)) {
+            rows.push(row);
+            keys.push(*start);
+            ordinals.push(*numbers.entry(*table).or_insert_with(|| {
+                tables.push(results.tables[*table as usize].clone());
+                tables.len() as u32 - 1
+            }));
+        }
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let values = take_arrays(&batch.values, &UInt32Array::from(rows), None).map_err(Error::internal)?;
+        let columns = target.columns[1..].iter().zip(values);
+        let columns = columns
+            .map(|(column, values)| WriteColumn { id: column.id, data_type: column.data_type, values, absent: None })
+            .collect();
+        claim
+            .write(Change::Rows(RowBatch {
+                suid: target.suid,
+                version: target.version,
+                tables,
+                ordinals,
+                keys: Keys::Given(keys),
+                columns,
+            }))
+            .await
+    }
+}

@@ -1,0 +1,120 @@
+//! Starts and stops the runners of a dnode, and watches the health of its streams and topics.
+//!
+//! A dnode is responsible for those whose name belongs to a vgroup that it leads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use model::stream::{Stream, StreamDefinition};
+use model::{Catalog, DataPlane, Suid};
+use tokio::sync::Semaphore;
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::runner::{Runner, RunnerPool};
+use crate::commands::streams::now_ms;
+use crate::session::Engine;
+use sql_context::catalogs::tdengine::stream_status::{StreamStatus, lag_ms, list_groups};
+
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+/// The most rounds that run at a time on one dnode.
+const ROUNDS_MAX: usize = 2;
+/// A consumer group whose rows have waited this long raises an alert.
+const ABANDONED_AFTER_MS: i64 = 30 * 86_400_000;
+
+/// The state of the streams and topics that a dnode is responsible for.
+#[derive(Debug, Default)]
+pub struct StreamHealth {
+    /// A sentence for each stream or consumer group that needs attention.
+    pub problems: Vec<String>,
+    /// The greatest lag of a stream that is meant to run.
+    pub stream_lag_ms: i64,
+    /// The greatest lag of a consumer group.
+    pub consumer_lag_ms: i64,
+    /// The number of results that the dnode has computed since its start.
+    pub results: u64,
+}
+
+impl Engine {
+    /// Runs this dnode's streams until the future is dropped. `report` receives their health periodically.
+    pub async fn run_streams(self: Arc<Self>, report: impl Fn(StreamHealth)) {
+        let pool = Arc::new(RunnerPool { engine: self, rounds: Semaphore::new(ROUNDS_MAX), results: 0.into() });
+        let monitor = async {
+            loop {
+                report(check_health(&pool).await);
+                tokio::time::sleep(HEALTH_INTERVAL).await;
+            }
+        };
+        futures::future::join(supervise_runners(&pool), monitor).await;
+    }
+}
+
+fn is_responsible(plane: &dyn DataPlane, catalog: &Catalog, stream: &Stream) -> bool {
+    !catalog.is_standby() && stream.home(catalog).is_some_and(|home| plane.is_leader(home.id))
+}
+
+async fn supervise_runners(pool: &Arc<RunnerPool>) {
+    let plane = &pool.engine.plane;
+    let (mut tasks, mut streams, mut catalog_index) = (JoinSet::new(), Vec::new(), None);
+    let mut running: BTreeMap<Suid, (Arc<StreamDefinition>, AbortHandle)> = BTreeMap::new();
+    loop {
+        let catalog = plane.catalog();
+        if catalog_index.replace(catalog.index) != Some(catalog.index) {
+            streams = catalog.streams();
+            streams.retain(|stream| !stream.definition.is_paused && stream.source(&catalog).is_ok());
+        }
+        while tasks.try_join_next().is_some() {}
+        let mut obsolete = std::mem::take(&mut running);
+        for stream in streams.iter().filter(|stream| is_responsible(&**plane, &catalog, stream)) {
+            let suid = stream.target.suid;
+            let is_current = obsolete
+                .get(&suid)
+                .is_some_and(|(definition, task)| *definition == stream.definition && !task.is_finished());
+            let start =
+                || (Arc::clone(&stream.definition), tasks.spawn(Runner::new(Arc::clone(pool), stream.clone()).run()));
+            running.insert(suid, is_current.then(|| obsolete.remove(&suid)).flatten().unwrap_or_else(start));
+        }
+        obsolete.values().for_each(|(_, task)| task.abort());
+        tokio::time::sleep(RECONCILE_INTERVAL).await;
+    }
+}
+
+async fn check_health(pool: &RunnerPool) -> StreamHealth {
+    let (plane, catalog) = (&pool.engine.plane, pool.engine.plane.catalog());
+    let mut health = StreamHealth { results: pool.results.load(Ordering::Relaxed), ..StreamHealth::default() };
+    let mut streams = catalog.streams();
+    streams.retain(|stream| is_responsible(&**plane, &catalog, stream) && !stream.definition.is_paused);
+    for (stream, status) in streams.iter().zip(StreamStatus::fetch_all(plane, &streams, now_ms()).await) {
+        // An error can quote the source's values, so the alert leaves it out.
+        if status.state.needs_attention() {
+            health.problems.push(format!(
+                "{} in {} is {}",
+                stream.describe(),
+                stream.database.name,
+                status.state.name()
+            ));
+        }
+        if stream.definition.trigger != model::stream::Trigger::Manual {
+            health.stream_lag_ms = health.stream_lag_ms.max(status.lag_ms.unwrap_or(0));
+        }
+    }
+    let mut topics = catalog.topics();
+    topics.retain(|topic| {
+        !catalog.is_standby() && plane.is_leader(catalog.vgroup_of(&topic.database, &topic.record.name).id)
+    });
+    for topic in topics {
+        // A vgroup that does not answer has an alert of its own.
+        for (_, group) in list_groups(plane, &topic).await.unwrap_or_default() {
+            let lag_ms = lag_ms(&group, now_ms());
+            health.consumer_lag_ms = health.consumer_lag_ms.max(lag_ms);
+            if let Some(name) = group.id.group.filter(|_| lag_ms > ABANDONED_AFTER_MS) {
+                health.problems.push(format!("consumer group {name} of topic {} is 30 days behind", topic.record.name));
+            }
+        }
+    }
+    health.problems.sort();
+    health.problems.dedup();
+    health
+}

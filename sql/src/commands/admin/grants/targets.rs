@@ -1,0 +1,106 @@
+//! Resolves the objects that GRANT, REVOKE and OWNER TO name.
+
+use std::sync::Arc;
+
+use model::access::Object;
+use model::catalog::Database;
+use model::namespace::split_name;
+use model::schema::Relation;
+use model::{Result, error, fail};
+
+use crate::commands::objects::{self, SchemaObject};
+use crate::session::Session;
+use crate::statement::resolve;
+use sql_context::access::Need;
+use syntax::statement::{ObjectClass, ObjectKind, TableName};
+
+/// An object that has an owner and grants.
+pub(super) struct AccessTarget {
+    pub(super) database: Arc<Database>,
+    pub(super) object: Object,
+    /// The word for the object's kind in messages.
+    pub(super) noun: &'static str,
+    /// The stored name.
+    pub(super) name: String,
+}
+
+impl AccessTarget {
+    pub(super) fn of_database(database: Arc<Database>, object: Object) -> Self {
+        Self { name: database.name.clone(), database, object, noun: "database" }
+    }
+
+    pub(super) fn of_schema(database: Arc<Database>, name: &str) -> Result<Self> {
+        if sql_context::catalogs::is_system_schema(name) {
+            fail!(FeatureNotSupported, "the owner and privileges of system schema \"{name}\" cannot be changed");
+        }
+        let object = Object::schema(&database, name).ok_or_else(|| resolve::undefined_schema(name))?;
+        Ok(Self { database, object, noun: "schema", name: name.to_owned() })
+    }
+
+    /// Looks up a schema of the current database.
+    pub(super) async fn find_schema(session: &Session, name: &str) -> Result<Self> {
+        Self::of_schema(resolve::database(session.plane(), &session.database).await?, name)
+    }
+
+    /// Looks up a schema, table, view or sequence.
+    pub(super) async fn find(session: &Session, kind: ObjectKind, name: &TableName) -> Result<Self> {
+        if kind == ObjectKind::Schema {
+            return Self::find_schema(session, &name.name).await;
+        }
+        let Some((database, found)) = objects::find(session, name).await? else {
+            if let Some(topic) = crate::commands::streams::topics::find(session, name).await? {
+                return Ok(Self::of_object(topic.database, &SchemaObject::Table(topic.record)));
+            }
+            resolve::table(session.plane(), &session.name_scope(), name, Need::Alter).await?;
+            return Err(error!(FeatureNotSupported, "a child table has the owner and privileges of its super table")
+                .with_hint("To select child tables, use GRANT … ON super_table WITH tag = value TO …."));
+        };
+        if kind != ObjectKind::Table && kind != found.kind() {
+            fail!(WrongObjectType, "\"{}\" is not a {}", name.name, kind.noun());
+        }
+        Ok(Self::of_object(database, &found))
+    }
+
+    fn of_object(database: Arc<Database>, found: &SchemaObject) -> Self {
+        Self { database, object: found.access_object(), noun: found.kind().noun(), name: found.name().to_owned() }
+    }
+
+    /// Returns the objects of one class in this schema.
+    pub(super) fn list_contents(&self, class: ObjectClass) -> Vec<Self> {
+        let is_inside = |stored: &str| split_name(stored).0 == self.name;
+        let records = self.database.relations.values().filter(|record| !record.is_hidden() && is_inside(&record.name));
+        let views = self.database.views.values().filter(|view| is_inside(&view.name)).cloned().map(SchemaObject::View);
+        let found: Vec<SchemaObject> = match class {
+            ObjectClass::Tables => {
+                records.filter(|own| own.is_table()).cloned().map(SchemaObject::Table).chain(views).collect()
+            }
+            ObjectClass::Sequences => {
+                records.flat_map(Relation::sequences).map(|own| SchemaObject::Sequence(own.into())).collect()
+            }
+            ObjectClass::Functions => Vec::new(),
+        };
+        found.iter().map(|own| Self::of_object(Arc::clone(&self.database), own)).collect()
+    }
+
+    /// Returns the definition of the object, if it is a table.
+    pub(super) fn table(&self) -> Option<&Arc<Relation>> {
+        let Object::Relation(suid) = self.object else { return None };
+        self.database.relations.get_by_suid(suid)
+    }
+
+    pub(super) fn local_name(&self) -> &str {
+        split_name(&self.name).1
+    }
+
+    /// Returns whether the session's current user may act as the owner.
+    pub(super) fn is_owned_by(&self, session: &Session) -> bool {
+        session.plane().catalog().principal(&session.current_user()).owns(self.database.id, &self.object)
+    }
+
+    pub(super) fn require_ownership(&self, session: &Session) -> Result<()> {
+        if !self.is_owned_by(session) {
+            fail!(InsufficientPrivilege, "must be owner of {} {}", self.noun, self.local_name());
+        }
+        Ok(())
+    }
+}

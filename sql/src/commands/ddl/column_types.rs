@@ -1,0 +1,149 @@
+//! Decides between TDengine's and PostgreSQL's meaning of a table definition: the table's kind and its column types.
+
+use model::schema::{Column, RelationKind};
+use model::{DataType, Precision, Result, error};
+
+use crate::session::Session;
+use syntax::statement::CreateTable;
+
+/// The facts that decide which column type a declared type stands for.
+#[derive(Clone, Copy)]
+pub(crate) struct TypeRules {
+    is_plain: bool,
+    feature_level: u32,
+    is_tdengine_dialect: bool,
+    postgres_tables: bool,
+}
+
+impl TypeRules {
+    /// Returns the type of a new column that was declared as `declared`.
+    ///
+    /// # Errors
+    ///
+    /// 0A000 if the table can have neither the type nor a substitute for it.
+    pub(crate) fn resolve(self, declared: DataType) -> Result<DataType> {
+        let wanted = match declared {
+            DataType::UnsizedFloat if self.is_plain && !self.is_tdengine_dialect => DataType::Double,
+            DataType::UnsizedFloat => DataType::Float,
+            _ if self.postgres_tables => declared,
+            DataType::TimestampTz(_) | DataType::LocalTimestamp(_) => DataType::TimestampTz(None),
+            DataType::BYTEA | DataType::CharacterVarying(DataType::UNLIMITED) => declared.fallback_type(),
+            _ => declared,
+        };
+        let is_allowed = |data_type: &DataType| {
+            data_type.feature_level().is_none_or(|level| self.is_plain && level <= self.feature_level)
+        };
+        [wanted, wanted.fallback_type()].into_iter().find(is_allowed).ok_or_else(|| {
+            if self.is_plain {
+                return error!(FeatureNotSupported, "type {declared} cannot be used until all dnodes are upgraded");
+            }
+            error!(FeatureNotSupported, "type {declared} is not supported in a time series")
+                .with_hint("Use a plain table: CREATE TABLE … WITH (kind = 'plain'), or SET postgres_tables = on.")
+        })
+    }
+
+    /// Returns the type for MODIFY COLUMN, which can only lengthen a column. A name that has several meanings keeps
+    /// the one that it has in `current`.
+    pub(super) fn resolve_modified(self, declared: DataType, current: DataType) -> Result<DataType> {
+        match (declared.fallback_type(), current) {
+            (DataType::Varchar(length), DataType::CharacterVarying(_)) => Ok(DataType::CharacterVarying(length)),
+            (DataType::Timestamp, DataType::TimestampTz(None)) => Ok(current),
+            (fallback, _) if current.feature_level().is_none() && fallback.name() == current.name() => Ok(fallback),
+            _ => self.resolve(declared),
+        }
+    }
+}
+
+impl Session {
+    /// Returns the rules for the new columns of a table of this kind.
+    pub(crate) fn type_rules(&self, kind: RelationKind) -> TypeRules {
+        let settings = self.settings.snapshot();
+        TypeRules {
+            is_plain: kind == RelationKind::Plain,
+            feature_level: self.plane().catalog().level,
+            is_tdengine_dialect: settings.get("dialect") != Some("postgresql"),
+            postgres_tables: settings.postgres_tables(),
+        }
+    }
+
+    /// Replaces the declared types of new columns as [`TypeRules::resolve`] does. A second call changes nothing.
+    pub(crate) fn resolve_column_types<'a>(
+        &self,
+        kind: RelationKind,
+        columns: impl IntoIterator<Item = &'a mut Column>,
+    ) -> Result<()> {
+        let rules = self.type_rules(kind);
+        for column in columns {
+            column.data_type = rules.resolve(column.data_type)?;
+        }
+        Ok(())
+    }
+
+    /// Decides whether a CREATE statement makes a super table, a normal time-series table or a plain relational table.
+    ///
+    /// Without TAGS or `WITH (kind = …)`, a time series needs a first column declared as just `TIMESTAMP`, as in
+    /// TDengine, and `postgres_tables` off. Most PostgreSQL programs spell the type differently. They get a plain table,
+    /// because they expect rows with equal timestamps to be kept.
+    pub(super) fn relation_kind(&self, create: &CreateTable) -> Result<RelationKind> {
+        if create.tags.is_some() {
+            return Ok(RelationKind::Super);
+        }
+        if create.stable {
+            return Err(error!(SyntaxError, "CREATE STABLE requires a TAGS (…) clause").at(create.table.position));
+        }
+        let timed = create.columns.first().is_some_and(|column| column.data_type.is_timestamp());
+        match create.kind.as_deref() {
+            Some("plain") => Ok(RelationKind::Plain),
+            Some("series") if timed => Ok(RelationKind::Normal),
+            Some("series") => {
+                Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP"))
+            }
+            Some(other) => Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
+                .with_hint("The kind must be 'plain' or 'series'.")),
+            None if create.starts_with_timestamp
+                && create.columns.len() > 1
+                && create.primary_key.is_empty()
+                && create.sequences.is_empty()
+                && !self.settings.snapshot().postgres_tables() =>
+            {
+                Ok(RelationKind::Normal)
+            }
+            None => Ok(RelationKind::Plain),
+        }
+    }
+
+    /// Tells the client where a new table differs from PostgreSQL's. `create` must still have its declared types.
+    pub(super) fn send_table_notices(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
+        if kind == RelationKind::Normal {
+            let message = format!(
+                "\"{}\" is a time series: a second row at the same time replaces the first; WITH (kind = 'plain') or \
+                 SET postgres_tables = on makes an ordinary relational table, which keeps both",
+                create.table.name
+            );
+            self.notice("00000", message);
+        }
+        let rules = self.type_rules(kind);
+        for Column { name, data_type, .. } in create.columns.iter().filter(|_| rules.is_plain) {
+            match (*data_type, rules.resolve(*data_type)) {
+                (_, Ok(DataType::Timestamp)) if precision == Precision::Milli => {
+                    // Use a warning, because restoring a dump hides notices.
+                    let message = format!(
+                        "column \"{name}\" stores milliseconds and rounds microseconds, because the database has \
+                         PRECISION 'ms' and not all dnodes are upgraded"
+                    );
+                    return self.warn("01000", &message);
+                }
+                (DataType::LocalTimestamp(_), Ok(DataType::Timestamp | DataType::TimestampTz(_)))
+                    if !rules.is_tdengine_dialect =>
+                {
+                    let message = format!(
+                        "column \"{name}\" is a timestamp with time zone; with SET postgres_tables = on, new columns of \
+                         this type have no time zone"
+                    );
+                    return self.notice("00000", message);
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! CREATE TABLE … AS. The query runs to completion before the table is created, so a failed query leaves nothing
+//! behind.
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::DataType as Arrow;
+use model::access::Privileges;
+use model::catalog::CatalogChange;
+use model::property::Property;
+use model::schema::{Column, Relation, RelationKind, Table};
+use model::types::{ElementType, IntervalFields};
+use model::{ColumnId, DataType, Result, error};
+
+use crate::commands::dml::bulk_write::group_by_database;
+use crate::commands::dml::insert::InsertTables;
+use crate::commands::objects;
+use crate::session::Session;
+use crate::statement::resolve;
+use sql_context::access::Need;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::numeric::DisplayScale;
+use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
+
+impl Session {
+    /// Runs CREATE TABLE … AS and returns its command tag.
+    pub(crate) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
+        let CreateTableAs { mut create, names, query, no_data: empty } = of;
+        let done = "CREATE TABLE AS".to_owned();
+        if create.table.is_temporary()
+            && !objects::is_supported(self, &*resolve::database(self.plane(), &self.database).await?)
+        {
+            create.table.qualifier.pop();
+            self.warn("01000", "TEMPORARY is ignored until all dnodes are upgraded: drop the table when you are done");
+        }
+        objects::place_table(self, &mut create).await?;
+        if self.skip_if_exists(&create.table, create.if_not_exists).await? {
+            return Ok(done);
+        }
+
+        let planned = self.plan(&query, &[]).await?;
+        let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
+        create.columns = fields
+            .map(|(field, column)| {
+                Ok(Column::new(ColumnId::KEY, &column.name, output_column_type(column.pg_type, field.data_type())?))
+            })
+            .collect::<Result<_>>()?;
+        if let Some(name) = names.get(create.columns.len()) {
+            return Err(error!(SyntaxError, "too many column names were specified").at(name.position));
+        }
+        create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
+        if empty {
+            self.create_table(create).await?;
+            return Ok(done);
+        }
+        let table = create.table.clone();
+        let (coming, series) = self.provisional_table(&create).await?;
+        let source = InsertSource::Query(query.clone());
+        let target =
+            InsertTarget { alias: None, table: table.clone(), using: None, columns: None, overriding: None, source };
+        let mut whole = self.stage_query(&target, &coming, &query, Vec::new(), &[]).await?;
+        let count = whole.rows();
+        self.create_table_in(create, series).await?;
+        let found = resolve::table(self.plane(), &self.name_scope(), &table, Need::Any(Privileges::INSERT)).await?;
+        let relation = found.relation()?;
+        whole.assign_relation(relation.suid, relation.version)?;
+        if self.has_created(relation.suid) {
+            // No other session sees the table yet, so its rows need not wait for COMMIT.
+            let mut group = Some(whole.take_memory_batches());
+            let mut spilled = whole.read_spilled();
+            while let Some(batches) = group {
+                for batch in group_by_database(batches) {
+                    self.write_under_locks(batch, false).await?;
+                }
+                group = spilled.next().await?;
+            }
+        } else if let Err(error) = self.write_staged(whole, false).await {
+            self.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
+            return Err(error);
+        }
+        Ok(format!("SELECT {count}"))
+    }
+
+    /// Builds the schema that the table of CREATE TABLE AS will have, so that the query's rows can be converted and
+    /// buffered before the table is created. Also returns the series name of a plain table.
+    async fn provisional_table(&self, create: &CreateTable) -> Result<(InsertTables, Option<String>)> {
+        let kind = self.relation_kind(create)?;
+        let database = resolve::database_of(self.plane(), &self.name_scope(), &create.table).await?;
+        // Number the columns as the catalog will.
+        let mut id = if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
+        let mut columns = create.columns.clone();
+        self.resolve_column_types(kind, &mut columns)?;
+        for column in &mut columns {
+            column.id = id;
+            id = id.next();
+        }
+        let series = super::plain::create::choose_series(self, database.id, create, kind);
+        let properties = series.iter().cloned().map(Property::Series).collect();
+        let relation = Relation { columns, next_column: id, properties, ..Relation::new(&create.table.name, kind) };
+        let table = self.table_with_rules(&database, Table::Relation(Arc::new(relation)));
+        Ok((InsertTables::single(&create.table, table), series))
+    }
+}
+
+/// Returns the column type that stores the values of a query's output column.
+pub(crate) fn output_column_type(pg_type: PgType, arrow: &Arrow) -> Result<DataType> {
+    Ok(match pg_type {
+        PgType::BOOL => DataType::Bool,
+        PgType::INT2 => DataType::SmallInt,
+        PgType::INT4 => DataType::Int,
+        PgType::INT8 | PgType::OID => DataType::BigInt,
+        PgType::FLOAT4 => DataType::Float,
+        PgType::FLOAT8 => DataType::Double,
+        PgType::TIMESTAMPTZ => DataType::TimestampTz(None),
+        PgType::TIMESTAMP => DataType::LocalTimestamp(None),
+        PgType::TIME => DataType::Time(None),
+        PgType::INTERVAL => DataType::Interval(IntervalFields::ALL, None),
+        PgType::UUID => DataType::Uuid,
+        PgType::DATE => DataType::Date,
+        PgType::BYTEA => DataType::BYTEA,
+        PgType::JSON => DataType::Json,
+        PgType::JSONB => DataType::Jsonb,
+        PgType::NUMERIC => numeric_column_type(arrow),
+        PgType::TEXT | PgType::VARCHAR | PgType::NAME | PgType::BPCHAR | PgType::UNKNOWN => DataType::Text,
+        _ if let Some(element) = element_type(pg_type, arrow) => DataType::Array(element),
+        other => {
+            return Err(error!(FeatureNotSupported, "a column cannot have the type {}", other.name)
+                .with_hint("Cast the expression to another type."));
+        }
+    })
+}
+
+/// Returns the element type for an output that is an array, if a column can store it.
+fn element_type(pg_type: PgType, arrow: &Arrow) -> Option<ElementType> {
+    let elements = datafusion::common::utils::base_type(arrow);
+    ElementType::new(output_column_type(PgType::from_oid(pg_type.element)?, &elements).ok()?)
+}
+
+/// Returns the column type for a numeric output. Values with a fixed scale keep it, so that they print the same. Others
+/// get an unconstrained NUMERIC.
+fn numeric_column_type(arrow: &Arrow) -> DataType {
+    match arrow {
+        Arrow::UInt64 => DataType::UBigInt,
+        Arrow::Decimal128(_, scale) | Arrow::Decimal256(_, scale)
+            if syntax::pgvalue::numeric::display_scale(arrow) == DisplayScale::Fixed && (0..=28).contains(scale) =>
+        {
+            DataType::Decimal(38, *scale)
+        }
+        _ => DataType::NUMERIC,
+    }
+}

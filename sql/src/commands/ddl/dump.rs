@@ -1,0 +1,50 @@
+//! Recreates a time series from the definition that [`sql_context::catalogs::pg::dump`] put into a dump.
+
+use model::{Result, error, fail};
+use syntax::parser::{parse_statement, split::split};
+use syntax::statement::{CreateTable, DumpedTimeSeries, ParserOptions, Statement};
+
+use crate::session::Session;
+use crate::statement::resolve;
+
+/// Creates a dumped super table with its child tables, or a dumped normal table.
+pub(crate) async fn restore_time_series(session: &mut Session, dumped: &DumpedTimeSeries) -> Result<String> {
+    let DumpedTimeSeries { table, definition, .. } = dumped;
+    let database = resolve::database_of(session.plane(), &session.name_scope(), table).await?;
+    // Another precision would round timestamps, and so merge rows.
+    let Some(script) = definition.strip_prefix(&DumpedTimeSeries::header(database.options.precision)) else {
+        let precision = definition.split(';').next().unwrap_or_default();
+        let error = error!(InvalidTableDefinition, "time series \"{}\" was dumped with another precision", table.name);
+        return Err(error.with_hint(format!("Restore it into a database that was created with {precision}.")));
+    };
+    let options = ParserOptions::default();
+    for piece in split(script, options) {
+        match parse_statement(piece.text, &options)? {
+            Statement::CreateTable(mut create) => {
+                check_columns(&create, dumped)?;
+                create.table = table.clone();
+                create.kind = Some("series".to_owned());
+                session.create_table(*create).await?;
+            }
+            Statement::CreateChildren(mut children) => {
+                for child in &mut children {
+                    child.table.qualifier.clone_from(&table.qualifier);
+                    child.using.stable = table.clone();
+                }
+                session.create_children(children).await?;
+            }
+            _ => fail!(InvalidTableDefinition, "the definition of a dumped time series can only create tables"),
+        }
+    }
+    Ok("CREATE TABLE".to_owned())
+}
+
+/// Checks that the table has not been altered since its definition was written, as may happen in PostgreSQL.
+fn check_columns(create: &CreateTable, dumped: &DumpedTimeSeries) -> Result<()> {
+    let defined = create.columns.iter().chain(create.tags.iter().flatten()).map(|column| column.name.as_str());
+    if defined.chain(create.stable.then_some("tbname")).eq(&dumped.columns) {
+        return Ok(());
+    }
+    Err(error!(InvalidTableDefinition, "columns of \"{}\" differ from its dumped definition", dumped.table.name)
+        .with_hint(format!("To restore a plain table, remove the constraint {}.", DumpedTimeSeries::CONSTRAINT)))
+}

@@ -1,0 +1,93 @@
+//! COMMENT ON.
+
+use model::Result;
+use model::catalog::CatalogChange;
+use model::relations::RelationEdit;
+use model::schema::{Relation, Table};
+
+use super::{TableEditor, check_editable, index};
+use crate::commands::ddl::undefined_column;
+use crate::commands::objects;
+use crate::session::Session;
+use crate::statement::resolve;
+use crate::statement::resolve::TableOrView;
+use sql_context::access::Need;
+use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, TableName};
+
+/// Runs COMMENT ON and returns its command tag.
+pub(crate) async fn run(session: &mut Session, target: CommentTarget, text: Option<String>) -> Result<String> {
+    // PostgreSQL and earlier releases accept any length, so a long comment must not stop a migration.
+    if let Some(Err(error)) = text.as_deref().map(model::schema::check_comment) {
+        session.warn("01000", &format!("{}, skipping", error.fields().message));
+        return Ok("COMMENT".to_owned());
+    }
+    match target {
+        CommentTarget::Table(table) => {
+            session.alter_table(&table, vec![AlterTable::Comment(text.unwrap_or_default())], false, false).await?;
+        }
+        CommentTarget::Column(table, column) => comment_on_column(session, &table, &column, text).await?,
+        CommentTarget::Constraint(table, name) => {
+            let found = resolve::table(session.plane(), &session.name_scope(), &table, Need::Alter).await?;
+            let mut editor = TableEditor::open(session, &found.database, found.relation()?).await?;
+            editor.set_comment(editor.find_constraint(&name)?, text);
+            editor.finish().await?;
+        }
+        CommentTarget::Index(name) => match index::find_table(session, &name).await? {
+            Some((database, table)) => {
+                let mut editor = TableEditor::open(session, &database, &table).await?;
+                editor.set_comment(editor.find_index(&name.name)?.0, text);
+                editor.finish().await?;
+            }
+            None => index::skip_missing(session, &name),
+        },
+        CommentTarget::Database(name) => {
+            session.alter_database(&name, &[DatabaseOption::Comment(text.unwrap_or_default())]).await?;
+        }
+        CommentTarget::Object(kind, name) => {
+            if !objects::set_comment(session, kind, &name, text).await? {
+                skip_comment(session);
+            }
+        }
+        CommentTarget::Other => skip_comment(session),
+    }
+    Ok("COMMENT".to_owned())
+}
+
+fn skip_comment(session: &mut Session) {
+    session.notice("00000", "a comment on this object cannot be stored, skipping".to_owned());
+}
+
+async fn comment_on_column(session: &mut Session, table: &TableName, name: &str, text: Option<String>) -> Result<()> {
+    let found = resolve::table(session.plane(), &session.name_scope(), table, Need::Alter).await?;
+    match &found.object {
+        TableOrView::Table(Table::Relation(old)) if check_editable(session, &found.database, old).is_ok() => {
+            let mut editor = TableEditor::open(session, &found.database, old).await?;
+            editor.column_mut(name)?.comment = text;
+            editor.finish().await?;
+        }
+        TableOrView::Table(Table::Relation(old))
+            if old.is_time_series() && session.has_properties(found.database.id) =>
+        {
+            let mut new = Relation::clone(old);
+            let column = new.columns.iter_mut().chain(&mut new.tags).find(|column| column.name == name);
+            column.ok_or_else(|| undefined_column(old, "column", name))?.comment = text;
+            let edit = RelationEdit { relations: vec![new], ..RelationEdit::default() };
+            session
+                .engine
+                .plane
+                .change_catalog(CatalogChange::PutRelations { database: found.database.id, edit })
+                .await?;
+        }
+        _ => skip_comment(session),
+    }
+    Ok(())
+}
+
+impl TableEditor<'_> {
+    /// Sets the comment of the index or constraint at this position of the properties.
+    pub(super) fn set_comment(&mut self, at: usize, text: Option<String>) {
+        if let Some((_, comment)) = self.table.properties[at].name_and_comment_mut() {
+            *comment = text;
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! CREATE TABLE of a plain table.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::access::Privileges;
+use model::catalog::{CatalogOutcome, Database};
+use model::namespace::{PUBLIC, stored_name};
+use model::property::{Index, Property};
+use model::schema::{Relation, RelationKind};
+use model::{DatabaseId, Result, SqlState};
+
+use super::{TableEditor, with_explicit_properties};
+use crate::session::Session;
+use crate::statement::resolve;
+use sql_context::access::Need;
+use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, OnCommit, TableName};
+
+/// Returns the series name for a new table, or `None` if the table cannot have properties.
+pub(in crate::commands::ddl) fn choose_series(
+    session: &Session,
+    database: DatabaseId,
+    create: &CreateTable,
+    kind: RelationKind,
+) -> Option<String> {
+    // The stored catalog still has the tables that the transaction has dropped.
+    let stored = session.engine.plane.catalog();
+    let database =
+        stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && session.has_properties(database))?;
+    Some(database.choose_series(&placed_name(&create.table), !create.spread))
+}
+
+/// Returns the stored name of a new table whose name is fully qualified.
+fn placed_name(table: &TableName) -> String {
+    stored_name(table.qualifier.last().map_or(PUBLIC, String::as_str), &table.name).into_owned()
+}
+
+/// Creates a plain table whose rows are stored under `series`.
+pub(in crate::commands::ddl) async fn create_table(
+    session: &mut Session,
+    database: &Arc<Database>,
+    create: CreateTable,
+    series: String,
+) -> Result<CatalogOutcome> {
+    let CreateTable { table: name, columns, mut constraints, likes, comment, sequences, if_not_exists, .. } = create;
+    let table = Relation {
+        comment,
+        properties: vec![Property::Series(series)],
+        ..Relation::new(placed_name(&name), RelationKind::Plain)
+    };
+    let mut editor = TableEditor::new(session, Arc::clone(database), table);
+    editor.is_cleared_on_commit = create.on_commit.is_some_and(|action| action != OnCommit::PreserveRows);
+    editor.check_table_name(&name.name)?;
+    let with_defaults: Vec<_> = columns.iter().filter(|of| of.default.is_some()).map(|of| of.name.clone()).collect();
+    let (mut columns, mut done) = (columns.into_iter(), 0);
+    for like in &likes {
+        columns.by_ref().take(like.position - done).try_for_each(|column| editor.push_column(column).map(drop))?;
+        editor.copy_table(like).await?;
+        done = like.position;
+    }
+    columns.try_for_each(|column| editor.push_column(column).map(drop))?;
+    for column in with_defaults {
+        let declared = sequences.iter().find(|(name, _)| *name == column).map(|(_, sequence)| sequence);
+        editor.sequence_binder(&column)?.define(declared)?;
+    }
+    if !editor.session.settings.snapshot().postgres_tables() {
+        editor.relax_primary_key(&mut constraints);
+    } else if super::naming::find_indexed_table(database, &editor.table.name).is_some() {
+        model::fail!(DuplicateTable, "relation \"{}\" already exists", name.name);
+    }
+    editor.add_constraints(constraints).await?;
+    match editor.finish().await {
+        Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !session.defers_ddl() => {
+            resolve::table(session.plane(), &session.name_scope(), &name, Need::Nothing)
+                .await
+                .map(|_| CatalogOutcome::Existed)
+                .or(Err(error))
+        }
+        outcome => outcome,
+    }
+}
+
+impl TableEditor<'_> {
+    /// Accepts what earlier releases did: several PRIMARY KEY clauses form one key, and its name need not be free.
+    fn relax_primary_key(&self, constraints: &mut Vec<Constraint>) {
+        let merged =
+            constraints.extract_if(.., |constraint| constraint.is_simple_primary_key()).reduce(|mut first, next| {
+                if let (ConstraintKind::Key { columns, .. }, ConstraintKind::Key { columns: mut more, .. }) =
+                    (&mut first.kind, next.kind)
+                {
+                    more.retain(|new| columns.iter().all(|old| old.name != new.name));
+                    columns.extend(more);
+                }
+                first
+            });
+        constraints
+            .extend(merged.map(|key| Constraint { name: key.name.filter(|name| !self.is_relation_name(name)), ..key }));
+    }
+
+    /// Appends the columns of a LIKE clause, with the parts that it includes.
+    async fn copy_table(&mut self, like: &LikeClause) -> Result<()> {
+        let found = resolve::table(
+            self.session.plane(),
+            &self.session.name_scope(),
+            &like.source,
+            Need::Any(Privileges::SELECT),
+        )
+        .await?;
+        let (mut source, mut ids) = (with_explicit_properties(found.relation()?), BTreeMap::new());
+        let includes = |part: &str| like.including.contains(&part);
+        for mut column in source.columns.iter().chain(&source.tags).cloned() {
+            column.default.take_if(|_| !includes("DEFAULTS"));
+            column.comment.take_if(|_| !includes("COMMENTS"));
+            ids.insert(column.id, self.push_column(column.clone())?);
+            self.sequence_binder(&column.name)?.copy_from(&source, includes("IDENTITY"));
+        }
+        source.remap_columns(|id| ids.get(&id).copied().unwrap_or(id));
+        for property in source.properties {
+            match property {
+                Property::Index(index) if includes("INDEXES") => {
+                    self.add_index(None, Index { comment: index.comment.filter(|_| includes("COMMENTS")), ..index })?;
+                }
+                Property::Check(check) if includes("CONSTRAINTS") => {
+                    self.add_check(Some(check.name), &check.expression, true).await?;
+                    self.set_comment(self.table.properties.len() - 1, check.comment.filter(|_| includes("COMMENTS")));
+                }
+                Property::Generated(_) if includes("GENERATED") => self.table.properties.push(property),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! Checks the expressions in a table's definition, before they are stored.
+
+use std::ops::ControlFlow;
+
+use datafusion::arrow::datatypes::DataType as Arrow;
+use model::property::Property;
+use model::schema::Column;
+use model::{Result, error, fail};
+use sqlparser::ast::Expr;
+
+use super::TableEditor;
+use syntax::build::{fold_name_parts, is_placeholder};
+use syntax::parser::parse_expression;
+use syntax::parser::table_expression::{referenced_columns, unqualify_columns};
+use syntax::visit::visit_expressions;
+
+/// The functions whose result does not depend on their arguments alone, besides those named `current_…` and `pg_…`.
+const MUTABLE_FUNCTIONS: &str = "clock_timestamp currval gen_random_uuid lastval localtime localtimestamp nextval now \
+    rand random session_user setval statement_timestamp timeofday today transaction_timestamp user uuid";
+
+/// The place of an expression in a table's definition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpressionRole {
+    Check,
+    IndexKey,
+    IndexPredicate,
+    Generated,
+    Conversion,
+}
+
+/// Rejects the parts of an expression that do not depend on the row alone.
+fn check_syntax(text: &str, place: &str, immutable: bool) -> Result<()> {
+    let is_mutable = |name: String| {
+        name.starts_with("current_")
+            || name.starts_with("pg_")
+            || MUTABLE_FUNCTIONS.split(' ').any(|known| known == name)
+    };
+    let found = visit_expressions(&parse_expression(text)?, |expr| {
+        ControlFlow::Break(match expr {
+            Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } => {
+                error!(FeatureNotSupported, "cannot use subquery in {place}")
+            }
+            Expr::Function(call) if immutable && fold_name_parts(&call.name).pop().is_some_and(is_mutable) => {
+                error!(InvalidObjectDefinition, "cannot use {} in {place}, because it is not immutable", call.name)
+            }
+            _ if is_placeholder(expr) => error!(UndefinedParameter, "there is no parameter {expr}"),
+            _ => return ControlFlow::Continue(()),
+        })
+    });
+    found.break_value().map_or(Ok(()), Err)
+}
+
+/// Returns whether a property names `column`, by its id or in an expression.
+pub(in crate::commands::ddl) fn uses_column(property: &Property, column: &Column) -> bool {
+    let mut property = property.clone();
+    let reads = |text: &&mut String| referenced_columns(text).is_ok_and(|names| names.contains(&column.name));
+    property.column_ids_mut().iter().any(|id| **id == column.id) || property.expressions_mut().iter().any(reads)
+}
+
+impl TableEditor<'_> {
+    /// Checks an expression over the table's columns, and returns the text to store.
+    pub(super) async fn check_expression(&self, text: &str, role: ExpressionRole) -> Result<String> {
+        let (place, immutable) = match role {
+            ExpressionRole::Check => ("check constraint", false),
+            ExpressionRole::IndexKey => ("index expression", true),
+            ExpressionRole::IndexPredicate => ("index predicate", true),
+            ExpressionRole::Generated => ("generation expression", true),
+            ExpressionRole::Conversion => ("USING", false),
+        };
+        check_syntax(text, place, immutable)?;
+        if referenced_columns(text)?.iter().any(|name| name == "_rowid") {
+            fail!(InvalidColumnReference, "cannot use _rowid in {place}");
+        }
+        // The WHERE clause rejects aggregate and window functions.
+        let query = format!("SELECT ({text}) FROM {} WHERE ({text}) IS NULL", self.table_source());
+        let planned = self.plan_over(&query, &[&self.table], None).await?;
+        let is_boolean = matches!(planned.plan.schema().field(0).data_type(), Arrow::Boolean | Arrow::Null);
+        if matches!(role, ExpressionRole::Check | ExpressionRole::IndexPredicate) && !is_boolean {
+            fail!(DatatypeMismatch, "{place} must be type boolean, not type {}", planned.columns[0].pg_type.name);
+        }
+        unqualify_columns(text)
+    }
+
+    /// Checks that the default of `column` reads no rows and, if it is a constant, fits the column.
+    pub(super) fn check_default(&self, column: &Column) -> Result<()> {
+        let Some(text) = &column.default else { return Ok(()) };
+        check_syntax(text, "DEFAULT expression", false)?;
+        if referenced_columns(text)?.iter().any(|name| self.table.column(name).is_some()) {
+            fail!(FeatureNotSupported, "cannot use column reference in DEFAULT expression");
+        }
+        let (precision, context) = (self.database.options.precision, self.session.literal_context());
+        syntax::insert::constant_array(&parse_expression(text)?, column, precision, &context).map(drop)
+    }
+}

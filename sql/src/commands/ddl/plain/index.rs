@@ -1,0 +1,154 @@
+//! CREATE, ALTER and DROP INDEX. An index is only a definition: vnodes build what they need at the first lookup.
+
+use std::sync::Arc;
+
+use model::access::Object;
+use model::catalog::Database;
+use model::property::{Index, IndexKey, Property};
+use model::schema::Relation;
+use model::{Result, SqlState, error, fail};
+use sqlparser::ast::Expr;
+
+use super::constraints::{column_names, resolve_columns};
+use super::expressions::ExpressionRole;
+use super::naming::find_indexed_table;
+use super::{TableEditor, check_editable};
+use crate::session::Session;
+use crate::statement::resolve;
+use sql_context::access::Need;
+use syntax::build::{fold_ident, fold_name_parts};
+use syntax::parser::parse_expression;
+use syntax::statement::{CreateIndex, DropOptions, IndexStatement, TableName};
+
+/// Runs a statement about indexes and returns its command tag.
+pub(crate) async fn run(session: &mut Session, statement: IndexStatement) -> Result<String> {
+    let tag = statement.command_tag();
+    match statement {
+        IndexStatement::Create(create) if create.unique => create_index(session, *create).await?,
+        IndexStatement::Create(create) => match create_index(session, *create).await {
+            // No query could use an index on an expression that is not supported, such as full-text search.
+            Err(error) if matches!(error.state(), SqlState::UndefinedFunction | SqlState::FeatureNotSupported) => {
+                session.warn("01000", &format!("cannot create the index: {}, skipping", error.fields().message));
+            }
+            created => created?,
+        },
+        IndexStatement::Drop(names, options) => drop_indexes(session, &names, options).await?,
+        IndexStatement::Rename { index, to, if_exists } => match find_table(session, &index).await? {
+            Some((database, table)) => {
+                let mut editor = TableEditor::open(session, &database, &table).await?;
+                editor.rename_property(editor.find_index(&index.name)?.0, to)?;
+                editor.finish().await?;
+            }
+            None if if_exists => skip_missing(session, &index),
+            None => return Err(resolve::undefined_table(&index)),
+        },
+    }
+    Ok(tag.to_owned())
+}
+
+/// Returns the table that has the named index, and its database. The user must be allowed to alter it.
+pub(super) async fn find_table(session: &Session, index: &TableName) -> Result<Option<(Arc<Database>, Relation)>> {
+    session.plane().refresh().await?;
+    let scope = session.name_scope();
+    let (database, schema) = match resolve::locate(session.plane(), &scope, index).await {
+        Err(error) if error.state() == model::SqlState::InvalidSchemaName => return Ok(None),
+        located => located?,
+    };
+    let found = scope.path.find(schema, &index.name, |stored| find_indexed_table(&database, stored)).cloned();
+    let Some(table) = found else { return Ok(None) };
+    scope.authorizer.require(Need::Alter, &database, Object::Relation(table.suid), &table.name).await?;
+    Ok(Some((database, table)))
+}
+
+/// Reports an unknown index. That is no error, because earlier releases and time series do not store their indexes.
+pub(super) fn skip_missing(session: &mut Session, index: &TableName) {
+    session.notice("00000", format!("index \"{}\" does not exist, skipping", index.name));
+}
+
+async fn create_index(session: &mut Session, create: CreateIndex) -> Result<()> {
+    let CreateIndex { name, table, unique, if_not_exists, method, keys, included, predicate } = create;
+    let found = resolve::table(session.plane(), &session.name_scope(), &table, Need::Alter).await?;
+    if !unique && check_editable(session, &found.database, found.relation()?).is_err() {
+        session.notice("00000", format!("an index on \"{}\" would have no effect, skipping", table.name));
+        return Ok(());
+    }
+    match method.as_deref() {
+        Some(method) if unique => {
+            fail!(FeatureNotSupported, "access method \"{method}\" does not support unique indexes")
+        }
+        None | Some("hash") => {}
+        Some(method) => session.notice("00000", format!("a {method} index speeds up only comparisons for equality")),
+    }
+    // Earlier releases accepted the same CREATE INDEX any number of times.
+    let may_exist = if_not_exists || !(unique || session.settings.snapshot().postgres_tables());
+    let mut editor = TableEditor::open(session, &found.database, found.relation()?).await?;
+    if let Some(name) = name.as_ref().filter(|name| may_exist && editor.is_relation_name(name)) {
+        session.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
+        return Ok(());
+    }
+    let mut index = Index { unique, method, included: resolve_columns(&editor.table, &included)?, ..Index::default() };
+    for (text, _) in &keys {
+        index.keys.push(match parse_expression(text)? {
+            Expr::Identifier(column) => IndexKey::Column(editor.column(&fold_ident(&column))?.id),
+            _ => IndexKey::Expression(editor.check_expression(text, ExpressionRole::IndexKey).await?),
+        });
+    }
+    if keys.iter().any(|(_, options)| !options.is_empty()) {
+        index.key_options = keys.into_iter().map(|(_, options)| options).collect();
+    }
+    if let Some(text) = predicate {
+        index.predicate = Some(editor.check_expression(&text, ExpressionRole::IndexPredicate).await?);
+    }
+    editor.add_index(name, index)?;
+    editor.finish().await.map(drop)
+}
+
+async fn drop_indexes(session: &mut Session, names: &[TableName], options: DropOptions) -> Result<()> {
+    // The first pass stores nothing, so that an error leaves all the indexes.
+    for is_final in [false, true] {
+        let notices = session.notices.len();
+        for name in names {
+            let Some((database, table)) = find_table(session, name).await? else {
+                skip_missing(session, name);
+                continue;
+            };
+            let mut editor = TableEditor::open(session, &database, &table).await?;
+            let (at, index) = editor.find_index(&name.name)?;
+            if index.is_constraint {
+                return Err(error!(DependentObjectsStillExist, "cannot drop index {}: it is a constraint", index.name)
+                    .with_hint("Use ALTER TABLE … DROP CONSTRAINT."));
+            }
+            editor.remove_property(at, &format!("index {}", index.name), options.cascade).await?;
+            if is_final {
+                editor.finish().await?;
+            }
+        }
+        if !is_final {
+            session.notices.truncate(notices);
+        }
+    }
+    Ok(())
+}
+
+impl TableEditor<'_> {
+    /// Returns an index with its position among the properties.
+    pub(super) fn find_index(&self, name: &str) -> Result<(usize, Index)> {
+        let found = self.table.properties.iter().enumerate().find_map(|(at, property)| match property {
+            Property::Index(index) if index.name == name => Some((at, index.clone())),
+            _ => None,
+        });
+        found.ok_or_else(|| error!(UndefinedObject, "index \"{name}\" does not exist"))
+    }
+
+    /// Returns the words that stand for the keys of an index in its generated name.
+    pub(super) fn key_labels(&self, index: &Index) -> Vec<String> {
+        let label = |key: &IndexKey| match key {
+            IndexKey::Column(id) => column_names(&self.table, &[*id]).pop(),
+            IndexKey::Expression(text) => match parse_expression(text) {
+                Ok(Expr::Function(call)) => fold_name_parts(&call.name).pop(),
+                _ => Some("expr".to_owned()),
+            },
+        };
+        index.keys.iter().filter_map(label).chain(column_names(&self.table, &index.included)).collect()
+    }
+}

@@ -1,0 +1,62 @@
+//! ALTER DATABASE … RENAME TO, and its effect on sessions and views, which both refer to a database by name.
+
+use std::collections::BTreeMap;
+
+use model::backup::{BackupCommand, DatabaseRename};
+use model::catalog::Database;
+use model::connection::State;
+use model::plane::{Command, Reply};
+use model::{Catalog, Result, error};
+
+use crate::session::Session;
+use crate::statement::resolve;
+use syntax::parser::requalify;
+
+impl Session {
+    /// Renames a database, and updates the references in its views and in this session.
+    pub(crate) async fn rename_database(&mut self, old: &str, new: String) -> Result<String> {
+        let catalog = self.plane().refresh().await?;
+        let database = resolve::database(self.plane(), old).await?;
+        self.reject_open_transactions(old).await?;
+        let mut views = BTreeMap::new();
+        for view in database.views.values() {
+            views.insert(view.suid, rename_in_view(&database, &view.query, old, &new)?);
+        }
+        let rename = DatabaseRename { database: database.id, name: new.clone(), views };
+        let tag = self.send_backup_command(BackupCommand::Rename(rename), "ALTER DATABASE").await?;
+        for view in foreign_views(&catalog, old, &new) {
+            self.notice("00000", format!("view {view} still refers to the old database name \"{old}\""));
+        }
+        for name in [&mut self.database, &mut self.login_database].into_iter().filter(|name| *name == old) {
+            name.clone_from(&new);
+        }
+        Ok(tag)
+    }
+
+    /// Fails if another session has a transaction open in the database. Once the old name is reused, such a transaction
+    /// would read from one database and write to another.
+    async fn reject_open_transactions(&self, name: &str) -> Result<()> {
+        let Reply::Connections(all) = self.plane().admin(Command::Connections).await? else { return Ok(()) };
+        match all.iter().find(|other| other.database == name && other.state == State::InTransaction) {
+            None => Ok(()),
+            Some(other) => Err(error!(ObjectInUse, "database \"{name}\" is being accessed by other users")
+                .with_detail(format!("A session of user \"{}\" has a transaction open in it.", other.user))
+                .with_hint("Wait until it ends, or see SHOW CONNECTIONS and KILL CONNECTION")),
+        }
+    }
+}
+
+/// Returns the names of the views in other databases that refer to the database `old`.
+fn foreign_views(catalog: &Catalog, old: &str, new: &str) -> Vec<String> {
+    let others = catalog.databases.values().filter(|database| database.name != old);
+    let views = others.flat_map(|database| database.views.values().map(move |view| (database, view)));
+    let reading = views.filter(|(database, view)| {
+        rename_in_view(database, &view.query, old, new).is_ok_and(|query| query != view.query)
+    });
+    reading.map(|(database, view)| format!("\"{}\".\"{}\"", database.name, view.name)).collect()
+}
+
+/// Replaces the database name `old` in the query of a view of `database`. A schema of that name keeps it.
+fn rename_in_view(database: &Database, query: &str, old: &str, new: &str) -> Result<String> {
+    requalify(query, old, new, database.schema(old).is_some())
+}

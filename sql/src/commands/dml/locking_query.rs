@@ -1,0 +1,293 @@
+//! SELECT … FOR UPDATE and FOR SHARE.
+//!
+//! The query also returns the row id of each plain table in its FROM clause, and these rows are locked before anybody
+//! sees the result. Where result rows cannot be traced to stored ones, as in a view, whole tables are locked instead.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, RecordBatch};
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::StreamExt;
+use model::access::Privileges;
+use model::lock::{LockMode, WaitPolicy};
+use model::write::UNCOMMITTED_ROW_ID;
+use model::{Error, Result, fail};
+use sqlparser::ast::{self, Expr, LimitClause, LockType, NonBlock, Query, SetExpr, TableFactor, TableWithJoins};
+
+use super::insert::BoundParameters;
+use super::returning::buffer_rows;
+use super::row_locker::RowLocker;
+use super::target_query::qualifiers;
+use super::upsert::take_rows;
+use crate::session::{Rows, Session};
+use crate::statement::internal_queries::to_ticks;
+use crate::statement::row_query::{collect_batch, numbered_items};
+use sql_context::locks::PlainTable;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::names::{self, ResolvedTable};
+use syntax::build;
+
+/// The number of rows beyond its LIMIT that SKIP LOCKED reads at first.
+const SPARE_ROWS: usize = 64;
+/// The number of reads after which SKIP LOCKED accepts a short result although rows were skipped for having changed.
+const STALE_READS_MAX: usize = 3;
+
+/// The locking clause that applies to an item of FROM.
+#[derive(Clone, Copy)]
+struct LockOptions {
+    mode: LockMode,
+    nonblock: Option<NonBlock>,
+}
+
+/// A plain table in FROM whose rows are locked.
+struct LockedTable {
+    table: PlainTable,
+    qualifier: String,
+    options: LockOptions,
+}
+
+/// Runs a query and locks its rows. Returns `None` if there are no single rows to lock. Whole tables are then locked,
+/// and the caller runs the query as an ordinary one.
+pub(super) async fn run(session: &Session, query: &Query, bound: &BoundParameters<'_>) -> Result<Option<Rows>> {
+    if has_ties(query) && query.locks.iter().any(|clause| clause.nonblock == Some(NonBlock::SkipLocked)) {
+        fail!(SyntaxError, "SKIP LOCKED cannot be combined with WITH TIES");
+    }
+    let first_lock = session.locks.next_number();
+    let mut extended = Box::new(Query { locks: Vec::new(), ..query.clone() });
+    let (tables, select) = match &mut *extended.body {
+        SetExpr::Select(select) if select.distinct.is_none() && query.with.is_none() => {
+            (Box::pin(lock_from_items(session, &select.from, &query.locks)).await?, select)
+        }
+        _ => return lock_whole_tables(session, query, options_of(&query.locks[0])).await.map(|()| None),
+    };
+    if tables.is_empty() {
+        return Ok(None);
+    }
+    let row_ids = tables.iter().map(|locked| build::qualified(&locked.qualifier, "_rowid")).collect();
+    select.projection.extend(numbered_items(row_ids));
+    let reserved = session.engine.memory().query_reservation("the rows of FOR UPDATE");
+    let mut locking = LockingQuery { session, bound, query: extended, tables, reserved };
+    // The query has been planned before, so it fails here only if it aggregates or depends on an outer query.
+    let Ok(planned) = locking.plan().await else {
+        // Two sessions that kept their intent locks would deadlock.
+        session.locks.release_since(first_lock).await;
+        return lock_whole_tables(session, query, locking.tables[0].options).await.map(|()| None);
+    };
+    let columns: Arc<[_]> = planned.columns[..planned.columns.len() - locking.tables.len()].into();
+    let batch = match locking.tables.iter().any(|locked| locked.options.nonblock == Some(NonBlock::SkipLocked)) {
+        true => locking.read_unlocked_rows().await?,
+        false => locking.read_and_lock(planned).await?,
+    };
+    let batch = batch.project(&Vec::from_iter(0..columns.len())).map_err(Error::internal)?;
+    let (schema, stream) = (batch.schema(), futures::stream::iter([Ok(batch)]).boxed());
+    locking.reserved.free();
+    buffer_rows(Rows { columns, schema, stream, tag: "SELECT", binary: false }, locking.reserved).await.map(Some)
+}
+
+fn has_ties(query: &Query) -> bool {
+    match &query.limit_clause {
+        Some(LimitClause::LimitOffset { limit: Some(limit), .. }) => sql_query::compat::tied_count(limit).is_some(),
+        _ => query.fetch.as_ref().is_some_and(|fetch| fetch.with_ties),
+    }
+}
+
+fn options_of(clause: &ast::LockClause) -> LockOptions {
+    let mode = if clause.lock_type == LockType::Update { LockMode::Exclusive } else { LockMode::Shared };
+    LockOptions { mode, nonblock: clause.nonblock }
+}
+
+/// Takes the table locks for a FROM clause, and returns the tables whose rows can be locked one by one.
+async fn lock_from_items(
+    session: &Session,
+    from: &[TableWithJoins],
+    clauses: &[ast::LockClause],
+) -> Result<Vec<LockedTable>> {
+    let known: Vec<String> = from.iter().flat_map(qualifiers).collect();
+    let listed: Vec<_> = clauses.iter().map(|clause| clause.of.as_ref().map(build::fold_name_parts)).collect();
+    if let Some(name) = listed.iter().flatten().flatten().find(|name| !known.contains(name)) {
+        fail!(UndefinedTable, "relation \"{name}\" in FOR UPDATE clause not found in FROM clause");
+    }
+    let (factors, mut tables): (Vec<_>, _) = (from.iter().flat_map(list_factors).collect(), Vec::new());
+    for factor in factors {
+        let from = build::from(factor.clone());
+        let qualifier = qualifiers(&from[0]).concat();
+        let applying = clauses
+            .iter()
+            .zip(&listed)
+            .filter(|(_, names)| names.as_ref().is_none_or(|names| names.contains(&qualifier)));
+        let Some(options) = applying.map(|(clause, _)| options_of(clause)).max_by_key(|options| options.mode) else {
+            continue;
+        };
+        let alone = Box::new(build::query(ast::Select { from, ..build::empty_select() }));
+        let mut found = find_plain_table(session, factor, &alone).await?;
+        while let Some(table) = &found
+            && session.locks.lock_table(table, LockMode::Intent, options.nonblock != Some(NonBlock::Nowait)).await?
+        {
+            found = find_plain_table(session, factor, &alone).await?;
+        }
+        match found {
+            Some(table) => tables.push(LockedTable { table, qualifier, options }),
+            None => lock_whole_tables(session, &alone, options).await?,
+        }
+    }
+    Ok(tables)
+}
+
+/// Returns the table that `factor` names, if that is a plain one. `query` reads only this factor.
+async fn find_plain_table(session: &Session, factor: &TableFactor, query: &Query) -> Result<Option<PlainTable>> {
+    let TableFactor::Table { name, args: None, .. } = factor else { return Ok(None) };
+    let names = names::resolve(session.plane(), query, &session.plan_context()).await?;
+    let table = match names.get(names::SESSION_SCOPE, &build::fold_name_parts(name)) {
+        Some(ResolvedTable::Relation(database, relation)) => PlainTable::new(database, relation),
+        _ => None,
+    };
+    if let Some(table) = &table {
+        session.authorizer().require_on_table(Privileges::UPDATE, table).await?;
+    }
+    Ok(table)
+}
+
+/// Returns the tables in one item of a FROM list.
+pub(super) fn list_factors(item: &TableWithJoins) -> Vec<&TableFactor> {
+    let factors = std::iter::once(&item.relation).chain(item.joins.iter().map(|join| &join.relation));
+    let nested = factors.flat_map(|factor| match factor {
+        TableFactor::NestedJoin { table_with_joins, alias: None } => list_factors(table_with_joins),
+        _ => vec![factor],
+    });
+    nested.collect()
+}
+
+async fn lock_whole_tables(session: &Session, query: &Query, options: LockOptions) -> Result<()> {
+    session.lock_tables_of(query, Privileges::UPDATE, options.mode, options.nonblock != Some(NonBlock::Nowait)).await
+}
+
+/// A query whose last columns are the row ids of `tables`.
+struct LockingQuery<'a> {
+    session: &'a Session,
+    bound: &'a BoundParameters<'a>,
+    query: Box<Query>,
+    tables: Vec<LockedTable>,
+    reserved: MemoryReservation,
+}
+
+impl LockingQuery<'_> {
+    async fn plan(&self) -> Result<PlannedQuery> {
+        let types: Vec<_> = self.bound.types.iter().copied().map(Some).collect();
+        Box::pin(self.session.plan(&self.query, &types)).await
+    }
+
+    async fn read(&self, planned: &PlannedQuery) -> Result<RecordBatch> {
+        self.reserved.free();
+        let rows = self.session.run_planned(planned, self.session.parameter_values(self.bound)?).await?;
+        collect_batch(rows, Some(&self.reserved)).await
+    }
+
+    async fn create_lockers(&self) -> Result<Vec<RowLocker>> {
+        let mut lockers = Vec::new();
+        for LockedTable { table, options, .. } in &self.tables {
+            let mut locker = RowLocker::new(self.session, table.clone()).await?;
+            (locker.mode, locker.policy) = (options.mode, self.session.locks.policy(options.nonblock.is_none()));
+            lockers.push(locker);
+        }
+        Ok(lockers)
+    }
+
+    /// Repeats the query until all its rows are locked and current.
+    async fn read_and_lock(&self, mut planned: PlannedQuery) -> Result<RecordBatch> {
+        let mut lockers = self.create_lockers().await?;
+        loop {
+            let (mut batch, mut is_current) = (self.read(&planned).await?, true);
+            for (column, locker) in (batch.num_columns() - lockers.len()..).zip(&mut lockers) {
+                match self.query.limit_clause {
+                    Some(_) => locker.add(&batch, column)?,
+                    None => batch = locker.admit(&batch, column)?,
+                }
+                is_current &= locker.confirm(self.session).await?;
+            }
+            if is_current {
+                return Ok(batch);
+            }
+            planned = self.plan().await?;
+        }
+    }
+
+    /// Runs the query with SKIP LOCKED. It reads more rows than its LIMIT, and more again if too many are locked.
+    async fn read_unlocked_rows(&mut self) -> Result<RecordBatch> {
+        let (offset, limit) = self.take_limits().await?;
+        let (wanted, first_lock) = (offset.saturating_add(limit), self.session.locks.next_number());
+        let (mut window, mut reads) = (wanted.saturating_add(SPARE_ROWS), 1);
+        loop {
+            let limit = i64::try_from(window).ok().map(build::number);
+            self.query.limit_clause = Some(LimitClause::LimitOffset { limit, offset: None, limit_by: Vec::new() });
+            let lockers = self.create_lockers().await?;
+            let batch = self.read(&self.plan().await?).await?;
+            let (chosen, is_stale) = self.lock_first_rows(&lockers, &batch, wanted).await?;
+            if chosen.len() >= wanted || (batch.num_rows() < window && (!is_stale || reads >= STALE_READS_MAX)) {
+                return take_rows(&batch, chosen.into_iter().take(wanted).skip(offset).collect());
+            }
+            self.session.locks.release_since(first_lock).await;
+            (window, reads) = (window.saturating_mul(4), reads + 1);
+        }
+    }
+
+    /// Locks the first `wanted` available rows of `batch`. Returns their positions, and whether any row had changed.
+    async fn lock_first_rows(
+        &self,
+        lockers: &[RowLocker],
+        batch: &RecordBatch,
+        wanted: usize,
+    ) -> Result<(Vec<usize>, bool)> {
+        let (mut chosen, mut pending, mut is_stale) = (Vec::new(), Vec::from_iter(0..batch.num_rows()), false);
+        while chosen.len() < wanted && !pending.is_empty() {
+            let mut rows = pending.clone();
+            for (index, locker) in lockers.iter().enumerate() {
+                let column = to_ticks(batch.column(batch.num_columns() - lockers.len() + index))?;
+                let id =
+                    |row: usize| Some(column.value(row)).filter(|id| column.is_valid(row) && *id < UNCOMMITTED_ROW_ID);
+                let mut listed = HashSet::new();
+                let ids = rows.iter().filter_map(|row| id(*row)).filter(|id| listed.insert(*id)).collect();
+                // The first table determines how many rows are tried.
+                let count = if index == 0 { wanted - chosen.len() } else { usize::MAX };
+                let grant = locker.lock(self.session, ids, WaitPolicy::Skip(count)).await?;
+                let is_ours = |row: &usize| id(*row).is_none_or(|id| grant.ids.binary_search(&id).is_ok());
+                rows.retain(is_ours);
+                if index == 0 {
+                    pending.retain(|row| grant.ids.len() == count && !is_ours(row));
+                }
+                is_stale |= grant.is_stale;
+            }
+            chosen.extend(rows);
+        }
+        chosen.sort_unstable();
+        Ok((chosen, is_stale))
+    }
+
+    /// Removes OFFSET and LIMIT from the query, and returns their values.
+    async fn take_limits(&mut self) -> Result<(usize, usize)> {
+        let (offset, mut limit) = match self.query.limit_clause.take() {
+            Some(LimitClause::LimitOffset { limit, offset, .. }) => (offset.map(|offset| offset.value), limit),
+            Some(LimitClause::OffsetCommaLimit { offset, limit }) => (Some(offset), Some(limit)),
+            None => (None, None),
+        };
+        if let Some(fetch) = self.query.fetch.take() {
+            limit = fetch.quantity.or_else(|| Some(build::number(1)));
+        }
+        Ok((self.evaluate_count(offset).await?.unwrap_or(0), self.evaluate_count(limit).await?.unwrap_or(usize::MAX)))
+    }
+
+    async fn evaluate_count(&self, count: Option<Expr>) -> Result<Option<usize>> {
+        let Some(count) = count else { return Ok(None) };
+        let count = self.session.inline_parameters(count, self.bound)?;
+        if let Ok(number) = count.to_string().parse() {
+            return Ok(Some(number));
+        }
+        let projection = numbered_items(vec![build::cast(count, ast::DataType::BigInt(None))]);
+        let query = Box::new(build::query(ast::Select { projection, ..build::empty_select() }));
+        let batch = collect_batch(Box::pin(self.session.run_query(&query, Vec::new())).await?, None).await?;
+        match to_ticks(batch.column(0))?.iter().flatten().next().map(usize::try_from) {
+            Some(Err(_)) => fail!(InvalidParameterValue, "LIMIT and OFFSET must not be negative"),
+            count => Ok(count.and_then(std::result::Result::ok)),
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! UPDATE and DELETE. A [`TargetQuery`] finds the rows and computes their new values. The changes are collected, the
+//! RETURNING clause is evaluated, and only then is anything written.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{BooleanArray, RecordBatch};
+use datafusion::arrow::compute::filter_record_batch;
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::TryStreamExt;
+use model::lock::LockMode;
+use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
+use model::{Result, error};
+
+use super::insert::BoundParameters;
+use super::returning::Returning;
+use super::row_editor::RowEditor;
+use super::row_locker::RowLocker;
+use super::target_query::{TargetQuery, assigned_columns, assigned_values};
+use crate::session::{Outcome, Session};
+use crate::staging::StagingBuffer;
+use crate::statement::constraints::rows::row_values;
+use crate::statement::internal_queries::{to_strings, to_ticks};
+use crate::statement::plan_cache::reuse::PlanCell;
+use sql_context::access::Need;
+use sql_context::error::from_datafusion;
+use sql_query::plan::PlannedQuery;
+use syntax::insert::InsertBatch;
+use syntax::statement::{Modification, RowAction};
+
+/// The most rows that one DELETE may remove if it must list each row's key. A DELETE that selects only by time range
+/// and tags has no limit.
+const KEYS_MAX: usize = 10_000_000;
+/// The bytes that a DELETE reserves for each row that it lists individually. They cover the row's key and table index,
+/// with copies for the log entry and the row locks.
+pub(super) const DELETE_BYTES: usize = 32;
+/// The bytes of memory reserved for each entry of `RowChanges::seen`.
+const SEEN_BYTES: usize = 40;
+
+impl Session {
+    /// Runs UPDATE or DELETE. `cell` keeps the plan between the executions of a prepared statement.
+    pub(crate) async fn modify(
+        &mut self,
+        statement: &Modification,
+        need: Need,
+        bound: &BoundParameters<'_>,
+        cell: &PlanCell,
+    ) -> Result<Outcome> {
+        let empties_table = self.is_simple_delete(statement) && statement.condition.is_none();
+        let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
+        let mut table = self.lock_by_name(&statement.table.name, mode, true, need).await?;
+        self.authorizer().check_modification(statement, &mut table).await?;
+        let (target, command) = (TargetQuery::build(self, statement, table)?, statement.command());
+        let mut planned = self.reuse_or_plan(cell, &target.query, target.context(self), bound.types).await?;
+        if let Some(rows) = self.try_range_delete(&target, &planned, bound).await? {
+            return Ok(Outcome::Command(format!("{command} {rows}")));
+        }
+        let engine = Arc::clone(&self.engine);
+        let mut lock = engine.row_locks.optimistic_lock(target.relation.suid);
+        let mut locker = match target.table.plain_table() {
+            Some(table) => Some(RowLocker::new(self, table).await?),
+            None => None,
+        };
+        let mut changes = loop {
+            if locker.is_none() {
+                lock.begin_read();
+            }
+            let mut changes = RowChanges::collect(self, &target, &planned, bound, locker.as_mut()).await?;
+            let is_current = match &mut locker {
+                Some(locker) => locker.confirm(self).await?,
+                None => self.transaction.is_open() || lock.lock_and_validate(changes.keys_to_lock()).await,
+            };
+            if is_current {
+                break changes;
+            }
+            // Plan again, because the parts that a plan computes only once would be based on the old rows.
+            planned =
+                self.reuse_or_plan(&PlanCell::default(), &target.query, target.context(self), bound.types).await?;
+        };
+        let returned = match changes.returning.take() {
+            Some(returning) => Some(returning.evaluate(self, bound, command).await?),
+            None => None,
+        };
+        let rows = changes.write(self).await?;
+        if rows == 0 {
+            self.await_remote_wal(&statement.table.name).await?;
+        }
+        Ok(returned.map_or_else(|| Outcome::Command(format!("{command} {rows}")), Outcome::Rows))
+    }
+}
+
+/// The rows that an UPDATE or DELETE is about to change, with any new values. They are collected again on each retry.
+struct RowChanges<'a> {
+    target: &'a TargetQuery<'a>,
+    /// The changes to a plain table. The next two fields and `updated` are for time series.
+    editor: Option<RowEditor>,
+    /// The timestamp of each changed row.
+    keys: Vec<i64>,
+    /// For DELETE, the table of each row, as its number in `tables`.
+    ordinals: Vec<u32>,
+    tables: TableNumbers,
+    /// The rows found so far, as table number and key. Used to skip repeats, because the join of `UPDATE … FROM` or
+    /// `DELETE … USING` can return a row several times.
+    seen: HashSet<(u32, i64)>,
+    /// For UPDATE, the new values.
+    updated: StagingBuffer,
+    returning: Option<Returning<'a>>,
+    reserved: MemoryReservation,
+}
+
+impl<'a> RowChanges<'a> {
+    /// Runs the query that finds the rows to update or delete. Collects their keys and, for UPDATE, their new values.
+    async fn collect(
+        session: &Session,
+        target: &'a TargetQuery<'a>,
+        planned: &PlannedQuery,
+        bound: &BoundParameters<'_>,
+        mut locker: Option<&mut RowLocker>,
+    ) -> Result<Self> {
+        let purpose = match target.statement.action {
+            RowAction::Update(_) => "the rows to update",
+            RowAction::Delete => "the rows to delete",
+        };
+        let mut changes = Self {
+            target,
+            editor: target
+                .table
+                .plain_table()
+                .map(|table| RowEditor::new(session, table, assigned_columns(&target.assignments))),
+            keys: Vec::new(),
+            ordinals: Vec::new(),
+            tables: TableNumbers::default(),
+            seen: HashSet::new(),
+            updated: session.staging_buffer("UPDATE"),
+            returning: target.returning(session, planned)?,
+            reserved: session.engine.memory().query_reservation(purpose),
+        };
+        let (_, mut batches) = session.engine.planner.execute(planned, session.parameter_values(bound)?).await?;
+        while let Some(batch) = batches.try_next().await? {
+            let mut batch = changes.remove_repeated_rows(batch)?;
+            if let Some(locker) = &mut locker {
+                batch = locker.admit(&batch, 0)?;
+            }
+            match target.statement.action {
+                _ if batch.num_rows() == 0 => {}
+                _ if changes.editor.is_some() => changes.add_plain_rows(session, &batch).await?,
+                RowAction::Update(_) => changes.add_updates(session, &batch).await?,
+                RowAction::Delete => changes.add_deletes(&batch)?,
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Removes target rows that the query has already returned, so that none is changed or counted twice. A row repeats
+    /// if it matches several rows of the tables in FROM or USING.
+    fn remove_repeated_rows(&mut self, batch: RecordBatch) -> Result<RecordBatch> {
+        if self.target.statement.sources.is_empty() {
+            return Ok(batch);
+        }
+        let (tables, keys) = (self.tables.number_rows(self.target, &batch)?, to_ticks(batch.column(0))?);
+        let rows = tables.into_iter().zip(keys.values().iter().copied());
+        let is_first: BooleanArray = rows.map(|row| Some(self.seen.insert(row))).collect();
+        self.reserved.try_grow(is_first.true_count() * SEEN_BYTES).map_err(from_datafusion)?;
+        filter_record_batch(&batch, &is_first).map_err(model::Error::internal)
+    }
+
+    async fn add_plain_rows(&mut self, session: &Session, batch: &RecordBatch) -> Result<()> {
+        let Some(editor) = &mut self.editor else { return Ok(()) };
+        let (values, others) = batch.columns()[1..].split_at(self.target.assignments.len());
+        let old = editor.table().rows_from_query(session, batch.column(0), others)?;
+        let assigned = assigned_values(session, &self.target.assignments, values, editor.table().precision())?;
+        let rows = editor.change(session, &old, &assigned).await?;
+        let Some(returning) = &mut self.returning else { return Ok(()) };
+        returning.push(&[row_values(&rows), &others[self.target.relation.columns.len()..]].concat())
+    }
+
+    fn add_deletes(&mut self, batch: &RecordBatch) -> Result<()> {
+        self.reserved.try_grow(batch.num_rows() * DELETE_BYTES).map_err(from_datafusion)?;
+        self.keys.extend_from_slice(to_ticks(batch.column(0))?.values());
+        self.ordinals.extend(self.tables.number_rows(self.target, batch)?);
+        check_count(self.keys.len())?;
+        self.add_returned_rows(batch, &[])
+    }
+
+    async fn add_updates(&mut self, session: &Session, batch: &RecordBatch) -> Result<()> {
+        let TargetQuery { table, relation, assignments, .. } = self.target;
+        self.reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;
+        let keys = to_ticks(batch.column(0))?.values().to_vec();
+        self.keys.extend_from_slice(&keys);
+        let values = &batch.columns()[self.target.key_columns()..];
+        let columns = assigned_values(session, assignments, values, table.database.options.precision)?;
+        self.add_returned_rows(batch, &columns)?;
+        let mut tables = TableNumbers::default();
+        let ordinals = tables.number_rows(self.target, batch)?;
+        let rows = RowBatch {
+            suid: relation.suid,
+            version: relation.version,
+            ordinals: if tables.names.len() > 1 { ordinals } else { Vec::new() },
+            tables: tables.names.into_iter().map(|name| TableRef { name: name.into(), create: None }).collect(),
+            keys: Keys::Given(keys),
+            columns,
+        };
+        self.updated.push(InsertBatch { database: table.database.id, rows }).await
+    }
+
+    /// Passes the rows of `batch` to RETURNING, with the `assigned` values in place of the old ones.
+    fn add_returned_rows(&mut self, batch: &RecordBatch, assigned: &[WriteColumn]) -> Result<()> {
+        let Some(returning) = &mut self.returning else { return Ok(()) };
+        let mut values = batch.columns()[self.target.key_columns() + assigned.len()..].to_vec();
+        for (column, values) in self.target.relation.columns.iter().zip(&mut values) {
+            if let Some(new) = assigned.iter().find(|new| new.id == column.id) {
+                *values = Arc::clone(&new.values);
+            }
+        }
+        returning.push(&values)
+    }
+
+    /// Returns the keys to lock, in ascending order. Call it once, after the last row.
+    fn keys_to_lock(&mut self) -> Arc<Vec<i64>> {
+        let mut keys = match self.target.statement.action {
+            RowAction::Update(_) => std::mem::take(&mut self.keys),
+            // A time series is locked only so that two statements do not return the same deleted row.
+            RowAction::Delete if self.returning.is_none() => Vec::new(),
+            RowAction::Delete => self.keys.clone(),
+        };
+        keys.sort_unstable();
+        // Child tables may have rows with equal timestamps, and the row locks use only the timestamp.
+        keys.dedup();
+        Arc::new(keys)
+    }
+
+    /// Writes the changes, or buffers them in a transaction. Returns the number of rows.
+    async fn write(self, session: &mut Session) -> Result<u64> {
+        if let Some(editor) = self.editor {
+            return editor.write(session).await;
+        }
+        let Self { target, keys, ordinals, tables, updated, reserved: _reserved, .. } = self;
+        match target.statement.action {
+            RowAction::Update(_) => session.write_staged(updated.finish().await?, true).await,
+            RowAction::Delete if keys.is_empty() => Ok(0),
+            RowAction::Delete => {
+                let rows = keys.len() as u64;
+                let change = Change::DeleteKeys { suid: target.relation.suid, ordinals, names: tables.names, keys };
+                session.write(WriteBatch { database: target.table.database.id, changes: vec![change] }).await?;
+                Ok(rows)
+            }
+        }
+    }
+}
+
+/// Numbers the tables that rows belong to, in the order of their first appearance.
+#[derive(Default)]
+struct TableNumbers {
+    names: Vec<String>,
+    numbers: HashMap<String, u32>,
+}
+
+impl TableNumbers {
+    /// Returns the table number of each row that the query of `target` returned in `batch`.
+    fn number_rows(&mut self, target: &TargetQuery<'_>, batch: &RecordBatch) -> Result<Vec<u32>> {
+        if !target.relation.is_time_series() {
+            return Ok(vec![self.number(target.relation.series().to_owned()); batch.num_rows()]);
+        }
+        Ok(to_strings(batch.column(1))?.into_iter().map(|name| self.number(name)).collect())
+    }
+
+    fn number(&mut self, name: String) -> u32 {
+        *self.numbers.entry(name).or_insert_with_key(|name| {
+            self.names.push(name.clone());
+            self.names.len() as u32 - 1
+        })
+    }
+}
+
+pub(super) fn check_count(rows: usize) -> Result<()> {
+    if rows > KEYS_MAX {
+        return Err(error!(OutOfMemory, "a DELETE with this condition can remove at most {KEYS_MAX} rows").with_hint(
+            "Split the statement by time. A DELETE whose condition uses only a time range and tags has no \
+                 such limit.",
+        ));
+    }
+    Ok(())
+}

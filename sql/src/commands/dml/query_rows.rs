@@ -1,0 +1,222 @@
+//! Converts the batches of a query into rows of a table, for INSERT … SELECT and CREATE TABLE AS.
+
+use std::collections::HashMap;
+
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use datafusion::arrow::datatypes::Int64Type;
+use model::schema::{Column, Relation, RelationKind, Table};
+use model::write::{Keys, RowBatch, TableRef, WriteColumn};
+use model::{ColumnId, Precision, Result, Value, error, fail};
+
+use super::identity;
+use super::insert::InsertTables;
+use crate::session::Session;
+use crate::statement::resolve;
+use syntax::insert::stage::not_null_violation;
+use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
+use syntax::statement::{InsertTarget, Overriding};
+
+/// The place where INSERT … SELECT puts one output column of its query: in a column, in a tag, or in `tbname` to choose
+/// the child table.
+enum Destination<'a> {
+    Column(&'a Column),
+    Tag(&'a Column),
+    TableName,
+}
+
+impl Session {
+    /// Converts an array to the type of `column`. Ranges and lengths are checked, and nothing is truncated.
+    pub(crate) fn coerce_to_column(
+        &self,
+        values: &ArrayRef,
+        column: &Column,
+        precision: Precision,
+    ) -> Result<ArrayRef> {
+        crate::values::coerce::coerce(values, column, precision, &self.literal_context(), || self.value_settings())
+    }
+
+    /// Converts `batches` into rows for the table of `target`.
+    pub(super) fn convert_query_rows(
+        &self,
+        target: &InsertTarget,
+        tables: &InsertTables,
+        batches: Vec<RecordBatch>,
+    ) -> Result<Vec<InsertBatch>> {
+        let (resolved, relation) = resolve_target(target, tables)?;
+        let places = resolve_destinations(target, resolved, relation)?;
+        let mut all = Vec::new();
+        for batch in batches.into_iter().filter(|batch| batch.num_rows() > 0) {
+            // Without a column list, a plain table accepts fewer values than it has columns, as it does with VALUES.
+            let first = target.columns.is_none() && relation.kind == RelationKind::Plain;
+            if batch.num_columns() > places.len() || (batch.num_columns() < places.len() && !first) {
+                let what = if batch.num_columns() > places.len() { "more" } else { "fewer" };
+                fail!(SyntaxError, "INSERT has {what} expressions than target columns");
+            }
+            all.push(InsertBatch {
+                database: resolved.database,
+                rows: self.convert_batch(&batch, &places, target.overriding, resolved, relation)?,
+            });
+        }
+        Ok(all)
+    }
+
+    fn convert_batch(
+        &self,
+        batch: &RecordBatch,
+        places: &[Destination<'_>],
+        overriding: Option<Overriding>,
+        resolved: &ResolvedTable,
+        relation: &Relation,
+    ) -> Result<RowBatch> {
+        let mut keys = Keys::Assigned(batch.num_rows());
+        let mut columns = Vec::new();
+        let mut tags: Vec<(ColumnId, ArrayRef)> = Vec::new();
+        let mut names = None;
+        for (place, values) in places.iter().zip(batch.columns()) {
+            match place {
+                Destination::Column(column) if column.id == ColumnId::KEY && relation.is_time_series() => {
+                    let values = self.coerce_to_column(values, column, resolved.precision)?;
+                    keys = Keys::Given(checked_keys(&values, column, resolved)?);
+                }
+                Destination::Column(column) if !identity::accepts_value(relation, column, overriding)? => {}
+                Destination::Column(column) => {
+                    let values = self.coerce_to_column(values, column, resolved.precision)?;
+                    columns.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None });
+                }
+                Destination::Tag(tag) => tags.push((tag.id, self.coerce_to_column(values, tag, resolved.precision)?)),
+                Destination::TableName => names = Some(values.clone()),
+            }
+        }
+        if relation.is_time_series() && matches!(keys, Keys::Assigned(_)) {
+            return Err(not_null_violation(&relation.columns[0].name, &relation.name));
+        }
+        let (tables, ordinals) = match (&resolved.table, names) {
+            (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
+            (Table::Relation(of), _) if of.kind != RelationKind::Super => {
+                (vec![TableRef { name: of.series().into(), create: None }], Vec::new())
+            }
+            (Table::Relation(_), Some(names)) => distinct_tables(&names, &tags)?,
+            (Table::Relation(_), None) => unreachable!("the target columns of a super table always include tbname"),
+        };
+        Ok(RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns })
+    }
+}
+
+fn resolve_target<'t>(target: &InsertTarget, tables: &'t InsertTables) -> Result<(&'t ResolvedTable, &'t Relation)> {
+    let Some(resolved) = tables.resolve(&target.table) else {
+        return Err(resolve::undefined_table(&target.table));
+    };
+    if target.using.is_some() {
+        return Err(error!(FeatureNotSupported, "INSERT … USING … SELECT is not supported")
+            .with_hint("Insert into the super table, and list tbname and the tags as columns.")
+            .at(target.table.position));
+    }
+    let relation = match &resolved.table {
+        Table::Relation(relation) => relation,
+        Table::Child(child) => &child.parent,
+    };
+    Ok((resolved, relation))
+}
+
+/// Validates the table and column list of INSERT … SELECT. Returns the column or tag that receives each output of the
+/// query, in order, with `None` for `tbname`.
+pub(super) fn list_target_columns<'t>(
+    target: &InsertTarget,
+    tables: &'t InsertTables,
+) -> Result<impl Iterator<Item = Option<&'t Column>>> {
+    let (resolved, relation) = resolve_target(target, tables)?;
+    Ok(resolve_destinations(target, resolved, relation)?.into_iter().map(|place| match place {
+        Destination::Column(column) | Destination::Tag(column) => Some(column),
+        Destination::TableName => None,
+    }))
+}
+
+fn resolve_destinations<'a>(
+    target: &InsertTarget,
+    resolved: &ResolvedTable,
+    relation: &'a Relation,
+) -> Result<Vec<Destination<'a>>> {
+    let is_super = matches!(&resolved.table, Table::Relation(of) if of.kind == RelationKind::Super);
+    let Some(named) = &target.columns else {
+        if is_super {
+            return Err(missing_tbname(relation).at(target.table.position));
+        }
+        return Ok(relation.columns.iter().map(Destination::Column).collect());
+    };
+    let mut places: Vec<Destination<'a>> = Vec::with_capacity(named.len());
+    for (i, name) in named.iter().enumerate() {
+        if named[..i].iter().any(|before| before.name == name.name) {
+            return Err(error!(DuplicateColumn, "column \"{}\" specified more than once", name.name).at(name.position));
+        }
+        places.push(if let Some(column) = relation.column(&name.name) {
+            Destination::Column(column)
+        } else if is_super && name.name == "tbname" {
+            Destination::TableName
+        } else if let (true, Some(tag)) = (is_super, relation.tag(&name.name)) {
+            Destination::Tag(tag)
+        } else {
+            return Err(error!(
+                UndefinedColumn,
+                "column \"{}\" of relation \"{}\" does not exist", name.name, target.table.name
+            )
+            .at(name.position));
+        });
+    }
+    if is_super && !places.iter().any(|place| matches!(place, Destination::TableName)) {
+        return Err(missing_tbname(relation).at(target.table.position));
+    }
+    Ok(places)
+}
+
+fn missing_tbname(relation: &Relation) -> model::Error {
+    error!(SyntaxError, "INSERT into super table \"{}\" needs the column tbname", relation.name)
+        .with_hint(format!("Use INSERT INTO {} (tbname, …) to specify the child table of each row.", relation.name))
+}
+
+fn checked_keys(values: &ArrayRef, column: &Column, resolved: &ResolvedTable) -> Result<Vec<i64>> {
+    if values.null_count() > 0 {
+        let relation = match &resolved.table {
+            Table::Relation(relation) => relation,
+            Table::Child(child) => &child.parent,
+        };
+        return Err(not_null_violation(&column.name, &relation.name));
+    }
+    let ticks = datafusion::arrow::compute::cast(values, &datafusion::arrow::datatypes::DataType::Int64)
+        .map_err(model::Error::internal)?;
+    let ticks = ticks.as_primitive::<Int64Type>();
+    if let Some(outside) = ticks.values().iter().find(|tick| !resolved.keep.contains(**tick)) {
+        return Err(error!(DatetimeFieldOverflow, "timestamp {outside} is outside the range that the database keeps")
+            .with_detail(format!(
+                "The allowed range is {} to {} ({}).",
+                resolved.keep.min,
+                resolved.keep.max,
+                resolved.precision.name()
+            ))
+            .with_hint("To accept older timestamps, increase the retention period with ALTER DATABASE … KEEP."));
+    }
+    Ok(ticks.values().to_vec())
+}
+
+/// Groups rows by their `tbname` values in `names`. Returns the distinct child tables, and each row's index into that
+/// list. A table that does not exist will be created with the `tags` of its first row.
+fn distinct_tables(names: &ArrayRef, tags: &[(ColumnId, ArrayRef)]) -> Result<(Vec<TableRef>, Vec<u32>)> {
+    let names = datafusion::arrow::compute::cast(names, &datafusion::arrow::datatypes::DataType::Utf8)
+        .map_err(model::Error::internal)?;
+    if names.null_count() > 0 {
+        fail!(NotNullViolation, "tbname must not be null");
+    }
+    let mut index: HashMap<&str, u32> = HashMap::new();
+    let (mut tables, mut ordinals) = (Vec::new(), Vec::with_capacity(names.len()));
+    for (row, name) in names.as_string::<i32>().iter().enumerate() {
+        let name = name.unwrap_or_default();
+        let next = tables.len() as u32;
+        let ordinal = *index.entry(name).or_insert(next);
+        if ordinal == next {
+            let create = tags.iter().map(|(id, values)| Ok((*id, crate::values::coerce::value_at(values, row)?)));
+            let create = create.filter(|tag| !matches!(tag, Ok((_, Value::Null)))).collect::<Result<_>>()?;
+            tables.push(TableRef { name: name.into(), create: Some(create) });
+        }
+        ordinals.push(ordinal);
+    }
+    Ok((tables, ordinals))
+}

@@ -1,0 +1,94 @@
+//! TRUNCATE. It empties all its tables in one write, and never runs the actions of foreign keys.
+
+use model::access::Privileges;
+use model::lock::LockMode;
+use model::namespace::split_name;
+use model::write::{Change, Tables, WriteBatch};
+use model::{Result, TimeRange, error};
+
+use super::insert::BoundParameters;
+use crate::commands::objects;
+use crate::session::Session;
+use crate::statement::plan_cache::reuse::PlanCell;
+use sql_context::access::Need;
+use sql_context::locks::PlainTable;
+use syntax::statement::{Modification, TableName};
+
+impl Session {
+    /// Runs TRUNCATE. With `cascade`, it also empties the tables that reference these.
+    pub(crate) async fn truncate(
+        &mut self,
+        mut names: Vec<TableName>,
+        restart_identity: bool,
+        cascade: bool,
+    ) -> Result<String> {
+        let (mut plain, mut others) = (Vec::new(), Vec::new());
+        for name in &names {
+            match self
+                .lock_by_name(name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE))
+                .await?
+                .plain_table()
+            {
+                Some(table) => plain.push(table),
+                None => others.push(name.clone()),
+            }
+        }
+        let listed = plain.len();
+        self.add_referencing_tables(&mut plain, cascade).await?;
+        for PlainTable { database, relation } in &plain[listed..] {
+            let (schema, name) = split_name(&relation.name);
+            self.notice("00000", format!("truncate cascades to table \"{name}\""));
+            names.push(TableName {
+                qualifier: vec![database.name.clone(), schema.to_owned()],
+                name: name.to_owned(),
+                position: 0,
+            });
+        }
+        for name in others {
+            let bound = BoundParameters { values: &[], types: &[] };
+            Box::pin(self.modify(
+                &Modification::delete_all(name),
+                Need::Any(Privileges::TRUNCATE),
+                &bound,
+                &PlanCell::default(),
+            ))
+            .await?;
+        }
+        self.transaction.begin_single_statement();
+        if restart_identity {
+            objects::sequences::restart_owned(self, &names).await?;
+        }
+        for PlainTable { database, relation } in plain {
+            self.lock_table_exclusive(&relation).await?;
+            let tables = Tables::Named(vec![relation.series().to_owned()]);
+            let change = Change::DeleteRange { suid: relation.suid, tables, range: TimeRange::ALL };
+            self.write(WriteBatch { database: database.id, changes: vec![change] }).await?;
+        }
+        Ok("TRUNCATE TABLE".to_owned())
+    }
+
+    /// Locks and adds the tables that reference `tables`, directly or not. Without `cascade`, there must be none.
+    async fn add_referencing_tables(&self, tables: &mut Vec<PlainTable>, cascade: bool) -> Result<()> {
+        let mut next = 0;
+        while let Some(parent) = tables.get(next).cloned() {
+            next += 1;
+            for (child, _) in parent.database.references_to(&parent.relation) {
+                if tables.iter().any(|table| table.relation.suid == child.suid) {
+                    continue;
+                }
+                if !cascade {
+                    return Err(error!(
+                        FeatureNotSupported,
+                        "cannot truncate a table referenced in a foreign key constraint"
+                    )
+                    .with_detail(format!("Table \"{}\" references \"{}\".", child.name, parent.relation.name))
+                    .with_hint("Truncate both tables in one statement, or add CASCADE."));
+                }
+                let table = PlainTable { database: parent.database.clone(), relation: child.clone() };
+                self.authorizer().require_on_table(Privileges::TRUNCATE, &table).await?;
+                tables.extend(self.lock_by_suid(child.suid, LockMode::Exclusive).await?);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,389 @@
+//! INSERT … ON CONFLICT.
+//!
+//! The statement finds the rows that have its keys and, for DO UPDATE, locks them. It then locks the other keys and
+//! looks again. If another transaction has stored one of these in between, it releases the locks and starts over.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ops::ControlFlow;
+
+use datafusion::arrow::array::{RecordBatch, UInt64Array};
+use datafusion::arrow::compute::{concat_batches, interleave_record_batch, take_record_batch};
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::future::BoxFuture;
+use model::lock::LockMode;
+use model::property::IndexKey;
+use model::scan::cell_bytes;
+use model::schema::{Column, Relation, Table};
+use model::{Error, Result, error, fail};
+use sqlparser::ast::Expr;
+
+use super::insert::{BoundParameters, InsertTables};
+use super::inserted_rows::resolve_returning;
+use super::returning::reserve;
+use super::row_editor::RowEditor;
+use super::row_locker::RowLocker;
+use super::target_query::{assigned_columns, assigned_values, infer_assigned_parameters, resolve_assignments};
+use crate::session::execute::declared_or_text;
+use crate::session::{Outcome, Session};
+use crate::statement::constraints::keys::{KeyConstraint, KeySet};
+use crate::statement::constraints::rows::row_values;
+use crate::statement::internal_queries::to_ticks;
+use crate::statement::resolve::ResolvedObject;
+use crate::statement::row_query::{RowQuery, collect_batch};
+use sql_context::locks::PlainTable;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::changed_rows::ROW_NUMBER;
+use syntax::build;
+use syntax::insert::{InsertBatch, TableResolver};
+use syntax::parser::parse_expression;
+use syntax::pgtype::PgType;
+use syntax::statement::{ConflictTarget, Insert, OnConflict};
+use syntax::visit::visit_expressions_mut;
+
+/// The name under which DO UPDATE reads the proposed row.
+const EXCLUDED: &str = "excluded";
+/// The memory for the hashes and positions of one proposed row, in bytes.
+const ROW_BYTES: usize = 128;
+
+/// Returns whether an INSERT has an ON CONFLICT clause for a plain table. A time series needs no special handling.
+pub(super) fn is_needed(insert: &Insert, tables: &InsertTables) -> bool {
+    let table = || tables.resolve(&insert.targets[0].table).map(|resolved| &resolved.table);
+    insert.on_conflict.is_some() && matches!(table(), Some(Table::Relation(relation)) if !relation.is_time_series())
+}
+
+/// Checks an ON CONFLICT clause, and adds the types of its parameters to those of the inserted values.
+pub(super) async fn describe(
+    session: &Session,
+    insert: &Insert,
+    clause: &OnConflict,
+    mut types: Vec<Option<PgType>>,
+) -> Result<Vec<PgType>> {
+    if insert.targets.len() > 1 {
+        fail!(FeatureNotSupported, "ON CONFLICT is not supported in an INSERT into several tables");
+    }
+    let (found, _) = resolve_returning(session, insert).await?;
+    let Some(upsert) = Upsert::new(insert, &found)? else {
+        return check_time_series_clause(insert, clause, found.relation()?).map(|()| declared_or_text(&types));
+    };
+    let values = upsert.assignments.iter().map(|(_, value)| value).chain(&clause.condition);
+    if !values.into_iter().any(has_parameter) {
+        return Ok(declared_or_text(&types));
+    }
+
+    infer_assigned_parameters(&upsert.assignments, &mut types);
+    let no_rows = RecordBatch::new_empty(upsert.table.row_schema());
+    Ok(upsert.plan_update(session, &no_rows, &no_rows, &types).await?.parameters)
+}
+
+/// Runs an INSERT … ON CONFLICT for rows that have their defaults.
+pub(super) fn run<'a>(
+    session: &'a mut Session,
+    insert: &'a Insert,
+    batches: Vec<InsertBatch>,
+    bound: &'a BoundParameters<'a>,
+) -> BoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let (found, mut returning) = resolve_returning(session, insert).await?;
+        let upsert = Upsert::new(insert, &found)?.ok_or_else(|| Error::internal("ON CONFLICT needs a plain table"))?;
+        let (table, reserved) = (&upsert.table, session.engine.memory().query_reservation("the rows of ON CONFLICT"));
+        reserve(&reserved, batches.iter().map(|batch| 2 * batch.rows.bytes() + ROW_BYTES * batch.rows.rows()).sum())?;
+        let proposed =
+            batches.into_iter().map(|batch| table.rows_from_write(&batch.rows)).collect::<Result<Vec<_>>>()?;
+        let proposed = concat_batches(&table.row_schema(), &proposed).map_err(Error::internal)?;
+        table.check_rows(session, &proposed, None).await?;
+        let decision = upsert.decide(session, &proposed, &reserved).await?;
+        let mut editor = RowEditor::new(session, table.clone(), assigned_columns(&upsert.assignments));
+        let (updated, origins) = upsert.update(session, &proposed, &decision, &mut editor, bound).await?;
+        let mut outcome = Outcome::Command(format!("INSERT 0 {}", decision.inserted.len() + origins.len()));
+        if !insert.returning.is_empty() {
+            let mut order: Vec<_> = decision.inserted.iter().map(|row| (0, *row)).collect();
+            order.extend((0..origins.len()).map(|row| (1, row)));
+            order.sort_unstable_by_key(|(batch, row)| if *batch == 0 { *row } else { origins[*row] });
+            returning
+                .push(row_values(&interleave_record_batch(&[&proposed, &updated], &order).map_err(Error::internal)?))?;
+            outcome = Outcome::Rows(returning.evaluate(session, bound, "INSERT 0").await?);
+        }
+        if !origins.is_empty() {
+            session.transaction.begin_single_statement();
+            editor.write(session).await?;
+        }
+        if decision.inserted.is_empty() {
+            if origins.is_empty() {
+                session.await_remote_wal(&insert.targets[0].table).await?;
+            }
+            return Ok(outcome);
+        }
+        session.write_complete_rows(vec![table.rows_to_write(&take_rows(&proposed, decision.inserted)?, None)]).await?;
+        Ok(outcome)
+    })
+}
+
+/// An ON CONFLICT clause, resolved in its table.
+struct Upsert<'a> {
+    table: PlainTable,
+    qualifier: &'a str,
+    /// The unique indexes on which a conflict is handled. DO UPDATE has exactly one.
+    arbiters: Vec<KeyConstraint>,
+    assignments: Vec<(Column, Expr)>,
+    condition: &'a Option<Expr>,
+}
+
+/// The fate of the proposed rows, by their positions.
+struct Decision {
+    inserted: Vec<usize>,
+    /// For DO UPDATE, each other proposed row with the position of its partner in `existing`.
+    conflicts: Vec<(usize, usize)>,
+    existing: RecordBatch,
+}
+
+impl<'a> Upsert<'a> {
+    /// Returns `None` unless the table is a plain one.
+    fn new(insert: &'a Insert, found: &ResolvedObject) -> Result<Option<Self>> {
+        let (Some(table), Some(clause)) = (found.plain_table(), &insert.on_conflict) else { return Ok(None) };
+        let (target, assignments) = (&insert.targets[0], resolve_assignments(&clause.assignments, found)?);
+        let qualifier = target.alias.as_ref().unwrap_or(&target.table.name);
+        let arbiters = choose_arbiters(&table, &clause.target)?;
+        Ok(Some(Self { table, qualifier, arbiters, assignments, condition: &clause.condition }))
+    }
+
+    /// Finds the conflicts, and takes the locks that keep the decision valid.
+    async fn decide(
+        &self,
+        session: &Session,
+        proposed: &RecordBatch,
+        reserved: &MemoryReservation,
+    ) -> Result<Decision> {
+        let (mut hashes, mut sets) = (Vec::new(), Vec::new());
+        for arbiter in &self.arbiters {
+            let (keys, mut set) = (arbiter.compute(session, proposed).await?, KeySet::default());
+            set.add(&keys, &|_| true, reserved)?;
+            set.sort();
+            hashes.push(keys.hashes);
+            sets.push(set);
+        }
+        let first_lock = session.locks.next_number();
+        'attempt: loop {
+            let decision = match self.assignments.is_empty() {
+                true => self.skip_conflicts(session, proposed, &hashes, &sets).await?,
+                false => self.lock_conflicts(session, &hashes[0], &sets[0], reserved).await?,
+            };
+            for ((arbiter, hashes), set) in self.arbiters.iter().zip(&hashes).zip(&sets) {
+                let mut new = set.subset(decision.inserted.iter().filter_map(|row| hashes[*row]).collect());
+                new.sort();
+                session.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Exclusive, &new.hashes).await?;
+                if !find_existing(session, arbiter, &new).await?.is_empty() {
+                    session.locks.release_since(first_lock).await;
+                    continue 'attempt;
+                }
+            }
+            return Ok(decision);
+        }
+    }
+
+    /// Decides for DO NOTHING. `hashes` and `sets` have the proposed keys of each arbiter.
+    async fn skip_conflicts(
+        &self,
+        session: &Session,
+        proposed: &RecordBatch,
+        hashes: &[Vec<Option<u128>>],
+        sets: &[KeySet],
+    ) -> Result<Decision> {
+        let (mut taken, mut inserted) = (HashSet::new(), Vec::new());
+        for (index, (arbiter, set)) in self.arbiters.iter().zip(sets).enumerate() {
+            let (existing, first_lock) = (find_existing(session, arbiter, set).await?, session.locks.next_number());
+            // Wait for the transactions that are removing these keys.
+            session.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Shared, &existing.hashes).await?;
+            let remaining = find_existing(session, arbiter, &existing).await?;
+            session.locks.release_since(first_lock).await;
+            taken.extend(remaining.hashes.iter().map(|hash| (index, *hash)));
+        }
+        for row in 0..proposed.num_rows() {
+            let keys = hashes.iter().enumerate().filter_map(|(index, hashes)| Some((index, hashes[row]?)));
+            if !keys.clone().any(|key| taken.contains(&key)) {
+                taken.extend(keys);
+                inserted.push(row);
+            }
+        }
+        Ok(Decision { inserted, conflicts: Vec::new(), existing: proposed.slice(0, 0) })
+    }
+
+    /// Decides for DO UPDATE, and locks the existing rows.
+    async fn lock_conflicts(
+        &self,
+        session: &Session,
+        hashes: &[Option<u128>],
+        keys: &KeySet,
+        reserved: &MemoryReservation,
+    ) -> Result<Decision> {
+        let mut locker = RowLocker::new(session, self.table.clone()).await?;
+        let (batches, found) = loop {
+            let (mut batches, mut found) = (Vec::new(), Vec::new());
+            let mut scan = self.arbiters[0].find_rows(session, keys).await?;
+            while let Some((rows, keys)) = scan.next().await? {
+                reserve(reserved, 2 * cell_bytes(&rows))?;
+                locker.add(&rows, rows.num_columns() - 1)?;
+                found.extend(keys.hashes);
+                batches.push(rows);
+            }
+            if locker.confirm(session).await? {
+                break (batches, found);
+            }
+        };
+        let partners: HashMap<Option<u128>, usize> = found.into_iter().zip(0..).collect();
+        let (mut inserted, mut conflicts, mut new_keys) = (Vec::new(), Vec::new(), HashSet::new());
+        for (row, hash) in hashes.iter().enumerate() {
+            match partners.get(hash) {
+                Some(partner) => conflicts.push((row, *partner)),
+                None if hash.is_none_or(|hash| new_keys.insert(hash)) => inserted.push(row),
+                None => return Err(affected_twice()),
+            }
+        }
+        let existing = concat_batches(&self.table.row_schema(), &batches).map_err(Error::internal)?;
+        Ok(Decision { inserted, conflicts, existing })
+    }
+
+    /// Passes the updates to `editor`. Returns the updated rows, and the position of the proposed row for each.
+    async fn update(
+        &self,
+        session: &Session,
+        proposed: &RecordBatch,
+        decision: &Decision,
+        editor: &mut RowEditor,
+        bound: &BoundParameters<'_>,
+    ) -> Result<(RecordBatch, Vec<usize>)> {
+        if self.assignments.is_empty() {
+            return Ok((proposed.slice(0, 0), Vec::new()));
+        }
+        let (origins, partners) = decision.conflicts.iter().copied().unzip();
+        let (excluded, old) = (take_rows(proposed, origins)?, take_rows(&decision.existing, partners)?);
+        let types: Vec<_> = bound.types.iter().copied().map(Some).collect();
+        let planned = self.plan_update(session, &old, &excluded, &types).await?;
+        if decision.conflicts.is_empty() {
+            return Ok((old, Vec::new()));
+        }
+        let values =
+            collect_batch(session.run_planned(&planned, session.parameter_values(bound)?).await?, None).await?;
+        let accepted = to_ticks(values.column(self.assignments.len()))?;
+        let (origins, partners): (_, Vec<_>) =
+            accepted.values().iter().map(|row| decision.conflicts[*row as usize]).unzip();
+        if partners.iter().collect::<HashSet<_>>().len() < partners.len() {
+            return Err(affected_twice());
+        }
+        let assigned = assigned_values(session, &self.assignments, values.columns(), self.table.precision())?;
+        Ok((editor.change(session, &take_rows(&decision.existing, partners)?, &assigned).await?, origins))
+    }
+
+    /// Plans the query for the new values and the position of each conflict that satisfies the WHERE clause.
+    async fn plan_update(
+        &self,
+        session: &Session,
+        old: &RecordBatch,
+        excluded: &RecordBatch,
+        types: &[Option<PgType>],
+    ) -> Result<PlannedQuery> {
+        let query = RowQuery::over_whole_rows(session, &self.table, &[(self.qualifier, old), (EXCLUDED, excluded)])?;
+        let values =
+            self.assignments.iter().map(|(_, value)| value.clone()).chain([build::qualified(EXCLUDED, ROW_NUMBER)]);
+        let context =
+            session.plan_context().with_target_columns(self.assignments.iter().map(|(column, _)| Some(column)));
+        let values = values.collect();
+        query.plan_values(session, values, self.condition.clone(), context, types).await
+    }
+}
+
+async fn find_existing(session: &Session, unique: &KeyConstraint, keys: &KeySet) -> Result<KeySet> {
+    Box::pin(session.keys.lock().await.select_keys(session, unique, keys, |rows| rows > 0)).await
+}
+
+pub(super) fn take_rows(rows: &RecordBatch, positions: Vec<usize>) -> Result<RecordBatch> {
+    let positions = UInt64Array::from_iter_values(positions.into_iter().map(|position| position as u64));
+    take_record_batch(rows, &positions).map_err(Error::internal)
+}
+
+fn affected_twice() -> Error {
+    error!(CardinalityViolation, "ON CONFLICT DO UPDATE command cannot affect row a second time")
+        .with_hint("Remove the rows with repeated keys from the statement.")
+}
+
+fn has_parameter(expr: &Expr) -> bool {
+    let stop_at_parameter =
+        |expr: &Expr| if build::is_placeholder(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+    syntax::visit::visit_expressions(expr, stop_at_parameter).is_break()
+}
+
+/// Returns the unique indexes that a conflict target stands for.
+fn choose_arbiters(table: &PlainTable, target: &ConflictTarget) -> Result<Vec<KeyConstraint>> {
+    let mut unique = KeyConstraint::list(table).into_iter().filter(|key| key.index.unique);
+    let arbiters = match target {
+        ConflictTarget::Any => unique.collect(),
+        ConflictTarget::Constraint(name) => vec![unique.find(|key| key.index.name == *name).ok_or_else(|| {
+            error!(UndefinedObject, "constraint \"{name}\" for table \"{}\" does not exist", table.relation.name)
+        })?],
+        ConflictTarget::Keys(keys, predicate) => {
+            let matching = unique.filter(|key| matches_target(key, keys, predicate.as_deref()) == Ok(true));
+            vec![matching.min_by_key(|key| key.index.predicate.is_some()).ok_or_else(|| {
+                error!(InvalidColumnReference, "there is no unique constraint matching the ON CONFLICT specification")
+            })?]
+        }
+    };
+    if arbiters.iter().any(KeyConstraint::is_deferrable) {
+        fail!(ObjectNotInPrerequisiteState, "ON CONFLICT does not support deferrable unique constraints");
+    }
+    Ok(arbiters)
+}
+
+/// Returns whether an index has exactly these keys, and whether `predicate` has all conditions of a partial index.
+fn matches_target(unique: &KeyConstraint, keys: &[Expr], predicate: Option<&Expr>) -> Result<bool> {
+    let to_text = |key: &IndexKey| match key {
+        IndexKey::Column(id) => {
+            Ok(normalize(&build::column(&unique.table.relation.columns[unique.table.position(*id)?].name)))
+        }
+        IndexKey::Expression(text) => parse_expression(text).map(|expr| normalize(&expr)),
+    };
+    let conditions =
+        |expr: Option<&Expr>| expr.into_iter().flat_map(build::conjuncts).map(normalize).collect::<BTreeSet<_>>();
+    let required = unique.index.predicate.as_deref().map(parse_expression).transpose()?;
+    let indexed = unique.index.keys.iter().map(to_text).collect::<Result<BTreeSet<_>>>()?;
+    Ok(indexed == keys.iter().map(normalize).collect()
+        && conditions(required.as_ref()).is_subset(&conditions(predicate)))
+}
+
+/// Formats an expression without its differences in quoting, qualifiers, parentheses and casts to text.
+fn normalize(expr: &Expr) -> String {
+    let mut expr = expr.clone();
+    let _ = visit_expressions_mut(&mut expr, |part| {
+        match part {
+            Expr::Nested(inner) | Expr::Cast { expr: inner, data_type: sqlparser::ast::DataType::Text, .. } => {
+                *part = build::take(inner)
+            }
+            Expr::Identifier(name) => *part = build::column(&build::fold_ident(name)),
+            Expr::CompoundIdentifier(names) => *part = build::column(&build::fold_ident(&names[names.len() - 1])),
+            Expr::Function(call) => call.name = vec![build::ident(&build::fold_name_parts(&call.name).concat())].into(),
+            _ => {}
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    expr.to_string()
+}
+
+/// Accepts only the clause that describes what every INSERT does in a time series.
+fn check_time_series_clause(insert: &Insert, clause: &OnConflict, relation: &Relation) -> Result<()> {
+    let (time, listed) = (&relation.columns[0].name, &insert.targets[0].columns);
+    let is_inserted =
+        |name: &&String| listed.as_ref().is_none_or(|listed| listed.iter().any(|column| column.name == **name));
+    let inserted: BTreeSet<_> = relation.columns[1..].iter().map(|column| &column.name).filter(is_inserted).collect();
+    let assigned: BTreeSet<_> = clause.assignments.iter().map(|(name, _)| name).filter(|name| *name != time).collect();
+    let takes_new_value = |(name, value): &(String, Expr)| matches!(value, Expr::CompoundIdentifier(parts) if parts.iter().map(build::fold_ident).eq([EXCLUDED, name]));
+    let [time_key, table_key] = [time.as_str(), "tbname"].map(|name| normalize(&build::column(name)));
+    let is_on_time = matches!(&clause.target, ConflictTarget::Keys(keys, None)
+        if keys.iter().map(normalize).filter(|key| *key != table_key).eq([time_key]));
+    if is_on_time
+        && clause.condition.is_none()
+        && inserted == assigned
+        && clause.assignments.iter().all(takes_new_value)
+    {
+        return Ok(());
+    }
+    Err(error!(FeatureNotSupported, "this ON CONFLICT clause is not supported for a time series")
+        .with_hint("In a time series, a row with an existing timestamp updates the old row without ON CONFLICT."))
+}

@@ -1,0 +1,229 @@
+//! Checks the privileges for the tables of a round, and commits their drafts to the catalog.
+
+use std::sync::Arc;
+
+use model::access::{Object, Permission, Privileges};
+use model::catalog::{CatalogChange, Database, RelationChange};
+use model::namespace::PUBLIC;
+use model::relations::RelationEdit;
+use model::schema::{Relation, RelationKind, Table};
+use model::write::TableRef;
+use model::{Error, Result, Value, error, fail, feature_level};
+
+use super::stage::{Refusals, Round, foreign_child_error};
+use super::table::TableStage;
+use crate::commands::objects;
+use crate::session::Session;
+use crate::statement::resolve::{ResolvedObject, TableOrView};
+use sql_context::access::{Need, tags};
+
+/// The size of a database's definitions at which schemaless writes stop adding to them. BACKUP refuses 15 MiB.
+const DEFINITION_BYTES_MAX: usize = 12 << 20;
+/// The most child tables that are looked up at once.
+const LOOKUP_TABLES_MAX: usize = 1024;
+
+impl Refusals {
+    /// Records that a table cannot be created or extended.
+    pub(super) fn refuse_change(&mut self, table: &TableStage, error: Error) {
+        let name = table.draft.name.clone();
+        match table.stored {
+            Some(_) => self.changes.insert(name, error),
+            None => {
+                let message = format!("cannot create table \"{name}\": {error}");
+                self.tables.insert(name, Error::new(error.state(), message))
+            }
+        };
+    }
+
+    /// Records the tables that the user may not write, create or extend. Returns whether there is none.
+    pub(super) async fn check_tables(&mut self, session: &Session, round: &Round) -> Result<bool> {
+        let (authorizer, database) = (session.authorizer(), &round.database);
+        let admit = |need, stored: &Arc<Relation>| {
+            let object = TableOrView::Table(Table::Relation(Arc::clone(stored)));
+            authorizer
+                .admit(need, ResolvedObject { database: Arc::clone(database), object, conditions: Vec::new() })
+                .map(drop)
+        };
+        let may_insert =
+            |table: &TableStage| table.stored.iter().try_for_each(|own| admit(Need::Any(Privileges::INSERT), own));
+        if round.tables.iter().all(|table| !table.is_changed() && may_insert(table).is_ok()) {
+            return Ok(true);
+        }
+        // A privilege may just have been granted through another dnode.
+        session.plane().refresh().await?;
+        let may_create = match round.tables.iter().any(|table| table.stored.is_none()) {
+            true => objects::authorize_creation(session, database, PUBLIC).await,
+            false => Ok(()),
+        };
+        let (mut room, known) = (DefinitionRoom::measure(database), self.tables.len() + self.changes.len());
+        for table in &round.tables {
+            if let Err(error) = may_insert(table) {
+                self.tables.insert(table.draft.name.clone(), error);
+            } else if table.is_changed() {
+                let allowed = table.stored.as_ref().map_or_else(|| may_create.clone(), |own| admit(Need::Alter, own));
+                if let Err(error) = allowed.and_then(|()| room.take(table)) {
+                    self.refuse_change(table, error);
+                }
+            }
+        }
+        Ok(self.tables.len() + self.changes.len() == known)
+    }
+
+    /// Records the children that belong to other tables, or are outside the user's conditions on tags. Returns whether
+    /// there is none.
+    pub(super) async fn check_children(&mut self, session: &Session, round: &Round) -> Result<bool> {
+        let (checks_all, known) = (self.checks_children, self.children.len());
+        // After an ALTER, an existing child may lack the tags that its name was derived from.
+        let is_doubtful = |table: &TableStage| checks_all || (table.draft.version > 1 && !table.new_series.is_empty());
+        for table in round.tables.iter().filter(|table| table.draft.kind == RelationKind::Super && is_doubtful(table)) {
+            let (catalog, user) = (session.plane().catalog(), session.current_user());
+            let uncached: Vec<_> = table.children.iter().filter(|child| child.create.is_some()).collect();
+            let (stable, object) = (&table.draft, Object::Relation(table.draft.suid));
+            let permission = catalog.principal(&user).permission(Privileges::INSERT, round.database.id, &object);
+            for children in uncached.chunks(LOOKUP_TABLES_MAX) {
+                let names: Vec<String> = children.iter().map(|child| child.name.to_string()).collect();
+                for (found, child) in session.plane().lookup(round.database.id, &names).await?.into_iter().zip(children)
+                {
+                    if let Err(error) = check_child(&round.database, stable, &permission, child, found) {
+                        self.children.insert((stable.suid, child.name.clone()), error);
+                    }
+                }
+            }
+        }
+        Ok(self.children.len() == known)
+    }
+}
+
+fn check_child(
+    database: &Database,
+    stable: &Relation,
+    permission: &Permission,
+    child: &TableRef,
+    found: Option<Table>,
+) -> Result<()> {
+    let name = child.name.as_str();
+    let values = match found {
+        Some(Table::Child(stored)) if stored.parent.suid == stable.suid => {
+            let unset = stored.parent.tags.iter().zip(&stored.tags).filter(|(_, value)| **value == Value::Null);
+            if let Some(tag) =
+                unset.map(|(tag, _)| tag).find(|tag| child.create.iter().flatten().any(|(id, _)| *id == tag.id))
+            {
+                fail!(
+                    DuplicateTable,
+                    "table \"{name}\" exists without the tag \"{}\": set it with ALTER TABLE",
+                    tag.name
+                );
+            }
+            stored.tags
+        }
+        None if !database.views.contains_key(name) && database.relations.get_by_series(name).is_none() => {
+            let given = |id| child.create.iter().flatten().find(|(own, _)| *own == id);
+            stable.tags.iter().map(|tag| given(tag.id).map_or(Value::Null, |(_, value)| value.clone())).collect()
+        }
+        _ => return Err(foreign_child_error(name)),
+    };
+    if matches!(permission, Permission::Conditional(condition) if !tags::matches(condition, stable, &values)) {
+        fail!(InsufficientPrivilege, "permission denied: the grants on \"{}\" do not cover these tags", stable.name);
+    }
+    Ok(())
+}
+
+/// The remaining room of a database for new tables and columns.
+struct DefinitionRoom<'a> {
+    database: &'a Database,
+    bytes: usize,
+    has_super_table: bool,
+}
+
+impl<'a> DefinitionRoom<'a> {
+    fn measure(database: &'a Database) -> Self {
+        let used: usize = database.relations.values().map(|relation| estimate_bytes(relation)).sum();
+        let has_super_table = database.relations.values().any(|relation| relation.kind == RelationKind::Super);
+        Self { database, bytes: DEFINITION_BYTES_MAX.saturating_sub(used), has_super_table }
+    }
+
+    fn take(&mut self, table: &TableStage) -> Result<()> {
+        if table.stored.is_none() {
+            if self.database.relations.get_by_series(&table.draft.name).is_some() {
+                fail!(DuplicateTable, "the rows of a renamed table are still stored under this name");
+            }
+            if std::mem::replace(&mut self.has_super_table, true) && self.database.options.single_stable {
+                fail!(InvalidTableDefinition, "SINGLE_STABLE 1 allows only one super table");
+            }
+        }
+        let added = estimate_bytes(&table.draft) - table.stored.as_deref().map_or(0, estimate_bytes);
+        self.bytes = self.bytes.checked_sub(added).ok_or_else(|| {
+            error!(
+                ProgramLimitExceeded,
+                "the table definitions of the database have reached {DEFINITION_BYTES_MAX} bytes"
+            )
+        })?;
+        Ok(())
+    }
+}
+
+/// Estimates the encoded size of a table's definition.
+fn estimate_bytes(relation: &Relation) -> usize {
+    let columns = relation.columns.iter().chain(&relation.tags);
+    2 * relation.name.len() + 40 + columns.map(|column| column.name.len() + 12).sum::<usize>()
+}
+
+/// Returns whether one of `tables` has been created, changed or dropped since its draft was made.
+pub(super) fn is_outdated(session: &Session, database: &Database, tables: &[&TableStage]) -> bool {
+    let (catalog, identify) = (session.plane().catalog(), |relation: &Arc<Relation>| (relation.suid, relation.version));
+    catalog.database_by_id(database.id).is_none_or(|newest| {
+        tables
+            .iter()
+            .any(|table| newest.relations.get(&table.draft.name).map(identify) != table.stored.as_ref().map(identify))
+    })
+}
+
+/// Commits the drafts of `tables`, in one catalog change if all dnodes support that.
+pub(super) async fn commit_drafts(session: &Session, database: &Database, tables: &[&TableStage]) -> Result<()> {
+    let changes = if session.plane().catalog().level >= feature_level::TABLE_PROPERTIES {
+        let relations = tables.iter().map(|table| Relation::clone(&table.draft)).collect();
+        vec![CatalogChange::PutRelations {
+            database: database.id,
+            edit: RelationEdit { relations, ..Default::default() },
+        }]
+    } else {
+        tables.iter().flat_map(|table| list_single_changes(database, table)).collect()
+    };
+    let names: Vec<_> = tables.iter().map(|table| format!("{}.{}", database.name, table.draft.name)).collect();
+    if let Some(auditor) = session.schema_auditor.get() {
+        auditor.announce_change(session, names.clone()).await?;
+    }
+    let mut failure = None;
+    for change in changes {
+        failure = session.create_objects(change).await.err();
+        if failure.is_some() {
+            break;
+        }
+    }
+    if let Some(auditor) = session.schema_auditor.get() {
+        auditor.record_change(session, names, failure.as_ref().map(Error::state));
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+/// Returns the changes with which dnodes of an older version create or extend a table.
+fn list_single_changes(database: &Database, table: &TableStage) -> Vec<CatalogChange> {
+    let Relation { name, kind, columns, tags, .. } = Relation::clone(&table.draft);
+    let Some(stored) = &table.stored else {
+        let (database, primary_key) = (database.id, Vec::new());
+        return vec![CatalogChange::CreateRelation {
+            database,
+            name,
+            kind,
+            columns,
+            tags,
+            primary_key,
+            comment: None,
+            if_not_exists: false,
+        }];
+    };
+    let columns = columns.into_iter().skip(stored.columns.len()).map(RelationChange::AddColumn);
+    let changes =
+        columns.chain(tags.into_iter().skip(stored.tags.len()).map(RelationChange::AddTag)).zip(stored.version..);
+    changes.map(|(change, version)| CatalogChange::AlterRelation { suid: stored.suid, version, change }).collect()
+}

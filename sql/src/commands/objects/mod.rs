@@ -1,0 +1,411 @@
+//! DDL for schemas, sequences, views and temporary objects, and the dependencies between them and tables.
+//!
+//! Each statement builds one [`RelationEdit`], so it is transactional whenever the DDL of tables is. Start reading at
+//! [`run`].
+
+pub(crate) mod columns;
+pub(crate) mod dependents;
+mod schemas;
+pub(crate) mod sequences;
+pub(crate) mod temporary;
+pub(crate) mod view_updates;
+pub(crate) mod views;
+
+use std::sync::Arc;
+
+use model::access::{Object, Privileges};
+use model::catalog::{Database, View};
+use model::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name, stored_name};
+
+use model::relations::RelationEdit;
+use model::schema::{Column, Relation, RelationKind};
+use model::sequence::{Sequence, SequenceDefinition, sequence_reference};
+use model::{DataType, Result, SqlState, error, fail, feature_level};
+
+use super::ddl::plain::naming::find_indexed_table;
+use super::ddl::plain::with_explicit_properties;
+use crate::session::Session;
+use crate::statement::internal_queries::quote_table_name;
+use crate::statement::resolve;
+use dependents::DropSet;
+use sql_context::access::Need;
+use sql_context::catalogs::names::parse_ident;
+use syntax::parser::{map_sequence_names, quote_with};
+use syntax::statement::{AlterTable, CreateTable, DropBehavior, ObjectAction, ObjectKind, ObjectStatement, TableName};
+
+/// A table, view or sequence of the catalog.
+#[derive(Clone)]
+pub(crate) enum SchemaObject {
+    Table(Arc<Relation>),
+    View(Arc<View>),
+    Sequence(Box<Sequence>),
+}
+
+impl SchemaObject {
+    fn find(database: &Database, stored: &str) -> Option<Self> {
+        let table = database.relations.get(stored).filter(|relation| relation.is_table()).cloned().map(Self::Table);
+        let view = || database.views.get(stored).cloned().map(Self::View);
+        table.or_else(view).or_else(|| Some(Self::Sequence(Box::new(database.sequence(stored)?.clone()))))
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Table(table) => &table.name,
+            Self::View(view) => &view.name,
+            Self::Sequence(sequence) => &sequence.name,
+        }
+    }
+
+    /// Returns the object under which privileges are stored.
+    pub(crate) fn access_object(&self) -> Object {
+        match self {
+            Self::Table(table) => Object::Relation(table.suid),
+            Self::View(view) => Object::Relation(view.suid),
+            Self::Sequence(sequence) => Object::Sequence(sequence.relation.suid, sequence.column),
+        }
+    }
+
+    async fn authorize(&self, session: &Session, need: Need, database: &Database) -> Result<()> {
+        session.authorizer().require(need, database, self.access_object(), self.name()).await?;
+        super::streams::dependents::check_not_materialized(database, self.name())
+    }
+
+    pub(crate) const fn kind(&self) -> ObjectKind {
+        match self {
+            Self::Table(_) => ObjectKind::Table,
+            Self::View(_) => ObjectKind::View,
+            Self::Sequence(_) => ObjectKind::Sequence,
+        }
+    }
+}
+
+/// Runs a statement and returns its command tag.
+pub(crate) async fn run(session: &mut Session, statement: ObjectStatement) -> Result<String> {
+    let tag = statement.command_tag();
+    session.plane().refresh().await?;
+    match statement {
+        ObjectStatement::CreateSchema { name, owner, if_not_exists } => {
+            schemas::create(session, name, owner.as_ref(), if_not_exists).await?;
+        }
+        ObjectStatement::CreateSequence { name, clauses, if_not_exists } => {
+            sequences::create(session, &name, &clauses, if_not_exists).await?;
+        }
+        ObjectStatement::Alter { kind: ObjectKind::Schema, name, action, .. } => {
+            schemas::alter(session, &name.name, action).await?
+        }
+        ObjectStatement::Alter { kind, name, action, if_exists } => {
+            if let Some((database, object)) = find_target(session, kind, &name, if_exists).await? {
+                alter(session, &database, &object, action).await?;
+            }
+        }
+        ObjectStatement::Drop { kind: ObjectKind::Schema, names, if_exists, behavior } => {
+            schemas::drop(session, &names, if_exists, behavior).await?;
+        }
+        ObjectStatement::Drop { kind, names, if_exists, behavior } => {
+            drop_objects(session, kind, &names, if_exists, behavior).await?
+        }
+    }
+    Ok(tag.to_owned())
+}
+
+/// Looks up a name in the catalog, which does not list child tables.
+pub(crate) async fn find(session: &Session, name: &TableName) -> Result<Option<(Arc<Database>, SchemaObject)>> {
+    let scope = session.name_scope();
+    match resolve::locate(session.plane(), &scope, name).await {
+        Ok((database, schema)) => {
+            let object = scope.path.find(schema, &name.name, |stored| SchemaObject::find(&database, stored));
+            Ok(object.map(|object| (database, object)))
+        }
+        Err(error) if error.state() == SqlState::InvalidSchemaName => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Looks up the object of an ALTER or DROP. Returns `None` after a notice if IF EXISTS applies.
+async fn find_target(
+    session: &mut Session,
+    kind: ObjectKind,
+    name: &TableName,
+    if_exists: bool,
+) -> Result<Option<(Arc<Database>, SchemaObject)>> {
+    let noun = kind.noun();
+    match find(session, name).await? {
+        Some((_, object)) if ![ObjectKind::Table, object.kind()].contains(&kind) => {
+            fail!(WrongObjectType, "\"{}\" is not a {noun}", name.name)
+        }
+        None if if_exists => {
+            session.await_remote_wal(name).await?;
+            session.notice("00000", format!("{noun} \"{}\" does not exist, skipping", name.name));
+            Ok(None)
+        }
+        None => fail!(UndefinedTable, "{noun} \"{}\" does not exist", name.name),
+        found => Ok(found),
+    }
+}
+
+async fn drop_objects(
+    session: &mut Session,
+    kind: ObjectKind,
+    names: &[TableName],
+    if_exists: bool,
+    behavior: Option<DropBehavior>,
+) -> Result<()> {
+    let mut dropped = DropSet::default();
+    for name in names {
+        if let Some((database, object)) = find_target(session, kind, name, if_exists).await? {
+            object.authorize(session, Need::Drop, &database).await?;
+            if matches!(&object, SchemaObject::Sequence(sequence) if sequence.identity.is_some()) {
+                return Err(error!(
+                    DependentObjectsStillExist,
+                    "cannot drop sequence {} because its identity column requires it", name.name
+                )
+                .with_hint("Use ALTER TABLE … ALTER COLUMN … DROP IDENTITY."));
+            }
+            dropped.add(&database, &object);
+        }
+    }
+    dropped.execute(session, behavior).await
+}
+
+/// Runs one action of ALTER on a table, view or sequence.
+pub(crate) async fn alter(
+    session: &mut Session,
+    database: &Arc<Database>,
+    object: &SchemaObject,
+    action: ObjectAction,
+) -> Result<()> {
+    object.authorize(session, Need::Alter, database).await?;
+    let (schema, name) = split_name(object.name());
+    let new_name = match (&action, object) {
+        (ObjectAction::SetOptions(clauses), SchemaObject::Sequence(sequence)) => {
+            return sequences::alter(session, database, sequence, clauses).await;
+        }
+        (ObjectAction::SetOptions(_), _) => fail!(WrongObjectType, "\"{name}\" is not a sequence"),
+        (ObjectAction::Rename(new), _) => qualify_new_name(schema, new)?,
+        (ObjectAction::SetSchema(new), _) if new == schema => return Ok(()),
+        (ObjectAction::SetSchema(new), _) => {
+            check_move(database, object, new)?;
+            stored_name(new, name).into_owned()
+        }
+    };
+    authorize_creation(session, database, split_name(&new_name).0).await?;
+    check_name_free(database, &new_name)?;
+    let mut edit = RelationEdit::default();
+    match object {
+        SchemaObject::View(view) => views::replace(&mut edit, view, new_name, view.query.clone()),
+        SchemaObject::Table(table) => rename_relation(&mut edit, table, new_name),
+        SchemaObject::Sequence(own) if own.is_standalone() => rename_relation(&mut edit, &own.relation, new_name),
+        SchemaObject::Sequence(own) => {
+            let definition =
+                SequenceDefinition { name: Some(split_name(&new_name).1.to_owned()), ..own.definition.clone() };
+            edited(&mut edit, &own.relation).put_sequence(definition);
+        }
+    }
+    apply_edit(session, database, edit).await
+}
+
+/// Checks that SET SCHEMA can move `object` into `schema`.
+fn check_move(database: &Database, object: &SchemaObject, schema: &str) -> Result<()> {
+    if schema == TEMPORARY_ALIAS || [schema, split_name(object.name()).0].into_iter().any(is_temporary_schema) {
+        fail!(FeatureNotSupported, "cannot move objects into or out of temporary schemas");
+    }
+    match object {
+        _ if !database.has_schema(schema) => Err(resolve::undefined_schema(schema)),
+        SchemaObject::Table(table) if table.is_time_series() => check_time_series_schema(schema),
+        SchemaObject::Table(table) => table
+            .all_indexes()
+            .iter()
+            .try_for_each(|index| check_name_free(database, &stored_name(schema, &index.name))),
+        SchemaObject::Sequence(own) if database.sequence_owner(own).is_some() => {
+            fail!(FeatureNotSupported, "cannot move an owned sequence into another schema")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a time series in any schema but `public`.
+pub(crate) fn check_time_series_schema(schema: &str) -> Result<()> {
+    if schema == PUBLIC {
+        return Ok(());
+    }
+    Err(error!(FeatureNotSupported, "a time series must be in the schema public")
+        .with_hint("Other schemas hold plain tables, views and sequences. Use databases to separate time series."))
+}
+
+/// Returns the database and the stored name for a new object. Creates the session's temporary schema if it is needed.
+pub(crate) async fn place_new(session: &mut Session, name: &TableName) -> Result<(Arc<Database>, String)> {
+    // A schema of the search path may just have been created through another dnode.
+    session.plane().refresh().await?;
+    let scope = session.name_scope();
+    let (database, schema) = resolve::locate(session.plane(), &scope, name).await?;
+    let mut schema = schema.map_or_else(|| scope.path.creation_schema(&database), Ok)?.to_owned();
+    if schema == TEMPORARY_ALIAS || is_temporary_schema(&schema) {
+        schema = temporary::ensure_schema(session, &database).await?;
+    }
+    authorize_creation(session, &database, &schema).await?;
+    Ok((database, qualify_new_name(&schema, &name.name)?))
+}
+
+/// Checks that the user may put an object into a schema. Everyone may have temporary objects.
+pub(crate) async fn authorize_creation(session: &Session, database: &Database, schema: &str) -> Result<()> {
+    if is_temporary_schema(schema) {
+        return Ok(());
+    }
+    session.authorizer().require_on_schema(Need::Any(Privileges::CREATE), database, schema).await
+}
+
+/// Qualifies the name of a new table with its database and schema. Outside `public`, a table is plain.
+pub(crate) async fn place_table(session: &mut Session, create: &mut CreateTable) -> Result<()> {
+    let is_time_series = create.tags.is_some() || create.kind.as_deref() == Some("series");
+    if is_time_series
+        && create.table.qualifier.is_empty()
+        && !sql_context::catalogs::is_system_schema(&session.database)
+    {
+        create.table.qualifier.push(PUBLIC.to_owned());
+    }
+    let (database, stored) = place_new(session, &create.table).await?;
+    let schema = split_name(&stored).0;
+    if is_time_series {
+        check_time_series_schema(schema)?;
+    } else if schema != PUBLIC {
+        create.kind.get_or_insert_with(|| "plain".to_owned());
+    }
+    if create.on_commit.is_some() && !is_temporary_schema(schema) {
+        fail!(InvalidTableDefinition, "ON COMMIT can only be used on temporary tables");
+    }
+    if database.sequence(&stored).is_some() {
+        check_name_free(&database, &stored)?;
+    }
+    create.table.qualifier = resolve::full_name(&database, &stored).qualifier;
+    Ok(())
+}
+
+/// Rejects the name of a new child table if it has a schema other than `public`.
+pub(crate) fn check_child_name(session: &Session, name: &TableName) -> Result<()> {
+    if name.qualifier.is_empty() {
+        return Ok(());
+    }
+    let path = session.search_path();
+    path.split_qualifier(&session.plane().catalog(), &session.database, &name.qualifier)?
+        .1
+        .map_or(Ok(()), check_time_series_schema)
+}
+
+/// Runs an ALTER TABLE that renames a view or sequence. Returns false for any other.
+pub(crate) async fn alter_as_table(session: &mut Session, name: &TableName, changes: &[AlterTable]) -> Result<bool> {
+    let [AlterTable::Rename(new)] = changes else { return Ok(false) };
+    let action = ObjectAction::Rename(new.clone());
+    session.plane().refresh().await?;
+    match find(session, name).await? {
+        None | Some((_, SchemaObject::Table(_))) => Ok(false),
+        Some((database, object)) => alter(session, &database, &object, action).await.map(|()| true),
+    }
+}
+
+/// Runs COMMENT ON SCHEMA or SEQUENCE. Returns false for the schema `public`, which cannot store a comment.
+pub(crate) async fn set_comment(
+    session: &mut Session,
+    kind: ObjectKind,
+    name: &TableName,
+    comment: Option<String>,
+) -> Result<bool> {
+    session.plane().refresh().await?;
+    let (database, mut edit) =
+        (resolve::database_of(session.plane(), &session.name_scope(), name).await?, RelationEdit::default());
+    if kind == ObjectKind::Schema {
+        session.authorizer().require_on_schema(Need::Alter, &database, &name.name).await?;
+        match database.schema(&name.name) {
+            Some(record) => edited(&mut edit, record).comment = comment,
+            None if name.name == PUBLIC => return Ok(false),
+            None => return Err(resolve::undefined_schema(&name.name)),
+        }
+    } else if let Some((_, SchemaObject::Sequence(own))) = find_target(session, kind, name, false).await? {
+        SchemaObject::Sequence(own.clone()).authorize(session, Need::Alter, &database).await?;
+        edited(&mut edit, &own.relation).put_sequence(SequenceDefinition { comment, ..own.definition });
+    }
+    apply_edit(session, &database, edit).await.map(|()| true)
+}
+
+/// Returns the stored name for a new or renamed object.
+pub(crate) fn qualify_new_name(schema: &str, name: &str) -> Result<String> {
+    if name.is_empty() || name.contains('.') {
+        fail!(InvalidName, "name of table \"{name}\" contains an invalid character");
+    }
+    Ok(stored_name(schema, name).into_owned())
+}
+
+/// Fails if a table, view, sequence or index has this stored name.
+pub(crate) fn check_name_free(database: &Database, stored: &str) -> Result<()> {
+    if SchemaObject::find(database, stored).is_some() || find_indexed_table(database, stored).is_some() {
+        fail!(DuplicateTable, "relation \"{}\" already exists", split_name(stored).1);
+    }
+    Ok(())
+}
+
+/// Returns whether all dnodes, and those of a partner cluster, support schemas and sequences.
+pub(crate) fn is_supported(session: &Session, database: &Database) -> bool {
+    session.plane().catalog().database_level(database.id) >= feature_level::SCHEMAS
+}
+
+fn check_supported(session: &Session, database: &Database) -> Result<()> {
+    match is_supported(session, database) {
+        true => Ok(()),
+        false => Err(feature_level::upgrade_required("has no schemas, sequences or temporary tables")),
+    }
+}
+
+/// Returns the plain table without rows that represents a schema or a standalone sequence.
+pub(crate) fn new_record(stored: String, column: &str) -> Relation {
+    let mut record = Relation::new(stored, RelationKind::Plain);
+    record.columns.push(Column::new(record.next_column, column, DataType::BigInt));
+    record.next_column = record.next_column.next();
+    record
+}
+
+/// Returns the new definition of `relation` in `edit`, which starts as a copy of the current one.
+fn edited<'a>(edit: &'a mut RelationEdit, relation: &Relation) -> &'a mut Relation {
+    let at = edit.relations.iter().position(|known| known.suid == relation.suid).unwrap_or_else(|| {
+        edit.relations.push(relation.clone());
+        edit.relations.len() - 1
+    });
+    &mut edit.relations[at]
+}
+
+fn rename_relation(edit: &mut RelationEdit, relation: &Relation, name: String) {
+    let editable = if relation.is_table() { with_explicit_properties(relation) } else { relation.clone() };
+    edit.relations.push(Relation { name, ..editable });
+}
+
+async fn apply_edit(session: &mut Session, database: &Database, edit: RelationEdit) -> Result<()> {
+    check_supported(session, database)?;
+    edit.relations
+        .iter()
+        .try_for_each(|relation| session.plane().catalog().check_writable(database.id, relation.suid))?;
+    session.put_relations(database.id, edit).await.map(drop)
+}
+
+/// Returns the stored name in a text that [`sequence_reference`] has made.
+pub(crate) fn referenced_sequence(text: &str) -> Option<String> {
+    let [schema, name] = <[String; 2]>::try_from(parse_ident(text)?).ok()?;
+    Some(stored_name(&schema, &name).into_owned())
+}
+
+/// Returns the sequence of a SERIAL or identity column, if the column's default still uses it.
+fn own_sequence<'a>(database: &'a Database, table: &Relation, column: &Column) -> Option<&'a Sequence> {
+    column.serial_name()?;
+    database.sequences_owned_by(table).find(|sequence| sequence.key() == (table.suid, column.id))
+}
+
+/// Parses the default of `column` into an expression that means the same in every database and search path.
+pub(crate) fn default_expression(
+    database: &Database,
+    table: &Relation,
+    column: &Column,
+) -> Result<sqlparser::ast::Expr> {
+    let qualify = |stored: &str| quote_table_name(&database.name, stored);
+    syntax::parser::parse_expression(&match (own_sequence(database, table, column), &column.default) {
+        (Some(own), _) => format!("nextval({})", quote_with(&qualify(&own.name), "'")),
+        (None, Some(text)) => map_sequence_names(text, |name| Ok(referenced_sequence(name).as_deref().map(qualify)))?,
+        (None, None) => "NULL".to_owned(),
+    })
+}

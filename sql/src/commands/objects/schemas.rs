@@ -1,0 +1,144 @@
+//! CREATE SCHEMA, ALTER SCHEMA and DROP SCHEMA.
+
+use model::access::{AccessChange, Object, Privileges};
+use model::catalog::Database;
+use model::namespace::{PUBLIC, is_temporary_schema, split_name, stored_name};
+use model::property::Property;
+use model::relations::RelationEdit;
+use model::schema::Relation;
+use model::{Result, error, fail};
+
+use super::dependents::DropSet;
+use super::{SchemaObject, apply_edit, rename_relation, views};
+use crate::commands::admin::grants;
+use crate::commands::ddl::plain::drop::check_cascade;
+use crate::session::Session;
+use crate::statement::resolve;
+use sql_context::access::Need;
+use sql_context::catalogs::is_system_schema;
+use syntax::parser::{qualify_tables, requalify};
+use syntax::statement::{DropBehavior, ObjectAction, RoleName, TableName};
+
+/// Returns the catalog record of a new schema.
+pub(super) fn new_record(name: &str) -> Relation {
+    Relation { properties: vec![Property::Schema], ..super::new_record(stored_name(name, "").into_owned(), "unused") }
+}
+
+pub(super) async fn create(
+    session: &mut Session,
+    name: Option<String>,
+    owner: Option<&RoleName>,
+    if_not_exists: bool,
+) -> Result<()> {
+    let name = &name.unwrap_or_else(|| grants::role_text(session, owner.unwrap_or(&RoleName::CurrentUser)));
+    let database = resolve::database(session.plane(), &session.database).await?;
+    session.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
+    if if_not_exists && database.has_schema(name) {
+        session.notice("42P06", format!("schema \"{name}\" already exists, skipping"));
+        return Ok(());
+    }
+    check_new_name(&database, name)?;
+    let owner = grants::owners::choose_first_owner(session, owner)?;
+    apply_edit(session, &database, RelationEdit { relations: vec![new_record(name)], ..RelationEdit::default() })
+        .await?;
+    let database = resolve::database(session.plane(), &database.name).await?;
+    let change =
+        Object::schema(&database, name).zip(owner).map(|(new, owner)| AccessChange::Owner(database.id, new, owner));
+    session.change_access(change.into_iter().collect()).await
+}
+
+fn check_new_name(database: &Database, name: &str) -> Result<()> {
+    if name.starts_with("pg_") {
+        return Err(error!(ReservedName, "unacceptable schema name \"{name}\"")
+            .with_detail("The prefix \"pg_\" is reserved for system schemas."));
+    }
+    if database.has_schema(name) || is_system_schema(name) {
+        fail!(DuplicateSchema, "schema \"{name}\" already exists");
+    }
+    if name.contains('.') {
+        fail!(InvalidName, "name of schema \"{name}\" contains an invalid character");
+    }
+    Ok(())
+}
+
+/// Rejects RENAME and DROP for the schemas that no user has created.
+fn check_changeable(name: &str) -> Result<()> {
+    if name == PUBLIC || is_system_schema(name) || is_temporary_schema(name) {
+        fail!(FeatureNotSupported, "schema \"{name}\" cannot be renamed or dropped");
+    }
+    Ok(())
+}
+
+pub(super) async fn alter(session: &mut Session, name: &str, action: ObjectAction) -> Result<()> {
+    let database = resolve::database(session.plane(), &session.database).await?;
+    if !database.has_schema(name) && !is_system_schema(name) {
+        return Err(resolve::undefined_schema(name));
+    }
+    let ObjectAction::Rename(new) = action else {
+        fail!(InternalError, "ALTER SCHEMA has no action {action:?}");
+    };
+    check_changeable(name)?;
+    session.authorizer().require_on_schema(Need::Alter, &database, name).await?;
+    session.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
+    check_new_name(&database, &new)?;
+    let mut edit = RelationEdit::default();
+    for relation in database.schema(name).into_iter().chain(database.relations_in(name)) {
+        rename_relation(&mut edit, relation, stored_name(&new, relation.local_name()).into_owned());
+    }
+    let names_database = session.plane().catalog().database(name).is_some();
+    for view in database.views.values() {
+        let query = qualify_tables(&view.query, |parts| match parts {
+            [schema, _] if schema == name => Some(vec![new.clone()]),
+            [own, schema, _] if *own == database.name && schema == name => Some(vec![new.clone()]),
+            _ => None,
+        })?;
+        // Column references can be qualified with the schema too.
+        let query = if names_database { query } else { requalify(&query, name, &new, false)? };
+        let (schema, own) = split_name(&view.name);
+        if schema == name || query != view.query {
+            views::replace(
+                &mut edit,
+                view,
+                stored_name(if schema == name { &new } else { schema }, own).into_owned(),
+                query,
+            );
+        }
+    }
+    apply_edit(session, &database, edit).await
+}
+
+/// Returns the tables, standalone sequences and views of a schema.
+pub(super) fn members(database: &Database, schema: &str) -> Vec<SchemaObject> {
+    let relations = database.relations_in(schema).map(|relation| &relation.name);
+    let names = relations.chain(database.views_in(schema).map(|view| &view.name));
+    names.filter_map(|stored| SchemaObject::find(database, stored)).collect()
+}
+
+pub(super) async fn drop(
+    session: &mut Session,
+    names: &[TableName],
+    if_exists: bool,
+    behavior: Option<DropBehavior>,
+) -> Result<()> {
+    let database = resolve::database(session.plane(), &session.database).await?;
+    let mut dropped = DropSet::default();
+    for TableName { name, .. } in names {
+        check_changeable(name)?;
+        let Some(record) = database.schema(name) else {
+            if !if_exists {
+                return Err(resolve::undefined_schema(name));
+            }
+            session.notice("00000", format!("schema \"{name}\" does not exist, skipping"));
+            continue;
+        };
+        session.authorizer().require_on_schema(Need::Alter, &database, name).await?;
+        for member in members(&database, name) {
+            let described = format!("{} {}", member.kind().noun(), member.name());
+            let cascade = behavior == Some(DropBehavior::Cascade);
+            session.notice("00000", check_cascade(&format!("schema {name}"), &described, cascade)?);
+            dropped.add(&database, &member);
+        }
+        dropped.add(&database, &SchemaObject::Table(record.clone()));
+    }
+    dropped.execute(session, behavior).await
+}

@@ -1,0 +1,197 @@
+//! Keeps the meaning of views when ALTER TABLE adds, renames or drops columns.
+//!
+//! The new queries are computed before the table changes. They are stored in the same edit as a plain table of the
+//! same database, and otherwise right after the change. A view that cannot be kept causes a warning.
+
+use std::sync::Arc;
+
+use model::catalog::{CatalogChange, Database, RelationChange, View};
+use model::namespace::{is_temporary_schema, split_name};
+use model::relations::RelationEdit;
+use model::schema::{Column, Relation, RelationKind};
+use model::{Catalog, Error, Result};
+
+use super::dependents::{drop_views_cascade, may_contain_name, store_drops};
+use super::{is_supported, views};
+use crate::commands::ddl::plain::drop::check_cascade;
+use crate::session::Session;
+use sql_query::lower::view_text::ColumnChange;
+use sql_query::tables::PlanContext;
+use sql_query::tables::context::ReadAccess;
+use sql_query::tables::names::parse_view;
+
+/// The changes to views that one ALTER TABLE requires.
+#[derive(Default)]
+pub(crate) struct ViewUpdates {
+    updates: Vec<ViewUpdate>,
+    /// The views that DROP COLUMN … CASCADE drops.
+    dropped: Vec<Arc<View>>,
+    warnings: Vec<String>,
+}
+
+/// A view on the altered table.
+struct ViewUpdate {
+    database: Arc<Database>,
+    /// The view with its old id and its new query.
+    view: View,
+    is_stored: bool,
+}
+
+impl ViewUpdates {
+    /// Computes the updates for a table of `database` that is about to change from `before` to `after`. `cascaded`
+    /// names the columns that are dropped with CASCADE.
+    ///
+    /// # Errors
+    ///
+    /// With `postgres_tables`, 2BP01 if a view of the same database reads another dropped column.
+    pub(crate) async fn prepare(
+        session: &mut Session,
+        database: &Database,
+        before: &Relation,
+        after: &Relation,
+        cascaded: &[String],
+    ) -> Result<Self> {
+        let mut all = Self::default();
+        let Some(change) = ColumnChange::between(before, after) else { return Ok(all) };
+        for (owner, view) in list_candidates(&*session.plane().refresh().await?, database, before) {
+            let context = view_context(session, &owner, &view);
+            let adapted = Box::pin(session.engine.planner.adapt_view(&view, &change, context)).await;
+            all.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
+            let Ok(Some(rewritten)) = adapted else { continue };
+            let lost = &rewritten.lost_columns;
+            if let Some(column) = lost.iter().find(|column| cascaded.contains(column)).or(lost.first()) {
+                let (source, dependent) =
+                    (format!("column {column} of table {}", before.name), format!("view {}", view.name));
+                let cascade = cascaded.contains(column);
+                if owner.id == database.id && (cascade || session.settings.snapshot().postgres_tables()) {
+                    session.notice("00000", check_cascade(&source, &dependent, cascade)?);
+                    all.dropped.push(view);
+                    continue;
+                }
+                all.warnings.push(format!("{dependent} depends on {source}, and changes or fails without it"));
+            }
+            let is_stored = rewritten.query == view.query;
+            if !is_stored || lost.is_empty() {
+                let view = View { query: rewritten.query, ..View::clone(&view) };
+                all.updates.push(ViewUpdate { database: owner, view, is_stored });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Computes the updates for a change that the catalog applies to `before`, as [`Self::prepare`] does.
+    pub(crate) async fn prepare_change(
+        session: &mut Session,
+        database: &Database,
+        before: &Relation,
+        change: &RelationChange,
+        cascaded: &[String],
+    ) -> Result<Self> {
+        use RelationChange::{AddColumn, AddTag, DropColumn, DropTag, RenameColumn, RenameTag};
+        let mut after = before.clone();
+        let is_tag = matches!(change, AddTag(_) | DropTag(_) | RenameTag(..));
+        let columns = if is_tag { &mut after.tags } else { &mut after.columns };
+        match change {
+            AddColumn(new) | AddTag(new) => columns.push(Column { id: before.next_column, ..new.clone() }),
+            DropColumn(id) | DropTag(id) => columns.retain(|column| column.id != *id),
+            RenameColumn(id, name) | RenameTag(id, name) => {
+                columns.iter_mut().filter(|column| column.id == *id).for_each(|column| column.name.clone_from(name));
+            }
+            _ => {}
+        }
+        Box::pin(Self::prepare(session, database, before, &after, cascaded)).await
+    }
+
+    /// Returns the changes to the views of the table's `database`, which the caller must store.
+    pub(crate) fn take_edit(&mut self, session: &mut Session, database: &Arc<Database>) -> Result<RelationEdit> {
+        if !is_supported(session, database) {
+            return Ok(RelationEdit::default());
+        }
+        let mut edit = self.take_drops(session, database)?;
+        for update in self.updates.iter_mut().filter(|update| update.database.id == database.id && !update.is_stored) {
+            views::replace(&mut edit, &update.view, update.view.name.clone(), update.view.query.clone());
+            update.is_stored = true;
+        }
+        Ok(edit)
+    }
+
+    fn take_drops(&mut self, session: &mut Session, database: &Arc<Database>) -> Result<RelationEdit> {
+        let edit = drop_views_cascade(session, database, &std::mem::take(&mut self.dropped))?;
+        self.updates.retain(|update| !edit.dropped.contains(&update.view.suid));
+        Ok(edit)
+    }
+
+    /// Stores the remaining updates after the table has changed, and warns about the views that could not be kept.
+    /// `is_deferred` tells whether the table's change waits for COMMIT.
+    pub(crate) async fn finish(
+        mut self,
+        session: &mut Session,
+        database: &Arc<Database>,
+        is_deferred: bool,
+    ) -> Result<()> {
+        let drops = self.take_drops(session, database)?;
+        store_drops(session, database, drops).await?;
+        for update in self.updates.iter_mut().filter(|update| !update.is_stored) {
+            match update.store(session, is_deferred).await {
+                Ok(()) => update.is_stored = true,
+                Err(error) => self.warnings.push(describe_failure(&update.view, &error)),
+            }
+        }
+        for update in self.updates.iter().filter(|update| update.is_stored) {
+            self.warnings.extend(update.check(session).await.err().map(|error| describe_failure(&update.view, &error)));
+        }
+        self.warnings.iter().for_each(|warning| session.warn("01000", warning));
+        Ok(())
+    }
+}
+
+impl ViewUpdate {
+    async fn store(&self, session: &mut Session, is_deferred: bool) -> Result<()> {
+        let (database, name, query) = (self.database.id, self.view.name.clone(), self.view.query.clone());
+        let plane = Arc::clone(&session.engine.plane);
+        if !is_supported(session, &self.database) {
+            let change = CatalogChange::CreateView { database, name, query, or_replace: true };
+            return plane.change_catalog(change).await.map(drop);
+        }
+        let committed = plane.catalog().database_by_id(database).and_then(|of| Some(of.views.get(&name)?.suid));
+        let mut edit = RelationEdit::default();
+        views::replace(&mut edit, &self.view, name, query);
+        if is_deferred || committed != Some(self.view.suid) {
+            return session.put_relations(database, edit).await.map(drop);
+        }
+        plane.change_catalog(CatalogChange::PutRelations { database, edit }).await.map(drop)
+    }
+
+    /// Checks that the new query can be planned.
+    async fn check(&self, session: &Session) -> Result<()> {
+        let (query, context) = (parse_view(&self.view)?, view_context(session, &self.database, &self.view));
+        Box::pin(session.engine.planner.plan_query(&query, context, &[])).await.map(drop)
+    }
+}
+
+/// Returns the views of all databases whose text may name `table` of `database`, or one of its child tables.
+fn list_candidates(catalog: &Catalog, database: &Database, table: &Relation) -> Vec<(Arc<Database>, Arc<View>)> {
+    let mut candidates = Vec::new();
+    for owner in catalog.databases.values() {
+        let views = owner.views.values().filter(|view| {
+            (owner.id == database.id || may_contain_name(view, &database.name))
+                && (table.kind == RelationKind::Super || may_contain_name(view, &table.name))
+        });
+        candidates.extend(views.map(|view| (Arc::clone(owner), Arc::clone(view))));
+    }
+    candidates
+}
+
+/// Returns a context that resolves names as a view does, even if it is a temporary view of another session.
+fn view_context(session: &Session, database: &Database, view: &View) -> Arc<PlanContext> {
+    let (mut context, schema) = (session.committed_context(), split_name(&view.name).0);
+    context.read_access = ReadAccess::Unchecked;
+    context.database.clone_from(&database.name);
+    context.search_path = context.search_path.for_views();
+    context.search_path.temporary = is_temporary_schema(schema).then(|| schema.into());
+    Arc::new(context)
+}
+
+fn describe_failure(view: &View, error: &Error) -> String {
+    format!("view {} may change or fail, and should be replaced: {}", view.name, error.fields().message)
+}

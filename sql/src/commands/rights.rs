@@ -1,0 +1,147 @@
+//! The right that each kind of statement needs. The matches have no wildcard, so a new kind must be listed here.
+
+use model::access::{Object, REPLICATION};
+use model::plane::{Command, Reply};
+use model::presets::PresetOwner;
+use model::{DatabaseId, Result, error, fail};
+
+use super::admin::{backup, remote_wal};
+use crate::session::Session;
+use crate::statement::resolve;
+use sql_context::access::retry_refusal;
+use syntax::statement::{ClusterStatement, CommentTarget, DatabaseOption, Show, Statement, UserOptions};
+
+/// A right that a statement needs before it starts.
+#[derive(Clone, Copy)]
+enum Right<'a> {
+    /// None, because the statement affects only its own session.
+    Nothing,
+    /// Rights on the objects that the statement names, which are checked when it resolves them.
+    PerObject,
+    /// The user must be a superuser to do this.
+    Superuser(&'static str),
+    /// The statement must be about the user's own account.
+    OwnAccount(&'a str),
+    CreateDatabase,
+    OwnDatabase(&'a str),
+    /// Ownership of the database, or default access.
+    MaintainDatabase(&'a str),
+    /// The same for the database of a compaction.
+    StopCompaction(u64),
+    Backup,
+    Replication,
+}
+
+/// A URL makes the dnode use its own credentials and network.
+const MANAGE_BACKUPS: Right<'_> = Right::Superuser("manage backups");
+
+#[rustfmt::skip]
+fn required_right(statement: &Statement) -> Right<'_> {
+    use Statement as S;
+    match statement {
+        S::CreateDatabase { options, .. } | S::AlterDatabase { options, .. } if configures_archive(options) => {
+            MANAGE_BACKUPS
+        }
+        S::CreateDatabase { .. } => Right::CreateDatabase,
+        S::AlterDatabase { name, .. } | S::RenameDatabase(name, _) | S::DropDatabase { name, .. }
+        | S::Preset { owner: Some(PresetOwner::Database(name)), .. }
+        | S::Comment(CommentTarget::Database(name), _) => Right::OwnDatabase(name),
+        S::Flush(name) | S::Compact { name, .. } | S::Trim(name) => Right::MaintainDatabase(name),
+        S::KillCompact(id) => Right::StopCompaction(*id),
+
+        S::AlterUser { name, options } if sets_only_password(options) => Right::OwnAccount(name),
+        S::Preset { owner: Some(PresetOwner::User(name)), .. } => Right::OwnAccount(name),
+        S::AlterUser { .. } => Right::Superuser("change this user"),
+        S::CreateUser { .. } | S::DropUser { .. } => Right::Superuser("create or drop users"),
+
+        S::Cluster(ClusterStatement::Kill(_)) => Right::PerObject,
+        S::CreateDnode { .. } | S::CreateMnode { .. } | S::Cluster(_) => Right::Superuser("change the cluster"),
+        S::BackUp { .. } | S::Show(Show::Backups(_) | Show::WalArchive) => Right::Backup,
+        S::BackupSchedule(_) | S::Restore(..) | S::ArchiveCluster(_) | S::Promote { .. }
+        | S::Show(Show::BackupSchedules | Show::ArchivedDdl(_)) => MANAGE_BACKUPS,
+        S::Replica(_) | S::VerifyReplica(_) => Right::Superuser("manage replication"),
+        S::Subscribe => Right::Replication,
+
+        S::Query(_) | S::CachedQuery | S::Explain { .. } | S::Declare { .. } | S::Describe(_)
+        | S::InsertUnparsed | S::InsertValues | S::Insert(_) | S::Modify(_) | S::Merge(_) | S::Compound(_)
+        | S::Copy(_) | S::Lock(_) | S::Truncate { .. } | S::Access(_)
+        | S::CreateTable(_) | S::CreateChildren(_) | S::RestoreTimeSeries(_) | S::CreateTableAs(_)
+        | S::AlterTable { .. } | S::DropTable { .. } | S::Index(_) | S::Comment(..) | S::CreateView { .. }
+        | S::Object(_) | S::Stream(_) | S::Consume(_) => Right::PerObject,
+        S::Show(
+            Show::Databases | Show::UserDatabases | Show::Tables(..) | Show::Stables(..) | Show::Views(..)
+            | Show::Tags(_) | Show::TableTags(..) | Show::Indexes(_) | Show::CreateTable(_) | Show::CreateView(_)
+            | Show::CreateDatabase(_) | Show::Vgroups(_) | Show::Compact(_) | Show::Alive(_) | Show::Variables(..)
+            | Show::VnodesOn(_) | Show::Streams(_) | Show::Thing(_),
+        ) => Right::PerObject,
+
+        // The statement that these stand for is checked when it runs.
+        S::Deferred(_) | S::Prepare { .. } | S::Execute { .. } => Right::Nothing,
+        S::Empty | S::Other(_) | S::Accepted(_) | S::Use(_) | S::Channel(_) | S::Preset { owner: None, .. }
+        | S::ShowSetting(_) | S::Set { .. } | S::Reset(_) | S::Discard(_) | S::Deallocate(_)
+        | S::Begin { .. } | S::Commit { .. } | S::Rollback { .. } | S::SetTransaction { .. } | S::SetConstraints(..)
+        | S::Savepoint(_) | S::Release(_) | S::RollbackTo(_) | S::Fetch { .. } | S::Close(_) => Right::Nothing,
+    }
+}
+
+fn configures_archive(options: &[DatabaseOption]) -> bool {
+    backup::archive_options(options) != Default::default()
+        || remote_wal::remote_wal_options(options) != Default::default()
+}
+
+fn sets_only_password(options: &UserOptions) -> bool {
+    *options == UserOptions { password: options.password.clone(), pass: options.pass, ..UserOptions::default() }
+}
+
+/// Checks that the session's user may start a statement.
+pub(crate) async fn authorize(session: &Session, statement: &Statement) -> Result<()> {
+    let right = required_right(statement);
+    if matches!(right, Right::Nothing | Right::PerObject)
+        || session.plane().catalog().principal(&session.current_user()).is_superuser()
+    {
+        return Ok(());
+    }
+    let database = Box::pin(find_database(session, right)).await?;
+    retry_refusal(session.plane(), || check_right(session, statement, right, database)).await
+}
+
+/// Returns the database that a right is about, if it exists.
+async fn find_database(session: &Session, right: Right<'_>) -> Result<Option<DatabaseId>> {
+    Ok(match right {
+        Right::OwnDatabase(name) | Right::MaintainDatabase(name) => {
+            match resolve::database(session.plane(), name).await {
+                Err(error) if error.state() == model::SqlState::InvalidCatalogName => None,
+                found => Some(found?.id),
+            }
+        }
+        Right::StopCompaction(id) => match session.plane().admin(Command::Status).await? {
+            Reply::Status(status) => status.compacts.iter().find(|own| own.id == id).map(|own| own.database),
+            _ => None,
+        },
+        _ => None,
+    })
+}
+
+fn check_right(session: &Session, statement: &Statement, right: Right<'_>, database: Option<DatabaseId>) -> Result<()> {
+    let (catalog, user) = (session.plane().catalog(), session.current_user());
+    let principal = catalog.principal(&user);
+    let owns_database = database.is_some_and(|id| principal.owns(id, &Object::Database));
+    let (is_allowed, action) = match right {
+        _ if principal.is_superuser() || owns_database => return Ok(()),
+        Right::Nothing | Right::PerObject => return Ok(()),
+        Right::MaintainDatabase(_) | Right::StopCompaction(_) if principal.has_default_access() => return Ok(()),
+        Right::OwnDatabase(name) | Right::MaintainDatabase(name) => match (database, statement) {
+            (Some(_), _) => fail!(InsufficientPrivilege, "must be owner of database {name}"),
+            // DROP DATABASE checks the owner again, in case the database is created meanwhile.
+            (None, Statement::DropDatabase { if_exists: true, .. }) => return Ok(()),
+            (None, _) => return Err(resolve::undefined_database(name)),
+        },
+        Right::Backup => return backup::check_backup_role(session, statement),
+        Right::StopCompaction(_) => (false, "stop this compaction"),
+        Right::Superuser(action) => (false, action),
+        Right::OwnAccount(name) => (name == user, "change this user"),
+        Right::CreateDatabase => (catalog.users.get(&user).is_some_and(|own| own.createdb), "create database"),
+        Right::Replication => (principal.is_member_of(REPLICATION), "manage replication"),
+    };
+    if is_allowed { Ok(()) } else { Err(error!(InsufficientPrivilege, "permission denied to {action}")) }
+}

@@ -1,0 +1,214 @@
+//! Runs CONSUME, which confirms one batch of a topic and returns the next.
+//!
+//! A vgroup lends a consumer group one batch at a time. All state is in the vnodes, so any session can go on from any
+//! other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use model::access::{Object, Privileges};
+use model::pair::HashRange;
+use model::stream::Topic;
+use model::watch::{PollOptions, Round, SliceLimits, WatchAction, WatchClient, WatcherSummary};
+use model::{Result, SqlState, TimeRange, error, fail};
+use sqlparser::ast;
+
+use super::grid::Grid;
+use super::source::{load_select, open_owner_session};
+use super::taken_rows::{BatchId, TakenRowsPlane};
+use super::{now_ms, topics};
+use crate::commands::dml::insert::BoundParameters;
+use crate::session::execute::{Description, declared_or_text};
+use crate::session::{Outcome, Rows, Session};
+use sql_context::access::Need;
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::context::FollowerRead;
+use syntax::build;
+use syntax::pgtype::PgType;
+use syntax::statement::streams::{Consume, TextArgument};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The size of a batch, before the topic's WHERE.
+const BATCH_LIMITS: SliceLimits =
+    SliceLimits { due: TimeRange::ALL, rows: 100_000, reads_all_tables: false, is_newest_first: false };
+const GROUP_NAME_BYTES_MAX: usize = 192;
+
+/// Returns the parameters and the columns of a CONSUME.
+pub(crate) async fn describe(
+    session: &Session,
+    consume: &Consume,
+    mut given: Vec<Option<PgType>>,
+) -> Result<Description> {
+    for argument in [&consume.group, &consume.after] {
+        if let TextArgument::Parameter(number) = argument {
+            given.resize(given.len().max((*number).into()), None);
+        }
+    }
+    Ok((declared_or_text(&given), Some(Consumer::open(session, consume, "").await?.plan(None).await?.columns)))
+}
+
+pub(crate) async fn run(session: &mut Session, consume: &Consume, bound: &BoundParameters<'_>) -> Result<Outcome> {
+    if session.transaction.is_block() {
+        return Err(error!(ActiveSqlTransaction, "CONSUME cannot run inside a transaction block")
+            .with_hint("Turn on the driver's autocommit."));
+    }
+    let values = session.parameter_values(bound)?;
+    let [group, after] = [&consume.group, &consume.after].map(|argument| match argument {
+        TextArgument::Literal(text) => text.clone(),
+        TextArgument::Parameter(number) => values
+            .get(usize::from(*number) - 1)
+            .filter(|value| !value.is_null())
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+    });
+    if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
+        fail!(InvalidParameterValue, "the name of a consumer group must have 1 to {GROUP_NAME_BYTES_MAX} bytes");
+    }
+    let consumer = Consumer::open(session, consume, &group).await?;
+    if !after.is_empty() {
+        let batch = BatchId::parse(&after)
+            .ok_or_else(|| error!(InvalidParameterValue, "AFTER needs a value of the column _batch"))?;
+        if !consumer.try_send(batch, WatchAction::Confirm(batch.round)).await? {
+            session.notice(
+                "00000",
+                "this batch is no longer current: unless it was confirmed before, its rows are delivered again"
+                    .to_owned(),
+            );
+        }
+    }
+    consumer.fetch(consume).await.map(Outcome::Rows)
+}
+
+/// One CONSUME statement's access to a consumer group.
+struct Consumer {
+    topic: Topic,
+    group: WatchClient,
+    /// The session in which the topic's query runs.
+    owner: Session,
+}
+
+impl Consumer {
+    async fn open(session: &Session, consume: &Consume, group: &str) -> Result<Self> {
+        let mut found = topics::find(session, &consume.topic).await?;
+        if found.is_none() {
+            session.plane().refresh().await?;
+            found = topics::find(session, &consume.topic).await?;
+        }
+        let topic = found.ok_or_else(|| topics::undefined_topic(&consume.topic))?;
+        let Topic { database, record, query } = &topic;
+        session
+            .authorizer()
+            .require(Need::Any(Privileges::SELECT), database, Object::Relation(record.suid), &record.name)
+            .await?;
+        let owner = open_owner_session(&session.engine, database, record, query).await?;
+        Ok(Self { group: topic.group_client(&session.engine.plane, group)?, topic, owner })
+    }
+
+    /// Returns `false` if another consumer was faster.
+    async fn try_send(&self, batch: BatchId, action: WatchAction) -> Result<bool> {
+        match self.group.send(&[batch.hashes], action).await {
+            Err(error) if error.state() == SqlState::SerializationFailure => Ok(false),
+            sent => sent.map(|()| true),
+        }
+    }
+
+    /// Plans the topic's query over a batch, or only to learn its columns.
+    async fn plan(&self, batch: Option<BatchId>) -> Result<PlannedQuery> {
+        let source = self.topic.source()?;
+        let mut select = load_select(&self.topic.query, &self.topic.database, source)?;
+        let id = build::text(&batch.map(|batch| batch.to_string()).unwrap_or_default());
+        select.projection.insert(0, build::aliased_item(build::cast(id, ast::DataType::Text), "_batch"));
+        let kind = ast::OrderByKind::Expressions(vec![build::ordered(ast::Expr::Identifier("_rowts".into()), true)]);
+        let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
+        let mut context = self.owner.committed_context();
+        context.follower_read = batch.map(|batch| FollowerRead {
+            staleness: Duration::ZERO,
+            plane: Arc::new(TakenRowsPlane { group: self.group.clone(), batch }),
+        });
+        Box::pin(self.owner.engine.planner.plan_query(&query, Arc::new(context), &[])).await
+    }
+
+    /// Waits for a batch with rows. An empty result means that all older rows are confirmed or lent to a consumer.
+    async fn fetch(&self, consume: &Consume) -> Result<Rows> {
+        let (deadline_ms, mut is_first) = (now_ms() + consume.wait_ms, true);
+        let mut drained = Vec::new();
+        loop {
+            let (is_late, mut vgroups) =
+                (now_ms() >= deadline_ms, self.poll(consume, std::mem::take(&mut is_first)).await?);
+            vgroups.retain(|(hashes, state)| {
+                state.slice.is_some() && state.lease_end_ms <= now_ms() && !drained.contains(hashes)
+            });
+            // Rounds are numbered by the clock, so this is the vgroup that has waited longest.
+            let Some((hashes, state)) = vgroups.into_iter().min_by_key(|(_, state)| state.round.number) else {
+                if is_late {
+                    let planned = self.plan(None).await?;
+                    let schema = Arc::clone(planned.plan.schema().inner());
+                    return Ok(Rows {
+                        columns: planned.columns,
+                        schema,
+                        stream: stream::empty().boxed(),
+                        tag: "SELECT",
+                        binary: false,
+                    });
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                drained.clear();
+                continue;
+            };
+            let number = crate::session::wall_clock_us().unsigned_abs().max(state.round.number + 1);
+            let (batch, slice) =
+                (BatchId { hashes, round: Round { generation: 0, number } }, state.slice.unwrap_or(TimeRange::ALL));
+            let is_lent = self
+                .try_send(batch, WatchAction::Take { round: batch.round, slice, lease_ms: consume.timeout_ms })
+                .await?;
+            if is_lent && let Some(rows) = self.read_or_return(batch).await? {
+                return Ok(rows);
+            }
+            if !is_lent || slice == TimeRange::ALL {
+                drained.push(hashes);
+            }
+        }
+    }
+
+    /// Returns the group's state in each vgroup. The first poll of a statement creates the group where it is missing.
+    async fn poll(&self, consume: &Consume, may_create: bool) -> Result<Vec<(HashRange, WatcherSummary)>> {
+        let options = PollOptions { delay: None, slice: Some(BATCH_LIMITS) };
+        let mut vgroups = self.group.poll(HashRange::ALL, options).await?;
+        let missing = vgroups.iter().filter(|(_, state)| state.is_none()).count();
+        if may_create && missing > 0 {
+            if missing == vgroups.len() {
+                topics::check_watcher_limit(&self.group.plane, &self.topic.database, self.topic.source()?).await?;
+            }
+            let window = Grid::of_rows(self.topic.database.options.precision).extent;
+            self.group
+                .send(&[HashRange::ALL], WatchAction::Begin { epoch: 0, window, has_history: consume.is_from_earliest })
+                .await?;
+            vgroups = self.group.poll(HashRange::ALL, options).await?;
+        }
+        let states = vgroups.into_iter().map(|(vgroup, state)| Some((vgroup.hashes(), state?))).collect::<Option<_>>();
+        states.ok_or_else(|| error!(UndefinedObject, "the topic or the consumer group was dropped"))
+    }
+
+    /// Reads a batch. If it has no rows it is confirmed, and after an error it is given back.
+    async fn read_or_return(&self, batch: BatchId) -> Result<Option<Rows>> {
+        let rows = self.read(batch).await;
+        match &rows {
+            Ok(Some(_)) => {}
+            Ok(None) => _ = self.try_send(batch, WatchAction::Confirm(batch.round)).await?,
+            // If this fails too, the lease expires.
+            Err(_) => _ = self.try_send(batch, WatchAction::Release(batch.round)).await,
+        }
+        rows
+    }
+
+    async fn read(&self, batch: BatchId) -> Result<Option<Rows>> {
+        let mut rows = Box::pin(self.owner.run_planned(&self.plan(Some(batch)).await?, Vec::new())).await?;
+        while let Some(first) = rows.stream.try_next().await? {
+            if first.num_rows() > 0 {
+                return Ok(Some(Rows { stream: stream::iter([Ok(first)]).chain(rows.stream).boxed(), ..rows }));
+            }
+        }
+        Ok(None)
+    }
+}

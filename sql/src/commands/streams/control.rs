@@ -1,0 +1,220 @@
+//! Runs the statements that refresh, pause, alter and drop a stream.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::access::Object;
+use model::catalog::CatalogChange;
+use model::pair::HashRange;
+use model::relations::RelationEdit;
+use model::schema::Relation;
+use model::stream::{Stream, StreamDefinition, StreamKind, Trigger};
+use model::watch::{PollOptions, WatchAction};
+use model::{DataPlane, Error, Result, TimeRange, error, fail};
+
+use super::{choose_by_database, evaluate_time, now_ms};
+use crate::commands::objects::dependents::DropSet;
+use crate::commands::objects::{self, SchemaObject};
+use crate::session::Session;
+use sql_context::access::Need;
+use syntax::statement::streams::StreamAction;
+use syntax::statement::{DropBehavior, TableName};
+
+const REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) async fn run(
+    session: &mut Session,
+    kind: StreamKind,
+    names: &[TableName],
+    if_exists: bool,
+    action: &StreamAction,
+) -> Result<()> {
+    let mut streams = Vec::new();
+    for name in names {
+        match find(session, kind, name).await? {
+            Some(stream) if stream.definition.kind != kind && matches!(action, StreamAction::Drop(_)) => {
+                fail!(WrongObjectType, "\"{}\" is a {}", name.name, stream.definition.kind.noun())
+            }
+            Some(stream) => {
+                let (object, name) = (Object::Relation(stream.target.suid), &stream.definition.name);
+                session.authorizer().require(Need::Alter, &stream.database, object, name).await?;
+                streams.push(stream);
+            }
+            None => {
+                let state = if kind == StreamKind::View {
+                    model::SqlState::UndefinedTable
+                } else {
+                    model::SqlState::UndefinedObject
+                };
+                skip_or_fail(
+                    session,
+                    if_exists,
+                    Error::new(state, format!("{} \"{}\" does not exist", kind.noun(), name.name)),
+                )?;
+            }
+        }
+    }
+    // The later streams of a chain are dropped first.
+    streams.sort_by_key(|stream| std::cmp::Reverse(stream.target.suid));
+    streams.dedup_by_key(|stream| stream.target.suid);
+    for stream in &streams {
+        apply(session, stream, action).await?;
+    }
+    Ok(())
+}
+
+/// Turns an error into a notice if the statement has IF EXISTS or IF NOT EXISTS.
+pub(super) fn skip_or_fail(session: &mut Session, may_skip: bool, error: Error) -> Result<()> {
+    if !may_skip {
+        return Err(error);
+    }
+    session.notice("00000", format!("{}, skipping", error.fields().message));
+    Ok(())
+}
+
+/// Finds a stream. The word STREAM also stands for the other kinds.
+pub(super) async fn find(session: &Session, kind: StreamKind, name: &TableName) -> Result<Option<Stream>> {
+    let (catalog, object) = (session.engine.plane.catalog(), objects::find(session, name).await?);
+    let view =
+        object.as_ref().and_then(|(database, object)| catalog.stream(database.materialized_table(object.name())?.suid));
+    match kind {
+        StreamKind::View if object.is_some() && view.is_none() => {
+            fail!(WrongObjectType, "\"{}\" is not a materialized view", name.name)
+        }
+        StreamKind::View => return Ok(view),
+        StreamKind::Stream if view.is_some() => return Ok(view),
+        StreamKind::Stream | StreamKind::Tsma => {}
+    }
+    let mut found = Vec::new();
+    for stream in catalog.streams() {
+        if stream.definition.name == name.name && [StreamKind::Stream, stream.definition.kind].contains(&kind) {
+            let databases = [Some(stream.database.id), stream.source(&catalog).ok().map(|(database, _)| database.id)];
+            found.push((stream, databases));
+        }
+    }
+    choose_by_database(session, name, found).await
+}
+
+async fn apply(session: &mut Session, stream: &Stream, action: &StreamAction) -> Result<()> {
+    let (plane, precision) = (Arc::clone(&session.engine.plane), stream.database.options.precision);
+    let mut definition = StreamDefinition::clone(&stream.definition);
+    match action {
+        StreamAction::Drop(behavior) => return drop(session, stream, *behavior).await,
+        StreamAction::Refresh => return refresh(&plane, stream).await,
+        StreamAction::Recalculate(bounds) => {
+            let min = evaluate_time(session, bounds[0].as_ref(), precision).await?.unwrap_or(i64::MIN);
+            let max = evaluate_time(session, bounds[1].as_ref(), precision).await?.unwrap_or(i64::MAX);
+            if min > max {
+                fail!(InvalidParameterValue, "FROM must not be later than TO");
+            }
+            return stream.begin(&plane).await?[0]
+                .send(&[HashRange::ALL], WatchAction::Invalidate(TimeRange { min, max }))
+                .await;
+        }
+        StreamAction::Pause => definition.is_paused = true,
+        StreamAction::Resume => {
+            let catalog = plane.catalog();
+            if stream.source(&catalog).is_err() {
+                let (database, table) = (&definition.query.database, &definition.query.table);
+                let candidate = catalog.database(database).filter(|database| database.options.precision == precision);
+                let source =
+                    candidate.and_then(|database| database.relations.get(table)).filter(|table| table.is_time_series());
+                definition.source =
+                    source.ok_or_else(|| error!(UndefinedTable, "source {database}.{table} does not exist"))?.suid;
+                definition.restart();
+            }
+            definition.is_paused = false;
+        }
+        StreamAction::SetSince(time, is_forced) => {
+            definition.since = evaluate_time(session, Some(time), precision).await?;
+            if *is_forced {
+                definition.expired_before = definition.expired_before.min(definition.since);
+            } else if definition.since < definition.expired_before {
+                session.warn("01000", "windows beyond the source's former KEEP stay final; FORCE recomputes them");
+            }
+            if definition.final_before() < stream.definition.final_before() {
+                definition.restart();
+            }
+        }
+    }
+    store(&*plane, stream, Some(definition)).await
+}
+
+/// Replaces or removes the definition of a stream, and keeps its target.
+pub(super) async fn store(plane: &dyn DataPlane, stream: &Stream, definition: Option<StreamDefinition>) -> Result<()> {
+    let mut target = Relation::clone(&stream.target);
+    target.set_stream(definition);
+    let edit = RelationEdit { relations: vec![target], ..RelationEdit::default() };
+    plane.change_catalog(CatalogChange::PutRelations { database: stream.database.id, edit }).await.map(|_| ())
+}
+
+/// Drops a stream. The target of CREATE STREAM stays as an ordinary table.
+pub(super) async fn drop(session: &mut Session, stream: &Stream, behavior: Option<DropBehavior>) -> Result<()> {
+    let (plane, database) = (Arc::clone(&session.engine.plane), &stream.database);
+    if stream.definition.kind == StreamKind::Stream {
+        store(&*plane, stream, None).await?;
+        // This fences the runner. Elsewhere, leaders remove the watcher when they see the catalog.
+        return stream.target_client(&plane).send(&[HashRange::ALL], WatchAction::End(stream.definition.epoch)).await;
+    }
+    let mut dropped = DropSet::default();
+    if let Some(view) = database.views.get(&stream.definition.name) {
+        dropped.add(database, &SchemaObject::View(Arc::clone(view)));
+    }
+    dropped.add_time_series(database, &stream.target);
+    Box::pin(dropped.execute(session, behavior.or(Some(DropBehavior::Restrict)))).await
+}
+
+/// Waits until the due windows of a stream include all earlier writes, also those that pass through other running
+/// streams.
+pub(super) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<()> {
+    let catalog = plane.catalog();
+    let is_running = |stream: &Stream| {
+        !stream.definition.is_paused && stream.definition.trigger != Trigger::Manual && stream.source(&catalog).is_ok()
+    };
+    let chain: Vec<Stream> =
+        std::iter::successors(Some(stream.clone()), |last| catalog.stream(last.definition.source).filter(is_running))
+            .collect();
+    for stream in chain.iter().rev() {
+        wait_for_runner(plane, stream).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for_runner(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<()> {
+    let definition = &stream.definition;
+    if definition.is_paused {
+        return Err(
+            error!(ObjectNotInPrerequisiteState, "{} is paused", stream.describe()).with_hint("Run RESUME STREAM.")
+        );
+    }
+    let due = match definition.trigger {
+        Trigger::WindowClose => super::grid::Grid::of_stream(stream)?
+            .closed_at(stream.database.options.precision.ms_to_ticks(now_ms() - definition.watermark_ms))?,
+        _ => TimeRange::ALL,
+    };
+    let source = stream.begin(plane).await?.swap_remove(0);
+    source.send(&[HashRange::ALL], WatchAction::Request).await?;
+    let earlier_failure = stream.last_failure(plane).await?;
+    loop {
+        let vgroups = source.poll(HashRange::ALL, PollOptions::default()).await;
+        stream.check_current(&plane.catalog())?;
+        match vgroups {
+            // A vgroup was split.
+            Err(error) if error.state() == model::SqlState::SerializationFailure => {}
+            Err(error) => return Err(error),
+            Ok(vgroups) => {
+                let mut awaited = vgroups.iter().filter_map(|(_, summary)| summary.as_ref()?.oldest_requested);
+                if awaited.all(|time| time > due.max) {
+                    return Ok(());
+                }
+            }
+        }
+        let failure = stream.last_failure(plane).await?;
+        if let Some(failure) =
+            failure.filter(|failure| !failure.is_resolved && Some(failure) != earlier_failure.as_ref())
+        {
+            return Err(Error::from(failure.error).with_context(stream.describe()));
+        }
+        tokio::time::sleep(REFRESH_POLL_INTERVAL).await;
+    }
+}

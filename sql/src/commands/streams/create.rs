@@ -1,0 +1,192 @@
+//! Runs CREATE STREAM, CREATE TSMA and CREATE MATERIALIZED VIEW.
+
+use model::access::Object;
+use model::catalog::{CatalogChange, Database, View};
+use model::namespace::{PUBLIC, is_temporary_schema, split_name};
+use model::relations::RelationEdit;
+use model::schema::{Relation, RelationKind};
+use model::stream::{ChildNaming, Stream, StreamDefinition, StreamKind, Trigger};
+use model::{Result, SqlState, Suid, error, fail};
+
+use super::shape::{QueryShape, Windowing};
+use super::source::{BoundSource, is_wildcard, parse_select, refuse, source_name};
+use super::target::TargetSchema;
+use super::{check_feature_level, control, evaluate_time, now_ms, topics};
+use crate::commands::objects;
+use crate::session::Session;
+use crate::statement::internal_queries::quote_table_name;
+use syntax::statement::streams::CreateStream;
+
+pub(super) async fn run(session: &mut Session, mut create: CreateStream) -> Result<()> {
+    if create.kind != StreamKind::View && create.target.qualifier.is_empty() {
+        create.target.qualifier =
+            if create.name.qualifier.is_empty() { vec![PUBLIC.to_owned()] } else { create.name.qualifier.clone() };
+    }
+    let (database, stored) = objects::place_new(session, &create.target).await?;
+    let catalog = session.engine.plane.catalog();
+    check_feature_level(&catalog, &database)?;
+    let (name, table) = match create.kind {
+        StreamKind::View if is_temporary_schema(split_name(&stored).0) => return Err(refuse("a temporary schema")),
+        StreamKind::View => (stored.clone(), format!("_mv_{}", stored.replace('.', "_"))),
+        _ => objects::check_time_series_schema(split_name(&stored).0).map(|()| (create.name.name.clone(), stored))?,
+    };
+    if let Some(other) =
+        catalog.streams().iter().find(|other| other.database.id == database.id && other.definition.name == name)
+    {
+        let state = if create.kind == StreamKind::View { SqlState::DuplicateTable } else { SqlState::DuplicateObject };
+        let exists = model::Error::new(state, format!("{} \"{name}\" already exists", other.definition.kind.noun()));
+        return control::skip_or_fail(session, create.if_not_exists, exists);
+    }
+    if create.is_recursive {
+        inherit_functions(session, &mut create).await?;
+    }
+    let mut source = BoundSource::bind(session, &create.query).await?;
+    if parse_select(&source.query.text)?.projection.iter().any(is_wildcard) {
+        if source.query.reads_view {
+            return Err(refuse("* of a materialized view"));
+        }
+        source.query.columns =
+            source.table.columns.iter().chain(&source.table.tags).map(|column| column.name.clone()).collect();
+    }
+    let shape = QueryShape::analyze(session, &source.query, &source.database, &source.table).await?;
+    let definition = StreamDefinition {
+        name,
+        kind: create.kind,
+        query: source.query.clone(),
+        source: source.table.suid,
+        trigger: choose_trigger(&create, &shape)?,
+        watermark_ms: create.watermark_ms,
+        window: shape.grid.extent,
+        naming: ChildNaming { seed: table.clone(), affixes: create.affixes.clone() },
+        since: evaluate_time(session, create.since.as_ref(), database.options.precision).await?,
+        source_keep_ms: catalog.keep_ms(&source.database, source.table.suid),
+        fills_history: create.fills_history,
+        created_ms: now_ms(),
+        ..StreamDefinition::default()
+    };
+    check_definition(&definition, &database, &source, &shape)?;
+    topics::check_watcher_limit(&session.engine.plane, &source.database, &source.table).await?;
+    let schema = TargetSchema::derive(session, &create, &source, &shape, &table).await?;
+    let edit = plan_edit(session, &database, schema, definition)?;
+    let is_new = edit.relations[0].suid == Suid::NEW;
+    session.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
+    let mut streams = session.engine.plane.catalog().streams().into_iter();
+    let stream = streams.find(|stream| stream.database.id == database.id && stream.target.name == table);
+    start(session, &create, &stream.ok_or_else(|| error!(SerializationFailure, "the stream was dropped"))?, is_new)
+        .await
+}
+
+/// Makes the vnodes record changes, and waits for the history if the statement asks for that.
+async fn start(session: &mut Session, create: &CreateStream, stream: &Stream, has_new_target: bool) -> Result<()> {
+    for option in &create.ignored_options {
+        session.notice("00000", format!("{option} has no effect: late and updated rows always count"));
+    }
+    if create.kind == StreamKind::Tsma {
+        session.notice("00000", format!("queries are not redirected to a TSMA: read table \"{}\"", stream.target.name));
+    }
+    let plane = &session.engine.plane;
+    let started =
+        if create.waits { control::refresh(plane, stream).await } else { stream.begin(plane).await.map(drop) };
+    let Err(error) = started else { return Ok(()) };
+    if has_new_target && create.kind == StreamKind::View && control::drop(session, stream, None).await.is_ok() {
+        return Err(error);
+    }
+    Err(error.add_detail(&format!("The {} was created nevertheless.", stream.describe())))
+}
+
+/// Gives a recursive TSMA the functions and the source of its base. It reads raw rows, so that averages stay exact.
+async fn inherit_functions(session: &Session, create: &mut CreateStream) -> Result<()> {
+    let name = source_name(&parse_select(&create.query.text)?)?;
+    let base = control::find(session, StreamKind::Tsma, &name).await?;
+    let base = base.ok_or_else(|| error!(UndefinedObject, "TSMA \"{}\" does not exist", name.name))?;
+    let (catalog, query) = (session.engine.plane.catalog(), &base.definition.query);
+    let (database, table) = base.source(&catalog)?;
+    let source = quote_table_name(&database.name, query.child.as_ref().unwrap_or(&table.name));
+    let (select_list, _) = query.text.rsplit_once("\nFROM ").unwrap_or_default();
+    let (_, clauses) = create.query.text.rsplit_once(" PARTITION BY ").unwrap_or_default();
+    create.query.text = format!("{select_list}\nFROM {source} PARTITION BY {clauses}");
+    Ok(())
+}
+
+fn choose_trigger(create: &CreateStream, shape: &QueryShape) -> Result<Trigger> {
+    match create.trigger {
+        trigger if shape.windowing == Windowing::Interval => Ok(trigger.unwrap_or(Trigger::WindowClose)),
+        Some(trigger @ (Trigger::AtOnce | Trigger::Manual)) => Ok(trigger),
+        None if create.watermark_ms == 0 => Ok(Trigger::AtOnce),
+        _ => fail!(FeatureNotSupported, "WINDOW_CLOSE, MAX_DELAY and WATERMARK need a query with INTERVAL"),
+    }
+}
+
+fn check_definition(
+    definition: &StreamDefinition,
+    database: &Database,
+    source: &BoundSource,
+    shape: &QueryShape,
+) -> Result<()> {
+    let precision = database.options.precision;
+    if precision != source.database.options.precision {
+        fail!(FeatureNotSupported, "the databases of a stream's source and target must have the same PRECISION");
+    }
+    match (shape.windowing, source.is_aggregate()) {
+        (Windowing::None, true) => {
+            return Err(refuse("an aggregate without a time window")
+                .with_hint("Use INTERVAL, or group by time_bucket, date_bin or date_trunc of the bare first column."));
+        }
+        (Windowing::Interval | Windowing::Buckets, false) => return Err(refuse("a time window without an aggregate")),
+        _ => {}
+    }
+    definition.check_retention(precision)?;
+    if let Some((prefix, suffix)) = &definition.naming.affixes {
+        if !matches!(shape.tags[..], [key] if shape.source_column(key).is_some_and(|name| name == "tbname")) {
+            fail!(FeatureNotSupported, "SUBTABLE needs tbname as the only grouping key");
+        }
+        if prefix.is_empty() && suffix.is_empty() && database.id == source.database.id {
+            fail!(DuplicateTable, "SUBTABLE would give the names of the source's tables");
+        }
+    }
+    Ok(())
+}
+
+/// Creates the target and its view, or adopts those that a dropped stream, a dump or the other site of a pair has left.
+fn plan_edit(
+    session: &mut Session,
+    database: &Database,
+    schema: TargetSchema,
+    definition: StreamDefinition,
+) -> Result<RelationEdit> {
+    let (mut edit, name) = (RelationEdit::default(), &schema.table.name);
+    let mut target = match database.relations.get(name) {
+        Some(existing) => {
+            if !session
+                .plane()
+                .catalog()
+                .principal(&session.current_user())
+                .owns(database.id, &Object::Relation(existing.suid))
+            {
+                fail!(InsufficientPrivilege, "must be owner of table {name}");
+            }
+            if let Some(other) = existing.stream() {
+                fail!(DuplicateTable, "table \"{name}\" is already the target of {} {}", other.kind.noun(), other.name);
+            }
+            schema.check_adoptable(existing)?;
+            session.notice("00000", format!("table \"{name}\" already exists: computed windows will replace its rows"));
+            Relation::clone(existing)
+        }
+        None if database.options.single_stable && database.tables().any(|table| table.kind == RelationKind::Super) => {
+            fail!(
+                InvalidTableDefinition,
+                "SINGLE_STABLE 1 leaves no room for the target in database \"{}\"",
+                database.name
+            )
+        }
+        None => objects::check_name_free(database, name).map(|()| schema.table)?,
+    };
+    let has_view = target.suid != Suid::NEW && database.views.contains_key(&definition.name);
+    if definition.kind == StreamKind::View && !has_view {
+        objects::check_name_free(database, &definition.name)?;
+        edit.views.push(View { suid: Suid::NEW, name: definition.name.clone(), query: schema.view, created_ms: 0 });
+    }
+    target.set_stream(Some(definition));
+    edit.relations.push(target);
+    Ok(edit)
+}

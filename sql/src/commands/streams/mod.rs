@@ -1,0 +1,106 @@
+//! Streams, materialized views and topics.
+//!
+//! Vnodes record which tables and times have changed ([`model::watch`]). A stream computes those windows again with the
+//! ordinary query engine, and a topic returns those rows. Start reading at [`runner`] and [`consume`].
+
+pub(crate) mod consume;
+mod control;
+mod create;
+pub(crate) mod dependents;
+mod grid;
+mod shape;
+mod source;
+mod taken_rows;
+mod target;
+pub(crate) mod topics;
+
+use datafusion::common::ScalarValue;
+use model::catalog::Database;
+use model::{Catalog, DatabaseId, Precision, Result, error, feature_level};
+use sqlparser::ast::{self, Expr};
+
+pub use crate::background::service::StreamHealth;
+use crate::session::Session;
+use crate::statement::resolve;
+use crate::statement::row_query::{collect_batch, numbered_items};
+use sql_context::error::from_datafusion;
+use syntax::build;
+use syntax::statement::TableName;
+use syntax::statement::streams::StreamStatement;
+
+/// Runs a statement that manages streams or topics, and returns its command tag.
+pub(crate) async fn run(session: &mut Session, statement: StreamStatement) -> Result<String> {
+    let tag = statement.command_tag();
+    session.plane().refresh().await?;
+    match statement {
+        StreamStatement::Create(definition) => Box::pin(create::run(session, *definition)).await?,
+        StreamStatement::Control { kind, names, if_exists, action } => {
+            Box::pin(control::run(session, kind, &names, if_exists, &action)).await?;
+        }
+        StreamStatement::CreateTopic { name, if_not_exists, query } => {
+            Box::pin(topics::create(session, &name, if_not_exists, &query)).await?;
+        }
+        StreamStatement::DropTopic { name, group, if_exists } => topics::drop(session, &name, group, if_exists).await?,
+    }
+    Ok(tag.to_owned())
+}
+
+fn now_ms() -> i64 {
+    crate::session::wall_clock_us() / 1000
+}
+
+fn check_feature_level(catalog: &Catalog, database: &Database) -> Result<()> {
+    match catalog.database_level(database.id) {
+        feature_level::STREAMS.. => Ok(()),
+        _ => Err(feature_level::upgrade_required("has no streams or topics")),
+    }
+}
+
+/// Chooses among the streams or topics that have the wanted name. Each comes with its own database and that of its
+/// source.
+///
+/// TDengine's names are global, so a session that has not chosen a database finds those of all databases.
+async fn choose_by_database<T>(
+    session: &Session,
+    name: &TableName,
+    mut found: Vec<(T, [Option<DatabaseId>; 2])>,
+) -> Result<Option<T>> {
+    let database = resolve::database_of(session.plane(), &session.name_scope(), name).await?;
+    match (0..2).find(|at| found.iter().any(|(_, ids)| ids[*at] == Some(database.id))) {
+        Some(at) => found.retain(|(_, ids)| ids[at] == Some(database.id)),
+        None if name.qualifier.is_empty() && database.name == "postgres" => {}
+        None => found.clear(),
+    }
+    if found.len() > 1 {
+        return Err(
+            error!(AmbiguousAlias, "\"{}\" exists in several databases", name.name).with_hint("Write database.name.")
+        );
+    }
+    Ok(found.pop().map(|(object, _)| object))
+}
+
+/// Evaluates an expression that reads no table.
+async fn evaluate(session: &Session, expr: Expr) -> Result<ScalarValue> {
+    let query = build::query(ast::Select { projection: numbered_items(vec![expr]), ..build::empty_select() });
+    let row = collect_batch(Box::pin(session.run_client_query(&query, Vec::new(), &[])).await?, None).await?;
+    if row.num_rows() != 1 {
+        return Err(error!(CardinalityViolation, "the expression must have exactly one value"));
+    }
+    ScalarValue::try_from_array(row.column(0), 0).map_err(from_datafusion)
+}
+
+fn cast_to_time(expr: Expr) -> Expr {
+    build::cast(expr, ast::DataType::Timestamp(None, ast::TimezoneInfo::WithTimeZone))
+}
+
+/// Evaluates a time to ticks. NULL gives `None`.
+async fn evaluate_time(session: &Session, expr: Option<&Expr>, precision: Precision) -> Result<Option<i64>> {
+    let Some(expr) = expr else { return Ok(None) };
+    if let Ok(ticks) = expr.to_string().parse() {
+        return Ok(Some(ticks));
+    }
+    let nanos = syntax::pgvalue::instant_nanos(&evaluate(session, cast_to_time(expr.clone())).await?);
+    Ok(nanos.map(|nanos| {
+        nanos.div_euclid(precision.nanos_per_tick().into()).clamp(i64::MIN.into(), i64::MAX.into()) as i64
+    }))
+}

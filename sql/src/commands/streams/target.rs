@@ -1,0 +1,134 @@
+//! Derives the super table that holds a stream's results, and the view that presents it as a materialized view.
+
+use model::schema::{COLUMN_NAME_BYTES, Column, Relation, RelationKind};
+use model::stream::StreamKind;
+use model::{ColumnId, DataType, Result, error, fail};
+use sqlparser::ast::SelectItem;
+
+use super::shape::QueryShape;
+use super::source::{BoundSource, TABLE_NAME_TAG, column_name, plan, refuse};
+use crate::commands::ddl::create_as::output_column_type;
+use crate::session::Session;
+use sql_query::plan::PlannedQuery;
+use syntax::parser::quote_if_needed;
+use syntax::statement::streams::CreateStream;
+
+/// The definition of a target.
+pub(super) struct TargetSchema {
+    pub(super) table: Relation,
+    /// A query that returns the target's rows as the stream's query would.
+    pub(super) view: String,
+}
+
+impl TargetSchema {
+    pub(super) async fn derive(
+        session: &Session,
+        create: &CreateStream,
+        source: &BoundSource,
+        shape: &QueryShape,
+        name: &str,
+    ) -> Result<Self> {
+        let planned = plan(session, shape.select.clone()).await?;
+        if planned.columns.len() != shape.select.projection.len() {
+            return Err(refuse("a function that returns several columns"));
+        }
+        if shape.columns.len() < 2 {
+            fail!(InvalidTableDefinition, "the query must select a value besides its time and its grouping keys");
+        }
+        if !create.tags.is_empty() && create.tags.len() != shape.tags.len() {
+            fail!(InvalidTableDefinition, "TAGS must have one tag for each of the {} grouping keys", shape.tags.len());
+        }
+        let shown = choose_names(create, source, shape, &planned)?;
+        let mut stored: Vec<String> = Vec::new();
+        for (at, name) in shown.iter().enumerate() {
+            let name = if name == "tbname" { TABLE_NAME_TAG } else { name };
+            let is_taken = at >= shape.written_columns && stored.iter().any(|other| other == name);
+            stored.push(if is_taken { format!("_key{at}") } else { name.to_owned() });
+        }
+        let mut table = Relation::new(name, RelationKind::Super);
+        for at in shape.columns.iter().chain(&shape.tags) {
+            let mut column =
+                Column::new(table.next_column, &stored[*at], choose_type(&planned, *at, shape, &source.table)?);
+            column.nullable = column.id != ColumnId::KEY;
+            table.columns.push(column);
+            table.next_column = table.next_column.next();
+        }
+        let rules = session.type_rules(RelationKind::Super);
+        table.tags = table.columns.split_off(shape.columns.len());
+        for (tag, (name, data_type)) in table.tags.iter_mut().zip(&create.tags) {
+            *tag =
+                Column::new(tag.id, if name == "tbname" { TABLE_NAME_TAG } else { name }, rules.resolve(*data_type)?);
+        }
+        let items =
+            stored.iter().zip(&shown).take(shape.written_columns).map(|(stored, shown)| match stored == shown {
+                true => quote_if_needed(stored),
+                false => format!("{stored} AS {shown}"),
+            });
+        Ok(Self {
+            view: format!("SELECT {} FROM {}", items.collect::<Vec<_>>().join(", "), quote_if_needed(name)),
+            table,
+        })
+    }
+
+    /// Checks that an existing table can be the target. Columns and tags are matched by position.
+    pub(super) fn check_adoptable(&self, existing: &Relation) -> Result<()> {
+        let is_same = |(a, b): (&Column, &Column)| {
+            a.data_type == b.data_type || (a.data_type.is_plain_text() && b.data_type.is_plain_text())
+        };
+        let fits =
+            |wanted: &[Column], found: &[Column]| wanted.len() == found.len() && wanted.iter().zip(found).all(is_same);
+        if fits(&self.table.columns, &existing.columns) && fits(&self.table.tags, &existing.tags) {
+            return Ok(());
+        }
+        let list = |columns: &[Column]| {
+            columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect::<Vec<_>>().join(", ")
+        };
+        Err(error!(DuplicateTable, "table \"{}\" already exists and does not match the query", existing.name)
+            .with_detail(format!("The query needs ({}) TAGS ({}).", list(&self.table.columns), list(&self.table.tags))))
+    }
+}
+
+/// Names the result's columns: by PostgreSQL's rules in a view, and otherwise by their text, as TDengine does.
+fn choose_names(
+    create: &CreateStream,
+    source: &BoundSource,
+    shape: &QueryShape,
+    planned: &PlannedQuery,
+) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for (at, item) in shape.select.projection.iter().enumerate() {
+        names.push(match item {
+            SelectItem::UnnamedExpr(expr) if create.kind != StreamKind::View => {
+                let text = column_name(expr).unwrap_or_else(|| expr.to_string().to_ascii_lowercase());
+                if text.len() <= COLUMN_NAME_BYTES { text } else { format!("column{}", at + 1) }
+            }
+            _ => source.planned.columns.get(at).unwrap_or(&planned.columns[at]).name.clone(),
+        });
+    }
+    let is_table_order = create.kind != StreamKind::View && create.columns.len() == shape.columns.len();
+    if !is_table_order && create.columns.len() > shape.written_columns {
+        fail!(SyntaxError, "too many column names were specified");
+    }
+    for (at, name) in create.columns.iter().enumerate() {
+        names[if is_table_order { shape.columns[at] } else { at }].clone_from(name);
+    }
+    Ok(names)
+}
+
+fn choose_type(planned: &PlannedQuery, at: usize, shape: &QueryShape, source: &Relation) -> Result<DataType> {
+    let copied = shape
+        .source_column(at)
+        .and_then(|name| source.column(&name).or(source.tag(&name)))
+        .map(|column| column.data_type);
+    // Texts get no length, so that the source's can be raised.
+    if let Some(data_type) = copied.filter(|data_type| !data_type.is_text()) {
+        return Ok(data_type);
+    }
+    let output = &planned.columns[at];
+    match output_column_type(output.pg_type, planned.plan.schema().field(at).data_type())? {
+        DataType::TimestampTz(_) => Ok(DataType::Timestamp),
+        other if other.feature_level().is_none() => Ok(other),
+        _ => Err(refuse(&format!("column \"{}\" of type {}", output.name, output.pg_type.name))
+            .with_hint("Cast it to a type that a time series can store, such as timestamptz or text.")),
+    }
+}

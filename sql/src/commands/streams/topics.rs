@@ -1,0 +1,113 @@
+//! Creates, finds and drops topics and their consumer groups.
+
+use std::sync::Arc;
+
+use model::access::Object;
+use model::catalog::{CatalogChange, Database};
+use model::namespace::PUBLIC;
+use model::pair::HashRange;
+use model::property::Property;
+use model::relations::RelationEdit;
+use model::schema::Relation;
+use model::stream::{Topic, WATCHERS_PER_TABLE_MAX};
+use model::watch::{PollOptions, WatchAction, WatchClient, WatcherId};
+use model::{DataPlane, Error, Result, error, fail};
+
+use super::control::skip_or_fail;
+use super::source::{BoundSource, parse_select};
+use super::{check_feature_level, choose_by_database};
+use crate::commands::objects;
+use crate::session::Session;
+use crate::statement::resolve;
+use sql_context::access::Need;
+use syntax::parser::markers::Markers;
+use syntax::statement::TableName;
+use syntax::statement::streams::QueryText;
+
+/// Runs CREATE TOPIC. A topic is in the database of its source, so that they are restored together.
+pub(super) async fn create(
+    session: &mut Session,
+    name: &TableName,
+    if_not_exists: bool,
+    query: &QueryText,
+) -> Result<()> {
+    let source = BoundSource::bind(session, query).await?;
+    if source.query.reads_view {
+        return Err(error!(FeatureNotSupported, "a topic cannot read a view")
+            .with_hint(format!("Read its table {}.", source.table.name)));
+    }
+    if source.is_aggregate() || Markers::any(&parse_select(&query.text)?) {
+        return Err(error!(FeatureNotSupported, "a topic cannot aggregate or partition its rows")
+            .with_hint("Create a stream, and a topic on its target."));
+    }
+    let (database, scope) = (&source.database, session.name_scope());
+    if !name.qualifier.is_empty() {
+        let (named, schema) = resolve::locate(session.plane(), &scope, name).await?;
+        if (named.id, schema) != (database.id, Some(PUBLIC)) {
+            fail!(FeatureNotSupported, "a topic must be in the database and schema of its table");
+        }
+    }
+    check_feature_level(&session.plane().catalog(), database)?;
+    objects::authorize_creation(session, database, PUBLIC).await?;
+    let name = objects::qualify_new_name(PUBLIC, &name.name)?;
+    if database.relations.get(&name).is_some_and(|record| record.topic().is_some()) {
+        return skip_or_fail(session, if_not_exists, error!(DuplicateObject, "topic \"{name}\" already exists"));
+    }
+    objects::check_name_free(database, &name)?;
+    let mut record = objects::new_record(name, "topic");
+    record.properties.push(Property::Topic(Arc::new(source.query)));
+    let edit = RelationEdit { relations: vec![record], ..RelationEdit::default() };
+    session.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await.map(|_| ())
+}
+
+pub(crate) async fn find(session: &Session, name: &TableName) -> Result<Option<Topic>> {
+    let topics = session.engine.plane.catalog().topics().into_iter().filter(|topic| topic.record.name == name.name);
+    let found = topics.map(|topic| (topic.clone(), [Some(topic.database.id), None])).collect();
+    choose_by_database(session, name, found).await
+}
+
+pub(super) fn undefined_topic(name: &TableName) -> Error {
+    error!(UndefinedObject, "topic \"{}\" does not exist", resolve::format_table_name(name))
+}
+
+/// Runs DROP TOPIC, or DROP CONSUMER GROUP if `group` is given.
+pub(super) async fn drop(
+    session: &mut Session,
+    name: &TableName,
+    group: Option<String>,
+    if_exists: bool,
+) -> Result<()> {
+    let Some(topic) = find(session, name).await? else {
+        return skip_or_fail(session, if_exists, undefined_topic(name));
+    };
+    let (plane, suid) = (Arc::clone(&session.engine.plane), topic.record.suid);
+    session.authorizer().require(Need::Drop, &topic.database, Object::Relation(suid), &name.name).await?;
+    let Some(group) = group else {
+        return plane.change_catalog(CatalogChange::DropRelation { suid }).await.map(|_| ());
+    };
+    let client = topic.group_client(&plane, &group)?;
+    if client.poll(HashRange::ALL, PollOptions::default()).await?.iter().all(|(_, summary)| summary.is_none()) {
+        return skip_or_fail(session, if_exists, error!(UndefinedObject, "consumer group \"{group}\" does not exist"));
+    }
+    client.send(&[HashRange::ALL], WatchAction::End(0)).await
+}
+
+/// Checks that a table can get another stream or consumer group.
+pub(super) async fn check_watcher_limit(
+    plane: &Arc<dyn DataPlane>,
+    database: &Database,
+    table: &Relation,
+) -> Result<()> {
+    let watcher = WatcherId { source: table.suid, owner: model::Suid::NEW, group: None };
+    let (client, catalog) = (WatchClient { plane: Arc::clone(plane), database: database.id, watcher }, plane.catalog());
+    for (_, watchers) in client.list().await? {
+        if watchers.iter().filter(|watcher| catalog.has_watcher(&watcher.id)).count() >= WATCHERS_PER_TABLE_MAX {
+            return Err(error!(
+                ProgramLimitExceeded,
+                "table \"{}\" already has {WATCHERS_PER_TABLE_MAX} streams and consumer groups", table.name
+            )
+            .with_hint("SHOW STREAMS and SHOW SUBSCRIPTIONS list them."));
+        }
+    }
+    Ok(())
+}

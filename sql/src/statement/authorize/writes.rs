@@ -1,0 +1,93 @@
+//! The privileges that INSERT, UPDATE, DELETE and MERGE need on the table that they change. As in PostgreSQL, a
+//! statement that reads a column of that table also needs SELECT.
+
+use model::access::Privileges;
+use model::schema::RelationKind;
+use model::{Result, Suid};
+use sqlparser::ast::SelectItem;
+
+use super::Authorizer;
+use super::column_reads::ColumnFinder;
+use crate::commands::dml::bulk_write::group_by_database;
+use crate::statement::resolve::ResolvedObject;
+use sql_context::access::{Need, tags};
+use syntax::insert::InsertBatch;
+use syntax::statement::{ConflictTarget, Insert, Merge, MergeAction, Modification, RowAction, Statement};
+use syntax::visit::VisitMut;
+
+/// Returns the privilege that an UPDATE or DELETE is named after.
+pub(crate) const fn modification_need(statement: &Modification) -> Need {
+    Need::Any(if matches!(statement.action, RowAction::Delete) { Privileges::DELETE } else { Privileges::UPDATE })
+}
+
+impl Authorizer<'_> {
+    /// Checks SELECT for an UPDATE or DELETE that reads its table.
+    pub(crate) async fn check_modification(&self, statement: &Modification, found: &mut ResolvedObject) -> Result<()> {
+        let mut finder = ColumnFinder::new(self.session, found.relation()?, statement.table.qualifier());
+        if has_wildcard(&statement.returning)
+            || Statement::Modify(statement.clone().into()).visit_trees(&mut finder).is_break()
+        {
+            self.require_also(Privileges::SELECT, found).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the privileges for the RETURNING and ON CONFLICT clauses of an INSERT.
+    pub(crate) async fn check_insert_clauses(
+        &self,
+        insert: &Insert,
+        qualifier: &str,
+        found: &mut ResolvedObject,
+    ) -> Result<()> {
+        let table = found.relation()?;
+        // In a time series, ON CONFLICT only describes what INSERT does anyway.
+        let conflict = insert.on_conflict.as_ref().filter(|_| !table.is_time_series());
+        let updates = conflict.is_some_and(|clause| !clause.assignments.is_empty());
+        if updates
+            || conflict.is_some_and(|clause| !matches!(clause.target, ConflictTarget::Any))
+            || has_wildcard(&insert.returning)
+            || insert.returning.clone().visit_dyn(&mut ColumnFinder::new(self.session, table, qualifier)).is_break()
+        {
+            self.require_also(Privileges::SELECT, found).await?;
+        }
+        if updates { self.require_also(Privileges::UPDATE, found).await } else { Ok(()) }
+    }
+
+    /// Checks the privilege of each action of a MERGE.
+    pub(crate) async fn check_merge(&self, statement: &Merge, found: &mut ResolvedObject) -> Result<()> {
+        for clause in &statement.clauses {
+            let wanted = match clause.action {
+                MergeAction::Update(_) => Privileges::UPDATE,
+                MergeAction::Delete => Privileges::DELETE,
+                MergeAction::Insert(..) => Privileges::INSERT,
+                MergeAction::Nothing => Privileges::SELECT,
+            };
+            self.require_also(wanted, found).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the user may insert into only some child tables of one of these relations.
+    pub(crate) fn has_insert_condition(&self, relations: impl Iterator<Item = Suid>) -> Result<bool> {
+        let (catalog, mut has_condition) = (self.plane.catalog(), false);
+        for (database, table) in relations.filter_map(|suid| catalog.relation(suid)) {
+            has_condition |= table.kind == RelationKind::Super
+                && self.check_relation(Need::Any(Privileges::INSERT), database, table.suid, &table.name)?.is_some();
+        }
+        Ok(has_condition)
+    }
+
+    /// Checks that new rows go only to child tables within the user's conditions.
+    pub(crate) async fn check_inserted_tags(&self, batches: &[InsertBatch]) -> Result<()> {
+        if self.has_insert_condition(batches.iter().map(|batch| batch.rows.suid))? {
+            for write in group_by_database(batches.to_vec()) {
+                Box::pin(tags::check_write(self.plane, &self.user, &write)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_wildcard(items: &[SelectItem]) -> bool {
+    items.iter().any(|item| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)))
+}

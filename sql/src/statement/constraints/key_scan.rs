@@ -1,0 +1,130 @@
+//! Reads the rows that have given keys from the leader of their vgroup: by lookup if possible, and otherwise by a scan.
+
+use std::sync::Arc;
+
+use datafusion::arrow::array::{BooleanArray, RecordBatch};
+use datafusion::arrow::compute::filter_record_batch;
+use futures::{StreamExt, TryStreamExt};
+use model::lock::{Lock, LockMode, LockTarget};
+use model::property::IndexKey;
+use model::scan::{ColumnFilter, KeyedRequest, Order, Output, RowStream, RowsRequest, ScanRequest, Series};
+use model::write::{Overlay, UNCOMMITTED_ROW_ID};
+use model::{ColumnId, Error, Result, SqlState, TimeRange, Value, feature_level};
+
+use super::keys::{KeyConstraint, KeySet, RowKeys};
+use super::rows::row_ids;
+use crate::session::Session;
+use sql_context::catalogs::latest_catalog;
+use sql_query::tables::keys::LookupKey;
+
+/// A running search for the rows that have one of a set of keys.
+pub(crate) struct KeyScan<'a> {
+    session: &'a Session,
+    constraint: &'a KeyConstraint,
+    keys: &'a KeySet,
+    columns: Vec<ColumnId>,
+    batches: RowStream,
+}
+
+impl KeyConstraint {
+    /// Searches for whole rows with one of `keys`, as the transaction sees them.
+    pub(crate) async fn find_rows<'a>(&'a self, session: &'a Session, keys: &'a KeySet) -> Result<KeyScan<'a>> {
+        let columns = self.table.relation.columns.iter().map(|column| column.id).collect();
+        self.scan(session, keys, columns, session.transaction.overlay(self.table.relation.suid)).await
+    }
+
+    /// Waits for the transactions that are changing the first rows with one of `keys`.
+    pub(super) async fn wait_for_writers(&self, session: &Session, keys: &KeySet) -> Result<()> {
+        let Some((rows, _)) = self.find_rows(session, keys).await?.next().await? else { return Ok(()) };
+        let ids = Arc::new(row_ids(&rows).iter().copied().filter(|id| *id < UNCOMMITTED_ROW_ID).collect::<Vec<_>>());
+        let lock = Lock { target: LockTarget::Rows(self.table.relation.suid), mode: LockMode::Shared, ids, read_at: 0 };
+        let grant = session.locks.acquire(&self.table, lock, session.locks.policy(true)).await?;
+        session.locks.release_since(grant.number).await;
+        Ok(())
+    }
+
+    /// Searches the stored rows and `overlay` for `keys`, and reads only `columns`.
+    pub(super) async fn scan<'a>(
+        &'a self,
+        session: &'a Session,
+        keys: &'a KeySet,
+        mut columns: Vec<ColumnId>,
+        overlay: Overlay,
+    ) -> Result<KeyScan<'a>> {
+        columns.push(ColumnId::KEY);
+        let (plane, request) = (session.plane(), self.build_request(session, keys, &columns, overlay));
+        let find_vgroup = || {
+            let (catalog, database) = latest_catalog(plane, &plane.catalog(), &self.table.database);
+            catalog.database_by_id(database.id).map(|_| catalog.vgroup_of(&database, self.table.relation.series()).id)
+        };
+        let mut batches = futures::stream::empty().boxed();
+        while let Some(vgroup) = find_vgroup().filter(|_| !keys.is_empty()) {
+            match plane.scan(vgroup, request.clone()).await {
+                // The vgroup has been split.
+                Err(error) if error.state() == SqlState::SerializationFailure && find_vgroup() != Some(vgroup) => {}
+                started => {
+                    batches = started?;
+                    break;
+                }
+            }
+        }
+        Ok(KeyScan { session, constraint: self, keys, columns, batches })
+    }
+
+    fn build_request(&self, session: &Session, keys: &KeySet, columns: &[ColumnId], overlay: Overlay) -> ScanRequest {
+        let rows = RowsRequest {
+            relation: Arc::clone(&self.table.relation),
+            precision: self.table.precision(),
+            output: columns.iter().copied().map(Output::Column).collect(),
+            series: Series::Named(Arc::from([self.table.relation.series().to_owned()])),
+            range: TimeRange::ALL,
+            filters: Vec::new(),
+            conditions: Vec::new(),
+            order: Order::SeriesTime,
+            limit: None,
+            overlay,
+            cachemodel: self.table.database.options.cachemodel,
+        };
+        if session.settings.snapshot().pushdown().keys
+            && session.plane().catalog().level >= feature_level::KEY_LOOKUPS
+            && let Some(columns) = self.index.columns()
+            && let Some(lookup) = LookupKey::new(&self.table.relation, &columns, rows.precision)
+            && keys.hashes.iter().all(|hash| keys.values.contains_key(hash))
+            && let Some(keys) = keys.values.values().map(|key| lookup.convert_key(key)).collect()
+        {
+            return ScanRequest::Keyed(KeyedRequest { rows, columns, keys });
+        }
+        ScanRequest::Rows(RowsRequest { filters: Vec::from_iter(self.range_filter(keys)), ..rows })
+    }
+
+    /// Returns a filter that lets a scan skip blocks if the first column of the key is an integer.
+    fn range_filter(&self, keys: &KeySet) -> Option<ColumnFilter> {
+        let (IndexKey::Column(column), (min, max)) = (&self.index.keys[0], keys.range?) else { return None };
+        let filter = ColumnFilter { column: *column, min: Some(Value::Int(min)), max: Some(Value::Int(max)) };
+        let data_type = self.table.relation.column_by_id(*column)?.data_type;
+        data_type.arrow(self.table.precision()).is_signed_integer().then_some(filter)
+    }
+}
+
+impl KeyScan<'_> {
+    /// Returns the next matching whole rows with their keys.
+    pub(crate) async fn next(&mut self) -> Result<Option<(RecordBatch, RowKeys)>> {
+        while let Some(batch) = self.batches.try_next().await? {
+            let find = |id| Some(Arc::clone(batch.column(self.columns.iter().position(|read| *read == id)?)));
+            let rows = self.constraint.table.build_rows(batch.num_rows(), &find)?;
+            let keys = self.constraint.compute(self.session, &rows).await?;
+            let matches: BooleanArray =
+                keys.hashes.iter().map(|hash| hash.map(|hash| self.keys.contains(hash))).collect();
+            match matches.true_count() {
+                0 => {}
+                count if count == rows.num_rows() => return Ok(Some((rows, keys))),
+                _ => {
+                    let rows = filter_record_batch(&rows, &matches).map_err(Error::internal)?;
+                    let keys = self.constraint.compute(self.session, &rows).await?;
+                    return Ok(Some((rows, keys)));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,490 @@
+//! Reuses plans for simple-protocol queries that differ only in their literals, as sent by programs that do not use
+//! parameters.
+//!
+//! Quoted literals and numbers are removed from the text ([`NormalizedText`]), and the rest is looked up in [`super`].
+//! [`parameterize`] decides once which literals become parameters. These are the counts of LIMIT and OFFSET, and
+//! literals that are compared directly with a column in a conjunct of WHERE, so that the column gives their type. All
+//! other literals must match exactly.
+//!
+//! Nothing here can fail: in case of doubt the query is planned normally, which reports any error. Start reading at
+//! [`Session::find_cached_query`].
+
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::{Field, FieldRef};
+use datafusion::common::ScalarValue;
+use sqlparser::ast::{self, BinaryOperator, Expr, LimitClause, SetExpr, TableFactor, UnaryOperator};
+use tokio::time::Instant;
+
+use super::child_names::{ChildName, ChildSlot};
+use super::{CacheLookup, CachedPlan, LiteralSlot};
+use crate::session::{Session, TransactionStatus};
+use sql_query::plan::PlannedQuery;
+use sql_query::plan::template::literal_type::LiteralType;
+use sql_query::plan::template::scanned_schemas;
+use sql_query::tables::PlanContext;
+use syntax::build::fold_ident;
+use syntax::parser::markers::position_of;
+use syntax::statement::{ParsedStatement, ParserOptions, Statement};
+use syntax::visit::visit_expressions_mut;
+
+/// The maximum length in bytes of a query that is looked up in the plan cache. Longer queries are slow enough that
+/// caching gains little.
+const TEXT_MAX: usize = 8 << 10;
+
+/// The character that replaces each numeric literal when a query's text is turned into a plan cache key.
+const NUMBER_PLACEHOLDER: char = '\u{2}';
+
+/// A query text with its literals separated out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NormalizedText {
+    /// The text with each literal replaced by [`NUMBER_PLACEHOLDER`] or `'?'`.
+    key: String,
+    literals: Vec<String>,
+    /// The position of each literal in the text, in characters, starting at 1.
+    positions: Vec<u32>,
+    /// The name of a child table that was taken out of the key.
+    child: Option<ChildName>,
+}
+
+impl NormalizedText {
+    /// Splits a query into its literals and the remaining text, which is the plan cache key. Returns `None` unless it
+    /// is a single, short SELECT without comments, parameters, escapes or prefixed strings such as `E'…'`.
+    pub(crate) fn parse(text: &str, options: ParserOptions) -> Option<Self> {
+        let (word, _) =
+            Some(text).filter(|text| text.len() <= TEXT_MAX)?.trim_start().split_once(char::is_whitespace)?;
+        if !word.eq_ignore_ascii_case("select") && !word.eq_ignore_ascii_case("with") || options.may_have_escapes(text)
+        {
+            return None;
+        }
+        let mut normalized =
+            Self { key: String::with_capacity(text.len()), literals: Vec::new(), positions: Vec::new(), child: None };
+        normalized.key.push(if options.double_quotes_are_strings { '"' } else { ' ' });
+        // Literals in the SELECT list are part of the plan, so column names derived from them also match.
+        normalized.key.push(if options.written_names { '(' } else { ' ' });
+        let (mut rest, mut at) = (text, 1_u32);
+        let special = |of: char| {
+            matches!(of, '\'' | '"' | '-' | '/' | '$' | ';' | '\\' | NUMBER_PLACEHOLDER) || of.is_ascii_digit()
+        };
+        while let Some(found) = rest.find(special) {
+            let (before, after) = rest.split_at(found);
+            normalized.key.push_str(before);
+            at += count_chars(before);
+            let taken = match after.as_bytes()[0] {
+                b'\'' => normalized.extract_string(after, at)?,
+                b'"' if options.double_quotes_are_strings && normalized.at_token_start() => {
+                    normalized.extract_string(after, at)?
+                }
+                b'"' => normalized.copy_identifier(after)?,
+                b'0'..=b'9' => normalized.extract_number(after, at),
+                b'-' if normalized.is_sign(&after[1..]) => normalized.extract_number(after, at),
+                b'-' if !after.starts_with("--") => normalized.copy_char(after),
+                b'/' if !after.starts_with("/*") => normalized.copy_char(after),
+                b';' if after[1..].trim().is_empty() => break,
+                _ => return None,
+            };
+            at += count_chars(&after[..taken]);
+            rest = &after[taken..];
+        }
+        if !rest.starts_with(';') {
+            normalized.key.push_str(rest);
+        }
+        Some(normalized)
+    }
+
+    /// Extracts the quoted literal at the start of `text`. Returns its length in bytes, including both quotes.
+    fn extract_string(&mut self, text: &str, at: u32) -> Option<usize> {
+        if !self.at_token_start() {
+            return None;
+        }
+        let quote = char::from(text.as_bytes()[0]);
+        let end = text[1..].find(quote)? + 1;
+        if text[end + 1..].starts_with(quote) {
+            return None;
+        }
+        self.key.extend([quote, '?', quote]);
+        self.literals.push(text[1..end].to_owned());
+        self.positions.push(at);
+        Some(end + 1)
+    }
+
+    /// Returns whether the next character starts a new token. A quote or digit directly after an identifier character
+    /// does not, as in `E'…'` or `t1`.
+    fn at_token_start(&self) -> bool {
+        let plain = |before: char| before.is_whitespace() || "(,=<>|+*%".contains(before);
+        self.key.chars().next_back().is_some_and(plain)
+    }
+
+    /// Returns whether a `-` followed by `rest` looks like the sign of a number rather than a subtraction. A wrong
+    /// guess, as in `a -1`, is harmless: the cached plan then requires that exact literal.
+    fn is_sign(&self, rest: &str) -> bool {
+        let apart = |before: char| before.is_whitespace() || "(,=".contains(before);
+        rest.starts_with(|next: char| next.is_ascii_digit()) && self.key.chars().next_back().is_some_and(apart)
+    }
+
+    /// Consumes the numeric token at the start of `text` and returns its length in bytes. A plain number such as `-1.5`
+    /// is recorded as a literal. Anything else, such as `10s`, stays in the cache key.
+    fn extract_number(&mut self, text: &str, at: u32) -> usize {
+        let sign = usize::from(text.starts_with('-'));
+        let word = |of: char| !(of.is_alphanumeric() || of == '_' || of == '.');
+        let end = text[sign..].find(word).map_or(text.len(), |end| end + sign);
+        let (whole, fraction) = text[sign..end].split_once('.').unwrap_or((&text[sign..end], "0"));
+        let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        if digits(whole) && digits(fraction) && self.at_token_start() {
+            self.key.push(NUMBER_PLACEHOLDER);
+            self.literals.push(text[..end].to_owned());
+            self.positions.push(at);
+        } else {
+            self.key.push_str(&text[..end]);
+        }
+        end
+    }
+
+    fn copy_identifier(&mut self, text: &str) -> Option<usize> {
+        let end = text[1..].find('"')? + 2;
+        self.key.push_str(&text[..end]);
+        Some(end)
+    }
+
+    fn copy_char(&mut self, text: &str) -> usize {
+        self.key.push_str(&text[..1]);
+        1
+    }
+}
+
+fn count_chars(text: &str) -> u32 {
+    u32::try_from(text.chars().count()).unwrap_or(u32::MAX)
+}
+
+/// The result of finding a query's text in the plan cache: the query's literals, and the candidate plans that they have
+/// yet to be matched against.
+#[derive(Clone, Debug)]
+pub(crate) struct CacheHit {
+    normalized: NormalizedText,
+    plans: Vec<Arc<CachedPlan>>,
+}
+
+/// A cached plan that matches a statement, with the statement's parameter values.
+#[derive(Clone, Debug)]
+pub(crate) struct PlanMatch {
+    pub(crate) cached: Arc<CachedPlan>,
+    pub(crate) values: Vec<ScalarValue>,
+    /// The cache key of the statement's text.
+    pub(crate) key: String,
+    /// The child table to read in place of the one that the plan was built for.
+    pub(crate) child: Option<String>,
+}
+
+/// A repeated query that has just been planned, and for which a reusable plan should be cached.
+#[derive(Debug)]
+pub(crate) struct CacheCandidate {
+    pub(crate) normalized: NormalizedText,
+    pub(crate) query: ast::Query,
+    /// The offset of this query within the client's message, which may hold several statements.
+    pub(crate) offset: u32,
+    pub(crate) planned: PlannedQuery,
+}
+
+impl Session {
+    /// Looks up a simple-protocol message in the plan cache. If it is a single query that was planned before with other
+    /// literals, returns it as a statement that needs no parsing. Returns `None` if the message must be parsed.
+    pub fn find_cached_query(&mut self, text: &str) -> Option<ParsedStatement> {
+        (self.text_to_cache, self.cache_hit) = (None, None);
+        self.parse_started = Some(Instant::now());
+        let settings = self.settings.snapshot();
+        if !settings.caches_plans() || self.status() == TransactionStatus::Failed || self.transaction.is_dirty() {
+            return None;
+        }
+        let mut normalized = NormalizedText::parse(text, settings.parser_options())?;
+        normalized.child = ChildName::extract(&mut normalized.key, self);
+        match self.engine.plans.find(&normalized.key) {
+            CacheLookup::Unseen | CacheLookup::Uncacheable => None,
+            CacheLookup::SeenBefore => {
+                self.text_to_cache = Some(normalized);
+                None
+            }
+            CacheLookup::Plans(plans) => {
+                self.cache_hit = Some(CacheHit { normalized, plans });
+                Some(ParsedStatement { statement: Statement::CachedQuery, text: text.to_owned(), offset: 0 })
+            }
+        }
+    }
+
+    /// Returns the cached plan that matches the statement found by [`Session::find_cached_query`]. If there is none,
+    /// the statement must be planned normally, and its plan may then be cached.
+    pub(crate) async fn match_cached_plan(&mut self) -> model::Result<Option<PlanMatch>> {
+        let Some(CacheHit { normalized, plans }) = self.cache_hit.take() else { return Ok(None) };
+        let context = self.client_query_context();
+        let parent = match &normalized.child {
+            Some(child) => child.find_parent(self, &context).await?,
+            None => None,
+        };
+        for cached in plans.into_iter().filter(|known| known.template.is_valid_for(&context)) {
+            let child = match &cached.child {
+                ChildSlot::Fixed(own) if *own == normalized.child => None,
+                ChildSlot::AnyOf(own) if Some(*own) == parent => normalized.child.clone().map(|child| child.name),
+                _ => continue,
+            };
+            if let Some(values) = cached.bind_literals(&normalized.literals, &context) {
+                return Ok(Some(PlanMatch { cached, values, key: normalized.key, child }));
+            }
+        }
+        if self.engine.plans.can_insert(&normalized.key) {
+            self.text_to_cache = Some(normalized);
+        }
+        Ok(None)
+    }
+
+    /// Caches a reusable plan for the last query, if its text had been seen before. Call it between messages, so that
+    /// this work does not delay the client's result.
+    pub async fn cache_last_plan(&mut self) {
+        let Some(candidate) = self
+            .cache_candidate
+            .take()
+            .filter(|candidate| candidate.planned.context.overlay.is_empty() && !candidate.planned.large)
+        else {
+            return;
+        };
+        let known = self.build_cached_plan(&candidate).await;
+        self.engine.plans.insert(&candidate.normalized.key, known, &candidate.planned.context);
+    }
+
+    async fn build_cached_plan(&self, candidate: &CacheCandidate) -> Option<CachedPlan> {
+        let CacheCandidate { normalized, query, offset, planned } = candidate;
+        if !planned.is_cacheable_except_for_time() {
+            return None;
+        }
+        let planner = &self.engine.planner;
+        let to_cached = |template, slots| CachedPlan {
+            child: ChildSlot::new(normalized.child.as_ref(), &template),
+            template,
+            slots,
+        };
+        let mut before = None;
+        for most in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
+            let Some(ParameterizedQuery { query, slots, fields, values }) =
+                parameterize(query, *offset, planned, normalized, most)
+            else {
+                break;
+            };
+            if before.as_ref() == Some(&slots) {
+                continue;
+            }
+            if let Some(template) = planner.generalize(query, fields, &values, planned).await {
+                return Some(to_cached(template, slots));
+            }
+            before = Some(slots);
+        }
+        // The plan may still serve the same text with the same literals.
+        let template = match planned.context.embeds_now() {
+            true => planner.generalize(query.clone(), Vec::new(), &[], planned).await,
+            false => planner.build_template(planned, &[], &planned.plan),
+        };
+        let template = template.filter(|template| !template.is_simple() && query.locks.is_empty())?;
+        Some(to_cached(template, normalized.literals.iter().cloned().map(LiteralSlot::Fixed).collect()))
+    }
+}
+
+/// Selects which literals become parameters of a cached plan. Each variant includes the previous one. Planning tries
+/// the last variant first, and falls back to fewer parameters if it fails.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ParameterizeLevel {
+    /// Only string literals become parameters of the cached plan.
+    Texts,
+    /// Strings and numbers that are compared with columns become parameters of the cached plan.
+    Numbers,
+    /// Like `Numbers`, but the values of LIMIT and OFFSET also become parameters of the cached plan.
+    Counts,
+}
+
+/// A query with parameters instead of literals.
+struct ParameterizedQuery {
+    query: ast::Query,
+    slots: Vec<LiteralSlot>,
+    fields: Vec<FieldRef>,
+    /// The values of the replaced literals.
+    values: Vec<ScalarValue>,
+}
+
+/// Replaces the literals in the conjuncts of a query's WHERE, and in its LIMIT, by parameters. Returns `None` unless
+/// its FROM clause only names tables.
+fn parameterize(
+    query: &ast::Query,
+    offset: u32,
+    planned: &PlannedQuery,
+    normalized: &NormalizedText,
+    most: ParameterizeLevel,
+) -> Option<ParameterizedQuery> {
+    let schemas = scanned_schemas(&planned.plan)?;
+    let mut query = query.clone();
+    let SetExpr::Select(select) = query.body.as_mut() else { return None };
+    let plain = query.with.is_none() && query.locks.is_empty();
+    let tables =
+        select.from.iter().flat_map(|from| from.joins.iter().map(|join| &join.relation).chain([&from.relation]));
+    let has_only_names = tables.into_iter().all(|table| matches!(table, TableFactor::Table { args: None, .. }));
+    if !plain || schemas.is_empty() || !has_only_names {
+        return None;
+    }
+    // Names are not resolved here, so a column counts only if it has the same type in all tables that have it.
+    let find_column = |name: &str| {
+        let mut fields = schemas.iter().filter_map(|schema| schema.field_with_name(name).ok());
+        let describe = |field: &Field| (field.data_type().clone(), syntax::pgtype::PgType::from_field(field));
+        fields.next().filter(|first| fields.all(|other| describe(other) == describe(first)))
+    };
+    let fixed = normalized.literals.iter().map(|literal| LiteralSlot::Fixed(literal.clone()));
+    let mut replacing = Parameterizer {
+        column: &find_column,
+        normalized,
+        offset,
+        level: most,
+        context: &planned.context,
+        slots: fixed.collect(),
+        extracted: Vec::new(),
+    };
+    if let Some(selection) = &mut select.selection {
+        replacing.visit_conjuncts(selection);
+    }
+    replacing.replace_limit(&mut query.limit_clause);
+    let Parameterizer { slots, extracted: mut found, .. } = replacing;
+    // Parameters are numbered in the order of the text, which is also the order of their values.
+    found.sort_by_key(|one| one.index);
+    let mut own = vec![0; normalized.literals.len()];
+    let (mut fields, mut values) = (Vec::new(), Vec::new());
+    for (at, one) in found.into_iter().enumerate() {
+        own[one.index] = at + 1;
+        let name = format!("${}", at + 1);
+        fields.push(Arc::new(Field::new(name, one.value.data_type(), true)));
+        values.push(one.value);
+    }
+    renumber_placeholders(&mut query, &own);
+    Some(ParameterizedQuery { query, slots, fields, values })
+}
+
+/// Renames each temporary placeholder `#i`, which stands for the query's literal with index `i`, to `$n`, where `n` is
+/// `numbers[i]`.
+fn renumber_placeholders(query: &mut ast::Query, numbers: &[usize]) {
+    let _ = visit_expressions_mut(query, |expr| {
+        if let Expr::Value(value) = expr
+            && let ast::Value::Placeholder(name) = &mut value.value
+            && let Some(place) = name.strip_prefix('#').and_then(|digits| digits.parse::<usize>().ok())
+            && let Some(number) = numbers.get(place)
+        {
+            *name = format!("${number}");
+        }
+        std::ops::ControlFlow::<()>::Continue(())
+    });
+}
+
+/// A literal that has become a parameter.
+struct ExtractedLiteral {
+    /// The zero-based index of this literal among all literals of the query.
+    index: usize,
+    value: ScalarValue,
+}
+
+/// The state of replacing a query's literals by parameters.
+struct Parameterizer<'a> {
+    column: &'a dyn Fn(&str) -> Option<&'a Field>,
+    normalized: &'a NormalizedText,
+    offset: u32,
+    level: ParameterizeLevel,
+    context: &'a PlanContext,
+    slots: Vec<LiteralSlot>,
+    extracted: Vec<ExtractedLiteral>,
+}
+
+impl<'a> Parameterizer<'a> {
+    fn visit_conjuncts(&mut self, expr: &mut Expr) {
+        match expr {
+            Expr::Nested(inner) => self.visit_conjuncts(inner),
+            Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
+                self.visit_conjuncts(left);
+                self.visit_conjuncts(right);
+            }
+            Expr::BinaryOp { left, op, right } if is_comparison(op) => {
+                if let Some(column) = self.column(left) {
+                    self.replace_operand(column, right);
+                } else if let Some(column) = self.column(right) {
+                    self.replace_operand(column, left);
+                }
+            }
+            Expr::Between { expr, negated: false, low, high } => {
+                if let Some(column) = self.column(expr) {
+                    self.replace_operand(column, low);
+                    self.replace_operand(column, high);
+                }
+            }
+            Expr::InList { expr, list, negated: false } => {
+                if let Some(column) = self.column(expr) {
+                    list.iter_mut().for_each(|item| self.replace_operand(column, item));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn column(&self, expr: &Expr) -> Option<&'a Field> {
+        let ident = match expr {
+            Expr::Identifier(ident) => ident,
+            Expr::CompoundIdentifier(parts) => parts.last()?,
+            _ => return None,
+        };
+        (self.column)(&fold_ident(ident))
+    }
+
+    /// Turns a literal that is compared with `column` into a parameter.
+    fn replace_operand(&mut self, column: &Field, expr: &mut Expr) {
+        let Some((place, quoted)) = self.find_literal(expr) else { return };
+        // A number that the column's type cannot represent would change the comparison.
+        if quoted || self.level >= ParameterizeLevel::Numbers {
+            self.replace_literal(place, LiteralType::for_column(column, quoted), expr);
+        }
+    }
+
+    /// Turns the counts of LIMIT and OFFSET into parameters.
+    fn replace_limit(&mut self, clause: &mut Option<LimitClause>) {
+        let (limit, offset) = match clause {
+            Some(LimitClause::LimitOffset { limit, offset, limit_by }) if limit_by.is_empty() => {
+                (limit.as_mut(), offset.as_mut().map(|offset| &mut offset.value))
+            }
+            _ => return,
+        };
+        for expr in limit.into_iter().chain(offset) {
+            if let Some((place, false)) = self.find_literal(expr)
+                && self.level >= ParameterizeLevel::Counts
+            {
+                self.replace_literal(place, Some(LiteralType::Count), expr);
+            }
+        }
+    }
+
+    /// If `expr` is one of the literals extracted from the query text, returns its index and whether it is quoted.
+    fn find_literal(&self, expr: &Expr) -> Option<(usize, bool)> {
+        let (expr, sign) = match expr {
+            Expr::UnaryOp { op: UnaryOperator::Minus, expr } => (expr.as_ref(), "-"),
+            _ => (expr, ""),
+        };
+        let Expr::Value(value) = expr else { return None };
+        let (text, quoted) = match &value.value {
+            ast::Value::SingleQuotedString(text) if sign.is_empty() => (text, true),
+            ast::Value::Number(digits, false) => (digits, false),
+            _ => return None,
+        };
+        let position = position_of(expr).saturating_add(self.offset).checked_sub(count_chars(sign))?;
+        let place = self.normalized.positions.iter().position(|place| *place == position)?;
+        (self.normalized.literals[place].strip_prefix(sign)? == text).then_some((place, quoted))
+    }
+
+    fn replace_literal(&mut self, place: usize, constant: Option<LiteralType>, expr: &mut Expr) {
+        let value = constant.as_ref().and_then(|of| of.parse(&self.normalized.literals[place], self.context));
+        let (Some(constant), Some(value)) = (constant, value) else { return };
+        self.slots[place] = LiteralSlot::Parameter(constant);
+        self.extracted.push(ExtractedLiteral { index: place, value });
+        *expr = Expr::Value(ast::Value::Placeholder(format!("#{place}")).with_empty_span());
+    }
+}
+
+fn is_comparison(op: &BinaryOperator) -> bool {
+    use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
+    matches!(op, Eq | Lt | LtEq | Gt | GtEq)
+}

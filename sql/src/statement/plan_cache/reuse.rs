@@ -1,0 +1,300 @@
+//! Runs queries that have already been planned, either immediately after planning or later as prepared statements.
+//!
+//! A plan is reused only if the statement would be planned in the same way ([`PlanContext::is_plan_compatible`]). From
+//! the second run on, it becomes a [`PlanTemplate`] if possible. In all other cases the query is planned again. Start
+//! reading at [`Session::run_fresh_plan`] and [`Session::run_prepared_query`].
+
+use std::sync::Arc;
+
+use std::time::Duration;
+
+use datafusion::common::ScalarValue;
+use model::{DataPlane, Result, SqlState, fail};
+use parking_lot::Mutex;
+use sqlparser::ast;
+
+use super::normalized::{CacheCandidate, NormalizedText, PlanMatch};
+use crate::session::{PreparedStatement, Rows, Session};
+use sql_query::plan::PlannedQuery;
+use sql_query::plan::fast_path::FastPathPlan;
+use sql_query::plan::template::PlanTemplate;
+use sql_query::tables::PlanContext;
+use syntax::message::shift_position;
+use syntax::pgtype::PgType;
+use syntax::statement::Statement;
+
+/// The planning results that are kept for a prepared statement.
+#[derive(Debug, Default)]
+pub(crate) struct PlanState {
+    /// The most recent plan.
+    planned: Option<PlannedQuery>,
+    template: Option<Arc<PlanTemplate>>,
+    /// Whether an attempt to turn the plan into a reusable [`PlanTemplate`] has failed, so that it is not tried again.
+    template_failed: bool,
+    /// Whether the plan has been executed before. A reusable template is built only on a repeated execution.
+    has_run: bool,
+    /// The cached plan and its values, if the statement matched the plan cache.
+    matched: Option<PlanMatch>,
+    /// The plan of a one-off query that bypassed DataFusion's planner.
+    direct: Option<FastPathPlan>,
+    /// The key under which to add this query's plan to the plan cache. Set if the query has been seen before but has no
+    /// matching cached plan.
+    text_to_cache: Option<NormalizedText>,
+    /// The time spent parsing and planning before the statement ran.
+    planning_time: Duration,
+}
+
+/// A shared, mutable handle to the plan of a prepared statement. The plan changes as the statement runs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PlanCell(Arc<Mutex<PlanState>>);
+
+impl PlanCell {
+    /// Creates the plan handle of a prepared statement from a query that was just planned.
+    pub(crate) fn from_plan(planned: PlannedQuery) -> Self {
+        let plan = PlanState { planned: Some(planned), ..PlanState::default() };
+        Self(Arc::new(Mutex::new(plan)))
+    }
+
+    /// Creates the plan handle of a prepared statement from a plan found in the plan cache.
+    pub(crate) fn from_match(matched: PlanMatch) -> Self {
+        let plan = PlanState { matched: Some(matched), ..PlanState::default() };
+        Self(Arc::new(Mutex::new(plan)))
+    }
+
+    /// Creates a handle for a one-off query that was planned without DataFusion's planner.
+    pub(crate) fn from_direct(direct: FastPathPlan) -> Self {
+        let plan = PlanState { direct: Some(direct), ..PlanState::default() };
+        Self(Arc::new(Mutex::new(plan)))
+    }
+
+    /// Requests that the plan is cached under this normalized text when the statement runs.
+    pub(crate) fn set_text_to_cache(&self, normalized: Option<NormalizedText>) {
+        if normalized.is_some() {
+            self.0.lock().text_to_cache = normalized;
+        }
+    }
+
+    /// Records the time spent parsing and planning before the statement runs.
+    pub(crate) fn set_planning_time(&self, planning: Duration) {
+        self.0.lock().planning_time = planning;
+    }
+
+    fn take_planning_time(&self) -> Duration {
+        std::mem::take(&mut self.0.lock().planning_time)
+    }
+
+    /// Returns whether the plan is still valid in `context`, and has the same parameter types and columns as when it
+    /// was prepared.
+    ///
+    /// # Errors
+    ///
+    /// As [`DataPlane::lookup`].
+    pub(crate) async fn is_valid_for(
+        &self,
+        plane: &Arc<dyn DataPlane>,
+        context: Arc<PlanContext>,
+        prepared: &PreparedStatement,
+    ) -> Result<bool> {
+        let Some(planned) = self.planned() else { return Ok(false) };
+        let same = planned.parameters == prepared.parameters && Some(&planned.columns) == prepared.columns.as_ref();
+        Ok(same && planned.is_current(plane.as_ref(), &context).await?)
+    }
+
+    fn planned(&self) -> Option<PlannedQuery> {
+        self.0.lock().planned.clone()
+    }
+
+    fn template(&self) -> Option<Arc<PlanTemplate>> {
+        self.0.lock().template.clone()
+    }
+
+    /// Records an execution, and returns whether a reusable plan ([`PlanTemplate`]) should be built now. None is built
+    /// on the first execution, because the statement may never run again.
+    fn should_build_template(&self) -> bool {
+        let mut plan = self.0.lock();
+        std::mem::replace(&mut plan.has_run, true) && plan.template.is_none() && !plan.template_failed
+    }
+
+    /// Stores `planned` if a later execution can reuse it. Other plans are not stored, because they may refer to
+    /// uncommitted writes and would keep those from being freed.
+    pub(crate) fn store_if_reusable(&self, planned: &PlannedQuery) {
+        if planned.is_cacheable() {
+            self.store_plan(planned);
+        }
+    }
+
+    fn store_plan(&self, planned: &PlannedQuery) {
+        *self.0.lock() = PlanState { planned: Some(planned.clone()), ..PlanState::default() };
+    }
+
+    /// Stores a plan that contains the current time. Each execution is planned again until the plan has a template.
+    /// Returns whether to build the template now.
+    fn store_timed_plan(&self, planned: &PlannedQuery) -> bool {
+        let mut plan = self.0.lock();
+        (plan.planned, plan.template) = (Some(planned.clone()), None);
+        drop(plan);
+        self.should_build_template()
+    }
+
+    fn store_template(&self, template: Option<PlanTemplate>) {
+        let mut plan = self.0.lock();
+        plan.template_failed = template.is_none();
+        plan.template = template.map(Arc::new);
+    }
+}
+
+impl Session {
+    /// Tries to plan a query on the fast path, without DataFusion's planner.
+    ///
+    /// Returns `None` if the caller should use DataFusion's planner. That planner handles unsupported queries and
+    /// reports the errors of invalid ones. It also plans repeated queries, so that their plans can be cached.
+    ///
+    /// # Errors
+    ///
+    /// Errors from vgroups contacted during planning. Falling back would only wait for the same vgroups again.
+    pub(crate) async fn try_plan_directly(&self, query: &ast::Query) -> Result<Option<FastPathPlan>> {
+        if !self.settings.snapshot().plans_directly() || self.text_to_cache.is_some() || self.transaction.is_dirty() {
+            return Ok(None);
+        }
+        match self.engine.planner.plan_fast_path(query, &self.client_query_context()).await {
+            // A vgroup has been split in the meantime. The full planner starts from scratch.
+            Err(error) if error.state() == SqlState::SerializationFailure => Ok(None),
+            direct => direct,
+        }
+    }
+
+    /// Runs a query immediately after it was prepared, using the plan that preparation produced.
+    pub(crate) async fn run_fresh_plan(
+        &mut self,
+        prepared: &PreparedStatement,
+        query: &ast::Query,
+        values: Vec<ScalarValue>,
+    ) -> Result<Rows> {
+        let direct = prepared.plan.0.lock().direct.take();
+        if let Some(direct) = direct {
+            let columns = Arc::clone(&direct.columns);
+            let (schema, stream) = self.engine.planner.run_fast_path(direct)?;
+            let planning = self.take_planning_time();
+            self.engine.plans.record_miss(planning);
+            return Ok(Rows { columns, schema, stream, tag: "SELECT", binary: false });
+        }
+        let Some(planned) = prepared.plan.planned() else {
+            return self.run_client_query(query, values, &prepared.parameters).await;
+        };
+        let rows = self.run_planned(&planned, values).await;
+        let planning = self.take_planning_time() + prepared.plan.take_planning_time();
+        self.engine.plans.record_miss(planning);
+        let repeats = prepared.plan.0.lock().text_to_cache.take();
+        self.cache_candidate = repeats.map(|normalized| {
+            let (query, offset) = (query.clone(), prepared.parsed.offset);
+            Box::new(CacheCandidate { normalized, query, offset, planned })
+        });
+        rows
+    }
+
+    /// Runs a query that was prepared earlier, reusing its plan if that is still valid.
+    pub(crate) async fn run_prepared_query(
+        &mut self,
+        prepared: &PreparedStatement,
+        query: &ast::Query,
+        values: Vec<ScalarValue>,
+    ) -> Result<Rows> {
+        let cell = &prepared.plan;
+        if self.settings.snapshot().caches_plans() {
+            if let Some(template) = cell.template()
+                && let Some(rows) = self.run_template(&template, &values, None).await
+            {
+                let planning = self.take_planning_time() + cell.take_planning_time();
+                self.engine.plans.record_hit(None, planning);
+                return Ok(rows);
+            }
+            if let Some(planned) = cell.planned()
+                && let Some(planned) = planned.try_reuse(&self.engine.plane, self.client_query_context()).await?
+            {
+                if cell.should_build_template() {
+                    let planner = &self.engine.planner;
+                    let original = planner.bind_parameters(&planned, values.clone())?;
+                    cell.store_template(planner.build_template(&planned, &values, &original));
+                }
+                let rows = self.run_planned(&planned, values).await;
+                let planning = self.take_planning_time() + cell.take_planning_time();
+                self.engine.plans.record_hit(None, planning);
+                return rows;
+            }
+        }
+        let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
+        let planned = self.plan_client_query(query, &types).await?;
+        if !planned.context.embeds_now() || planned.large || !self.settings.snapshot().caches_plans() {
+            cell.store_plan(&planned);
+        } else if planned.is_cacheable_except_for_time() && cell.store_timed_plan(&planned) {
+            cell.store_template(Box::pin(self.engine.planner.generalize_prepared(query, &values, &planned)).await);
+        }
+        let rows = self.run_planned(&planned, values).await;
+        let planning = self.take_planning_time() + cell.take_planning_time();
+        self.engine.plans.record_miss(planning);
+        rows
+    }
+
+    /// Returns the plan of the query with which an UPDATE or DELETE finds its rows. Reuses the plan in `cell` if that is
+    /// still valid in `context`.
+    pub(crate) async fn reuse_or_plan(
+        &self,
+        cell: &PlanCell,
+        query: &ast::Query,
+        context: Arc<PlanContext>,
+        types: &[PgType],
+    ) -> Result<PlannedQuery> {
+        if self.settings.snapshot().caches_plans()
+            && let Some(planned) = cell.planned().filter(|planned| planned.parameters == types)
+            && let Some(planned) = planned.try_reuse(&self.engine.plane, Arc::clone(&context)).await?
+        {
+            return Ok(planned);
+        }
+        let types: Vec<_> = types.iter().copied().map(Some).collect();
+        let planned = self.engine.planner.plan_query(query, context, &types).await?;
+        cell.store_if_reusable(&planned);
+        Ok(planned)
+    }
+
+    /// Runs a statement that matched the plan cache. If the cached plan is no longer valid, plans the statement
+    /// normally.
+    pub(crate) async fn run_cached_plan(&mut self, prepared: &PreparedStatement) -> Result<Rows> {
+        let matched = prepared.plan.0.lock().matched.clone();
+        if let Some(PlanMatch { cached: known, values, key, child }) = matched
+            && let Some(rows) = self.run_template(&known.template, &values, child.as_deref()).await
+        {
+            let planning = self.take_planning_time();
+            self.engine.plans.record_hit(Some(&key), planning);
+            return Ok(rows);
+        }
+        let parsed = self.parse_one(&prepared.parsed.text)?;
+        let Statement::Query(query) = &parsed.statement else {
+            fail!(InternalError, "a cached query no longer parses as a query");
+        };
+        self.text = Arc::from(parsed.text.as_str());
+        let rows = self.run_client_query(query, Vec::new(), &[]).await;
+        let planning = self.take_planning_time();
+        self.engine.plans.record_miss(planning);
+        rows.map_err(|error| shift_position(error, parsed.offset))
+    }
+
+    /// Returns the time since parsing of the statement started. Later calls return zero, so that it is counted once.
+    fn take_planning_time(&mut self) -> Duration {
+        self.parse_started.take().map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
+    /// Runs a reusable plan with these parameter values. Returns `None` if the statement must be planned from scratch.
+    /// It also returns `None` on an error, so that the full planner reports it.
+    async fn run_template(&self, template: &PlanTemplate, values: &[ScalarValue], child: Option<&str>) -> Option<Rows> {
+        let context = self.client_query_context();
+        let run = self.engine.planner.run_template(template, values, child, &context).await;
+        let (schema, stream) = run.ok().flatten()?;
+        Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
+    }
+
+    /// Executes a planned query with these parameter values.
+    pub(crate) async fn run_planned(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<Rows> {
+        let (schema, stream) = self.engine.planner.execute(planned, values).await?;
+        Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })
+    }
+}

@@ -1,0 +1,151 @@
+//! A session's use of sequences: the values that `currval` and `lastval` return, and restarts that wait for COMMIT.
+//!
+//! `nextval` and `setval` take effect at once and are never undone. RESTART belongs to its transaction, because the
+//! rows that a TRUNCATE … RESTART IDENTITY deletes come back with ROLLBACK.
+
+mod allocator;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use model::counter::{Counter, CounterKey};
+use model::namespace::split_name;
+use model::sequence::{Sequence, SequenceOptions};
+use model::{Result, fail};
+use parking_lot::Mutex;
+
+pub(super) use allocator::SequenceAllocator;
+use allocator::{ContextSource, take_next};
+use sql_context::catalogs::CatalogContext;
+use sql_context::catalogs::namespaces::SequenceValues;
+use sql_query::tables::PlanContext;
+
+/// The sequence state of one session.
+pub(crate) struct SessionSequences {
+    allocator: Arc<SequenceAllocator>,
+    state: Mutex<SessionState>,
+}
+
+/// The part of [`SessionSequences`] that statements change.
+#[derive(Default)]
+struct SessionState {
+    /// The results of `currval`.
+    current: HashMap<CounterKey, i64>,
+    /// The sequence that `nextval` used last.
+    last_used: Option<CounterKey>,
+    /// The restarts of the transaction, oldest first.
+    restarts: Vec<Restart>,
+}
+
+/// A sequence that the transaction has restarted.
+struct Restart {
+    sequence: Sequence,
+    /// The counter from which the transaction takes values until it ends.
+    counter: Counter,
+    /// The number of savepoints that can undo the restart.
+    savepoints: usize,
+}
+
+impl SessionState {
+    fn private_counter(&mut self, sequence: &Sequence) -> Option<&mut Counter> {
+        self.restarts.iter_mut().rev().find(|of| of.sequence.key() == sequence.key()).map(|of| &mut of.counter)
+    }
+}
+
+impl SessionSequences {
+    pub(crate) fn new(allocator: &Arc<SequenceAllocator>) -> Arc<Self> {
+        Arc::new(Self { allocator: Arc::clone(allocator), state: Mutex::default() })
+    }
+
+    /// Takes the next `count` values of a sequence.
+    pub(crate) async fn take(&self, sequence: &Sequence, count: usize, context: ContextSource<'_>) -> Result<Vec<i64>> {
+        let take_from = |counter: &mut Counter| (0..count).map(|_| take_next(counter, sequence)).collect();
+        let private: Option<Result<Vec<i64>>> = self.state.lock().private_counter(sequence).map(take_from);
+        let values = match private {
+            Some(values) => values?,
+            None => self.allocator.take(sequence, count, context).await?,
+        };
+        if let Some(last) = values.last() {
+            let mut state = self.state.lock();
+            state.current.insert(sequence.key(), *last);
+            state.last_used = Some(sequence.key());
+        }
+        Ok(values)
+    }
+
+    /// Makes `value` the next value of a sequence. Other sessions see that after [`Self::commit`].
+    pub(crate) fn restart(&self, sequence: &Sequence, value: i64, savepoints: usize) {
+        let counter = Counter::starting_at(value, &sequence.options);
+        self.state.lock().restarts.push(Restart { sequence: sequence.clone(), counter, savepoints });
+    }
+
+    /// Undoes the restarts since the last of `savepoints` open savepoints, or with 0 all of them.
+    pub(crate) fn roll_back_to(&self, savepoints: usize) {
+        self.state.lock().restarts.retain(|restart| restart.savepoints < savepoints);
+    }
+
+    /// Records that RELEASE has left only `savepoints` savepoints open.
+    pub(crate) fn release_to(&self, savepoints: usize) {
+        self.state.lock().restarts.iter_mut().for_each(|of| of.savepoints = of.savepoints.min(savepoints));
+    }
+
+    /// Publishes the counters of the sequences that the transaction has restarted.
+    pub(crate) async fn commit(&self) -> Result<()> {
+        let restarts = std::mem::take(&mut self.state.lock().restarts);
+        for Restart { sequence, counter, .. } in restarts {
+            if self.allocator.exists(sequence.key()) {
+                Box::pin(self.allocator.set(&sequence, counter)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets the results of `currval` and `lastval`.
+    pub(crate) fn discard(&self) {
+        self.state.lock().current.clear();
+    }
+}
+
+#[async_trait]
+impl SequenceValues for SessionSequences {
+    async fn next_value(&self, context: &CatalogContext, sequence: &Sequence) -> Result<i64> {
+        let plan_context = || {
+            let mut planning = PlanContext::new(Arc::clone(&context.catalog), &context.database, context.now_us);
+            planning.search_path = context.search_path.clone();
+            planning.catalogs = Some(Arc::new(context.clone()));
+            Arc::new(planning)
+        };
+        Ok(self.take(sequence, 1, &plan_context).await?[0])
+    }
+
+    async fn set_value(&self, sequence: &Sequence, value: i64, is_called: bool) -> Result<()> {
+        let (SequenceOptions { min, max, .. }, name) = (sequence.options, split_name(&sequence.name).1);
+        if !(min..=max).contains(&value) {
+            fail!(
+                NumericValueOutOfRange,
+                "setval: value {value} is out of bounds for sequence \"{name}\" ({min}..{max})"
+            );
+        }
+        let counter = Counter { is_called, ..Counter::starting_at(value, &sequence.options) };
+        let is_private = self.state.lock().private_counter(sequence).map(|own| *own = counter).is_some();
+        if !is_private {
+            self.allocator.set(sequence, counter).await?;
+        }
+        if is_called {
+            self.state.lock().current.insert(sequence.key(), value);
+        }
+        Ok(())
+    }
+
+    fn state(&self, sequence: &Sequence) -> Counter {
+        let private = self.state.lock().private_counter(sequence).copied();
+        private.unwrap_or_else(|| self.allocator.state(sequence))
+    }
+
+    fn session_value(&self, sequence: Option<&Sequence>) -> Option<i64> {
+        let state = self.state.lock();
+        let key = sequence.map(Sequence::key).or(state.last_used.filter(|key| self.allocator.exists(*key)))?;
+        state.current.get(&key).copied()
+    }
+}

@@ -1,0 +1,11 @@
+//! Transactions: their start and end, the writes that they buffer until COMMIT, row locks and read-only mode.
+
+mod coalesce;
+mod locking;
+pub(crate) mod overlay;
+pub(crate) mod pending_access;
+pub(crate) mod read_only;
+pub(crate) mod row_locks;
+pub(crate) mod transaction;
+pub(crate) mod transactional;
+mod uncommitted_rows;

@@ -1,0 +1,105 @@
+//! Decides which statements a read-only transaction rejects, using PostgreSQL's command names, and when a whole session
+//! is read-only.
+
+use model::{DataPlane, Result, error};
+
+use crate::commands::admin::{default_settings, replication};
+use crate::session::Session;
+use sql_context::settings::ReadOnlyReason;
+use syntax::statement::{Statement, UnimplementedStatement};
+
+/// Returns why a session must be read-only now, if at all: the cluster is a standby, or the mnode group has had no
+/// leader since the session began. Sessions that began earlier may keep writing, because vgroups do not need that
+/// leader.
+pub(crate) fn read_only_reason(plane: &dyn DataPlane, began_leaderless: bool) -> Option<ReadOnlyReason> {
+    if plane.catalog().is_standby() {
+        return Some(ReadOnlyReason::Standby);
+    }
+    (began_leaderless && plane.no_leader_error().is_some()).then_some(ReadOnlyReason::Leaderless)
+}
+
+impl Session {
+    /// Updates the session's read-only state after the cluster has become a standby, has been promoted, or has an mnode
+    /// leader again.
+    pub(crate) fn refresh_read_only(&self) {
+        self.settings.set_read_only_reason(read_only_reason(
+            self.plane(),
+            self.settings.read_only_reason() == Some(ReadOnlyReason::Leaderless),
+        ));
+    }
+
+    /// Rejects a statement that writes if the transaction is read-only.
+    pub(super) fn check_read_only(&self, statement: &Statement) -> Result<()> {
+        let Some(command) = write_command_name(statement).filter(|_| self.settings.snapshot().is_read_only()) else {
+            return Ok(());
+        };
+        let error = error!(ReadOnlySqlTransaction, "cannot execute {command} in a read-only transaction");
+        match self.settings.read_only_reason() {
+            None => Err(error),
+            Some(_) if is_administrative(statement) => Ok(()),
+            Some(ReadOnlyReason::Standby) => {
+                Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable"))
+            }
+            Some(ReadOnlyReason::Leaderless) => Err(self.plane().no_leader_error().unwrap_or(error)),
+        }
+    }
+}
+
+/// Returns the command name if a read-only transaction must reject the statement, or `None` if the statement changes
+/// nothing.
+pub(crate) fn write_command_name(statement: &Statement) -> Option<&'static str> {
+    Some(match statement {
+        Statement::Explain { analyze: true, statement, .. } => return write_command_name(statement),
+        Statement::InsertUnparsed | Statement::InsertValues | Statement::Insert(_) => "INSERT",
+        Statement::Modify(modification) => modification.command(),
+        Statement::Merge(_) => "MERGE",
+        Statement::Compound(compound) => compound.command,
+        Statement::Copy(copy) if copy.is_from => "COPY FROM",
+        Statement::Truncate { .. } => "TRUNCATE TABLE",
+        Statement::CreateDatabase { .. } => "CREATE DATABASE",
+        Statement::AlterDatabase { .. } | Statement::RenameDatabase(..) => "ALTER DATABASE",
+        Statement::DropDatabase { .. } => "DROP DATABASE",
+        Statement::CreateTable(create) if create.stable => "CREATE STABLE",
+        Statement::CreateTable(_) | Statement::CreateChildren(_) | Statement::RestoreTimeSeries(_) => "CREATE TABLE",
+        Statement::CreateTableAs(_) => "CREATE TABLE AS",
+        Statement::AlterTable { stable: true, .. } => "ALTER STABLE",
+        Statement::AlterTable { .. } => "ALTER TABLE",
+        Statement::DropTable { stable: true, .. } => "DROP STABLE",
+        Statement::DropTable { .. } => "DROP TABLE",
+        Statement::Index(statement) => statement.command_tag(),
+        Statement::Comment(..) => "COMMENT",
+        Statement::CreateView { .. } => "CREATE VIEW",
+        Statement::Access(statement) => statement.command_tag(),
+        Statement::Stream(statement) => statement.command_tag(),
+        Statement::Consume(_) => "CONSUME",
+        Statement::Object(statement) => statement.command_tag(),
+        Statement::CreateDnode { .. } => "CREATE DNODE",
+        Statement::CreateMnode { .. } => "CREATE MNODE",
+        Statement::Cluster(statement) => statement.command_tag(),
+        Statement::CreateUser { .. } => "CREATE ROLE",
+        Statement::AlterUser { .. } => "ALTER ROLE",
+        Statement::Preset { owner, .. } => default_settings::command_tag(owner.as_ref()),
+        Statement::DropUser { .. } => "DROP ROLE",
+        Statement::Trim(_) => "TRIM DATABASE",
+        Statement::BackupSchedule(statement) => statement.command_tag(),
+        Statement::Restore(..) => "RESTORE",
+        Statement::ArchiveCluster(_) => "ALTER CLUSTER",
+        Statement::Promote { .. } => "PROMOTE STANDBY",
+        Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
+        Statement::Replica(order) => replication::command_tag(order),
+        // Commands that only reorganize storage are allowed, as VACUUM is in PostgreSQL.
+        Statement::Other(UnimplementedStatement::Accept(tag))
+            if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") =>
+        {
+            tag
+        }
+        _ => return None,
+    })
+}
+
+/// Returns whether a statement administers the cluster's dnodes or users. A read-only cluster must still allow these.
+fn is_administrative(statement: &Statement) -> bool {
+    use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
+    matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
+        || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
+}
