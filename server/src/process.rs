@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cluster::peers::wire::WireNetwork;
 use cluster::tls::{PeerTls, ServerTls};
 use cluster::{Node, World};
-use sql::session::Engine;
+use sql::statement::{Engine, EngineSettings};
 use sql_context::memory::{PlannerSettings, TempFiles};
 use sql_query::plan::Planner;
 use tokio::net::{TcpListener, TcpSocket};
@@ -133,17 +133,16 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let plane = node.plane();
     let planning = planner_settings(&config, &budget, queries)?;
     let planner = Planner::new(Arc::clone(&plane), &planning).map_err(|error| other(error.to_string()))?;
-    let engine = Engine::new(plane, planner, wire::derive_verifier);
+    let registry = Arc::new(SessionRegistry::new(config.pg_connections_max, config.slow_ms));
+    let engine = Engine::new(plane, planner, wire::derive_verifier, engine_settings(&config, data_mode, &registry));
     let (phase, watching) = watch::channel(ServerPhase::Serving);
     let audit = AuditLog::start(&config, &node).map_err(|fault| other(format!("audit log: {fault}")))?;
     let backend = EngineBackend { engine: Arc::clone(&engine), audit: audit.clone() };
-    let shared = WireState::new(backend, SessionRegistry::new(config.pg_connections_max, config.slow_ms), encryption);
+    let shared = WireState::new(backend, registry, encryption);
     if let Err(why) = shared.check_file_limit() {
         let _ = node.shutdown(SHUTDOWN_TIMEOUT).await;
         return Err(other(why));
     }
-    publish_settings(&engine, &config, data_mode);
-    engine.set_observer(Arc::clone(&shared.registry) as Arc<dyn sql_context::catalogs::SessionObserver>);
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
     let tasks = spawn_background_tasks(&engine, &node, &budget);
     site.set_running(http::ServerComponents {
@@ -191,13 +190,17 @@ fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> 
 /// Starts the tasks that validate plain tables, run streams and watch memory. They end when the result is dropped.
 fn spawn_background_tasks(engine: &Arc<Engine>, node: &Arc<Node>, budget: &MemoryBudget) -> tokio::task::JoinSet<()> {
     let (mut tasks, for_validator, for_streams) = (tokio::task::JoinSet::new(), Arc::clone(node), Arc::clone(node));
-    tasks.spawn(Arc::clone(engine).run_validator(move |message| for_validator.set_alert("validation", message)));
-    tasks.spawn(Arc::clone(engine).run_streams(move |health| publish_stream_health(&for_streams, &health)));
+    tasks.spawn(sql::background::run_validator(Arc::clone(engine), move |message| {
+        for_validator.set_alert("validation", message)
+    }));
+    tasks.spawn(sql::background::run_streams(Arc::clone(engine), move |health| {
+        publish_stream_health(&for_streams, &health)
+    }));
     tasks.spawn(report_excess_memory(Arc::clone(node), budget.total));
     tasks
 }
 
-fn publish_stream_health(node: &Node, health: &sql::session::StreamHealth) {
+fn publish_stream_health(node: &Node, health: &sql::background::StreamHealth) {
     metrics::gauge!("marigraph_streams_unhealthy").set(health.problems.len() as f64);
     metrics::gauge!("marigraph_stream_lag_seconds").set(health.stream_lag_ms as f64 / 1000.0);
     metrics::gauge!("marigraph_consumer_lag_seconds").set(health.consumer_lag_ms as f64 / 1000.0);
@@ -205,14 +208,17 @@ fn publish_stream_health(node: &Node, health: &sql::session::StreamHealth) {
     node.set_alert("streams", (!health.problems.is_empty()).then(|| health.problems.join("; ")));
 }
 
-/// Passes the process-level settings to the SQL engine, for SHOW.
-fn publish_settings(engine: &Engine, config: &Config, data_mode: Option<u32>) {
+/// Collects what the SQL engine needs to know about this process.
+fn engine_settings(config: &Config, data_mode: Option<u32>, registry: &Arc<SessionRegistry>) -> EngineSettings {
     let mode = data_mode.map(|mode| ("data_directory_mode", format!("{mode:04o}")));
     let most = ("max_connections", config.pg_connections_max.to_string());
-    engine.set_server_settings(mode.into_iter().chain([most]).collect());
-    engine.set_variables(config.variables());
-    engine.set_password_length_min(config.password_length_min);
-    engine.set_backup_urls(config.backup_role_urls());
+    EngineSettings {
+        password_length_min: config.password_length_min,
+        backup_urls: config.backup_role_urls(),
+        server_settings: mode.into_iter().chain([most]).collect(),
+        variables: Some(config.variables()),
+        observer: Some(Arc::clone(registry) as _),
+    }
 }
 
 /// Loads the certificates for mutual TLS between dnodes, if `rpc_tls_dir` is set.

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use model::{Result, SqlState};
-use sql::commands::ingest::SchemaAuditor;
+use sql::session::Session;
 use sql::session::summary::{self, StatementClass, StatementSummary};
-use sql::session::{Session, TransactionStatus};
+use sql::statement::{SchemaAuditor, StatementContext};
+use sql::values::TransactionStatus;
 use syntax::statement::ParsedStatement;
 
 use super::AuditLog;
@@ -51,25 +52,28 @@ impl SessionAuditor {
         Record { address, protocol: Some(self.protocol), ..Record::new(action, None) }
     }
 
-    fn session_record(&self, session: &Session, action: &'static str) -> Record {
-        let login = session.login();
+    fn session_record(&self, context: &StatementContext, action: &'static str) -> Record {
+        let login = context.login();
         Record {
             user: Some(login.user.clone()),
-            role: Some(session.current_user()).filter(|role| *role != login.user),
+            role: Some(context.current_user()).filter(|role| *role != login.user),
             pid: Some(login.backend),
-            database: Some(session.database().to_owned()),
+            database: Some(context.database().to_owned()),
             ..self.connection_record(action)
         }
     }
 
-    fn schema_record(&self, session: &Session, objects: Vec<String>) -> Record {
-        self.session_record(session, "EXTEND SCHEMA").with_summary(StatementSummary { objects, rights: Vec::new() })
+    fn schema_record(&self, context: &StatementContext, objects: Vec<String>) -> Record {
+        self.session_record(context, "EXTEND SCHEMA").with_summary(StatementSummary { objects, rights: Vec::new() })
     }
 
     /// Records a successful login, and makes the session report the schema changes of its schemaless writes.
     pub(crate) fn record_login(&self, session: &Session) {
-        session.set_schema_auditor(Box::new(Self::new(Arc::clone(&self.log), self.peer, self.protocol)));
-        self.log.submit(Record { sqlstate: Some(SUCCESS), ..self.session_record(session, "LOGIN") }, Delivery::Summed);
+        session.context.set_schema_auditor(Box::new(Self::new(Arc::clone(&self.log), self.peer, self.protocol)));
+        self.log.submit(
+            Record { sqlstate: Some(SUCCESS), ..self.session_record(&session.context, "LOGIN") },
+            Delivery::Summed,
+        );
     }
 
     /// Records a failed login. `user` must be `None` unless the user exists, because a wrong name may be a password.
@@ -97,10 +101,10 @@ impl SessionAuditor {
             self.watch(Some(action), text);
             return None;
         }
-        if action == "COMMIT" && session.status() == TransactionStatus::Failed {
+        if action == "COMMIT" && session.context.status() == TransactionStatus::Failed {
             action = "ROLLBACK";
         }
-        let record = self.session_record(session, action).with_summary(summary::summarize(session, text));
+        let record = self.session_record(&session.context, action).with_summary(summary::summarize(session, text));
         // A transaction must always be able to end.
         let announcement = (self.log.is_required && !is_end).then(|| record.clone());
         self.current = CurrentStatement::Recorded(Box::new(record));
@@ -138,9 +142,9 @@ impl SessionAuditor {
             _ if state != SqlState::InsufficientPrivilege && !self.has_uncommitted => return,
             CurrentStatement::Watched(action) => {
                 let action = action.unwrap_or_else(|| summary::classify_text(session, &self.text).1);
-                self.session_record(session, action).with_summary(summary::summarize(session, &self.text))
+                self.session_record(&session.context, action).with_summary(summary::summarize(session, &self.text))
             }
-            CurrentStatement::None => self.session_record(session, "UNKNOWN"),
+            CurrentStatement::None => self.session_record(&session.context, "UNKNOWN"),
         };
         let delivery = if self.has_uncommitted { Delivery::Single } else { Delivery::Summed };
         self.log.submit(Record { sqlstate: Some(state.code()), ..record }, delivery);
@@ -161,13 +165,13 @@ impl SessionAuditor {
 }
 
 impl SchemaAuditor for SessionAuditor {
-    fn announce_change(&self, session: &Session, tables: Vec<String>) -> BoxFuture<'_, Result<()>> {
-        let record = self.schema_record(session, tables);
+    fn announce_change(&self, context: &StatementContext, tables: Vec<String>) -> BoxFuture<'_, Result<()>> {
+        let record = self.schema_record(context, tables);
         Box::pin(async move { if self.log.is_required { self.log.write_durably(record).await } else { Ok(()) } })
     }
 
-    fn record_change(&self, session: &Session, tables: Vec<String>, failure: Option<SqlState>) {
+    fn record_change(&self, context: &StatementContext, tables: Vec<String>, failure: Option<SqlState>) {
         let sqlstate = Some(failure.map_or(SUCCESS, SqlState::code));
-        self.log.submit(Record { sqlstate, ..self.schema_record(session, tables) }, Delivery::Single);
+        self.log.submit(Record { sqlstate, ..self.schema_record(context, tables) }, Delivery::Single);
     }
 }

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use flate2::write::MultiGzDecoder;
 use futures::StreamExt;
 use model::{Error, error};
-use sql::session::Engine;
+use sql::statement::Engine;
 use syntax::points::quote_input;
 
 use super::error::{HttpError, HttpResult};

@@ -10,7 +10,7 @@ use axum::routing::post;
 use model::{Result, SqlState, error, fail};
 use serde::Deserialize;
 use serde_json::json;
-use sql::session::{Outcome, TransactionStatus};
+use sql::values::{Outcome, TransactionStatus};
 use syntax::statement::ParsedStatement;
 
 use super::body::{BodyReader, SQL_BYTES_MAX};
@@ -108,7 +108,7 @@ impl ScriptRunner {
 
     /// Returns the command tag, and whether rows were left out.
     async fn run_statement(&mut self, parsed: ParsedStatement) -> Result<(String, bool)> {
-        if self.is_read_only && !self.session.sql.settings().is_read_only() {
+        if self.is_read_only && !self.session.sql.context.settings().is_read_only() {
             fail!(ReadOnlySqlTransaction, "a script that is refreshed automatically must stay read-only");
         }
         match self.session.start(parsed).await? {
@@ -118,7 +118,7 @@ impl ScriptRunner {
                 fail!(FeatureNotSupported, "a script cannot run COPY FROM STDIN: use the import view")
             }
             Outcome::Rows(rows) | Outcome::CopyOut(rows, ..) => {
-                let rows = TextRows::new(rows, self.session.sql.value_settings());
+                let rows = TextRows::new(rows, self.session.sql.context.value_settings());
                 self.session.guard.run(send_rows(rows, self.rows_max, &mut self.output)).await
             }
         }
@@ -130,7 +130,7 @@ impl ScriptRunner {
 
     /// Reports the outcome of the script, and rolls back its open transaction.
     fn end_session(mut self, result: Result<()>) -> Result<ResponseWriter> {
-        if self.session.sql.status() != TransactionStatus::Idle {
+        if self.session.sql.context.status() != TransactionStatus::Idle {
             self.put_notice("WARNING", "the transaction was rolled back, because the script ended without COMMIT");
         }
         match result {

@@ -13,7 +13,7 @@ use futures::TryStreamExt;
 use model::{Error, Result, error, fail};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sql::session::Outcome;
+use sql::values::Outcome;
 use syntax::parser::{parse_statement, trim_terminator};
 use syntax::pgvalue::{CopyFormat, column_text};
 use syntax::statement::{ColumnName, ParsedStatement, ParserOptions, Statement};
@@ -308,7 +308,7 @@ async fn read_first_row(session: &mut HttpSession, statement: &str) -> Result<Op
     let Outcome::Rows(rows) = session.start(parsed).await? else { return Ok(None) };
     let batches = session.guard.run(rows.stream.try_collect::<Vec<_>>()).await?;
     let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
-    let settings = Arc::new(session.sql.value_settings());
+    let settings = Arc::new(session.sql.context.value_settings());
     let columns = batch.columns().iter().zip(rows.columns.iter());
     columns
         .map(|(array, column)| Ok(Some(column_text(array, column.pg_type, &settings)?.value(0).to_owned())))

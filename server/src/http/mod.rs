@@ -25,7 +25,7 @@ use cluster::tls::ServerTls;
 use cluster::{Node, StartupStatus};
 use metrics_exporter_prometheus::PrometheusHandle;
 use model::Result;
-use sql::session::Engine;
+use sql::statement::Engine;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

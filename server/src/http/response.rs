@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use model::{Result, error};
 use serde::Serialize;
-use sql::session::Rows;
+use sql::values::Rows;
 use syntax::pgvalue::{ValueSettings, column_text};
 use tokio::sync::mpsc;
 

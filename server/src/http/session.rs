@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use model::{Result, SqlState, error, fail};
+use sql::session::Session;
 use sql::session::summary::StatementClass;
-use sql::session::{Login, Notice, Outcome, Session, TransactionStatus};
+use sql::statement::Login;
+use sql::values::{Notice, Outcome, TransactionStatus};
 use syntax::statement::ParsedStatement;
 use tokio::time::Instant;
 
@@ -73,7 +75,7 @@ impl Client {
             SqlState::InvalidCatalogName => error!(CannotConnectNow, "{error}"),
             _ => error,
         })?;
-        sql.assume_database(database);
+        sql.context.assume_database(database);
         let auditor = server.wire.backend.audit_log().map(|log| SessionAuditor::new(log, self.peer.address, "http"));
         auditor.iter().for_each(|auditor| auditor.record_login(&sql));
         let guard = RequestGuard(StatementGuard {
@@ -127,7 +129,7 @@ impl HttpSession {
     fn start_timers(&mut self, shown: &str, text: Arc<StatementText>) {
         self.seat.activity.set_active(shown);
         self.timer = Some(StatementTimer::start(text));
-        self.guard.0.deadline = self.sql.settings().statement_timeout().map(|limit| Instant::now() + limit);
+        self.guard.0.deadline = self.sql.context.settings().statement_timeout().map(|limit| Instant::now() + limit);
     }
 
     /// Ends the current statement with its row count or error, and returns its notices.
@@ -143,13 +145,13 @@ impl HttpSession {
         }
         // This also releases the statement's locks.
         self.sql.take_parameter_changes();
-        if self.sql.status() == TransactionStatus::Idle {
+        if self.sql.context.status() == TransactionStatus::Idle {
             self.auditor.iter_mut().for_each(SessionAuditor::end_transaction);
         }
         self.guard.0.deadline = None;
-        self.seat.activity.set_idle(self.sql.status(), self.sql.database());
-        let mut notices = self.sql.take_notices();
-        if let Some(delivery) = self.sql.notifier().take_delivery() {
+        self.seat.activity.set_idle(self.sql.context.status(), self.sql.context.database());
+        let mut notices = self.sql.context.take_notices();
+        if let Some(delivery) = self.sql.context.notifier().take_delivery() {
             notices.extend(delivery.await.into_iter().map(|message| Notice {
                 severity: "WARNING",
                 code: "01000",
@@ -171,7 +173,7 @@ impl HttpSession {
         let result: Result<Vec<String>> = async {
             let (parsed, mut values) = (self.parse_one(text).await?, Vec::new());
             let Outcome::Rows(mut rows) = self.start(parsed).await? else { return Ok(values) };
-            let settings = Arc::new(self.sql.value_settings());
+            let settings = Arc::new(self.sql.context.value_settings());
             while let Some(batch) = self.guard.run(futures::TryStreamExt::try_next(&mut rows.stream)).await? {
                 let texts = syntax::pgvalue::column_text(batch.column(0), rows.columns[0].pg_type, &settings)?;
                 values.extend(texts.iter().flatten().map(str::to_owned));

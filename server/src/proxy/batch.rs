@@ -7,7 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use model::{Error, Result, fail};
-use sql::session::TransactionStatus;
+use sql::values::TransactionStatus;
 
 use super::action::{Action, PreparedStatement, classify};
 use super::message::{Message, reply, request};

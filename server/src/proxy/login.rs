@@ -117,7 +117,7 @@ async fn authenticate_client(
     packet.negotiate(output);
     let mut parameters = packet.parameters;
     parameters.retain(|(name, _)| !name.starts_with("_pq_."));
-    let sql::session::Login { user, database, .. } = startup::build_login(parameters.clone(), caller)?;
+    let sql::statement::Login { user, database, .. } = startup::build_login(parameters.clone(), caller)?;
     let account = user_from_passfile(proxy, &database, &user)?;
     startup::authenticate(|_| Some(account.clone()), &proxy.throttle, caller, &user, input, output).await?;
     let (is_local, has_password) = (caller.address.ip().to_canonical().is_loopback(), account.password.is_some());

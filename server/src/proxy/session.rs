@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use model::{Error, SqlState, error};
 use pgwire::messages::startup::{BackendKeyData, SecretKey};
-use sql::session::Notice;
+use sql::values::Notice;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::Instant;
 

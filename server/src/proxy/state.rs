@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use sql::session::TransactionStatus;
+use sql::values::TransactionStatus;
 use syntax::side_effects::{Argument, SetConfig};
 
 use super::action::{Action, PreparedStatement, Setting};

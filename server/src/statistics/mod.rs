@@ -75,7 +75,7 @@ impl StatementLog {
 
     /// Records the end of a statement, with its row count or its error.
     pub(crate) fn record(&self, session: &Session, timer: StatementTimer, outcome: Result<u64, SqlState>) {
-        let (user, database) = (session.login().user.as_str(), session.database());
+        let (user, database) = (session.context.login().user.as_str(), session.context.database());
         let StatementTimer { text, elapsed, rows, .. } = timer.pause(outcome.unwrap_or(0));
         let duration_ns = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
         self.update_totals(user, database, &text, |totals| totals.add(duration_ns, rows, outcome.is_err()));

@@ -40,7 +40,10 @@ impl StatementText {
         let waits_for_data = matches!(parsed.statement, Statement::Subscribe | Statement::Consume(_));
         Arc::new(Self {
             waits_for_data,
-            ..Self::from_texts(normalize(text, session.settings().parser_options(), &is_child), text.trim_start())
+            ..Self::from_texts(
+                normalize(text, session.context.settings().parser_options(), &is_child),
+                text.trim_start(),
+            )
         })
     }
 

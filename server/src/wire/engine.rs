@@ -7,9 +7,9 @@ use futures::future::BoxFuture;
 use model::Result;
 use model::catalog::User;
 use sql::copy::CopyIn;
-use sql::session::{
-    Engine, Login, NamedStatement, Notice, Outcome, Parameter, PreparedStatement, Rows, Session, TransactionStatus,
-};
+use sql::session::{NamedStatement, Session};
+use sql::statement::{Engine, Login, PreparedStatement};
+use sql::values::{Notice, Outcome, Parameter, Rows, TransactionStatus};
 use sql_context::catalogs::session_objects::CursorInfo;
 use sql_context::notifier::Notifier;
 use syntax::pgtype::{OutputColumn, PgType};
@@ -42,7 +42,7 @@ impl Backend for EngineBackend {
     }
 
     fn open_session(&self, login: Login) -> BoxFuture<'_, Result<Session>> {
-        Box::pin(self.engine.open_session(login))
+        Box::pin(Session::open(&self.engine, login))
     }
 }
 
@@ -51,7 +51,7 @@ impl WireSession for Session {
     type Prepared = Arc<PreparedStatement>;
 
     fn parse(&mut self, text: &str) -> Result<Vec<ParsedStatement>> {
-        Self::parse(self, text)
+        self.context.parse(text)
     }
 
     fn parse_to_run<'a>(&'a mut self, text: &'a mut String) -> BoxFuture<'a, Result<Vec<ParsedStatement>>> {
@@ -141,31 +141,31 @@ impl WireSession for Session {
     }
 
     fn status(&self) -> TransactionStatus {
-        Self::status(self)
+        self.context.status()
     }
 
     fn database(&self) -> &str {
-        Self::database(self)
+        self.context.database()
     }
 
     fn settings(&self) -> Arc<ValueSettings> {
-        Arc::new(self.value_settings())
+        Arc::new(self.context.value_settings())
     }
 
     fn charset(&self) -> Charset {
-        Charset::from_name(Self::settings(self).get("client_encoding").unwrap_or_default())
+        Charset::from_name(self.context.settings().get("client_encoding").unwrap_or_default())
     }
 
     fn statement_timeout(&self) -> Option<Duration> {
-        Self::settings(self).statement_timeout()
+        self.context.settings().statement_timeout()
     }
 
     fn idle_timeout(&self) -> Option<Duration> {
-        Self::settings(self).idle_timeout(Self::status(self) != TransactionStatus::Idle)
+        self.context.settings().idle_timeout(self.context.status() != TransactionStatus::Idle)
     }
 
     fn reported_parameters(&self) -> Vec<(String, String)> {
-        Self::settings(self).reported()
+        self.context.settings().reported()
     }
 
     fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
@@ -173,35 +173,35 @@ impl WireSession for Session {
     }
 
     fn take_notices(&mut self) -> Vec<Notice> {
-        Self::take_notices(self)
+        self.context.take_notices()
     }
 
     fn notifier(&self) -> Option<&Notifier> {
-        Some(Self::notifier(self))
+        Some(self.context.notifier())
     }
 
     fn store_statement(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
-        Self::add_named_statement(self, name, text, types, parameters)
+        self.statements.add(name, text, types, parameters)
     }
 
     fn stored_statement(&self, name: &str) -> Option<&NamedStatement> {
-        Self::named_statement(self, name)
+        self.statements.get(name)
     }
 
     fn remove_statement(&mut self, name: &str) {
-        Self::remove_named_statement(self, name);
+        self.statements.remove(name);
     }
 
     fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
-        Self::describe_cursor(self, name)
+        self.cursors.describe(name)
     }
 
     fn fetch_portal<'a>(&'a mut self, name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>> {
-        Box::pin(Self::fetch_portal(self, name, limit))
+        Box::pin(self.cursors.fetch_portal(&self.context, name, limit))
     }
 
     fn close_portal(&mut self, name: &str) {
-        Self::close_portal(self, name);
+        self.cursors.close_portal(name);
     }
 
     fn referenced_cursor(parsed: &ParsedStatement) -> Option<&str> {
@@ -213,10 +213,10 @@ impl WireSession for Session {
     }
 
     fn open_cursor(&mut self, name: &str, rows: Rows, info: Option<Arc<CursorInfo>>) {
-        Self::open_cursor(self, name, rows, info);
+        self.cursors.open(name, rows, info);
     }
 
     fn register_portal(&self, name: &str, statement: &str) -> Option<Arc<CursorInfo>> {
-        Some(self.register_cursor(name, Arc::from(statement), false, false))
+        Some(self.cursors.register(name, Arc::from(statement), false, false))
     }
 }

@@ -13,7 +13,7 @@ use pgwire::messages::data::{NoData, ParameterDescription};
 use pgwire::messages::extendedquery::{
     Bind, BindComplete, Close, CloseComplete, Describe, Execute, Parse, ParseComplete, PortalSuspended,
 };
-use sql::session::{Outcome, Parameter};
+use sql::values::{Outcome, Parameter};
 use sql_context::catalogs::session_objects::CursorInfo;
 use tokio::io::{AsyncRead, AsyncWrite};
 

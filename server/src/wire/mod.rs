@@ -80,11 +80,11 @@ pub(crate) struct WireState<B> {
 
 impl<B: Backend> WireState<B> {
     /// Creates the shared state for the sessions in `registry`.
-    pub(crate) fn new(backend: B, registry: SessionRegistry, encryption: Option<Encryption>) -> Arc<Self> {
+    pub(crate) fn new(backend: B, registry: Arc<SessionRegistry>, encryption: Option<Encryption>) -> Arc<Self> {
         Arc::new(Self {
             backend,
             encryption,
-            registry: Arc::new(registry),
+            registry,
             pre_auth: PreAuthPool::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)),
             throttle: LoginThrottle::default(),
         })

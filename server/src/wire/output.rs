@@ -10,7 +10,7 @@ use pgwire::messages::response::{
     CommandComplete, ErrorResponse, NoticeResponse, ReadyForQuery, TransactionStatus as WireStatus,
 };
 use pgwire::messages::startup::ParameterStatus;
-use sql::session::{Notice, TransactionStatus};
+use sql::values::{Notice, TransactionStatus};
 use syntax::pgtype::OutputColumn;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 

@@ -10,7 +10,8 @@ use model::connection::{CancelScope, Connection, Connections, State};
 use model::statements::{StatementStatistics, StatisticsRequest};
 use model::{DnodeId, Error, Result, error};
 use parking_lot::Mutex;
-use sql::session::{Login, TransactionStatus};
+use sql::statement::Login;
+use sql::values::TransactionStatus;
 use sql_context::catalogs::SessionObserver;
 use tokio::sync::Notify;
 

@@ -7,7 +7,7 @@ use arrow::array::RecordBatch;
 use futures::StreamExt;
 use model::error::Subject;
 use model::{Error, Result, error};
-use sql::session::Rows;
+use sql::values::Rows;
 use syntax::pgtype::OutputColumn;
 use syntax::pgvalue::{BatchEncoder, CopyEncoder, CopyFormat, RowEncoder, ValueSettings};
 use tokio::io::AsyncWrite;

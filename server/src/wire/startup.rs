@@ -8,7 +8,8 @@ use model::catalog::User;
 use model::{Result, SqlState, error, fail};
 use pgwire::messages::PgWireFrontendMessage as Message;
 use pgwire::messages::startup::{Authentication, BackendKeyData, NegotiateProtocolVersion, SecretKey};
-use sql::session::{Login, TransactionStatus};
+use sql::statement::Login;
+use sql::values::TransactionStatus;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::backend::{Backend, WireSession};

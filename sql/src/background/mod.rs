@@ -1,7 +1,10 @@
 //! The SQL work that a dnode does without a client: running streams and validating constraints.
 
-pub(crate) mod recompute;
-pub(crate) mod regions;
-pub(crate) mod runner;
-pub(crate) mod service;
-pub(crate) mod validator;
+mod recompute;
+mod regions;
+mod runner;
+mod service;
+mod validator;
+
+pub use service::{StreamHealth, run_streams};
+pub use validator::run_validator;

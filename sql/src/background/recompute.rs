@@ -20,9 +20,9 @@ use super::regions::{KeyValue, Region, TableKey};
 use crate::commands::streams::now_ms;
 use crate::commands::streams::shape::QueryShape;
 use crate::commands::streams::source::{from_table, open_owner_session};
-use crate::session::{Engine, Session};
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::row_query::numbered_items;
+use crate::statement::{Engine, StatementContext};
 use crate::values::coerce::{coerce, value_at};
 use sql_context::error::from_datafusion;
 use sql_query::tables::context::ReadAccess;
@@ -36,7 +36,7 @@ const TABLE_OVERHEAD_BYTES: usize = 400;
 
 /// A stream that is ready to compute, for as long as the catalog is the same.
 pub(crate) struct Recomputer {
-    session: Session,
+    context: StatementContext,
     stream: Stream,
     source: Arc<Relation>,
     pub(crate) shape: QueryShape,
@@ -71,8 +71,8 @@ impl Recomputer {
         let (catalog, target, query) = (engine.plane.catalog(), &stream.target, &stream.definition.query);
         let (database, source) = stream.source(&catalog)?;
         stream.definition.check_retention(database.options.precision)?;
-        let session = open_owner_session(engine, &stream.database, target, query).await?;
-        let shape = QueryShape::analyze(&session, query, database, source).await?;
+        let context = open_owner_session(engine, &stream.database, target, query).await?;
+        let shape = QueryShape::analyze(&context, query, database, source).await?;
         if (shape.columns.len(), shape.tags.len()) != (target.columns.len(), target.tags.len()) {
             fail!(DatatypeMismatch, "the columns of table \"{}\" no longer match the query", target.name);
         }
@@ -83,7 +83,7 @@ impl Recomputer {
         };
         let (value_encoder, tag_encoder) = (encoder(&target.columns[1..])?, encoder(&target.tags)?);
         let key = TableKey::choose(&shape, source, target);
-        Ok(Self { session, source: Arc::clone(source), stream, shape, key, value_encoder, tag_encoder })
+        Ok(Self { context, source: Arc::clone(source), stream, shape, key, value_encoder, tag_encoder })
     }
 
     /// Recomputes the regions, and returns the number of results.
@@ -100,7 +100,7 @@ impl Recomputer {
                 table_numbers: HashMap::new(),
                 missing: HashMap::new(),
                 seen: TimeRange::NONE,
-                memory: self.session.engine.memory().query_reservation("the results of a stream"),
+                memory: self.context.engine.memory().query_reservation("the results of a stream"),
             };
             match self.compute(&region, &mut results).await {
                 Err(error) if error.state() == SqlState::OutOfMemory => {
@@ -110,7 +110,7 @@ impl Recomputer {
                 computed => computed?,
             }
             // The query has missed rows if they expired meanwhile, or if the source was dropped.
-            self.stream.check_current(&*self.session.engine.plane.refresh().await?)?;
+            self.stream.check_current(&*self.context.engine.plane.refresh().await?)?;
             region.starts = region.starts.intersect(self.changeable_starts());
             results.missing.retain(|(_, start), _| region.starts.contains(*start));
             count += results.missing.len() as u64;
@@ -151,8 +151,8 @@ impl Recomputer {
         build::add_condition(&mut select.selection, ast::Expr::IsNotNull(Box::new(build::column(key))));
         let kind = ast::OrderByKind::Expressions(vec![build::ordered(build::number(1), true)]);
         let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
-        let planner = &self.session.engine.planner;
-        let planned = planner.plan_query(&query, self.session.plan_context(), &[]).await?;
+        let planner = &self.context.engine.planner;
+        let planned = planner.plan_query(&query, self.context.plan_context(), &[]).await?;
         let (_, mut batches) = planner.execute(&planned, Vec::new()).await?;
         let (mut samples, mut next) = (Vec::new(), step);
         while let Some(batch) = batches.try_next().await? {
@@ -174,13 +174,13 @@ impl Recomputer {
             selection: Some(build::binary(time, ast::BinaryOperator::Gt, build::number(after))),
             ..build::empty_select()
         };
-        let batches = Box::pin(self.session.run_internal(select, Vec::new())).await?;
+        let batches = Box::pin(self.context.run_internal(select, Vec::new())).await?;
         batches.iter().try_fold(None, |newest, batch| Ok(newest.max(to_ticks(batch.column(0))?.iter().flatten().max())))
     }
 
     /// Returns the starts of the windows that are not final, and that the target keeps.
     fn changeable_starts(&self) -> TimeRange {
-        let (Stream { database, target, definition }, plane) = (&self.stream, &self.session.engine.plane);
+        let (Stream { database, target, definition }, plane) = (&self.stream, &self.context.engine.plane);
         let now_ms = now_ms() - plane.clock_lead_ms();
         let complete = self.stream.source_cutoff(now_ms).saturating_add(self.shape.grid.slack);
         let kept = plane.catalog().retention_cutoff(database, target.suid, now_ms);
@@ -194,7 +194,7 @@ impl Recomputer {
         {
             build::add_condition(&mut select.selection, condition);
         }
-        let mut batches = Box::pin(self.session.stream_internal(select, Vec::new())).await?;
+        let mut batches = Box::pin(self.context.stream_internal(select, Vec::new())).await?;
         let mut known_tags = HashMap::new();
         while let Some(batch) = batches.try_next().await? {
             self.add_results(region, &batch, results, &mut known_tags)?;
@@ -204,11 +204,11 @@ impl Recomputer {
 
     /// Converts columns of the query's result to the types of the target.
     fn convert(&self, arrays: &[ArrayRef], positions: &[usize], columns: &[Column]) -> Result<Vec<ArrayRef>> {
-        let (precision, context) = (self.stream.database.options.precision, self.session.literal_context());
+        let (precision, context) = (self.stream.database.options.precision, self.context.literal_context());
         let pairs = positions.iter().zip(columns);
         pairs
             .map(|(at, column)| {
-                coerce(&arrays[*at], column, precision, &context, || self.session.value_settings())
+                coerce(&arrays[*at], column, precision, &context, || self.context.value_settings())
                     .map_err(|error| error.with_hint(format!("Cast or round column \"{}\" in the query.", column.name)))
             })
             .collect()
@@ -275,8 +275,8 @@ impl Recomputer {
             selection: region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str())),
             ..build::empty_select()
         };
-        let context = self.session.plan_context().with_read_access(ReadAccess::Unchecked);
-        let mut batches = Box::pin(self.session.stream_in_context(select, Vec::new(), context)).await?;
+        let planning = self.context.plan_context().with_read_access(ReadAccess::Unchecked);
+        let mut batches = Box::pin(self.context.stream_in_context(select, Vec::new(), planning)).await?;
         let positions: Vec<usize> = (2..=target.columns.len()).collect();
         while let Some(batch) = batches.try_next().await? {
             let values = self.convert(batch.columns(), &positions, &target.columns[1..])?;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::recompute::Recomputer;
 use super::regions::plan_regions;
 use crate::commands::streams::now_ms;
-use crate::session::Engine;
+use crate::statement::Engine;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this long without a round, a stream polls only once per [`ROUND_PAUSE`].

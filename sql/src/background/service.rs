@@ -14,7 +14,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::runner::{Runner, RunnerPool};
 use crate::commands::streams::now_ms;
-use crate::session::Engine;
+use crate::statement::Engine;
 use sql_context::catalogs::tdengine::stream_status::{StreamStatus, lag_ms, list_groups};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,18 +37,16 @@ pub struct StreamHealth {
     pub results: u64,
 }
 
-impl Engine {
-    /// Runs this dnode's streams until the future is dropped. `report` receives their health periodically.
-    pub async fn run_streams(self: Arc<Self>, report: impl Fn(StreamHealth)) {
-        let pool = Arc::new(RunnerPool { engine: self, rounds: Semaphore::new(ROUNDS_MAX), results: 0.into() });
-        let monitor = async {
-            loop {
-                report(check_health(&pool).await);
-                tokio::time::sleep(HEALTH_INTERVAL).await;
-            }
-        };
-        futures::future::join(supervise_runners(&pool), monitor).await;
-    }
+/// Runs this dnode's streams until the future is dropped. `report` receives their health periodically.
+pub async fn run_streams(engine: Arc<Engine>, report: impl Fn(StreamHealth)) {
+    let pool = Arc::new(RunnerPool { engine, rounds: Semaphore::new(ROUNDS_MAX), results: 0.into() });
+    let monitor = async {
+        loop {
+            report(check_health(&pool).await);
+            tokio::time::sleep(HEALTH_INTERVAL).await;
+        }
+    };
+    futures::future::join(supervise_runners(&pool), monitor).await;
 }
 
 fn is_responsible(plane: &dyn DataPlane, catalog: &Catalog, stream: &Stream) -> bool {

@@ -12,8 +12,8 @@ use model::plane::{Command, Reply};
 use model::{Catalog, DnodeId, Error, Result, SqlState};
 
 use crate::commands::ddl::plain::{TableEditor, with_explicit_properties};
-use crate::session::{Engine, Login, Session};
-use sql_context::locks::PlainTable;
+use crate::statement::{Engine, Login, StatementContext};
+use sql_context::plain_table::PlainTable;
 
 /// The time between two looks at the catalog.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,16 +22,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The settings that override the stored defaults of the database. Writers queue behind a validation that waits.
 const SETTINGS: [(&str, &str); 2] = [("lock_timeout", "1s"), ("statement_timeout", "0")];
 
-impl Engine {
-    /// Validates the tables that await it, whenever this dnode is responsible. `set_alert` receives the reason why
-    /// a validation cannot finish, or `None`. Never returns.
-    pub async fn run_validator(self: Arc<Self>, set_alert: impl Fn(Option<String>)) {
-        loop {
-            let alert = validate_pending_tables(&self).await;
-            let pause = if alert.is_some() { RETRY_DELAY } else { POLL_INTERVAL };
-            set_alert(alert);
-            tokio::time::sleep(pause).await;
-        }
+/// Validates the tables that await it, whenever this dnode is responsible. `set_alert` receives the reason why
+/// a validation cannot finish, or `None`. Never returns.
+pub async fn run_validator(engine: Arc<Engine>, set_alert: impl Fn(Option<String>)) {
+    loop {
+        let alert = validate_pending_tables(&engine).await;
+        let pause = if alert.is_some() { RETRY_DELAY } else { POLL_INTERVAL };
+        set_alert(alert);
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -64,14 +62,14 @@ async fn validate_table(engine: &Arc<Engine>, table: &PlainTable) -> Result<()> 
     let role = ("role", catalog.access.owner(table.database.id, &Object::Relation(table.relation.suid)));
     let parameters = SETTINGS.into_iter().chain([role]).map(|(name, value)| (name.into(), value.into())).collect();
     let login = Login { user: ROOT.to_owned(), database: table.database.name.clone(), parameters, ..Login::default() };
-    let mut session = engine.open_session(login).await?;
+    let mut context = StatementContext::open(engine, login).await?;
 
-    let mut outcome = check_rows(&mut session, table).await;
+    let mut outcome = check_rows(&mut context, table).await;
     if outcome.is_err() {
         // A concurrent write can look like a violation, because a table and its parent are not read at one moment.
-        session.locks.lock_table(table, LockMode::Shared, true).await?;
-        outcome = check_rows(&mut session, table).await;
-        session.release_transaction_locks();
+        context.locks.lock_table(table, LockMode::Shared, true).await?;
+        outcome = check_rows(&mut context, table).await;
+        context.release_transaction_locks();
     }
     let failure = match outcome {
         Err(error) if matches!(error.state(), SqlState::CannotConnectNow | SqlState::AdminShutdown) => {
@@ -83,8 +81,8 @@ async fn validate_table(engine: &Arc<Engine>, table: &PlainTable) -> Result<()> 
     engine.plane.change_catalog(CatalogChange::Integrity(result)).await.map(drop)
 }
 
-async fn check_rows(session: &mut Session, table: &PlainTable) -> Result<()> {
-    let editor = TableEditor::new(session, Arc::clone(&table.database), with_explicit_properties(&table.relation));
+async fn check_rows(context: &mut StatementContext, table: &PlainTable) -> Result<()> {
+    let editor = TableEditor::new(context, Arc::clone(&table.database), with_explicit_properties(&table.relation));
     editor.check_own_constraints(&|_| true, &|_| true).await
 }
 

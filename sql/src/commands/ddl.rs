@@ -1,418 +1,397 @@
 //! DDL for databases, tables and views. A statement takes effect immediately, unless [`transactional`] defers it.
 
-mod alter;
-mod column_types;
+pub(crate) mod alter;
+pub(crate) mod column_types;
 pub(crate) mod create_as;
 pub(crate) mod dump;
 mod lifetime;
 pub(crate) mod plain;
-mod rename;
-mod tags;
+pub(crate) mod rename;
+pub(crate) mod tags;
 
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind, Table};
-use model::write::{Change, NewTable, TableRef, WriteBatch};
+use model::write::{Change, NewTable, WriteBatch};
 use model::{Result, SqlState, error, fail};
 
+use super::admin::backup::{await_cluster_archive, check_archive, set_archive};
+use super::admin::remote_wal::{await_remote_wal, check_remote_wal, set_remote_wal};
 use super::objects::dependents::DropSet;
 use super::objects::{self, SchemaObject};
-use crate::session::{Notice, Session};
+use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
+use crate::statement::stream_checks::check_database_drop;
+use crate::values::Notice;
+use column_types::{relation_kind, resolve_column_types, send_table_notices};
+use lifetime::set_lifetime;
 use sql_context::access::Need;
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
+use tags::{hidden_tags, tag_values};
 
-impl Session {
-    /// Runs CREATE DATABASE, and then applies its leader zone, WAL archive and remote WAL options.
-    pub(crate) async fn create_database(
-        &mut self,
-        name: &str,
-        given: &[DatabaseOption],
-        if_not_exists: bool,
-    ) -> Result<String> {
-        let mut options = DatabaseOptions::default();
-        self.apply_options(&mut options, given);
-        check_options(&options)?;
-        self.check_leader_zone(given).await?;
-        self.check_remote_wal(given, &options, None).await?;
-        self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
-        let owner = super::admin::grants::owners::choose_database_owner(self, given).await?;
-        let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
-        let defined = self.create_objects(change).await?;
-        if let CatalogOutcome::NotReady(reason) = &defined {
-            let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
-            self.notices.push(Notice { severity: "WARNING", code: "01000", message });
-        }
-        if defined == CatalogOutcome::Existed {
-            self.notice("42P04", format!("database \"{name}\" already exists, skipping"));
-        } else {
-            if let Some(owner) = owner {
-                let change =
-                    AccessChange::Owner(resolve::database(self.plane(), name).await?.id, Object::Database, owner);
-                self.engine.plane.change_catalog(CatalogChange::Access(vec![change])).await?;
-            }
-            self.set_leader_zone(name, given).await?;
-            self.set_archive(name, given).await?;
-            self.set_remote_wal(name, given).await?;
-            self.await_cluster_archive(name, given).await?;
-        }
-        Ok("CREATE DATABASE".to_owned())
+/// Runs CREATE DATABASE, and then applies its leader zone, WAL archive and remote WAL options.
+pub(super) async fn create_database(
+    context: &mut StatementContext,
+    name: &str,
+    given: &[DatabaseOption],
+    if_not_exists: bool,
+) -> Result<String> {
+    let mut options = DatabaseOptions::default();
+    apply_options(context, &mut options, given);
+    check_options(&options)?;
+    check_leader_zone(context, given).await?;
+    check_remote_wal(context, given, &options, None).await?;
+    check_archive(context, given, context.plane().catalog().archival.cluster.is_some()).await?;
+    let owner = super::admin::grants::owners::choose_database_owner(context, given).await?;
+    let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
+    let defined = context.create_objects(change).await?;
+    if let CatalogOutcome::NotReady(reason) = &defined {
+        let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
+        context.notices.push(Notice { severity: "WARNING", code: "01000", message });
     }
-
-    /// Runs ALTER DATABASE. Rejects options that are fixed at creation.
-    pub(crate) async fn alter_database(&mut self, name: &str, given: &[DatabaseOption]) -> Result<String> {
-        let database = resolve::database(self.plane(), name).await?;
-        for option in given {
-            let fixed = match option {
-                DatabaseOption::Vgroups(_) => Some("VGROUPS"),
-                DatabaseOption::Precision(_) => Some("PRECISION"),
-                DatabaseOption::DurationMinutes(_) => Some("DURATION"),
-                DatabaseOption::MaxRows(_) => Some("MAXROWS"),
-                DatabaseOption::Comp(_) => Some("COMP"),
-                DatabaseOption::PageSizeKb(_) => Some("PAGESIZE"),
-                DatabaseOption::SingleStable(_) => Some("SINGLE_STABLE"),
-                _ => None,
-            };
-            if let Some(option) = fixed {
-                fail!(FeatureNotSupported, "{option} cannot be changed after CREATE DATABASE");
-            }
+    if defined == CatalogOutcome::Existed {
+        context.notice("42P04", format!("database \"{name}\" already exists, skipping"));
+    } else {
+        if let Some(owner) = owner {
+            let change =
+                AccessChange::Owner(resolve::database(context.plane(), name).await?.id, Object::Database, owner);
+            context.engine.plane.change_catalog(CatalogChange::Access(vec![change])).await?;
         }
-        let mut options = database.options.clone();
-        self.apply_options(&mut options, given);
-        check_options(&options)?;
-        self.check_leader_zone(given).await?;
-        self.check_remote_wal(given, &options, Some(database.id)).await?;
-        self.check_archive(given, self.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
-        if !super::admin::remote_wal::sets_only_remote_wal(given) {
-            self.engine.plane.change_catalog(CatalogChange::AlterDatabase { database: database.id, options }).await?;
-        }
-        self.set_leader_zone(name, given).await?;
-        self.set_archive(name, given).await?;
-        self.set_remote_wal(name, given).await?;
-        Ok("ALTER DATABASE".to_owned())
+        set_leader_zone(context, name, given).await?;
+        set_archive(context, name, given).await?;
+        set_remote_wal(context, name, given).await?;
+        await_cluster_archive(context, name, given).await?;
     }
+    Ok("CREATE DATABASE".to_owned())
+}
 
-    /// Rejects a LEADER_ZONE that contains no dnode, before anything is changed.
-    async fn check_leader_zone(&self, given: &[DatabaseOption]) -> Result<()> {
-        match leader_zone(given) {
-            Some(zone) => self.engine.plane.refresh().await?.check_zone(zone),
-            None => Ok(()),
-        }
-    }
-
-    /// Applies the LEADER_ZONE option, if it was given.
-    async fn set_leader_zone(&self, name: &str, given: &[DatabaseOption]) -> Result<()> {
-        let Some(zone) = leader_zone(given).cloned() else { return Ok(()) };
-        let database = resolve::database(self.plane(), name).await?.id;
-        self.engine.plane.change_catalog(CatalogChange::LeaderZone { database, zone }).await.map(drop)
-    }
-
-    fn apply_options(&mut self, options: &mut DatabaseOptions, given: &[DatabaseOption]) {
-        for option in given {
-            option.apply(options);
-            if let DatabaseOption::Ignored(name) = option {
-                self.notice("00000", format!("option {name} is accepted but has no effect"));
-            }
-        }
-    }
-
-    /// Runs DROP DATABASE. The database `postgres` cannot be dropped.
-    pub(crate) async fn drop_database(&mut self, name: &str, if_exists: bool) -> Result<String> {
-        let done = "DROP DATABASE".to_owned();
-        if name == "postgres" {
-            fail!(ObjectInUse, "database \"postgres\" cannot be dropped: clients connect to it by default");
-        }
-        let database = match resolve::database(self.plane(), name).await {
-            Ok(database) => database,
-            Err(error) if if_exists && error.state() == SqlState::InvalidCatalogName => {
-                self.notice("00000", format!("database \"{name}\" does not exist, skipping"));
-                return Ok(done);
-            }
-            Err(error) => return Err(error),
+/// Runs ALTER DATABASE. Rejects options that are fixed at creation.
+pub(super) async fn alter_database(
+    context: &mut StatementContext,
+    name: &str,
+    given: &[DatabaseOption],
+) -> Result<String> {
+    let database = resolve::database(context.plane(), name).await?;
+    for option in given {
+        let fixed = match option {
+            DatabaseOption::Vgroups(_) => Some("VGROUPS"),
+            DatabaseOption::Precision(_) => Some("PRECISION"),
+            DatabaseOption::DurationMinutes(_) => Some("DURATION"),
+            DatabaseOption::MaxRows(_) => Some("MAXROWS"),
+            DatabaseOption::Comp(_) => Some("COMP"),
+            DatabaseOption::PageSizeKb(_) => Some("PAGESIZE"),
+            DatabaseOption::SingleStable(_) => Some("SINGLE_STABLE"),
+            _ => None,
         };
-        if !self.plane().catalog().principal(&self.current_user()).owns(database.id, &Object::Database) {
-            fail!(InsufficientPrivilege, "must be owner of database {name}");
-        }
-        super::streams::dependents::check_database_drop(&self.plane().catalog(), &database)?;
-        self.engine.plane.change_catalog(CatalogChange::DropDatabase { database: database.id }).await?;
-        Ok(done)
-    }
-
-    /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
-    pub(crate) async fn create_table(&mut self, mut create: CreateTable) -> Result<String> {
-        objects::place_table(self, &mut create).await?;
-        self.create_table_in(create, None).await
-    }
-
-    /// Creates a table. `series` is the series name of a plain table whose rows are already staged.
-    async fn create_table_in(&mut self, mut create: CreateTable, series: Option<String>) -> Result<String> {
-        let tag = if create.stable { "CREATE STABLE" } else { "CREATE TABLE" };
-        let kind = self.relation_kind(&create)?;
-        self.reject_composite_key(&create)?;
-        let with_default = create.columns.iter().find(|column| column.default.is_some());
-        if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
-            return Err(error!(
-                FeatureNotSupported,
-                "DEFAULT is not supported for column \"{}\" of a time series", column.name
-            )
-            .with_hint(
-                "A column that an INSERT omits keeps its old value, or is NULL. Only plain tables have \
-                         defaults.",
-            )
-            .at(create.table.position));
-        }
-        let database = resolve::database_of(self.plane(), &self.name_scope(), &create.table).await?;
-        if self.skip_if_exists(&create.table, create.if_not_exists).await? {
-            return Ok(tag.to_owned());
-        }
-        self.send_table_notices(kind, &create, database.options.precision);
-        for option in &create.ignored {
-            self.notice("00000", format!("option {option} is accepted but has no effect"));
-        }
-        self.resolve_column_types(kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()))?;
-        let (name, expiries) = (create.table.name.clone(), std::mem::take(&mut create.expiries));
-        let on_commit = create.on_commit;
-        let defined = match series.or_else(|| plain::create::choose_series(self, database.id, &create, kind)) {
-            Some(series) => Box::pin(plain::create::create_table(self, &database, create, series)).await?,
-            None => self.create_relation(&database, kind, create).await?,
-        };
-        if let CatalogOutcome::Relation(suid) = defined {
-            self.temporary.register(suid, on_commit);
-            for expiry in expiries {
-                self.set_lifetime(&database, suid, kind, expiry).await?;
-            }
-        } else {
-            self.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
-        }
-        Ok(tag.to_owned())
-    }
-
-    /// Creates a relation without properties: a time series, or a plain table during an upgrade.
-    async fn create_relation(
-        &self,
-        database: &Database,
-        kind: RelationKind,
-        create: CreateTable,
-    ) -> Result<CatalogOutcome> {
-        let name = create.table.name;
-        if !create.likes.is_empty() || !create.constraints.iter().all(Constraint::is_simple_primary_key) {
-            plain::check_editable(self, database, &Relation::new(&name, kind))?;
-            fail!(SerializationFailure, "the cluster was upgraded while table \"{name}\" was being created");
-        }
-        let change = CatalogChange::CreateRelation {
-            database: database.id,
-            name: name.clone(),
-            kind,
-            columns: create.columns,
-            tags: create.tags.unwrap_or_default(),
-            primary_key: create.primary_key,
-            comment: create.comment,
-            if_not_exists: create.if_not_exists,
-        };
-        let defined = self.create_objects(change).await?;
-        if let CatalogOutcome::Relation(suid) = defined
-            && kind != RelationKind::Super
-        {
-            let tables = vec![NewTable { name, tags: Vec::new() }];
-            let change = Change::CreateTables { suid, tables, if_not_exists: false };
-            let batch = WriteBatch { database: database.id, changes: vec![change] };
-            let written = self.engine.plane.write(batch).await.and_then(|outcome| outcome.total());
-            if let Err(error) = written {
-                // A child table has taken the name in the meantime. Do not leave the relation behind without its
-                // series.
-                self.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
-                return Err(error);
-            }
-        }
-        Ok(defined)
-    }
-
-    /// Rejects `CREATE TABLE t (ts TIMESTAMP, id INT PRIMARY KEY, …)` in a TDengine dialect, where it means the
-    /// unsupported composite key `(ts, id)`. The PostgreSQL dialect accepts it, with `id` alone as the key.
-    fn reject_composite_key(&self, create: &CreateTable) -> Result<()> {
-        let composite = create.starts_with_timestamp && create.primary_key == [1] && create.kind.is_none();
-        if composite && self.settings.snapshot().get("dialect") != Some("postgresql") {
-            return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
-                .with_hint("Make the second key column a tag, so that each of its values gets its own child table")
-                .at(create.table.position));
-        }
-        Ok(())
-    }
-
-    /// Returns whether CREATE should be skipped because the table exists and IF NOT EXISTS was given. Fails if the
-    /// table exists and IF NOT EXISTS was not given.
-    pub(crate) async fn skip_if_exists(&mut self, table: &TableName, if_not_exists: bool) -> Result<bool> {
-        let found = resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table), Need::Nothing)
-            .await?
-            .pop()
-            .flatten();
-        match found {
-            None => Ok(false),
-            Some(_) if if_not_exists => {
-                self.await_remote_wal(table).await?;
-                self.notice("42P07", format!("relation \"{}\" already exists, skipping", table.name));
-                Ok(true)
-            }
-            Some(_) => Err(error!(DuplicateTable, "relation \"{}\" already exists", table.name).at(table.position)),
+        if let Some(option) = fixed {
+            fail!(FeatureNotSupported, "{option} cannot be changed after CREATE DATABASE");
         }
     }
-
-    /// Runs CREATE TABLE … USING for one or more child tables.
-    pub(crate) async fn create_children(&mut self, children: Vec<CreateChild>) -> Result<String> {
-        let mut batches: Vec<WriteBatch> = Vec::new();
-        for child in children {
-            let database = resolve::database_of(self.plane(), &self.name_scope(), &child.table).await?;
-            objects::check_child_name(self, &child.table)?;
-            let stable = self.resolve_stable(&child.using.stable).await?;
-            if stable.database.id != database.id {
-                let (child, database) = (&child.table.name, &stable.database.name);
-                fail!(
-                    InvalidTableDefinition,
-                    "table \"{child}\" must be in its super table's database, \"{database}\""
-                );
-            }
-            if database.relations.contains_key(&child.table.name) {
-                if child.if_not_exists {
-                    self.notice("42P07", format!("relation \"{}\" already exists, skipping", child.table.name));
-                    continue;
-                }
-                return Err(
-                    error!(DuplicateTable, "relation \"{}\" already exists", child.table.name).at(child.table.position)
-                );
-            }
-            let mut tags = self.tag_values(stable.relation()?, &child.using, database.options.precision).await?;
-            tags.extend(self.hidden_tags(&child.using)?);
-            let table = NewTable { name: child.table.name, tags };
-            let suid = stable.relation()?.suid;
-            let change = Change::CreateTables { suid, tables: vec![table], if_not_exists: child.if_not_exists };
-            match batches.iter_mut().find(|batch| batch.database == database.id) {
-                Some(batch) => push_create(batch, change),
-                None => batches.push(WriteBatch { database: database.id, changes: vec![change] }),
-            }
-        }
-        for batch in &batches {
-            sql_context::access::tags::check_write(self.plane(), &self.current_user(), batch).await?;
-        }
-        for batch in batches {
-            self.engine.plane.write(batch).await?.total()?;
-        }
-        Ok("CREATE TABLE".to_owned())
+    let mut options = database.options.clone();
+    apply_options(context, &mut options, given);
+    check_options(&options)?;
+    check_leader_zone(context, given).await?;
+    check_remote_wal(context, given, &options, Some(database.id)).await?;
+    check_archive(context, given, context.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
+    if !super::admin::remote_wal::sets_only_remote_wal(given) {
+        context.engine.plane.change_catalog(CatalogChange::AlterDatabase { database: database.id, options }).await?;
     }
+    set_leader_zone(context, name, given).await?;
+    set_archive(context, name, given).await?;
+    set_remote_wal(context, name, given).await?;
+    Ok("ALTER DATABASE".to_owned())
+}
 
-    /// Creates the missing child tables of an `INSERT … USING` in a transaction, so that later statements can find them
-    /// by name and tags. Like all DDL, this takes effect immediately, while the rows in `batch` wait for COMMIT.
-    pub(crate) async fn create_buffered_children(&mut self, batch: &mut WriteBatch) -> Result<()> {
-        let mut changes = Vec::new();
-        for change in &mut batch.changes {
-            let Change::Rows(rows) = change else { continue };
-            let create =
-                |table: &mut TableRef| Some(NewTable { name: table.name.to_string(), tags: table.create.take()? });
-            let tables: Vec<NewTable> = rows.tables.iter_mut().filter_map(create).collect();
-            if !tables.is_empty() {
-                changes.push(Change::CreateTables { suid: rows.suid, tables, if_not_exists: true });
-            }
-        }
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let made = self.engine.plane.write(WriteBatch { database: batch.database, changes }).await?.total()?;
-        if made.created > 0 && self.transaction.is_block() {
-            self.notice(
-                "00000",
-                format!("{} child tables were created immediately and are not removed by ROLLBACK", made.created),
-            );
-        }
-        Ok(())
+/// Rejects a LEADER_ZONE that contains no dnode, before anything is changed.
+async fn check_leader_zone(context: &StatementContext, given: &[DatabaseOption]) -> Result<()> {
+    match leader_zone(given) {
+        Some(zone) => context.engine.plane.refresh().await?.check_zone(zone),
+        None => Ok(()),
     }
+}
 
-    /// Resolves `name` to a super table.
-    ///
-    /// # Errors
-    ///
-    /// `UndefinedTable`, or `WrongObjectType` if it is not a super table.
-    pub(crate) async fn resolve_stable(&self, name: &TableName) -> Result<ResolvedObject> {
-        let found = resolve::table(self.plane(), &self.name_scope(), name, Need::Any(Privileges::INSERT)).await?;
-        match &found.object {
-            TableOrView::Table(Table::Relation(relation)) if relation.kind == RelationKind::Super => Ok(found),
-            TableOrView::Table(Table::Child(_)) => {
-                Err(error!(WrongObjectType, "\"{}\" is a child table, not a super table", name.name).at(name.position))
-            }
-            _ => Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position)),
+/// Applies the LEADER_ZONE option, if it was given.
+async fn set_leader_zone(context: &StatementContext, name: &str, given: &[DatabaseOption]) -> Result<()> {
+    let Some(zone) = leader_zone(given).cloned() else { return Ok(()) };
+    let database = resolve::database(context.plane(), name).await?.id;
+    context.engine.plane.change_catalog(CatalogChange::LeaderZone { database, zone }).await.map(drop)
+}
+
+fn apply_options(context: &mut StatementContext, options: &mut DatabaseOptions, given: &[DatabaseOption]) {
+    for option in given {
+        option.apply(options);
+        if let DatabaseOption::Ignored(name) = option {
+            context.notice("00000", format!("option {name} is accepted but has no effect"));
         }
     }
+}
 
-    /// Runs DROP TABLE or DROP STABLE.
-    pub(crate) async fn drop_tables(
-        &mut self,
-        names: &[TableName],
-        if_exists: bool,
-        stable: bool,
-        behavior: Option<DropBehavior>,
-    ) -> Result<String> {
-        let tag = if stable { "DROP STABLE" } else { "DROP TABLE" };
-        let found = resolve::tables(self.plane(), &self.name_scope(), names, Need::Drop).await?;
-        // Check all names before dropping the first table.
-        for (name, found) in names.iter().zip(&found) {
-            match found {
-                None if !if_exists => return Err(resolve::undefined_table(name)),
-                Some(ResolvedObject { object: TableOrView::View(_), .. }) => {
-                    return Err(error!(WrongObjectType, "\"{}\" is a view", name.name).with_hint("Use DROP VIEW."));
-                }
-                Some(found) if stable && found.relation()?.kind != RelationKind::Super => {
-                    return Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position));
-                }
-                _ => {}
-            }
+/// Runs DROP DATABASE. The database `postgres` cannot be dropped.
+pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if_exists: bool) -> Result<String> {
+    let done = "DROP DATABASE".to_owned();
+    if name == "postgres" {
+        fail!(ObjectInUse, "database \"postgres\" cannot be dropped: clients connect to it by default");
+    }
+    let database = match resolve::database(context.plane(), name).await {
+        Ok(database) => database,
+        Err(error) if if_exists && error.state() == SqlState::InvalidCatalogName => {
+            context.notice("00000", format!("database \"{name}\" does not exist, skipping"));
+            return Ok(done);
         }
-        let upgraded = found.iter().flatten().filter(|found| self.has_properties(found.database.id));
-        let plain: Vec<_> =
-            upgraded.filter_map(|found| found.relation().ok()).filter(|of| !of.is_time_series()).cloned().collect();
-        let mut dropped = DropSet::default();
-        for (name, found) in names.iter().zip(&found) {
-            let Some(found) = found else { continue };
-            match found.relation()? {
-                table if plain.iter().any(|of| of.suid == table.suid) => {
-                    dropped.add(&found.database, &SchemaObject::Table(table.clone()))
-                }
-                _ => dropped.add_name(&found.database, &name.name),
-            }
+        Err(error) => return Err(error),
+    };
+    if !context.plane().catalog().principal(&context.current_user()).owns(database.id, &Object::Database) {
+        fail!(InsufficientPrivilege, "must be owner of database {name}");
+    }
+    check_database_drop(&context.plane().catalog(), &database)?;
+    context.engine.plane.change_catalog(CatalogChange::DropDatabase { database: database.id }).await?;
+    Ok(done)
+}
+
+/// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
+pub(super) async fn create_table(context: &mut StatementContext, mut create: CreateTable) -> Result<String> {
+    objects::place_table(context, &mut create).await?;
+    create_table_in(context, create, None).await
+}
+
+/// Creates a table. `series` is the series name of a plain table whose rows are already staged.
+async fn create_table_in(
+    context: &mut StatementContext,
+    mut create: CreateTable,
+    series: Option<String>,
+) -> Result<String> {
+    let tag = if create.stable { "CREATE STABLE" } else { "CREATE TABLE" };
+    let kind = relation_kind(context, &create)?;
+    reject_composite_key(context, &create)?;
+    let with_default = create.columns.iter().find(|column| column.default.is_some());
+    if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
+        return Err(error!(
+            FeatureNotSupported,
+            "DEFAULT is not supported for column \"{}\" of a time series", column.name
+        )
+        .with_hint(
+            "A column that an INSERT omits keeps its old value, or is NULL. Only plain tables have \
+                     defaults.",
+        )
+        .at(create.table.position));
+    }
+    let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
+    if skip_if_exists(context, &create.table, create.if_not_exists).await? {
+        return Ok(tag.to_owned());
+    }
+    send_table_notices(context, kind, &create, database.options.precision);
+    for option in &create.ignored {
+        context.notice("00000", format!("option {option} is accepted but has no effect"));
+    }
+    resolve_column_types(context, kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()))?;
+    let (name, expiries) = (create.table.name.clone(), std::mem::take(&mut create.expiries));
+    let on_commit = create.on_commit;
+    let defined = match series.or_else(|| plain::create::choose_series(context, database.id, &create, kind)) {
+        Some(series) => Box::pin(plain::create::create_table(context, &database, create, series)).await?,
+        None => create_relation(context, &database, kind, create).await?,
+    };
+    if let CatalogOutcome::Relation(suid) = defined {
+        context.temporary.register(suid, on_commit);
+        for expiry in expiries {
+            set_lifetime(context, &database, suid, kind, expiry).await?;
         }
-        if let Err(error) = dropped.execute(self, behavior).await {
-            // Start again if another session has dropped or renamed a table while this one waited for its lock.
-            let catalog = self.plane().catalog();
-            let is_gone = |old: &Relation| catalog.relation(old.suid).is_none_or(|(_, now)| now.name != old.name);
-            if error.state() == SqlState::UndefinedTable && plain.iter().any(|old| is_gone(old)) {
-                return Box::pin(self.drop_tables(names, if_exists, stable, behavior)).await;
-            }
+    } else {
+        context.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
+    }
+    Ok(tag.to_owned())
+}
+
+/// Creates a relation without properties: a time series, or a plain table during an upgrade.
+async fn create_relation(
+    context: &StatementContext,
+    database: &Database,
+    kind: RelationKind,
+    create: CreateTable,
+) -> Result<CatalogOutcome> {
+    let name = create.table.name;
+    if !create.likes.is_empty() || !create.constraints.iter().all(Constraint::is_simple_primary_key) {
+        plain::check_editable(context, database, &Relation::new(&name, kind))?;
+        fail!(SerializationFailure, "the cluster was upgraded while table \"{name}\" was being created");
+    }
+    let change = CatalogChange::CreateRelation {
+        database: database.id,
+        name: name.clone(),
+        kind,
+        columns: create.columns,
+        tags: create.tags.unwrap_or_default(),
+        primary_key: create.primary_key,
+        comment: create.comment,
+        if_not_exists: create.if_not_exists,
+    };
+    let defined = context.create_objects(change).await?;
+    if let CatalogOutcome::Relation(suid) = defined
+        && kind != RelationKind::Super
+    {
+        let tables = vec![NewTable { name, tags: Vec::new() }];
+        let change = Change::CreateTables { suid, tables, if_not_exists: false };
+        let batch = WriteBatch { database: database.id, changes: vec![change] };
+        let written = context.engine.plane.write(batch).await.and_then(|outcome| outcome.total());
+        if let Err(error) = written {
+            // A child table has taken the name in the meantime. Do not leave the relation behind without its
+            // series.
+            context.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
             return Err(error);
         }
-        for (name, found) in names.iter().zip(found) {
-            let Some(found) = found else {
-                self.await_remote_wal(name).await?;
-                self.notice("00000", format!("table \"{}\" does not exist, skipping", name.name));
-                continue;
-            };
-            match found.object {
-                TableOrView::Table(Table::Child(child)) => {
-                    let change = Change::DropTables { suid: child.parent.suid, names: vec![child.name] };
-                    let batch = WriteBatch { database: found.database.id, changes: vec![change] };
-                    self.engine.plane.write(batch).await?.total()?;
-                }
-                TableOrView::Table(Table::Relation(relation)) if plain.iter().any(|of| of.suid == relation.suid) => {}
-                TableOrView::Table(Table::Relation(relation)) => {
-                    self.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
-                }
-                TableOrView::View(_) => {}
-            }
-        }
-        Ok(tag.to_owned())
     }
+    Ok(defined)
+}
 
-    /// Queues a NOTICE for the client.
-    pub(crate) fn notice(&mut self, code: &'static str, message: String) {
-        self.notices.push(Notice { severity: "NOTICE", code, message });
+/// Rejects `CREATE TABLE t (ts TIMESTAMP, id INT PRIMARY KEY, …)` in a TDengine dialect, where it means the
+/// unsupported composite key `(ts, id)`. The PostgreSQL dialect accepts it, with `id` alone as the key.
+fn reject_composite_key(context: &StatementContext, create: &CreateTable) -> Result<()> {
+    let composite = create.starts_with_timestamp && create.primary_key == [1] && create.kind.is_none();
+    if composite && context.settings.snapshot().get("dialect") != Some("postgresql") {
+        return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
+            .with_hint("Make the second key column a tag, so that each of its values gets its own child table")
+            .at(create.table.position));
     }
+    Ok(())
+}
+
+/// Returns whether CREATE should be skipped because the table exists and IF NOT EXISTS was given. Fails if the
+/// table exists and IF NOT EXISTS was not given.
+async fn skip_if_exists(context: &mut StatementContext, table: &TableName, if_not_exists: bool) -> Result<bool> {
+    let found = resolve::tables(context.plane(), &context.name_scope(), std::slice::from_ref(table), Need::Nothing)
+        .await?
+        .pop()
+        .flatten();
+    match found {
+        None => Ok(false),
+        Some(_) if if_not_exists => {
+            await_remote_wal(context, table).await?;
+            context.notice("42P07", format!("relation \"{}\" already exists, skipping", table.name));
+            Ok(true)
+        }
+        Some(_) => Err(error!(DuplicateTable, "relation \"{}\" already exists", table.name).at(table.position)),
+    }
+}
+
+/// Runs CREATE TABLE … USING for one or more child tables.
+pub(super) async fn create_children(context: &mut StatementContext, children: Vec<CreateChild>) -> Result<String> {
+    let mut batches: Vec<WriteBatch> = Vec::new();
+    for child in children {
+        let database = resolve::database_of(context.plane(), &context.name_scope(), &child.table).await?;
+        objects::check_child_name(context, &child.table)?;
+        let stable = resolve_stable(context, &child.using.stable).await?;
+        if stable.database.id != database.id {
+            let (child, database) = (&child.table.name, &stable.database.name);
+            fail!(InvalidTableDefinition, "table \"{child}\" must be in its super table's database, \"{database}\"");
+        }
+        if database.relations.contains_key(&child.table.name) {
+            if child.if_not_exists {
+                context.notice("42P07", format!("relation \"{}\" already exists, skipping", child.table.name));
+                continue;
+            }
+            return Err(
+                error!(DuplicateTable, "relation \"{}\" already exists", child.table.name).at(child.table.position)
+            );
+        }
+        let mut tags = tag_values(context, stable.relation()?, &child.using, database.options.precision).await?;
+        tags.extend(hidden_tags(context, &child.using)?);
+        let table = NewTable { name: child.table.name, tags };
+        let suid = stable.relation()?.suid;
+        let change = Change::CreateTables { suid, tables: vec![table], if_not_exists: child.if_not_exists };
+        match batches.iter_mut().find(|batch| batch.database == database.id) {
+            Some(batch) => push_create(batch, change),
+            None => batches.push(WriteBatch { database: database.id, changes: vec![change] }),
+        }
+    }
+    for batch in &batches {
+        sql_context::access::tags::check_write(context.plane(), &context.current_user(), batch).await?;
+    }
+    for batch in batches {
+        context.engine.plane.write(batch).await?.total()?;
+    }
+    Ok("CREATE TABLE".to_owned())
+}
+
+/// Resolves `name` to a super table.
+///
+/// # Errors
+///
+/// `UndefinedTable`, or `WrongObjectType` if it is not a super table.
+async fn resolve_stable(context: &StatementContext, name: &TableName) -> Result<ResolvedObject> {
+    let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::INSERT)).await?;
+    match &found.object {
+        TableOrView::Table(Table::Relation(relation)) if relation.kind == RelationKind::Super => Ok(found),
+        TableOrView::Table(Table::Child(_)) => {
+            Err(error!(WrongObjectType, "\"{}\" is a child table, not a super table", name.name).at(name.position))
+        }
+        _ => Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position)),
+    }
+}
+
+/// Runs DROP TABLE or DROP STABLE.
+pub(super) async fn drop_tables(
+    context: &mut StatementContext,
+    names: &[TableName],
+    if_exists: bool,
+    stable: bool,
+    behavior: Option<DropBehavior>,
+) -> Result<String> {
+    let tag = if stable { "DROP STABLE" } else { "DROP TABLE" };
+    let found = resolve::tables(context.plane(), &context.name_scope(), names, Need::Drop).await?;
+    // Check all names before dropping the first table.
+    for (name, found) in names.iter().zip(&found) {
+        match found {
+            None if !if_exists => return Err(resolve::undefined_table(name)),
+            Some(ResolvedObject { object: TableOrView::View(_), .. }) => {
+                return Err(error!(WrongObjectType, "\"{}\" is a view", name.name).with_hint("Use DROP VIEW."));
+            }
+            Some(found) if stable && found.relation()?.kind != RelationKind::Super => {
+                return Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position));
+            }
+            _ => {}
+        }
+    }
+    let upgraded = found.iter().flatten().filter(|found| context.has_properties(found.database.id));
+    let plain: Vec<_> =
+        upgraded.filter_map(|found| found.relation().ok()).filter(|of| !of.is_time_series()).cloned().collect();
+    let mut dropped = DropSet::default();
+    for (name, found) in names.iter().zip(&found) {
+        let Some(found) = found else { continue };
+        match found.relation()? {
+            table if plain.iter().any(|of| of.suid == table.suid) => {
+                dropped.add(&found.database, &SchemaObject::Table(table.clone()))
+            }
+            _ => dropped.add_name(&found.database, &name.name),
+        }
+    }
+    if let Err(error) = dropped.execute(context, behavior).await {
+        // Start again if another session has dropped or renamed a table while this one waited for its lock.
+        let catalog = context.plane().catalog();
+        let is_gone = |old: &Relation| catalog.relation(old.suid).is_none_or(|(_, now)| now.name != old.name);
+        if error.state() == SqlState::UndefinedTable && plain.iter().any(|old| is_gone(old)) {
+            return Box::pin(drop_tables(context, names, if_exists, stable, behavior)).await;
+        }
+        return Err(error);
+    }
+    for (name, found) in names.iter().zip(found) {
+        let Some(found) = found else {
+            await_remote_wal(context, name).await?;
+            context.notice("00000", format!("table \"{}\" does not exist, skipping", name.name));
+            continue;
+        };
+        match found.object {
+            TableOrView::Table(Table::Child(child)) => {
+                let change = Change::DropTables { suid: child.parent.suid, names: vec![child.name] };
+                let batch = WriteBatch { database: found.database.id, changes: vec![change] };
+                context.engine.plane.write(batch).await?.total()?;
+            }
+            TableOrView::Table(Table::Relation(relation)) if plain.iter().any(|of| of.suid == relation.suid) => {}
+            TableOrView::Table(Table::Relation(relation)) => {
+                context.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
+            }
+            TableOrView::View(_) => {}
+        }
+    }
+    Ok(tag.to_owned())
 }
 
 /// Appends a change to the batch, merging it into the previous one if both create tables of the same relation.

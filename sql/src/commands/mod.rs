@@ -3,10 +3,130 @@
 //! Commands may call each other, but never the session that dispatches them. Start reading at [`run_ddl`] and [`dml`].
 
 pub(crate) mod admin;
+pub(crate) mod completion;
 pub(crate) mod ddl;
 pub(crate) mod dml;
+pub(crate) mod explain;
 pub mod ingest;
+pub(crate) mod locks;
 pub(crate) mod objects;
 pub(crate) mod rights;
+pub(crate) mod settings;
 pub(crate) mod show;
 pub(crate) mod streams;
+
+use model::backup::BackupCommand;
+use model::catalog::CatalogChange;
+use model::{Result, fail};
+
+use crate::statement::{StatementContext, resolve};
+use admin::backup::{archive_cluster, back_up, define_schedule, restore_databases, send_backup_command};
+use admin::cluster::change_cluster;
+use admin::compact::{compact_database, kill_compact};
+use admin::default_settings::set_default_setting;
+use admin::replication::manage_replication;
+use admin::users::{alter_user, create_user, drop_user};
+use ddl::alter::alter_table;
+use ddl::create_as::create_table_as;
+use ddl::rename::rename_database;
+use ddl::{alter_database, create_children, create_database, create_table, drop_database, drop_tables};
+use dml::truncate::truncate_tables;
+use settings::use_database;
+use syntax::statement::Statement;
+
+/// The number of vnodes that a new dnode may host until it has joined and reported its own limit.
+const SUPPORT_VNODES: u32 = 1024;
+
+/// Runs DDL or an administrative statement.
+pub(crate) async fn run_ddl(context: &mut StatementContext, statement: Statement) -> Result<String> {
+    match statement {
+        Statement::CreateDatabase { name, options, if_not_exists } => {
+            create_database(context, &name, &options, if_not_exists).await
+        }
+        Statement::AlterDatabase { name, options } => alter_database(context, &name, &options).await,
+        Statement::RenameDatabase(old, new) => rename_database(context, &old, new).await,
+        Statement::DropDatabase { name, if_exists } => drop_database(context, &name, if_exists).await,
+        Statement::Use(name) => use_database(context, &name).await,
+        Statement::CreateTable(create) => create_table(context, *create).await,
+        Statement::CreateChildren(children) => create_children(context, children).await,
+        Statement::RestoreTimeSeries(dumped) => ddl::dump::restore_time_series(context, &dumped).await,
+        Statement::CreateTableAs(create) => create_table_as(context, *create).await,
+        Statement::AlterTable { table, changes, stable, if_exists } => {
+            alter_table(context, &table, changes, stable, if_exists).await
+        }
+        Statement::DropTable { tables, if_exists, stable, behavior } => {
+            drop_tables(context, &tables, if_exists, stable, behavior).await
+        }
+        Statement::Index(statement) => ddl::plain::index::run(context, statement).await,
+        Statement::Comment(target, text) => ddl::plain::comment::run(context, target, text).await,
+        Statement::Truncate { tables, restart_identity, cascade } => {
+            Box::pin(truncate_tables(context, tables, restart_identity, cascade)).await
+        }
+        Statement::CreateView { view, columns, query, or_replace } => {
+            objects::views::create(context, view, &columns, query, or_replace).await.map(|()| "CREATE VIEW".to_owned())
+        }
+        Statement::CreateDnode { endpoint } => {
+            let support_vnodes = SUPPORT_VNODES;
+            context.engine.plane.change_catalog(CatalogChange::CreateDnode { endpoint, support_vnodes }).await?;
+            Ok("CREATE DNODE".to_owned())
+        }
+        Statement::CreateMnode { dnode } => {
+            context.engine.plane.change_catalog(CatalogChange::CreateMnode { dnode: model::DnodeId(dnode) }).await?;
+            Ok("CREATE MNODE".to_owned())
+        }
+        Statement::Access(statement) => Box::pin(admin::grants::run(context, *statement)).await,
+        Statement::Stream(statement) => Box::pin(streams::run(context, *statement)).await,
+        Statement::Object(statement) => Box::pin(objects::run(context, *statement)).await,
+        Statement::CreateUser { name, options, if_not_exists } => {
+            create_user(context, &name, &options, if_not_exists).await
+        }
+        Statement::AlterUser { name, options } => alter_user(context, &name, &options).await,
+        Statement::Preset { owner, name, values } => set_default_setting(context, owner, name, values).await,
+        Statement::DropUser { name, if_exists } => drop_user(context, &name, if_exists).await,
+        Statement::Flush(name) => {
+            run_database_command(context, &name, model::plane::Command::Flush, "FLUSH DATABASE").await
+        }
+        Statement::Compact { name, start, end } => compact_database(context, &name, start.as_ref(), end.as_ref()).await,
+        Statement::BackUp { databases, options, new_store } => back_up(context, &databases, options, new_store).await,
+        Statement::BackupSchedule(statement) => define_schedule(context, *statement).await,
+        Statement::Restore(order, time) => restore_databases(context, *order, time).await,
+        Statement::ArchiveCluster(options) => archive_cluster(context, &options).await,
+        Statement::Promote { force } => {
+            send_backup_command(context, BackupCommand::Promote { force }, "PROMOTE STANDBY").await
+        }
+        Statement::Replica(order) => manage_replication(context, *order).await,
+        Statement::KillCompact(id) => kill_compact(context, id).await,
+        Statement::Cluster(statement) => change_cluster(context, &statement).await,
+        Statement::Trim(name) => {
+            run_database_command(context, &name, model::plane::Command::Trim, "TRIM DATABASE").await
+        }
+        other => fail!(InternalError, "no handler for statement {other:?}"),
+    }
+}
+
+async fn run_database_command(
+    context: &StatementContext,
+    database: &str,
+    command: fn(model::DatabaseId) -> model::plane::Command,
+    tag: &str,
+) -> Result<String> {
+    let database = resolve::database(context.plane(), database).await?;
+    context.engine.plane.admin(command(database.id)).await?;
+    Ok(tag.to_owned())
+}
+
+/// Runs DDL in a transaction block, and sends a NOTICE if ROLLBACK will not undo it.
+pub(crate) async fn run_ddl_in_block(context: &mut StatementContext, statement: Statement) -> Result<String> {
+    const IMMEDIATE: &str = "DDL inside a transaction takes effect at once and is not undone by ROLLBACK";
+    if !context.defers_ddl() {
+        context.notice("00000", format!("{IMMEDIATE}; for plain tables, SET postgres_tables = on changes that"));
+        return run_ddl(context, statement).await;
+    }
+    let steps = |context: &StatementContext| context.pending_ddl.as_ref().map(|pending| pending.0.step_count());
+    let before = steps(context);
+    let tag = run_ddl(context, statement).await?;
+    if steps(context) == before && !context.notices.last().is_some_and(|notice| notice.message.ends_with("skipping")) {
+        context.notice("00000", format!("this {IMMEDIATE}"));
+    }
+    Ok(tag)
+}

@@ -6,8 +6,7 @@ use model::presets::PresetOwner;
 use model::{DatabaseId, Result, error, fail};
 
 use super::admin::{backup, remote_wal};
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::retry_refusal;
 use syntax::statement::{ClusterStatement, CommentTarget, DatabaseOption, Show, Statement, UserOptions};
 
@@ -94,27 +93,27 @@ fn sets_only_password(options: &UserOptions) -> bool {
 }
 
 /// Checks that the session's user may start a statement.
-pub(crate) async fn authorize(session: &Session, statement: &Statement) -> Result<()> {
+pub(crate) async fn authorize(context: &StatementContext, statement: &Statement) -> Result<()> {
     let right = required_right(statement);
     if matches!(right, Right::Nothing | Right::PerObject)
-        || session.plane().catalog().principal(&session.current_user()).is_superuser()
+        || context.plane().catalog().principal(&context.current_user()).is_superuser()
     {
         return Ok(());
     }
-    let database = Box::pin(find_database(session, right)).await?;
-    retry_refusal(session.plane(), || check_right(session, statement, right, database)).await
+    let database = Box::pin(find_database(context, right)).await?;
+    retry_refusal(context.plane(), || check_right(context, statement, right, database)).await
 }
 
 /// Returns the database that a right is about, if it exists.
-async fn find_database(session: &Session, right: Right<'_>) -> Result<Option<DatabaseId>> {
+async fn find_database(context: &StatementContext, right: Right<'_>) -> Result<Option<DatabaseId>> {
     Ok(match right {
         Right::OwnDatabase(name) | Right::MaintainDatabase(name) => {
-            match resolve::database(session.plane(), name).await {
+            match resolve::database(context.plane(), name).await {
                 Err(error) if error.state() == model::SqlState::InvalidCatalogName => None,
                 found => Some(found?.id),
             }
         }
-        Right::StopCompaction(id) => match session.plane().admin(Command::Status).await? {
+        Right::StopCompaction(id) => match context.plane().admin(Command::Status).await? {
             Reply::Status(status) => status.compacts.iter().find(|own| own.id == id).map(|own| own.database),
             _ => None,
         },
@@ -122,8 +121,13 @@ async fn find_database(session: &Session, right: Right<'_>) -> Result<Option<Dat
     })
 }
 
-fn check_right(session: &Session, statement: &Statement, right: Right<'_>, database: Option<DatabaseId>) -> Result<()> {
-    let (catalog, user) = (session.plane().catalog(), session.current_user());
+fn check_right(
+    context: &StatementContext,
+    statement: &Statement,
+    right: Right<'_>,
+    database: Option<DatabaseId>,
+) -> Result<()> {
+    let (catalog, user) = (context.plane().catalog(), context.current_user());
     let principal = catalog.principal(&user);
     let owns_database = database.is_some_and(|id| principal.owns(id, &Object::Database));
     let (is_allowed, action) = match right {
@@ -136,7 +140,7 @@ fn check_right(session: &Session, statement: &Statement, right: Right<'_>, datab
             (None, Statement::DropDatabase { if_exists: true, .. }) => return Ok(()),
             (None, _) => return Err(resolve::undefined_database(name)),
         },
-        Right::Backup => return backup::check_backup_role(session, statement),
+        Right::Backup => return backup::check_backup_role(context, statement),
         Right::StopCompaction(_) => (false, "stop this compaction"),
         Right::Superuser(action) => (false, action),
         Right::OwnAccount(name) => (name == user, "change this user"),

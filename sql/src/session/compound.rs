@@ -5,62 +5,24 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::arrow::datatypes::DataType;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use model::{Result, fail};
+use model::Result;
 use sqlparser::ast::{Expr, Query};
 
-use crate::commands::dml::insert::BoundParameters;
+use super::Session;
+use crate::commands::dml::insert::flush_pending_rows;
 use crate::commands::dml::locking_query;
-use crate::commands::dml::returning::{buffer_rows, reserve, typed_field};
-use crate::session::execute::Description;
-use crate::session::{Outcome, PreparedStatement, Rows, Session};
-use sql_query::tables::changed_rows::ChangedRowsTable;
-use syntax::pgtype::OutputColumn;
+use crate::commands::dml::returning::{buffer_rows, reserve};
+use crate::statement::plan_cache::reuse::PreparedStatement;
+use crate::statement::steps::Steps;
+use crate::values::{BoundParameters, Description, Outcome, Rows, parameter_number};
 use syntax::statement::{CommonTable, CompoundStatement, ParsedStatement, Statement};
 use syntax::visit::VisitorMut;
 
-/// The state that the steps of a running statement share.
-#[derive(Default)]
-pub(in crate::session) struct Steps {
-    /// The number of the transaction's changes from before the statement, or `None` if no such statement is running.
-    pub(in crate::session) visible_changes: Option<usize>,
-    pub(in crate::session) results: Vec<ChangedRowsTable>,
-    reserved: Vec<MemoryReservation>,
-}
-
-impl Steps {
-    pub(in crate::session) fn is_running(&self) -> bool {
-        self.visible_changes.is_some()
-    }
-
-    /// Adds a result without rows. `renamed` has other names for its first columns.
-    fn add_result(
-        &mut self,
-        name: &str,
-        renamed: &[String],
-        columns: &[OutputColumn],
-        types: &[DataType],
-    ) -> Result<&mut ChangedRowsTable> {
-        if self.results.iter().any(|result| result.qualifier == name) {
-            fail!(DuplicateAlias, "WITH query name \"{name}\" specified more than once");
-        }
-        let Some(others) = columns.get(renamed.len()..) else {
-            fail!(InvalidColumnReference, "WITH query \"{name}\" has fewer columns than its list of names");
-        };
-        let result_names = Some(renamed.iter().chain(others.iter().map(|column| &column.name)).cloned().collect());
-        let fields =
-            (0..columns.len()).map(|index| typed_field(&columns[index], &types[index]).with_name(format!("c{index}")));
-        let index = self.results.len();
-        self.results.push(ChangedRowsTable { result_names, ..ChangedRowsTable::new(name, fields) });
-        Ok(&mut self.results[index])
-    }
-}
-
 /// Checks all steps, and returns the types of the parameters and the columns of the result.
-pub(in crate::session) fn describe<'a>(
+pub(super) fn describe<'a>(
     session: &'a mut Session,
     statement: &'a CompoundStatement,
     declared: &'a [u32],
@@ -78,17 +40,17 @@ pub(in crate::session) fn describe<'a>(
             }
             if let Some(columns) = &prepared.columns {
                 let types: Vec<_> = columns.iter().map(|column| column.pg_type.arrow()).collect();
-                session.steps.add_result(name, renamed, columns, &types)?;
+                session.context.steps.add_result(name, renamed, columns, &types)?;
             }
         }
         let prepared = prepare_step(session, statement.body.clone(), &oids).await?;
-        session.steps = Steps::default();
+        session.context.steps = Steps::default();
         Ok((prepared.parameters, prepared.columns))
     })
 }
 
 /// Runs all steps.
-pub(in crate::session) fn run<'a>(
+pub(super) fn run<'a>(
     session: &'a mut Session,
     statement: &'a CompoundStatement,
     bound: &'a BoundParameters<'a>,
@@ -97,9 +59,9 @@ pub(in crate::session) fn run<'a>(
         let has_writing_table =
             statement.common_tables.iter().any(|table| !matches!(table.statement, Statement::Query(_)));
         if has_writing_table {
-            session.transaction.begin_single_statement();
+            session.context.transaction.begin_single_statement();
         }
-        session.steps.visible_changes = Some(session.transaction.changes_since(0).len());
+        session.context.steps.visible_changes = Some(session.context.transaction.changes_since(0).len());
         for table in &statement.common_tables {
             if let Outcome::Rows(rows) = run_step(session, table.statement.clone(), bound).await? {
                 keep_result(session, &table.name, &table.columns, rows).await?;
@@ -112,13 +74,13 @@ pub(in crate::session) fn run<'a>(
             }
             other => other,
         };
-        session.steps = Steps::default();
+        session.context.steps = Steps::default();
         Ok(outcome)
     })
 }
 
 async fn prepare_step(session: &mut Session, statement: Statement, oids: &[u32]) -> Result<PreparedStatement> {
-    let parsed = ParsedStatement { statement, text: session.text.to_string(), offset: 0 };
+    let parsed = ParsedStatement { statement, text: session.context.text.to_string(), offset: 0 };
     Box::pin(session.prepare_statement(parsed, oids, false)).await
 }
 
@@ -127,12 +89,12 @@ async fn run_step(session: &mut Session, mut statement: Statement, bound: &Bound
     let mut finder = LockingQueryFinder::default();
     while statement.visit_trees(&mut finder).is_break() {
         let Some(mut query) = finder.found.take() else { continue };
-        match Box::pin(locking_query::run(session, &query, bound)).await? {
+        match Box::pin(locking_query::run(&session.context, &query, bound)).await? {
             Some(rows) if matches!(&statement, Statement::Query(whole) if *whole == query) => {
                 return Ok(Outcome::Rows(rows));
             }
             Some(rows) => {
-                let name = format!("#locked{}", session.steps.results.len());
+                let name = format!("#locked{}", session.context.steps.results.len());
                 *query = keep_result(session, &name, &[], rows).await?;
             }
             None => query.locks.clear(),
@@ -142,7 +104,7 @@ async fn run_step(session: &mut Session, mut statement: Statement, bound: &Bound
     let oids: Vec<u32> = bound.types.iter().map(|pg_type| pg_type.oid).collect();
     let prepared = prepare_step(session, statement, &oids).await?;
     let outcome = Box::pin(session.run(&prepared, bound.values.to_vec(), true)).await?;
-    session.flush_pending_rows().await?;
+    flush_pending_rows(&mut session.context).await?;
     Ok(outcome)
 }
 
@@ -150,17 +112,17 @@ async fn run_step(session: &mut Session, mut statement: Statement, bound: &Bound
 async fn keep_result(session: &mut Session, name: &str, renamed: &[String], mut rows: Rows) -> Result<Query> {
     let types: Vec<_> = rows.schema.fields().iter().map(|field| field.data_type().clone()).collect();
     let reserved = new_reservation(session);
-    let table = session.steps.add_result(name, renamed, &rows.columns, &types)?;
+    let table = session.context.steps.add_result(name, renamed, &rows.columns, &types)?;
     while let Some(batch) = rows.stream.try_next().await? {
         reserve(&reserved, table.push(batch.columns(), batch.num_rows())?)?;
     }
     let query = table.result_query();
-    session.steps.reserved.push(reserved);
+    session.context.steps.reserved.push(reserved);
     Ok(query)
 }
 
 fn new_reservation(session: &Session) -> MemoryReservation {
-    session.engine.memory().query_reservation("the intermediate results of the statement")
+    session.context.engine.memory().query_reservation("the intermediate results of the statement")
 }
 
 /// Stops at the innermost query that has a locking clause. Replaces it if there is a replacement, or else copies it.
@@ -193,7 +155,7 @@ impl VisitorMut for ParameterFinder {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        self.0.extend(crate::commands::dml::insert::parameter_number(expr).and_then(|number| number.checked_sub(1)));
+        self.0.extend(parameter_number(expr).and_then(|number| number.checked_sub(1)));
         ControlFlow::Continue(())
     }
 }

@@ -1,9 +1,9 @@
-//! Cursors (DECLARE, FETCH, MOVE, CLOSE) and prepared statements (PREPARE, EXECUTE, DEALLOCATE).
+//! Cursors (DECLARE, FETCH, MOVE, CLOSE).
 //!
 //! A cursor is a query whose rows are fetched incrementally. It reads a consistent snapshot, so WITH HOLD needs no copy
-//! at COMMIT. Cursors share a namespace with the protocol's portals, and SQL prepared statements share one with the
-//! protocol's.
+//! at COMMIT. Cursors share a namespace with the protocol's portals.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
@@ -15,18 +15,16 @@ use model::{Result, error, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::{Outcome, Rows, Session};
-use crate::commands::dml::insert::BoundParameters;
-use sql_context::catalogs::session_objects::{CursorInfo, StatementInfo};
+use super::NAMES_MAX;
+use crate::statement::{StatementContext, wall_clock_us};
+use crate::values::{BoundParameters, Outcome, Rows};
+use sql_context::catalogs::session_objects::{CursorInfo, SessionObjects};
 use sql_context::error::from_datafusion;
-use syntax::pgtype::{OutputColumn, PgType};
-
-/// The maximum number of cursors in one session, and also of prepared statements.
-const NAMES_MAX: usize = 10_000;
+use syntax::pgtype::OutputColumn;
 
 /// An open query whose rows are fetched incrementally.
-pub(super) struct Cursor {
-    pub(super) columns: Arc<[OutputColumn]>,
+struct Cursor {
+    columns: Arc<[OutputColumn]>,
     schema: SchemaRef,
     /// The query's remaining rows. The mutex is never contended: it only makes the session `Sync`, which a stream is
     /// not.
@@ -34,11 +32,11 @@ pub(super) struct Cursor {
     /// The unfetched remainder of the last batch.
     rest: Option<RecordBatch>,
     /// WITH HOLD: the cursor stays open after its transaction commits.
-    pub(super) hold: bool,
+    hold: bool,
     /// BINARY: FETCH returns rows in binary format unless the client requests another.
     binary: bool,
     /// The cursor's sequence number, in order of declaration.
-    pub(super) number: u64,
+    number: u64,
     /// Keeps the cursor listed in `pg_cursors`.
     _info: Option<Arc<CursorInfo>>,
 }
@@ -49,19 +47,6 @@ pub(super) struct CursorOptions {
     pub(super) hold: bool,
     pub(super) scroll: bool,
     pub(super) binary: bool,
-}
-
-/// A named prepared statement, created by PREPARE or by a Parse message.
-#[derive(Clone, Debug)]
-pub struct NamedStatement {
-    /// The text of the statement.
-    pub text: String,
-    /// The declared oids of the parameter types, with 0 for an unspecified type.
-    pub types: Vec<u32>,
-    /// A number that is unique within the session, unlike the name, which can be reused.
-    pub number: u64,
-    /// The statement's row in `pg_prepared_statements`.
-    pub info: Arc<StatementInfo>,
 }
 
 impl Cursor {
@@ -103,10 +88,45 @@ impl Cursor {
     }
 }
 
-impl Session {
+/// The open cursors of a session.
+pub struct Cursors {
+    cursors: HashMap<String, Cursor>,
+    /// The sequence number of the first cursor that the current transaction declares. Older cursors have lower numbers.
+    first_cursor: u64,
+    /// The count of cursors declared in this session, which is also the sequence number for the next one.
+    cursors_declared: u64,
+    objects: Arc<SessionObjects>,
+}
+
+impl Cursors {
+    pub(super) fn new(context: &StatementContext) -> Self {
+        Self { cursors: HashMap::new(), first_cursor: 0, cursors_declared: 0, objects: Arc::clone(&context.objects) }
+    }
+
+    /// Returns the sequence number of the next cursor.
+    pub(super) fn next_number(&self) -> u64 {
+        self.cursors_declared
+    }
+
+    /// Records that all open cursors belong to earlier transactions.
+    pub(super) fn start_transaction(&mut self) {
+        self.first_cursor = self.cursors_declared;
+    }
+
+    /// Closes the cursors without HOLD, and all that the transaction has declared unless it has committed.
+    pub(super) fn end_transaction(&mut self, has_committed: bool) {
+        self.cursors.retain(|_, cursor| cursor.hold && (has_committed || cursor.number < self.first_cursor));
+    }
+
+    /// Closes the cursors from the sequence number `first` on.
+    pub(super) fn roll_back_to(&mut self, first: u64) {
+        self.cursors.retain(|_, cursor| cursor.number < first);
+    }
+
     /// Runs DECLARE, which starts `query` and opens a cursor on it.
     pub(super) async fn declare(
         &mut self,
+        context: &StatementContext,
         declare: CursorOptions,
         query: &ast::Query,
         bound: &BoundParameters<'_>,
@@ -117,7 +137,7 @@ impl Session {
                 error!(FeatureNotSupported, "SCROLL cursors are not supported").with_hint("Cursors move forward only.")
             );
         }
-        if !hold && !self.transaction.is_open() {
+        if !hold && !context.transaction.is_open() {
             fail!(NoActiveSqlTransaction, "DECLARE CURSOR can only be used in transaction blocks");
         }
         if self.cursors.contains_key(&name) {
@@ -126,26 +146,20 @@ impl Session {
         if self.cursors.len() >= NAMES_MAX {
             fail!(ConfigurationLimitExceeded, "a session can have at most {NAMES_MAX} open cursors");
         }
-        let rows = self.run_client_query(query, self.parameter_values(bound)?, bound.types).await?;
-        let info = self.register_cursor(&name, Arc::clone(&self.text), hold, binary);
-        self.add_cursor(name, Rows { binary, ..rows }, hold, Some(info));
+        let rows = context.run_client_query(query, context.parameter_values(bound)?, bound.types).await?;
+        let info = self.register(&name, Arc::clone(&context.text), hold, binary);
+        self.insert(name, Rows { binary, ..rows }, hold, Some(info));
         Ok("DECLARE CURSOR".to_owned())
     }
 
     /// Adds a cursor or a portal to `pg_cursors`. It stays listed until the returned handle is dropped.
     #[must_use]
-    pub fn register_cursor(
-        &self,
-        name: &str,
-        statement: Arc<str>,
-        is_holdable: bool,
-        is_binary: bool,
-    ) -> Arc<CursorInfo> {
-        let (name, created_us) = (name.to_owned(), super::wall_clock_us());
+    pub fn register(&self, name: &str, statement: Arc<str>, is_holdable: bool, is_binary: bool) -> Arc<CursorInfo> {
+        let (name, created_us) = (name.to_owned(), wall_clock_us());
         self.objects.cursors.add(CursorInfo { name, statement, is_holdable, is_binary, created_us })
     }
 
-    fn add_cursor(&mut self, name: String, rows: Rows, hold: bool, info: Option<Arc<CursorInfo>>) {
+    pub(super) fn insert(&mut self, name: String, rows: Rows, hold: bool, info: Option<Arc<CursorInfo>>) {
         let number = self.cursors_declared;
         self.cursors_declared += 1;
         let Rows { columns, schema, stream, binary, .. } = rows;
@@ -157,12 +171,18 @@ impl Session {
 
     /// Turns the rows of a portal into a cursor, so that SQL statements can refer to it by name. The cursor closes at
     /// the end of the transaction.
-    pub fn open_cursor(&mut self, name: &str, rows: Rows, info: Option<Arc<CursorInfo>>) {
-        self.add_cursor(name.to_owned(), rows, false, info);
+    pub fn open(&mut self, name: &str, rows: Rows, info: Option<Arc<CursorInfo>>) {
+        self.insert(name.to_owned(), rows, false, info);
     }
 
     /// Runs FETCH, or MOVE if `only_move` is true. A `count` of `None` means all remaining rows.
-    pub(super) async fn fetch(&mut self, name: &str, count: Option<i64>, only_move: bool) -> Result<Outcome> {
+    pub(super) async fn fetch(
+        &mut self,
+        context: &StatementContext,
+        name: &str,
+        count: Option<i64>,
+        only_move: bool,
+    ) -> Result<Outcome> {
         let cursor = self.cursors.get_mut(name).ok_or_else(|| undefined_cursor(name))?;
         let count = match count {
             Some(backward) if backward < 0 => {
@@ -189,7 +209,7 @@ impl Session {
             let (_, rows) = cursor.fetch_rows(count, None).await?;
             return Ok(Outcome::Command(format!("MOVE {rows}")));
         }
-        let reserved = self.engine.memory().query_reservation("FETCH");
+        let reserved = context.engine.memory().query_reservation("FETCH");
         let (taken, _) = cursor.fetch_rows(count, Some(&reserved)).await?;
         let taken = taken.into_iter().map(move |batch| {
             // The reservation is released when the stream is dropped.
@@ -206,7 +226,7 @@ impl Session {
     }
 
     /// Runs CLOSE for the named cursor, or for all cursors if `name` is `None`.
-    pub(super) fn close_cursor(&mut self, name: Option<&str>) -> Result<String> {
+    pub(super) fn close(&mut self, name: Option<&str>) -> Result<String> {
         match name {
             None => {
                 self.cursors.clear();
@@ -221,7 +241,7 @@ impl Session {
 
     /// Returns the columns of a cursor and whether it is BINARY. Used when Describe refers to the cursor as a portal.
     #[must_use]
-    pub fn describe_cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
+    pub fn describe(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
         self.cursors.get(name).map(|cursor| (cursor.columns.clone(), cursor.binary))
     }
 
@@ -230,9 +250,9 @@ impl Session {
     /// # Errors
     ///
     /// `InvalidCursorName` if there is no such cursor, or the query's error.
-    pub async fn fetch_portal(&mut self, name: &str, count: Option<u64>) -> Result<Rows> {
+    pub async fn fetch_portal(&mut self, context: &StatementContext, name: &str, count: Option<u64>) -> Result<Rows> {
         let count = count.map(|count| i64::try_from(count).unwrap_or(i64::MAX));
-        match self.fetch(name, count, false).await? {
+        match self.fetch(context, name, count, false).await? {
             Outcome::Rows(rows) => Ok(Rows { tag: "SELECT", ..rows }),
             _ => fail!(InternalError, "FETCH did not return a result set"),
         }
@@ -242,108 +262,8 @@ impl Session {
     pub fn close_portal(&mut self, name: &str) {
         self.cursors.remove(name);
     }
-
-    /// Stores a named statement from a Parse message, and returns an id that is unique in the session. `types` are the
-    /// type oids that the client declared. `parameters` are the final types of all parameters, including inferred ones.
-    ///
-    /// # Errors
-    ///
-    /// `DuplicatePreparedStatement`, or `ConfigurationLimitExceeded` beyond [`NAMES_MAX`].
-    pub fn add_named_statement(&mut self, name: &str, text: &str, types: &[u32], parameters: &[PgType]) -> Result<u64> {
-        self.keep_statement(name, text, types, parameters, None)
-    }
-
-    /// Stores a prepared statement. `command` is the full text of the PREPARE statement, if it was created by one.
-    fn keep_statement(
-        &mut self,
-        name: &str,
-        text: &str,
-        types: &[u32],
-        parameters: &[PgType],
-        command: Option<Arc<str>>,
-    ) -> Result<u64> {
-        if self.prepared.contains_key(name) {
-            fail!(DuplicatePreparedStatement, "prepared statement \"{name}\" already exists");
-        }
-        if self.prepared.len() >= NAMES_MAX {
-            return Err(error!(
-                ConfigurationLimitExceeded,
-                "a session can have at most {NAMES_MAX} prepared statements"
-            )
-            .with_hint("DEALLOCATE the statements that are no longer needed."));
-        }
-        self.statements_prepared += 1;
-        let number = self.statements_prepared;
-        let info = self.objects.statements.add(StatementInfo {
-            name: name.to_owned(),
-            from_sql: command.is_some(),
-            statement: command.unwrap_or_else(|| Arc::from(text)),
-            parameter_types: parameters.iter().map(|pg_type| i64::from(pg_type.oid)).collect(),
-            created_us: super::wall_clock_us(),
-            executions: 0.into(),
-        });
-        self.prepared
-            .insert(name.to_owned(), NamedStatement { text: text.to_owned(), types: types.to_vec(), number, info });
-        Ok(number)
-    }
-
-    /// Returns the prepared statement of this name, whether PREPARE or Parse created it.
-    #[must_use]
-    pub fn named_statement(&self, name: &str) -> Option<&NamedStatement> {
-        self.prepared.get(name)
-    }
-
-    /// Removes a prepared statement, if it exists.
-    pub fn remove_named_statement(&mut self, name: &str) {
-        self.prepared.remove(name);
-    }
-
-    /// Runs PREPARE.
-    pub(super) async fn prepare_sql(&mut self, name: String, types: &[String], text: String) -> Result<String> {
-        let types: Vec<u32> = types.iter().map(|name| type_oid(name)).collect::<Result<_>>()?;
-        let command = Arc::clone(&self.text);
-        let mut parameters: Vec<_> =
-            types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect();
-        // Errors in the statement are reported by EXECUTE, because its tables need not exist until then.
-        if text.contains('$')
-            && let Ok(parsed) = self.parse_one(&text)
-            && let Ok(prepared) = Box::pin(self.prepare(parsed, &types)).await
-        {
-            parameters = prepared.parameters;
-        }
-        self.keep_statement(&name, &text, &types, &parameters, Some(command))?;
-        Ok("PREPARE".to_owned())
-    }
-
-    /// Runs DEALLOCATE for the named statement, or for all statements if `name` is `None`.
-    pub(super) fn deallocate(&mut self, name: Option<&str>) -> Result<String> {
-        match name {
-            None => {
-                self.prepared.clear();
-                Ok("DEALLOCATE ALL".to_owned())
-            }
-            Some(name) => {
-                self.prepared.remove(name).ok_or_else(|| undefined_statement(name))?;
-                Ok("DEALLOCATE".to_owned())
-            }
-        }
-    }
 }
 
 fn undefined_cursor(name: &str) -> model::Error {
     error!(InvalidCursorName, "cursor \"{name}\" does not exist")
-}
-
-/// Returns the error for a prepared statement that does not exist.
-pub(super) fn undefined_statement(name: &str) -> model::Error {
-    error!(InvalidSqlStatementName, "prepared statement \"{name}\" does not exist")
-}
-
-/// Returns the oid of a type by one of its common names, or 0 for `unknown`.
-fn type_oid(name: &str) -> Result<u32> {
-    match PgType::from_name(name) {
-        Some(PgType::UNKNOWN) => Ok(0),
-        Some(of) => Ok(of.oid),
-        None => Err(error!(UndefinedObject, "type \"{name}\" does not exist")),
-    }
 }

@@ -7,12 +7,11 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use model::{Result, fail};
-use sqlparser::ast::{self, Expr, UnaryOperator};
 use tokio::time::Instant;
 
-use crate::session::{NamedStatement, Parameter, PreparedStatement, Session};
+use super::{NamedStatement, Session};
+use crate::statement::plan_cache::reuse::PreparedStatement;
 use syntax::statement::Statement;
 
 /// The maximum number of cached statements.
@@ -32,7 +31,7 @@ struct StatementKey {
 
 /// The recently prepared statements of one session.
 #[derive(Default)]
-pub(in crate::session) struct StatementCache {
+pub(super) struct StatementCache {
     /// The cached statements, with the most recently used last.
     entries: Vec<(StatementKey, Arc<PreparedStatement>)>,
     seen: Vec<u64>,
@@ -67,7 +66,7 @@ impl StatementCache {
 }
 
 impl Session {
-    /// Parses and prepares a text with one statement, like [`Session::parse`] and [`Session::prepare`], reusing a
+    /// Parses and prepares a text with one statement, like [`StatementContext::parse`] and [`Session::prepare`], reusing a
     /// cached result if possible. Returns `None` if the text holds no statement.
     ///
     /// # Errors
@@ -78,10 +77,7 @@ impl Session {
     }
 
     /// Prepares the text of a named statement. Also returns whether the result came from the cache.
-    pub(in crate::session) async fn prepare_named(
-        &mut self,
-        kept: &NamedStatement,
-    ) -> Result<(Arc<PreparedStatement>, bool)> {
+    pub(super) async fn prepare_named(&mut self, kept: &NamedStatement) -> Result<(Arc<PreparedStatement>, bool)> {
         match self.prepare_or_find(&kept.text, &kept.types, true).await? {
             Some(found) => Ok(found),
             None => fail!(SyntaxError, "the prepared statement is empty"),
@@ -95,7 +91,7 @@ impl Session {
         comes_again: bool,
     ) -> Result<Option<(Arc<PreparedStatement>, bool)>> {
         let began = Instant::now();
-        let settings = self.settings.snapshot();
+        let settings = self.context.settings.snapshot();
         let may_be_kept = settings.caches_plans() && text.len() <= TEXT_MAX;
         let key = may_be_kept.then(|| StatementKey {
             text: text.to_owned(),
@@ -105,8 +101,8 @@ impl Session {
         if let Some(found) = key.as_ref().and_then(|key| self.statement_cache.find(key)) {
             self.reject_if_aborted(&found.parsed.statement)?;
             self.begin_statement(&found.parsed);
-            let context = self.client_query_context();
-            if found.plan.is_valid_for(&self.engine.plane, context, &found).await? {
+            let context = self.context.client_query_context();
+            if found.plan.is_valid_for(&self.context.engine.plane, context, &found).await? {
                 found.plan.set_planning_time(began.elapsed());
                 return Ok(Some((found, true)));
             }
@@ -123,36 +119,4 @@ impl Session {
         }
         Ok(Some((prepared, false)))
     }
-}
-
-/// Converts an argument of EXECUTE into a text parameter without evaluating it, if it is a string, a short integer or
-/// NULL. For these literals, parsing the text gives the same value for any parameter type. Returns `None` for other
-/// expressions.
-pub(in crate::session) fn literal_to_parameter(expr: &Expr) -> Option<Parameter> {
-    let text = |text: String| Parameter { value: Some(Bytes::from(text)), binary: false };
-    match expr {
-        Expr::Value(value) => match &value.value {
-            ast::Value::SingleQuotedString(string) => Some(text(string.clone())),
-            ast::Value::Number(digits, false) if is_canonical_integer(digits) => Some(text(digits.clone())),
-            ast::Value::Null => Some(Parameter { value: None, binary: false }),
-            _ => None,
-        },
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match expr.as_ref() {
-            Expr::Value(value) => match &value.value {
-                ast::Value::Number(digits, false) if is_canonical_integer(digits) && digits != "0" => {
-                    Some(text(format!("-{digits}")))
-                }
-                _ => None,
-            },
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
-/// Returns whether `digits` is an integer of at most 18 digits without leading zeros, so that parsing and printing it
-/// would give the same text.
-fn is_canonical_integer(digits: &str) -> bool {
-    let leading = digits.len() > 1 && digits.starts_with('0');
-    digits.len() <= 18 && !leading && digits.bytes().all(|digit| digit.is_ascii_digit())
 }

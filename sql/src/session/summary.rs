@@ -4,18 +4,19 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use StatementClass::{Definition, Read, TransactionEnd, Write};
 use model::presets::PresetOwner;
 use model::replication::ReplicationCommand;
 use model::schedule::ScheduleChange;
 use sqlparser::ast::{Ident, ObjectName};
+
+use super::Session;
+use crate::statement::txn::read_only::write_command_name;
 use syntax::statement::{
     AccessStatement, AlterTable, ClusterStatement, CommentTarget, DnodeName, GrantTarget, IndexStatement, ObjectAction,
     ObjectStatement, ParsedStatement, RoleName, Show, Statement, TableName, UnimplementedStatement,
 };
 use syntax::visit::VisitorMut;
-
-use super::Session;
-use crate::statement::txn::read_only::write_command_name;
 
 /// The kinds of statements that the levels of the audit log distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,15 +31,13 @@ pub enum StatementClass {
     Read,
 }
 
-use StatementClass::{Definition, Read, TransactionEnd, Write};
-
 /// Returns the class and the command of a statement. EXECUTE counts as the statement that it runs.
 #[must_use]
 pub fn classify(session: &Session, parsed: &ParsedStatement) -> (StatementClass, &'static str) {
     match parsed.statement {
         Statement::Deferred(_) => classify_text(session, &parsed.text),
         Statement::Execute { ref name, .. } => {
-            session.named_statement(name).map_or((Read, "EXECUTE"), |named| classify_text(session, &named.text))
+            session.statements.get(name).map_or((Read, "EXECUTE"), |named| classify_text(session, &named.text))
         }
         ref statement => classify_statement(statement),
     }
@@ -62,11 +61,11 @@ pub fn classify_text(session: &Session, text: &str) -> (StatementClass, &'static
 
 /// Parses `text`, and follows EXECUTE to the prepared statement.
 fn parse_executed(session: &Session, text: &str) -> Option<ParsedStatement> {
-    let mut parsed = session.parse_one(text).ok()?;
+    let mut parsed = session.context.parse_one(text).ok()?;
     let mut followed = BTreeSet::new();
     while let Statement::Execute { name, .. } = &parsed.statement {
-        let named = session.named_statement(name).filter(|named| followed.insert(named.number))?;
-        parsed = session.parse_one(&named.text).ok()?;
+        let named = session.statements.get(name).filter(|named| followed.insert(named.number))?;
+        parsed = session.context.parse_one(&named.text).ok()?;
     }
     Some(parsed)
 }
@@ -121,14 +120,16 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
 /// Returns the SQLSTATE of a pending warning that a GRANT or REVOKE has had no effect.
 #[must_use]
 pub fn find_privilege_warning(session: &Session) -> Option<&'static str> {
-    session.notices.iter().map(|notice| notice.code).find(|code| matches!(*code, "01006" | "01007"))
+    session.context.notices.iter().map(|notice| notice.code).find(|code| matches!(*code, "01006" | "01007"))
 }
 
 /// Returns whether a table name can only refer to a child table, because the catalog has no such table or view.
 #[must_use]
 pub fn may_be_child_table(session: &Session, qualifier: &[String], name: &str) -> bool {
-    let (catalog, path) = (session.plane().catalog(), session.search_path());
-    let Ok((database, schema)) = path.split_qualifier(&catalog, &session.database, qualifier) else { return false };
+    let (catalog, path) = (session.context.plane().catalog(), session.context.search_path());
+    let Ok((database, schema)) = path.split_qualifier(&catalog, &session.context.database, qualifier) else {
+        return false;
+    };
     catalog.database(database).is_some_and(|database| {
         let find = |stored: &str| {
             (database.relations.contains_key(stored) || database.views.contains_key(stored)).then_some(())

@@ -3,7 +3,8 @@
 use model::catalog::User;
 use model::{DataPlane, DataType, Precision, fail, feature_level};
 
-use super::{Engine, Login};
+use super::Session;
+use crate::statement::{Engine, EngineSettings, Login};
 use sql_context::memory::PlannerSettings;
 use sql_query::plan::Planner;
 use sql_query::testing::FakePlane;
@@ -25,7 +26,12 @@ async fn old_feature_level_downgrades_column_types() {
             catalog.users.insert("root".to_owned(), root_user());
         });
         let planner = Planner::new(plane.clone(), &PlannerSettings::default()).expect("the settings are fine");
-        let engine = Engine::new(plane.clone(), planner, |_| fail!(FeatureNotSupported, "no password is set"));
+        let engine = Engine::new(
+            plane.clone(),
+            planner,
+            |_| fail!(FeatureNotSupported, "no password is set"),
+            EngineSettings::default(),
+        );
         let login = Login {
             user: "root".to_owned(),
             database: "house".to_owned(),
@@ -34,8 +40,9 @@ async fn old_feature_level_downgrades_column_types() {
             address: String::new(),
             encrypted: false,
         };
-        let mut session = engine.open_session(login).await.expect("root may come in");
+        let mut session = Session::open(&engine, login).await.expect("root may come in");
         for parsed in session
+            .context
             .parse("CREATE TABLE rooms (door char(5), things jsonb, at timestamptz, v varchar(3))")
             .expect("it is right")
         {
@@ -45,13 +52,18 @@ async fn old_feature_level_downgrades_column_types() {
         let rooms = &catalog.database("house").expect("it is there").relations["rooms"];
         let made: Vec<_> = rooms.columns.iter().map(|column| column.data_type).collect();
         assert_eq!(made, [types, [DataType::Timestamp, DataType::Varchar(3)]].concat(), "at level {level}");
-        assert!(session.take_notices().iter().any(|notice| notice.message.contains("\"at\" stores milliseconds")));
-        let parsed = session.parse("CREATE TABLE badges (id uuid)").expect("valid syntax").remove(0);
+        assert!(
+            session.context.take_notices().iter().any(|notice| notice.message.contains("\"at\" stores milliseconds"))
+        );
+        let parsed = session.context.parse("CREATE TABLE badges (id uuid)").expect("valid syntax").remove(0);
         let refusal = session.run_once(parsed).await.err().map(|error| error.state());
         assert_eq!(refusal, Some(model::SqlState::FeatureNotSupported));
-        let parsed =
-            session.parse("CREATE TEMP TABLE scratch AS SELECT 1 AS n WITH NO DATA").expect("valid syntax").remove(0);
+        let parsed = session
+            .context
+            .parse("CREATE TEMP TABLE scratch AS SELECT 1 AS n WITH NO DATA")
+            .expect("valid syntax")
+            .remove(0);
         session.run_once(parsed).await.expect("version 0.2.0 accepts it");
-        assert!(session.take_notices().iter().any(|notice| notice.message.starts_with("TEMPORARY is ignored")));
+        assert!(session.context.take_notices().iter().any(|notice| notice.message.starts_with("TEMPORARY is ignored")));
     }
 }

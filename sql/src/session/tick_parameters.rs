@@ -7,87 +7,87 @@ use std::ops::ControlFlow;
 use chrono::{DateTime, SecondsFormat};
 use model::{Precision, Result, error};
 
-use crate::session::{Parameter, PreparedStatement, Session};
+use crate::statement::StatementContext;
 use crate::statement::internal_queries::parse_internal_query;
+use crate::statement::plan_cache::reuse::PreparedStatement;
+use crate::values::Parameter;
 use sql_query::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
 use syntax::pgtype::PgType;
 use syntax::statement::{InsertSource, Statement};
 
-impl Session {
-    /// Rewrites timestamp parameters given as epoch integers in the database's precision, such as `1700000000000`, as
-    /// date and time text. Digits that PostgreSQL reads as a date, such as `20240101`, stay as they are.
-    pub(crate) fn convert_tick_parameters(
-        &self,
-        prepared: &PreparedStatement,
-        parameters: &mut [Parameter],
-    ) -> Result<()> {
-        for (parameter, pg_type) in parameters.iter_mut().zip(&prepared.parameters) {
-            let (PgType::TIMESTAMPTZ, false, Some(text)) = (*pg_type, parameter.binary, &parameter.value) else {
-                continue;
-            };
-            if !text.strip_prefix(b"-").unwrap_or(text).iter().all(u8::is_ascii_digit) {
-                continue;
-            }
-            let precisions = self.precisions_read_by(&prepared.parsed.statement)?;
-            let Some(precision) = precisions.first().copied() else { continue };
-            let Err(no_date) = syntax::pgvalue::decode(*pg_type, false, text, &self.value_settings()) else { continue };
-            if precisions.iter().any(|other| *other != precision) {
-                return Err(error!(
-                    FeatureNotSupported,
-                    "a timestamp parameter cannot be given as an integer when the statement uses databases \
-                         of different PRECISION"
-                )
-                .with_hint("Send the timestamp as a date and time."));
-            }
-            let ticks =
-                syntax::literal::parse_timestamp(&String::from_utf8_lossy(text), precision, &self.literal_context())?;
-            let per_second = precision.ticks_per_second();
-            let nanos = ticks.rem_euclid(per_second) * precision.nanos_per_tick();
-            let time = DateTime::from_timestamp(ticks.div_euclid(per_second), nanos as u32).ok_or(no_date)?;
-            let text = time.to_rfc3339_opts(SecondsFormat::AutoSi, true);
-            parameter.value = Some(text.trim_start_matches('+').to_owned().into());
-        }
-        Ok(())
-    }
-
-    /// Returns the timestamp precision (ms, us or ns) of each table that a statement reads, including the tables behind
-    /// views.
-    fn precisions_read_by(&self, statement: &Statement) -> Result<Vec<Precision>> {
-        let names = match statement {
-            Statement::Query(query) | Statement::Declare { query, .. } => table_names(query),
-            Statement::Explain { statement, .. } => return self.precisions_read_by(statement),
-            Statement::Modify(modification) => {
-                let table = &modification.table.name;
-                let target = table.qualifier.iter().chain([&table.name]).cloned().collect();
-                modification.sources.iter().flat_map(table_names).chain([target]).collect()
-            }
-            Statement::Insert(insert) => match &insert.targets[0].source {
-                InsertSource::Query(query) => table_names(query),
-                _ => Vec::new(),
-            },
-            _ => Vec::new(),
+/// Rewrites timestamp parameters given as epoch integers in the database's precision, such as `1700000000000`, as
+/// date and time text. Digits that PostgreSQL reads as a date, such as `20240101`, stay as they are.
+pub(super) fn convert_tick_parameters(
+    context: &StatementContext,
+    prepared: &PreparedStatement,
+    parameters: &mut [Parameter],
+) -> Result<()> {
+    for (parameter, pg_type) in parameters.iter_mut().zip(&prepared.parameters) {
+        let (PgType::TIMESTAMPTZ, false, Some(text)) = (*pg_type, parameter.binary, &parameter.value) else {
+            continue;
         };
-        let catalog = self.plane().catalog();
-        let (own_path, view_path) = (self.search_path(), self.search_path().for_views());
-        let mut pending: Vec<_> = names.into_iter().map(|name| (self.database.clone(), &own_path, name)).collect();
-        let (mut precisions, mut seen) = (Vec::new(), HashSet::new());
-        while let Some((current, path, parts)) = pending.pop() {
-            let database = match lookup_in_catalog(&catalog, &current, &parts, path)? {
-                CatalogMatch::View(database, view) => {
-                    if seen.insert(view.suid) {
-                        let names = table_names(&*parse_internal_query(&view.query)?);
-                        pending.extend(names.into_iter().map(|name| (database.name.clone(), &view_path, name)));
-                    }
-                    continue;
-                }
-                CatalogMatch::Table(ResolvedTable::Relation(database, _)) => database.name.clone(),
-                CatalogMatch::MayBeChild(database, _) => database,
-                _ => current,
-            };
-            precisions.extend(catalog.database(&database).map(|database| database.options.precision));
+        if !text.strip_prefix(b"-").unwrap_or(text).iter().all(u8::is_ascii_digit) {
+            continue;
         }
-        Ok(precisions)
+        let precisions = precisions_read_by(context, &prepared.parsed.statement)?;
+        let Some(precision) = precisions.first().copied() else { continue };
+        let Err(no_date) = syntax::pgvalue::decode(*pg_type, false, text, &context.value_settings()) else { continue };
+        if precisions.iter().any(|other| *other != precision) {
+            return Err(error!(
+                FeatureNotSupported,
+                "a timestamp parameter cannot be given as an integer when the statement uses databases \
+                     of different PRECISION"
+            )
+            .with_hint("Send the timestamp as a date and time."));
+        }
+        let ticks =
+            syntax::literal::parse_timestamp(&String::from_utf8_lossy(text), precision, &context.literal_context())?;
+        let per_second = precision.ticks_per_second();
+        let nanos = ticks.rem_euclid(per_second) * precision.nanos_per_tick();
+        let time = DateTime::from_timestamp(ticks.div_euclid(per_second), nanos as u32).ok_or(no_date)?;
+        let text = time.to_rfc3339_opts(SecondsFormat::AutoSi, true);
+        parameter.value = Some(text.trim_start_matches('+').to_owned().into());
     }
+    Ok(())
+}
+
+/// Returns the timestamp precision (ms, us or ns) of each table that a statement reads, including the tables behind
+/// views.
+fn precisions_read_by(context: &StatementContext, statement: &Statement) -> Result<Vec<Precision>> {
+    let names = match statement {
+        Statement::Query(query) | Statement::Declare { query, .. } => table_names(query),
+        Statement::Explain { statement, .. } => return precisions_read_by(context, statement),
+        Statement::Modify(modification) => {
+            let table = &modification.table.name;
+            let target = table.qualifier.iter().chain([&table.name]).cloned().collect();
+            modification.sources.iter().flat_map(table_names).chain([target]).collect()
+        }
+        Statement::Insert(insert) => match &insert.targets[0].source {
+            InsertSource::Query(query) => table_names(query),
+            _ => Vec::new(),
+        },
+        _ => Vec::new(),
+    };
+    let catalog = context.plane().catalog();
+    let (own_path, view_path) = (context.search_path(), context.search_path().for_views());
+    let mut pending: Vec<_> = names.into_iter().map(|name| (context.database.clone(), &own_path, name)).collect();
+    let (mut precisions, mut seen) = (Vec::new(), HashSet::new());
+    while let Some((current, path, parts)) = pending.pop() {
+        let database = match lookup_in_catalog(&catalog, &current, &parts, path)? {
+            CatalogMatch::View(database, view) => {
+                if seen.insert(view.suid) {
+                    let names = table_names(&*parse_internal_query(&view.query)?);
+                    pending.extend(names.into_iter().map(|name| (database.name.clone(), &view_path, name)));
+                }
+                continue;
+            }
+            CatalogMatch::Table(ResolvedTable::Relation(database, _)) => database.name.clone(),
+            CatalogMatch::MayBeChild(database, _) => database,
+            _ => current,
+        };
+        precisions.extend(catalog.database(&database).map(|database| database.options.precision));
+    }
+    Ok(precisions)
 }
 
 fn table_names(query: &impl syntax::visit::Visit) -> Vec<Vec<String>> {

@@ -13,9 +13,9 @@ use model::schema::{RelationKind, Table};
 use model::{Result, fail};
 use sqlparser::ast::{self, Expr};
 
+use super::StatementContext;
 use super::resolve::TableOrView;
-use crate::commands::dml::insert::BoundParameters;
-use crate::session::Session;
+use crate::values::BoundParameters;
 use sql_context::access::Need;
 use sql_query::tables::PlanContext;
 use syntax::pgtype::PgType;
@@ -31,7 +31,7 @@ pub(crate) fn parse_internal_query(text: &str) -> Result<Box<ast::Query>> {
     }
 }
 
-impl Session {
+impl StatementContext {
     /// Runs an internal query with a small result and returns all its rows.
     pub(crate) async fn run_internal(
         &self,
@@ -57,72 +57,77 @@ impl Session {
         let planned = self.engine.planner.plan_query(&query, context, &[]).await?;
         Ok(self.engine.planner.execute(&planned, parameters).await?.1)
     }
+}
 
-    /// Parses an internal SELECT, which the caller can modify before running it.
-    pub(crate) fn internal_select(&self, text: &str) -> Result<ast::Select> {
-        match *parse_internal_query(text)?.body {
-            ast::SetExpr::Select(select) => Ok(*select),
-            _ => fail!(InternalError, "internally generated SQL is not a simple SELECT: {text}"),
+/// Parses an internal SELECT, which the caller can modify before running it.
+pub(crate) fn internal_select(text: &str) -> Result<ast::Select> {
+    match *parse_internal_query(text)?.body {
+        ast::SetExpr::Select(select) => Ok(*select),
+        _ => fail!(InternalError, "internally generated SQL is not a simple SELECT: {text}"),
+    }
+}
+
+/// Formats a table name, quoted, for use in a query.
+pub(crate) fn quoted_name(table: &TableName) -> String {
+    let parts = table.qualifier.iter().chain([&table.name]);
+    parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect::<Vec<_>>().join(".")
+}
+
+/// Formats the target table of an UPDATE or DELETE, with its alias, for a FROM clause.
+pub(crate) fn format_target_table(table: &TargetTable) -> String {
+    let alias = table.alias.as_ref().map(|alias| format!(" AS \"{}\"", alias.replace('"', "\"\"")));
+    quoted_name(&table.name) + alias.as_deref().unwrap_or_default()
+}
+
+/// Builds `SELECT columns FROM table` for COPY TO. Without a column list, a super table's columns start with
+/// tbname, as COPY FROM expects them.
+pub(crate) async fn table_query(
+    context: &StatementContext,
+    table: &TableName,
+    columns: Option<&[ColumnName]>,
+) -> Result<Box<ast::Query>> {
+    let found =
+        super::resolve::table(context.plane(), &context.name_scope(), table, Need::Any(Privileges::SELECT)).await;
+    let implicit = found.as_ref().ok().and_then(|found| found.plain_table()?.copied_columns());
+    let list = match columns.or(implicit.as_deref()) {
+        None => match found.as_ref().map(|found| &found.object) {
+            Ok(TableOrView::Table(Table::Relation(of))) if of.kind == RelationKind::Super => "tbname, *".to_owned(),
+            _ => "*".to_owned(),
+        },
+        Some(columns) => {
+            let quoted = columns.iter().map(|column| format!("\"{}\"", column.name.replace('"', "\"\"")));
+            quoted.collect::<Vec<_>>().join(", ")
         }
-    }
+    };
+    let select = internal_select(&format!("SELECT {list} FROM {}", quoted_name(table)))?;
+    Ok(Box::new(syntax::build::query(select)))
+}
 
-    /// Formats a table name, quoted, for use in a query.
-    pub(crate) fn quoted_name(&self, table: &TableName) -> String {
-        let parts = table.qualifier.iter().chain([&table.name]);
-        parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect::<Vec<_>>().join(".")
+/// Returns `expr` with its parameters replaced by typed literals.
+pub(crate) fn inline_parameters(
+    context: &StatementContext,
+    mut expr: Expr,
+    bound: &BoundParameters<'_>,
+) -> Result<Expr> {
+    if bound.values.is_empty() {
+        return Ok(expr);
     }
-
-    /// Formats the target table of an UPDATE or DELETE, with its alias, for a FROM clause.
-    pub(crate) fn format_target_table(&self, table: &TargetTable) -> String {
-        let alias = table.alias.as_ref().map(|alias| format!(" AS \"{}\"", alias.replace('"', "\"\"")));
-        self.quoted_name(&table.name) + alias.as_deref().unwrap_or_default()
-    }
-
-    /// Builds `SELECT columns FROM table` for COPY TO. Without a column list, a super table's columns start with
-    /// tbname, as COPY FROM expects them.
-    pub(crate) async fn table_query(
-        &self,
-        table: &TableName,
-        columns: Option<&[ColumnName]>,
-    ) -> Result<Box<ast::Query>> {
-        let found = super::resolve::table(self.plane(), &self.name_scope(), table, Need::Any(Privileges::SELECT)).await;
-        let implicit = found.as_ref().ok().and_then(|found| found.plain_table()?.copied_columns());
-        let list = match columns.or(implicit.as_deref()) {
-            None => match found.as_ref().map(|found| &found.object) {
-                Ok(TableOrView::Table(Table::Relation(of))) if of.kind == RelationKind::Super => "tbname, *".to_owned(),
-                _ => "*".to_owned(),
-            },
-            Some(columns) => {
-                let quoted = columns.iter().map(|column| format!("\"{}\"", column.name.replace('"', "\"\"")));
-                quoted.collect::<Vec<_>>().join(", ")
+    let settings = std::sync::Arc::new(context.value_settings());
+    let mut failure = None;
+    let _ = visit_expressions_mut(&mut expr, |inner| {
+        let Expr::Value(value) = &*inner else { return std::ops::ControlFlow::Continue(()) };
+        let ast::Value::Placeholder(name) = &value.value else { return std::ops::ControlFlow::Continue(()) };
+        let n = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).unwrap_or(0);
+        match parameter_to_literal(n, bound, &settings) {
+            Ok(literal) => *inner = literal,
+            Err(error) => {
+                failure = Some(error);
+                return std::ops::ControlFlow::Break(());
             }
-        };
-        let select = self.internal_select(&format!("SELECT {list} FROM {}", self.quoted_name(table)))?;
-        Ok(Box::new(syntax::build::query(select)))
-    }
-
-    /// Returns `expr` with its parameters replaced by typed literals.
-    pub(crate) fn inline_parameters(&self, mut expr: Expr, bound: &BoundParameters<'_>) -> Result<Expr> {
-        if bound.values.is_empty() {
-            return Ok(expr);
         }
-        let settings = std::sync::Arc::new(self.value_settings());
-        let mut failure = None;
-        let _ = visit_expressions_mut(&mut expr, |inner| {
-            let Expr::Value(value) = &*inner else { return std::ops::ControlFlow::Continue(()) };
-            let ast::Value::Placeholder(name) = &value.value else { return std::ops::ControlFlow::Continue(()) };
-            let n = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).unwrap_or(0);
-            match parameter_to_literal(n, bound, &settings) {
-                Ok(literal) => *inner = literal,
-                Err(error) => {
-                    failure = Some(error);
-                    return std::ops::ControlFlow::Break(());
-                }
-            }
-            std::ops::ControlFlow::Continue(())
-        });
-        failure.map_or(Ok(expr), Err)
-    }
+        std::ops::ControlFlow::Continue(())
+    });
+    failure.map_or(Ok(expr), Err)
 }
 
 /// Converts parameter `$n` into a literal such as `CAST('…' AS type)`.

@@ -1,6 +1,8 @@
-//! Follower reads. `max_staleness` applies only to queries whose rows go to the client.
+//! Plans and runs the queries of a statement.
 //!
-//! Reads that a statement makes in order to write are planned with [`Session::plan_context`], which ignores
+//! `max_staleness` applies only to queries whose rows go to the client.
+//!
+//! Reads that a statement makes in order to write are planned with [`StatementContext::plan_context`], which ignores
 //! `max_staleness`.
 
 use std::sync::Arc;
@@ -8,13 +10,59 @@ use std::sync::Arc;
 use datafusion::common::ScalarValue;
 use model::Result;
 use sqlparser::ast;
+use tokio::time::Instant;
 
-use crate::session::{Rows, Session};
+use super::StatementContext;
+use crate::values::Rows;
+use sql_context::catalogs::CatalogContext;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::{FollowerRead, PlanContext};
 use syntax::pgtype::PgType;
 
-impl Session {
+impl StatementContext {
+    pub(crate) fn plan_context(&self) -> Arc<PlanContext> {
+        let mut context = self.committed_context();
+        context.overlay = self.transaction.overlays(self.steps.visible_changes);
+        context.changed_rows.clone_from(&self.steps.results);
+        Arc::new(context)
+    }
+
+    /// Returns a planning context that sees only stored data, without the buffered writes of this transaction.
+    pub(crate) fn committed_context(&self) -> PlanContext {
+        let catalog = self.plane().catalog();
+        let settings = self.settings.snapshot();
+        let mut context = PlanContext::new(catalog, &self.database, self.now_us());
+        context.timezone = settings.zone();
+        context.search_path = self.search_path();
+        context.date_order = settings.values().date_order;
+        context.interval_style = settings.values().interval_style;
+        context.user = self.current_user();
+        context.backend = self.login.backend;
+        context.double_division = settings.double_division();
+        context.tdengine_functions = settings.tdengine_functions();
+        context.tdengine_results = settings.tdengine_results();
+        context.pushdown = settings.pushdown();
+        context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
+        context.text = self.text.clone();
+        context.ddl_overlay =
+            self.pending_ddl.as_ref().map(|_| sql_query::tables::context::DdlOverlay(self.shared_plane()));
+        context.catalogs = Some(Arc::new(self.catalog_context()));
+        context.layouts = Arc::clone(self.engine.planner.layouts());
+        context
+    }
+
+    /// Plans a query that sees the newest data and the transaction's own writes.
+    pub(crate) async fn plan(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<PlannedQuery> {
+        self.engine.planner.plan_query(query, self.plan_context(), types).await
+    }
+
+    /// Plans and runs a query that sees the newest data and the transaction's own writes.
+    pub(crate) async fn run_query(&self, query: &ast::Query, values: Vec<ScalarValue>) -> Result<Rows> {
+        let planned = self.plan(query, &[]).await?;
+        let (schema, stream) = self.engine.planner.execute(&planned, values).await?;
+        Ok(Rows { columns: planned.columns, schema, stream, tag: "SELECT", binary: false })
+    }
+
     /// Returns the planning context for a query whose rows go to the client. It allows follower reads if
     /// `max_staleness` is set.
     pub(crate) fn client_query_context(&self) -> Arc<PlanContext> {
@@ -45,5 +93,31 @@ impl Session {
     ) -> Result<Rows> {
         let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
         self.run_planned(&self.plan_client_query(query, &types).await?, values).await
+    }
+
+    /// Executes a planned query with these parameter values.
+    pub(crate) async fn run_planned(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<Rows> {
+        let (schema, stream) = self.engine.planner.execute(planned, values).await?;
+        Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })
+    }
+
+    /// Returns the context in which this session reads the system catalogs.
+    pub(crate) fn catalog_context(&self) -> CatalogContext {
+        let plane = self.shared_plane();
+        let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, self.current_user());
+        context.missing_privileges = Arc::clone(&self.engine.missing_privileges);
+        context.settings = self.settings.clone();
+        context.objects = Some(Arc::clone(&self.objects));
+        context.search_path = self.search_path();
+        context.sequences = Some(self.sequences.clone());
+        context.backend = self.login.backend;
+        context.session_user.clone_from(&self.login.user);
+        context.locks = Arc::downgrade(&self.locks);
+        context.address.clone_from(&self.login.address);
+        context.now_us = self.now_us();
+        context.started_ms = self.engine.started_ms;
+        context.variables = self.engine.settings.variables.clone();
+        context.observer = self.engine.settings.observer.clone();
+        context
     }
 }

@@ -1,13 +1,12 @@
 //! Looks up the session's user in the catalog.
 
 use model::catalog::User;
-
 use model::{Catalog, Result, error};
 
-use crate::session::Session;
+use super::StatementContext;
 use syntax::statement::Statement;
 
-impl Session {
+impl StatementContext {
     /// Returns the session's user from `catalog`. A dropped user stays invalid even if a new user has taken the name.
     ///
     /// # Errors

@@ -13,10 +13,10 @@ use model::schema::Relation;
 use model::{Error, Precision, Result};
 use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
 
-use super::constraints::rows::row_values;
-use crate::session::{Rows, Session};
+use super::StatementContext;
+use crate::values::Rows;
 use sql_context::error::from_datafusion;
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::{PlainTable, row_values};
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::PlanContext;
 use sql_query::tables::changed_rows::{ChangedRowsTable, ROW_NUMBER};
@@ -33,13 +33,13 @@ pub(crate) struct RowQuery {
 impl RowQuery {
     /// Creates the query for batches of whole rows of `table`, each under its own name.
     pub(crate) fn over_whole_rows(
-        session: &Session,
+        context: &StatementContext,
         table: &PlainTable,
         batches: &[(&str, &RecordBatch)],
     ) -> Result<Self> {
         let mut tables = Vec::new();
         for (qualifier, rows) in batches {
-            let mut filled = empty_table_like(session, &table.database, &table.relation, qualifier);
+            let mut filled = empty_table_like(context, &table.database, &table.relation, qualifier);
             filled.push(row_values(rows), rows.num_rows())?;
             tables.push(filled);
         }
@@ -49,22 +49,22 @@ impl RowQuery {
     /// Plans the evaluation of `values` for the rows that satisfy `condition`.
     pub(crate) async fn plan_values(
         &self,
-        session: &Session,
+        context: &StatementContext,
         values: Vec<Expr>,
         condition: Option<Expr>,
-        context: Arc<PlanContext>,
+        planning: Arc<PlanContext>,
         types: &[Option<PgType>],
     ) -> Result<PlannedQuery> {
-        self.plan(session, numbered_items(values), condition, context, types).await
+        self.plan(context, numbered_items(values), condition, planning, types).await
     }
 
     /// Plans a select list for the rows that satisfy `condition`.
     pub(crate) async fn plan(
         &self,
-        session: &Session,
+        context: &StatementContext,
         projection: Vec<SelectItem>,
         condition: Option<Expr>,
-        context: Arc<PlanContext>,
+        planning: Arc<PlanContext>,
         types: &[Option<PgType>],
     ) -> Result<PlannedQuery> {
         let row_number = |table: &ChangedRowsTable| build::qualified(&table.qualifier, ROW_NUMBER);
@@ -80,20 +80,20 @@ impl RowQuery {
             Some((_, relation)) => TablePrecision::new(relation, self.precision),
             None => TablePrecision { common: Some(self.precision), has_finer_columns: false },
         };
-        let mut context = context.with_precision(precision);
-        Arc::make_mut(&mut context).changed_rows.extend_from_slice(&self.tables);
-        Box::pin(session.engine.planner.plan_query(&query, context, types)).await
+        let mut planning = planning.with_precision(precision);
+        Arc::make_mut(&mut planning).changed_rows.extend_from_slice(&self.tables);
+        Box::pin(context.engine.planner.plan_query(&query, planning, types)).await
     }
 }
 
 /// Creates an in-memory table with the [`stored_column_names`] of a relation.
 pub(crate) fn empty_table_like(
-    session: &Session,
+    context: &StatementContext,
     database: &Database,
     relation: &Arc<Relation>,
     qualifier: &str,
 ) -> ChangedRowsTable {
-    let layout = session.engine.planner.layouts().get_or_build(relation, database.options.precision);
+    let layout = context.engine.planner.layouts().get_or_build(relation, database.options.precision);
     let fields = layout.schema.fields().iter().take(stored_column_names(relation).count());
     ChangedRowsTable {
         target: Some((database.name.clone(), Arc::clone(relation))),

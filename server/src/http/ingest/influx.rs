@@ -8,7 +8,7 @@ use axum::response::IntoResponse;
 use model::{Precision, SqlState, error};
 use serde_json::json;
 use sql::commands::ingest::LineWriter;
-use sql::session::Session;
+use sql::statement::StatementContext;
 use syntax::points::lines::parse_precision;
 
 use super::Format;
@@ -55,12 +55,12 @@ async fn write_lines(client: &Client, database_parameter: &str, body: Body) -> H
     let body = BodyReader::new(client, body, BODY_BYTES_MAX)?;
     let (mut session, points) = LINES.begin_write(client, database).await?;
     let mut writer = LineWriter::new(points, unit_ns);
-    let result = session.guard.run(copy_lines(&session.sql, body, &mut writer)).await;
+    let result = session.guard.run(copy_lines(&session.sql.context, body, &mut writer)).await;
     LINES.end_write(session, &writer.points.report, result).await?;
     LINES.choose_status(&writer.points.report)
 }
 
-async fn copy_lines(session: &Session, mut body: BodyReader, writer: &mut LineWriter) -> HttpResult<()> {
+async fn copy_lines(session: &StatementContext, mut body: BodyReader, writer: &mut LineWriter) -> HttpResult<()> {
     loop {
         let read = match tokio::time::timeout(FLUSH_DELAY, body.read_chunk()).await {
             Ok(read) => read,

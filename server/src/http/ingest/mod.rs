@@ -96,7 +96,7 @@ impl Format {
             table_name_key: client.parameter("table_name_key").map(str::to_owned),
             integers_as_double,
         };
-        let writer = PointWriter::begin(&mut session.sql, options)?;
+        let writer = PointWriter::begin(&mut session.sql.context, options)?;
         session.start_write(self.action).await?;
         Ok((session, writer))
     }

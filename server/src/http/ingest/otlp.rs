@@ -5,7 +5,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use model::{Precision, Result, error, fail};
 use sql::commands::ingest::PointWriter;
-use sql::session::Session;
+use sql::statement::StatementContext;
 use syntax::points::samples::{Sample, SeriesKey, check_series_bytes};
 
 use super::otlp_names::{Labels, add_target_labels, read_labels, translate_metric};
@@ -83,7 +83,7 @@ pub(super) async fn write(client: Client, body: Body) -> HttpResult {
     let database = client.header("x-marigraph-db").or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
     let body = BodyReader::new(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
     let (mut session, mut writer) = OTLP.begin_write(&client, database).await?;
-    let result = session.guard.run(write_request(&session.sql, &mut writer, Message(&body.data))).await;
+    let result = session.guard.run(write_request(&session.sql.context, &mut writer, Message(&body.data))).await;
     OTLP.end_write(session, &writer.report, result.map_err(Into::into)).await?;
     let response = OTLP.describe_rejections(&writer.report).map(|text| {
         let fields = [
@@ -95,7 +95,7 @@ pub(super) async fn write(client: Client, body: Body) -> HttpResult {
     Ok(([(header::CONTENT_TYPE, PROTOBUF)], response.unwrap_or_default()).into_response())
 }
 
-async fn write_request(session: &Session, writer: &mut PointWriter, request: Message<'_>) -> Result<()> {
+async fn write_request(session: &StatementContext, writer: &mut PointWriter, request: Message<'_>) -> Result<()> {
     let batch_bytes = choose_batch_bytes(request.0.len());
     let _memory = writer.reserve_input(batch_bytes).await?;
     let mut sink = SampleSink::new(session, writer, batch_bytes);

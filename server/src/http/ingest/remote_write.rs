@@ -5,7 +5,7 @@ use axum::extract::Path;
 use axum::response::IntoResponse;
 use model::{Precision, Result, error};
 use sql::commands::ingest::PointWriter;
-use sql::session::Session;
+use sql::statement::StatementContext;
 use syntax::points::samples::{Sample, SeriesKey};
 
 use super::protobuf::{Field, Message, malformed_message};
@@ -50,7 +50,7 @@ pub(super) async fn write(client: Client, database: Option<Path<String>>, body: 
     let database = database.as_ref().map(|name| name.as_str()).or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
     let body = BodyReader::without_decoding(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
     let (mut session, mut writer) = REMOTE_WRITE.begin_write(&client, database).await?;
-    let result = session.guard.run(write_request(&session.sql, &mut writer, &body.data, version)).await;
+    let result = session.guard.run(write_request(&session.sql.context, &mut writer, &body.data, version)).await;
     let result = REMOTE_WRITE.end_write(session, &writer.report, result.map_err(Into::into)).await;
     let counts = [
         ("x-prometheus-remote-write-samples-written", writer.report.written),
@@ -60,7 +60,12 @@ pub(super) async fn write(client: Client, database: Option<Path<String>>, body: 
     Ok((counts, result.and_then(|()| REMOTE_WRITE.choose_status(&writer.report))).into_response())
 }
 
-async fn write_request(session: &Session, writer: &mut PointWriter, packed: &[u8], version: Version) -> Result<()> {
+async fn write_request(
+    session: &StatementContext,
+    writer: &mut PointWriter,
+    packed: &[u8],
+    version: Version,
+) -> Result<()> {
     let invalid =
         |fault: snap::Error| error!(InvalidBinaryRepresentation, "the body is damaged or incomplete: {fault}");
     let bytes = snap::raw::decompress_len(packed).map_err(invalid)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::schema::TAGS_MAX;
 use model::{Result, fail};
 use sql::commands::ingest::PointWriter;
-use sql::session::Session;
+use sql::statement::StatementContext;
 use syntax::points::PointSource;
 use syntax::points::samples::{Sample, SampleBatch};
 
@@ -28,14 +28,14 @@ pub(super) fn check_label_count(count: usize) -> Result<()> {
 
 /// Collects samples, and writes them whenever a batch is full.
 pub(super) struct SampleSink<'a> {
-    session: &'a Session,
+    session: &'a StatementContext,
     writer: &'a mut PointWriter,
     batch: SampleBatch,
     batch_bytes: usize,
 }
 
 impl<'a> SampleSink<'a> {
-    pub(super) fn new(session: &'a Session, writer: &'a mut PointWriter, batch_bytes: usize) -> Self {
+    pub(super) fn new(session: &'a StatementContext, writer: &'a mut PointWriter, batch_bytes: usize) -> Self {
         Self { session, writer, batch: SampleBatch::default(), batch_bytes }
     }
 

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use model::{Error, Result, SqlState, error, fail};
 use serde_json::json;
-use sql::session::Outcome;
+use sql::values::Outcome;
 use syntax::points::quote_input;
 use syntax::statement::Statement;
 
@@ -134,7 +134,7 @@ async fn run_statement(
     }
     let affected = match session.start(parsed).await? {
         Outcome::Rows(rows) => {
-            let rows = TextRows::new(rows, session.sql.value_settings());
+            let rows = TextRows::new(rows, session.sql.context.value_settings());
             return session.guard.run(format.send_rows(rows, output)).await;
         }
         Outcome::CopyIn(_) | Outcome::CopyOut(..) => fail!(FeatureNotSupported, "COPY is not supported over REST"),

@@ -8,8 +8,8 @@ use model::plane::{Command, Reply};
 use model::schedule::ScheduleChange;
 use model::{Precision, Result, error};
 
-use crate::session::Session;
-use crate::statement::resolve;
+use super::compact::parse_time_bound;
+use crate::statement::{StatementContext, resolve};
 use syntax::statement::{BackupSchedule, DatabaseOption, Show, Statement, TimeBound};
 
 /// Returns the WAL_ARCHIVE URL and the ARCHIVE_INTERVAL in seconds from a statement's options. If an option is
@@ -23,10 +23,10 @@ pub(crate) fn archive_options(given: &[DatabaseOption]) -> (Option<String>, Opti
 }
 
 /// Checks BACKUP, SHOW BACKUPS or SHOW WAL ARCHIVE for a user who is not a superuser.
-pub(crate) fn check_backup_role(session: &Session, statement: &Statement) -> Result<()> {
+pub(crate) fn check_backup_role(context: &StatementContext, statement: &Statement) -> Result<()> {
     let refuse =
         |action: &str, hint: &str| Err(error!(InsufficientPrivilege, "permission denied to {action}").with_hint(hint));
-    if !session.plane().catalog().principal(&session.current_user()).is_member_of(BACKUP) {
+    if !context.plane().catalog().principal(&context.current_user()).is_member_of(BACKUP) {
         return refuse("manage backups", "A superuser can grant the role marigraph_backup");
     }
     let url = match statement {
@@ -36,7 +36,7 @@ pub(crate) fn check_backup_role(session: &Session, statement: &Statement) -> Res
         Statement::BackUp { options: BackupOptions { url, .. }, .. } | Statement::Show(Show::Backups(url)) => url,
         _ => return Ok(()),
     };
-    if !session.engine.backup_urls.get().into_iter().flatten().any(|allowed| is_within(url, allowed)) {
+    if !context.engine.settings.backup_urls.iter().any(|allowed| is_within(url, allowed)) {
         return refuse("use this object store", "Use a URL at or below one in the server setting backup_urls");
     }
     Ok(())
@@ -47,117 +47,126 @@ fn is_within(url: &str, allowed: &str) -> bool {
     url == allowed || below.is_some_and(|rest| rest.split('/').all(|part| part != ".."))
 }
 
-impl Session {
-    /// Sends a backup or recovery command to the cluster and returns `tag` as the command tag.
-    pub(crate) async fn send_backup_command(&mut self, order: BackupCommand, tag: &str) -> Result<String> {
-        self.send_admin_command(Command::Recovery(order), tag).await
-    }
+/// Sends a backup or recovery command to the cluster and returns `tag` as the command tag.
+pub(crate) async fn send_backup_command(
+    context: &mut StatementContext,
+    order: BackupCommand,
+    tag: &str,
+) -> Result<String> {
+    send_admin_command(context, Command::Recovery(order), tag).await
+}
 
-    /// Sends an admin command to the cluster, forwards its notes to the client as notices, and returns `tag`.
-    pub(crate) async fn send_admin_command(&mut self, command: Command, tag: &str) -> Result<String> {
-        if let Reply::Notices(notes) = self.engine.plane.admin(command).await? {
-            notes.into_iter().for_each(|note| self.notice("00000", note));
-        }
-        Ok(tag.to_owned())
+/// Sends an admin command to the cluster, forwards its notes to the client as notices, and returns `tag`.
+pub(super) async fn send_admin_command(context: &mut StatementContext, command: Command, tag: &str) -> Result<String> {
+    if let Reply::Notices(notes) = context.engine.plane.admin(command).await? {
+        notes.into_iter().for_each(|note| context.notice("00000", note));
     }
+    Ok(tag.to_owned())
+}
 
-    /// Runs BACKUP for the named databases, or for all databases if `names` is empty.
-    pub(crate) async fn back_up(
-        &mut self,
-        names: &[String],
-        options: BackupOptions,
-        new_store: bool,
-    ) -> Result<String> {
-        let mut databases = BTreeSet::new();
-        for name in names {
-            databases.insert(resolve::database(self.plane(), name).await?.id);
-        }
-        if new_store {
-            self.send_backup_command(BackupCommand::NewStore(options.url.clone()), "").await?;
-        }
-        self.send_backup_command(
-            BackupCommand::BackUp { databases: databases.into_iter().collect(), options },
-            "BACKUP",
-        )
-        .await
+/// Runs BACKUP for the named databases, or for all databases if `names` is empty.
+pub(crate) async fn back_up(
+    context: &mut StatementContext,
+    names: &[String],
+    options: BackupOptions,
+    new_store: bool,
+) -> Result<String> {
+    let mut databases = BTreeSet::new();
+    for name in names {
+        databases.insert(resolve::database(context.plane(), name).await?.id);
     }
-
-    /// Runs RESTORE, to the point in time `time` if one is given.
-    pub(crate) async fn restore_databases(
-        &mut self,
-        mut order: RestoreCommand,
-        time: Option<TimeBound>,
-    ) -> Result<String> {
-        order.time_ms = self.parse_time_ms(time.as_ref())?;
-        order.view_rewriter = Some(ViewRewriter(syntax::parser::requalify));
-        // In RESTORE TABLE, an empty database name stands for the session's current database.
-        if let Some((from, into)) = &mut order.database {
-            [from, into].into_iter().filter(|name| name.is_empty()).for_each(|name| name.clone_from(&self.database));
-        }
-        self.send_backup_command(BackupCommand::Restore(order), "RESTORE").await
+    if new_store {
+        send_backup_command(context, BackupCommand::NewStore(options.url.clone()), "").await?;
     }
+    send_backup_command(
+        context,
+        BackupCommand::BackUp { databases: databases.into_iter().collect(), options },
+        "BACKUP",
+    )
+    .await
+}
 
-    /// Runs CREATE BACKUP SCHEDULE or DROP BACKUP SCHEDULE.
-    pub(crate) async fn define_schedule(&mut self, mut statement: BackupSchedule) -> Result<String> {
-        if let ScheduleChange::Create { schedule, .. } = &mut statement.change {
-            schedule.at_ms = self.parse_time_ms(statement.at.as_ref())?.unwrap_or(self.now_us() / 1_000);
-            schedule.databases.sort();
-            schedule.databases.dedup();
-            for name in &schedule.databases {
-                resolve::database(self.plane(), name).await?;
-            }
-        }
-        let tag = statement.command_tag();
-        self.send_backup_command(BackupCommand::Schedule(statement.change), tag).await
+/// Runs RESTORE, to the point in time `time` if one is given.
+pub(crate) async fn restore_databases(
+    context: &mut StatementContext,
+    mut order: RestoreCommand,
+    time: Option<TimeBound>,
+) -> Result<String> {
+    order.time_ms = parse_time_ms(context, time.as_ref())?;
+    order.view_rewriter = Some(ViewRewriter(syntax::parser::requalify));
+    // In RESTORE TABLE, an empty database name stands for the session's current database.
+    if let Some((from, into)) = &mut order.database {
+        [from, into].into_iter().filter(|name| name.is_empty()).for_each(|name| name.clone_from(&context.database));
     }
+    send_backup_command(context, BackupCommand::Restore(order), "RESTORE").await
+}
 
-    /// Parses a time in the session's time zone into milliseconds since the epoch, rounding down.
-    pub(crate) fn parse_time_ms(&self, time: Option<&TimeBound>) -> Result<Option<i64>> {
-        time.map(|time| Ok(self.parse_time_bound(time, Precision::Micro)?.div_euclid(1_000))).transpose()
-    }
-
-    /// Validates the WAL archive options before anything is changed. `archived` is whether the database already has an
-    /// archive.
-    pub(crate) async fn check_archive(&mut self, given: &[DatabaseOption], archived: bool) -> Result<()> {
-        match archive_options(given) {
-            (Some(url), _) if !url.is_empty() => {
-                self.send_backup_command(BackupCommand::Probe(url), "").await.map(drop)
-            }
-            (None, Some(_)) if !archived => {
-                Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
-                    .with_hint("Specify WAL_ARCHIVE 'url' as well"))
-            }
-            _ => Ok(()),
+/// Runs CREATE BACKUP SCHEDULE or DROP BACKUP SCHEDULE.
+pub(crate) async fn define_schedule(context: &mut StatementContext, mut statement: BackupSchedule) -> Result<String> {
+    if let ScheduleChange::Create { schedule, .. } = &mut statement.change {
+        schedule.at_ms = parse_time_ms(context, statement.at.as_ref())?.unwrap_or(context.now_us() / 1_000);
+        schedule.databases.sort();
+        schedule.databases.dedup();
+        for name in &schedule.databases {
+            resolve::database(context.plane(), name).await?;
         }
     }
+    let tag = statement.command_tag();
+    send_backup_command(context, BackupCommand::Schedule(statement.change), tag).await
+}
 
-    /// Runs ALTER CLUSTER WAL_ARCHIVE.
-    pub(crate) async fn archive_cluster(&mut self, given: &[DatabaseOption]) -> Result<String> {
-        self.check_archive(given, self.plane().catalog().archival.cluster.is_some()).await?;
-        let (url, interval_s) = archive_options(given);
-        self.send_backup_command(BackupCommand::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
-    }
+/// Parses a time in the session's time zone into milliseconds since the epoch, rounding down.
+pub(crate) fn parse_time_ms(context: &StatementContext, time: Option<&TimeBound>) -> Result<Option<i64>> {
+    time.map(|time| Ok(parse_time_bound(context, time, Precision::Micro)?.div_euclid(1_000))).transpose()
+}
 
-    /// Waits for the first base backup of a new database if it inherits the cluster-wide WAL archive. A database
-    /// inherits that archive unless its options specify WAL_ARCHIVE.
-    pub(crate) async fn await_cluster_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
-        let catalog = self.plane().catalog();
-        let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
-        if let Some(database) = archived.filter(|id| !catalog.remote_wals.contains_key(id))
-            && archive_options(given) == (None, None)
-        {
-            self.send_backup_command(BackupCommand::Archive { database, url: None, interval_s: None }, "").await?;
+/// Validates the WAL archive options before anything is changed. `archived` is whether the database already has an
+/// archive.
+pub(crate) async fn check_archive(
+    context: &mut StatementContext,
+    given: &[DatabaseOption],
+    archived: bool,
+) -> Result<()> {
+    match archive_options(given) {
+        (Some(url), _) if !url.is_empty() => {
+            send_backup_command(context, BackupCommand::Probe(url), "").await.map(drop)
         }
-        Ok(())
+        (None, Some(_)) if !archived => Err(error!(InvalidParameterValue, "ARCHIVE_INTERVAL requires a WAL archive")
+            .with_hint("Specify WAL_ARCHIVE 'url' as well")),
+        _ => Ok(()),
     }
+}
 
-    /// Applies the WAL_ARCHIVE and ARCHIVE_INTERVAL options, if they were given.
-    pub(crate) async fn set_archive(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
-        let (url, interval_s) = archive_options(given);
-        if url.is_some() || interval_s.is_some() {
-            let database = resolve::database(self.plane(), name).await?.id;
-            self.send_backup_command(BackupCommand::Archive { database, url, interval_s }, "").await?;
-        }
-        Ok(())
+/// Runs ALTER CLUSTER WAL_ARCHIVE.
+pub(crate) async fn archive_cluster(context: &mut StatementContext, given: &[DatabaseOption]) -> Result<String> {
+    check_archive(context, given, context.plane().catalog().archival.cluster.is_some()).await?;
+    let (url, interval_s) = archive_options(given);
+    send_backup_command(context, BackupCommand::ArchiveCluster { url, interval_s }, "ALTER CLUSTER").await
+}
+
+/// Waits for the first base backup of a new database if it inherits the cluster-wide WAL archive. A database
+/// inherits that archive unless its options specify WAL_ARCHIVE.
+pub(crate) async fn await_cluster_archive(
+    context: &mut StatementContext,
+    name: &str,
+    given: &[DatabaseOption],
+) -> Result<()> {
+    let catalog = context.plane().catalog();
+    let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
+    if let Some(database) = archived.filter(|id| !catalog.remote_wals.contains_key(id))
+        && archive_options(given) == (None, None)
+    {
+        send_backup_command(context, BackupCommand::Archive { database, url: None, interval_s: None }, "").await?;
     }
+    Ok(())
+}
+
+/// Applies the WAL_ARCHIVE and ARCHIVE_INTERVAL options, if they were given.
+pub(crate) async fn set_archive(context: &mut StatementContext, name: &str, given: &[DatabaseOption]) -> Result<()> {
+    let (url, interval_s) = archive_options(given);
+    if url.is_some() || interval_s.is_some() {
+        let database = resolve::database(context.plane(), name).await?.id;
+        send_backup_command(context, BackupCommand::Archive { database, url, interval_s }, "").await?;
+    }
+    Ok(())
 }

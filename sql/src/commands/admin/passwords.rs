@@ -3,7 +3,7 @@
 use model::catalog::ScramVerifier;
 use model::{Catalog, Result, error, fail};
 
-use crate::session::{Engine, Session};
+use crate::statement::StatementContext;
 use sql_functions::pg::format::decode_base64;
 use syntax::statement::UserOptions;
 
@@ -14,47 +14,35 @@ const ITERATIONS_MAX: u32 = 100_000;
 /// The maximum length of a verifier, and of any password while privileges are enforced.
 const PASSWORD_BYTES_MAX: usize = 1024;
 
-impl Engine {
-    /// Sets the server setting `password_length_min`. Call it once, before the first session.
-    pub fn set_password_length_min(&self, characters: usize) {
-        let _ = self.password_length_min.set(characters);
+/// Returns the password that `options` specify. `None` leaves it unchanged, and `Some(None)` removes it.
+pub(super) fn new_password(
+    context: &mut StatementContext,
+    catalog: &Catalog,
+    options: &UserOptions,
+) -> Result<Option<Option<ScramVerifier>>> {
+    let Some(password) = &options.password else { return Ok(None) };
+    if catalog.access.enforced && !catalog.principal(&context.current_user()).is_superuser() {
+        check_own_password(password.as_deref().unwrap_or_default(), context.engine.settings.password_length_min)?;
     }
-}
-
-impl Session {
-    /// Returns the password that `options` specify. `None` leaves it unchanged, and `Some(None)` removes it.
-    pub(crate) fn new_password(
-        &mut self,
-        catalog: &Catalog,
-        options: &UserOptions,
-    ) -> Result<Option<Option<ScramVerifier>>> {
-        let Some(password) = &options.password else { return Ok(None) };
-        if catalog.access.enforced && !catalog.principal(&self.current_user()).is_superuser() {
-            check_own_password(
-                password.as_deref().unwrap_or_default(),
-                *self.engine.password_length_min.get().unwrap_or(&0),
-            )?;
-        }
-        let Some(password) = password else { return Ok(Some(None)) };
-        if password.is_empty() && !options.pass {
-            self.notice("00000", "empty string is not a valid password, clearing password".to_owned());
-            return Ok(Some(None));
-        }
-        let hashed = password.strip_prefix(VERIFIER_PREFIX);
-        if password.len() > PASSWORD_BYTES_MAX && (catalog.access.enforced || hashed.is_some()) {
-            fail!(ProgramLimitExceeded, "a password can be at most {PASSWORD_BYTES_MAX} bytes long");
-        }
-        let verifier = match hashed {
-            Some(text) => parse_verifier(text).ok_or_else(|| {
-                error!(InvalidParameterValue, "invalid SCRAM-SHA-256 verifier").with_hint(format!(
-                    "Write {VERIFIER_PREFIX}iterations:salt$StoredKey:ServerKey, with at most {ITERATIONS_MAX} \
-                     iterations."
-                ))
-            }),
-            None => check_password(password, options.pass).and_then(|()| (self.engine.scram)(password)),
-        };
-        Ok(Some(Some(verifier?)))
+    let Some(password) = password else { return Ok(Some(None)) };
+    if password.is_empty() && !options.pass {
+        context.notice("00000", "empty string is not a valid password, clearing password".to_owned());
+        return Ok(Some(None));
     }
+    let hashed = password.strip_prefix(VERIFIER_PREFIX);
+    if password.len() > PASSWORD_BYTES_MAX && (catalog.access.enforced || hashed.is_some()) {
+        fail!(ProgramLimitExceeded, "a password can be at most {PASSWORD_BYTES_MAX} bytes long");
+    }
+    let verifier = match hashed {
+        Some(text) => parse_verifier(text).ok_or_else(|| {
+            error!(InvalidParameterValue, "invalid SCRAM-SHA-256 verifier").with_hint(format!(
+                "Write {VERIFIER_PREFIX}iterations:salt$StoredKey:ServerKey, with at most {ITERATIONS_MAX} \
+                 iterations."
+            ))
+        }),
+        None => check_password(password, options.pass).and_then(|()| (context.engine.scram)(password)),
+    };
+    Ok(Some(Some(verifier?)))
 }
 
 /// Keeps users from removing their own password or choosing a short one. A verifier does not reveal the length.

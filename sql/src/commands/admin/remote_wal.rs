@@ -7,9 +7,8 @@ use model::recovery::remote_wal_replica_error;
 use model::write::WriteBatch;
 use model::{DatabaseId, Result, error};
 
-use super::backup::archive_options;
-use crate::session::Session;
-use crate::statement::resolve;
+use super::backup::{archive_options, send_backup_command};
+use crate::statement::{StatementContext, resolve};
 use syntax::statement::{DatabaseOption, TableName};
 
 /// Returns the WAL_REMOTE URL and the LINGER in milliseconds from a statement's options. If an option is repeated, its
@@ -28,65 +27,61 @@ pub(crate) fn sets_only_remote_wal(given: &[DatabaseOption]) -> bool {
     given.iter().all(|option| matches!(option, DatabaseOption::WalRemote(_) | DatabaseOption::LingerMs(_)))
 }
 
-impl Session {
-    /// Validates the remote WAL options before anything is changed. `options` are the options that the database will
-    /// have, and `database` is `None` for a new one.
-    pub(crate) async fn check_remote_wal(
-        &mut self,
-        given: &[DatabaseOption],
-        options: &DatabaseOptions,
-        database: Option<DatabaseId>,
-    ) -> Result<()> {
-        let (url, linger_ms) = remote_wal_options(given);
-        let was_remote = database.is_some_and(|id| self.plane().catalog().remote_wals.contains_key(&id));
-        let is_remote = url.as_ref().map_or(was_remote, |url| !url.is_empty());
-        if linger_ms.is_some() && !is_remote {
-            return Err(error!(InvalidParameterValue, "LINGER requires a remote WAL")
-                .with_hint("Specify WAL_REMOTE 'url' as well"));
-        }
-        if !was_remote && !is_remote {
-            return Ok(());
-        }
-        if options.replica != 1 {
-            return Err(remote_wal_replica_error());
-        }
-        if archive_options(given) != (None, None) {
-            return Err(error!(
-                FeatureNotSupported,
-                "WAL_ARCHIVE and ARCHIVE_INTERVAL cannot be combined with WAL_REMOTE"
-            )
+/// Validates the remote WAL options before anything is changed. `options` are the options that the database will
+/// have, and `database` is `None` for a new one.
+pub(crate) async fn check_remote_wal(
+    context: &mut StatementContext,
+    given: &[DatabaseOption],
+    options: &DatabaseOptions,
+    database: Option<DatabaseId>,
+) -> Result<()> {
+    let (url, linger_ms) = remote_wal_options(given);
+    let was_remote = database.is_some_and(|id| context.plane().catalog().remote_wals.contains_key(&id));
+    let is_remote = url.as_ref().map_or(was_remote, |url| !url.is_empty());
+    if linger_ms.is_some() && !is_remote {
+        return Err(
+            error!(InvalidParameterValue, "LINGER requires a remote WAL").with_hint("Specify WAL_REMOTE 'url' as well")
+        );
+    }
+    if !was_remote && !is_remote {
+        return Ok(());
+    }
+    if options.replica != 1 {
+        return Err(remote_wal_replica_error());
+    }
+    if archive_options(given) != (None, None) {
+        return Err(error!(FeatureNotSupported, "WAL_ARCHIVE and ARCHIVE_INTERVAL cannot be combined with WAL_REMOTE")
             .with_hint("A remote WAL also serves as an archive for RESTORE and standbys. WAL_REMOTE '' disables it"));
-        }
-        match url.filter(|_| is_remote) {
-            Some(url) => self.send_backup_command(BackupCommand::ProbeRemote(url), "").await.map(drop),
-            None => Ok(()),
-        }
     }
+    match url.filter(|_| is_remote) {
+        Some(url) => send_backup_command(context, BackupCommand::ProbeRemote(url), "").await.map(drop),
+        None => Ok(()),
+    }
+}
 
-    /// Waits until earlier changes to the table's database have reached its remote WAL. A statement that changed
-    /// nothing needs this too: it may be a retry after an unknown outcome (40003), and must not report success before
-    /// the first attempt's changes are durable.
-    pub(crate) async fn await_remote_wal(&self, table: &TableName) -> Result<()> {
-        let catalog = self.plane().catalog();
-        if catalog.remote_wals.is_empty() || self.transaction.is_open() {
-            return Ok(());
-        }
-        // If the database does not exist, there is no remote WAL to wait for.
-        match resolve::database_of(self.plane(), &self.name_scope(), table).await {
-            Ok(own) if catalog.remote_wals.contains_key(&own.id) => {
-                self.plane().write(WriteBatch { database: own.id, changes: Vec::new() }).await.map(drop)
-            }
-            _ => Ok(()),
-        }
+/// Waits until earlier changes to the table's database have reached its remote WAL. A statement that changed
+/// nothing needs this too: it may be a retry after an unknown outcome (40003), and must not report success before
+/// the first attempt's changes are durable.
+pub(crate) async fn await_remote_wal(context: &StatementContext, table: &TableName) -> Result<()> {
+    let catalog = context.plane().catalog();
+    if catalog.remote_wals.is_empty() || context.transaction.is_open() {
+        return Ok(());
     }
+    // If the database does not exist, there is no remote WAL to wait for.
+    match resolve::database_of(context.plane(), &context.name_scope(), table).await {
+        Ok(own) if catalog.remote_wals.contains_key(&own.id) => {
+            context.plane().write(WriteBatch { database: own.id, changes: Vec::new() }).await.map(drop)
+        }
+        _ => Ok(()),
+    }
+}
 
-    /// Applies the WAL_REMOTE and LINGER options, if they were given.
-    pub(crate) async fn set_remote_wal(&mut self, name: &str, given: &[DatabaseOption]) -> Result<()> {
-        let (url, linger_ms) = remote_wal_options(given);
-        if url.is_some() || linger_ms.is_some() {
-            let database = resolve::database(self.plane(), name).await?.id;
-            self.send_backup_command(BackupCommand::Remote { database, url, linger_ms }, "").await?;
-        }
-        Ok(())
+/// Applies the WAL_REMOTE and LINGER options, if they were given.
+pub(crate) async fn set_remote_wal(context: &mut StatementContext, name: &str, given: &[DatabaseOption]) -> Result<()> {
+    let (url, linger_ms) = remote_wal_options(given);
+    if url.is_some() || linger_ms.is_some() {
+        let database = resolve::database(context.plane(), name).await?.id;
+        send_backup_command(context, BackupCommand::Remote { database, url, linger_ms }, "").await?;
     }
+    Ok(())
 }

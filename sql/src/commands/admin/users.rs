@@ -6,89 +6,88 @@ use model::user::UserFields;
 use model::{Catalog, DataPlane, Result, error, fail, feature_level};
 
 use super::grants;
-use crate::session::Session;
+use super::passwords::new_password;
+use crate::statement::StatementContext;
 use syntax::statement::UserOptions;
 
 /// The most users and roles in a cluster that enforces privileges.
 const USERS_MAX: usize = 10_000;
 
-impl Session {
-    /// Runs CREATE USER.
-    pub(crate) async fn create_user(
-        &mut self,
-        name: &str,
-        options: &UserOptions,
-        if_not_exists: bool,
-    ) -> Result<String> {
-        let catalog = self.engine.plane.refresh().await?;
-        if if_not_exists && catalog.users.contains_key(name) {
-            self.notice("42710", format!("role \"{name}\" already exists, skipping"));
-            return Ok("CREATE ROLE".to_owned());
-        }
-        check_new_user(&catalog, name)?;
-        let mut memberships = Vec::new();
-        for role in grants::resolve_roles(self, &options.in_roles)? {
-            grants::check_supported(&catalog)?;
-            memberships.push(AccessChange::Membership { grants: true, role, member: name.to_owned() });
-        }
-        let fresh = User {
-            name: name.to_owned(),
-            password: None,
-            superuser: false,
-            enabled: true,
-            sysinfo: true,
-            createdb: false,
-            created_ms: 0,
-        };
-        let user = self.user_fields(&catalog, options)?.apply_to(fresh);
-        if memberships.is_empty() {
-            self.engine.plane.change_catalog(CatalogChange::PutUser { user, create: true }).await?;
-        } else {
-            create_member(&*self.engine.plane, user, memberships).await?;
-        }
-        if options.enabled != Some(false) && self.engine.plane.catalog().principal(name).has_default_access() {
-            let rule = "it can read and change all data until its first GRANT or REVOKE";
-            self.notice("00000", format!("user \"{name}\" has default access: {rule}"));
-        }
-        Ok("CREATE ROLE".to_owned())
+/// Runs CREATE USER.
+pub(crate) async fn create_user(
+    context: &mut StatementContext,
+    name: &str,
+    options: &UserOptions,
+    if_not_exists: bool,
+) -> Result<String> {
+    let catalog = context.engine.plane.refresh().await?;
+    if if_not_exists && catalog.users.contains_key(name) {
+        context.notice("42710", format!("role \"{name}\" already exists, skipping"));
+        return Ok("CREATE ROLE".to_owned());
     }
+    check_new_user(&catalog, name)?;
+    let mut memberships = Vec::new();
+    for role in grants::resolve_roles(context, &options.in_roles)? {
+        grants::check_supported(&catalog)?;
+        memberships.push(AccessChange::Membership { grants: true, role, member: name.to_owned() });
+    }
+    let fresh = User {
+        name: name.to_owned(),
+        password: None,
+        superuser: false,
+        enabled: true,
+        sysinfo: true,
+        createdb: false,
+        created_ms: 0,
+    };
+    let user = user_fields(context, &catalog, options)?.apply_to(fresh);
+    if memberships.is_empty() {
+        context.engine.plane.change_catalog(CatalogChange::PutUser { user, create: true }).await?;
+    } else {
+        create_member(&*context.engine.plane, user, memberships).await?;
+    }
+    if options.enabled != Some(false) && context.engine.plane.catalog().principal(name).has_default_access() {
+        let rule = "it can read and change all data until its first GRANT or REVOKE";
+        context.notice("00000", format!("user \"{name}\" has default access: {rule}"));
+    }
+    Ok("CREATE ROLE".to_owned())
+}
 
-    /// Runs ALTER USER.
-    pub(crate) async fn alter_user(&mut self, name: &str, options: &UserOptions) -> Result<String> {
-        let catalog = self.engine.plane.refresh().await?;
-        // The session's own user may have been dropped or disabled in the metadata that have just arrived.
-        self.role(&catalog)?;
-        let user = catalog.users.get(name).ok_or_else(|| error!(UndefinedObject, "role \"{name}\" does not exist"))?;
-        let fields = self.user_fields(&catalog, options)?;
-        let change = if catalog.level >= feature_level::ALTER_USER {
-            CatalogChange::AlterUser { name: name.to_owned(), created_ms: user.created_ms, fields }
-        } else {
-            CatalogChange::PutUser { user: fields.apply_to(user.clone()), create: false }
-        };
-        self.engine.plane.change_catalog(change).await?;
-        Ok("ALTER ROLE".to_owned())
-    }
+/// Runs ALTER USER.
+pub(crate) async fn alter_user(context: &mut StatementContext, name: &str, options: &UserOptions) -> Result<String> {
+    let catalog = context.engine.plane.refresh().await?;
+    // The session's own user may have been dropped or disabled in the metadata that have just arrived.
+    context.role(&catalog)?;
+    let user = catalog.users.get(name).ok_or_else(|| error!(UndefinedObject, "role \"{name}\" does not exist"))?;
+    let fields = user_fields(context, &catalog, options)?;
+    let change = if catalog.level >= feature_level::ALTER_USER {
+        CatalogChange::AlterUser { name: name.to_owned(), created_ms: user.created_ms, fields }
+    } else {
+        CatalogChange::PutUser { user: fields.apply_to(user.clone()), create: false }
+    };
+    context.engine.plane.change_catalog(change).await?;
+    Ok("ALTER ROLE".to_owned())
+}
 
-    /// Runs DROP USER. A session cannot drop its own user.
-    pub(crate) async fn drop_user(&mut self, name: &str, if_exists: bool) -> Result<String> {
-        let catalog = self.engine.plane.refresh().await?;
-        if if_exists && !catalog.users.contains_key(name) {
-            self.notice("00000", format!("role \"{name}\" does not exist, skipping"));
-            return Ok("DROP ROLE".to_owned());
-        }
-        if name == self.login.user || name == self.current_user() {
-            fail!(ObjectInUse, "current user cannot be dropped");
-        }
-        self.engine.plane.change_catalog(CatalogChange::DropUser { name: name.to_owned() }).await?;
-        Ok("DROP ROLE".to_owned())
+/// Runs DROP USER. A session cannot drop its own user.
+pub(crate) async fn drop_user(context: &mut StatementContext, name: &str, if_exists: bool) -> Result<String> {
+    let catalog = context.engine.plane.refresh().await?;
+    if if_exists && !catalog.users.contains_key(name) {
+        context.notice("00000", format!("role \"{name}\" does not exist, skipping"));
+        return Ok("DROP ROLE".to_owned());
     }
+    if name == context.login.user || name == context.current_user() {
+        fail!(ObjectInUse, "current user cannot be dropped");
+    }
+    context.engine.plane.change_catalog(CatalogChange::DropUser { name: name.to_owned() }).await?;
+    Ok("DROP ROLE".to_owned())
+}
 
-    /// Converts a statement's options into user fields, validating and hashing the password.
-    fn user_fields(&mut self, catalog: &Catalog, options: &UserOptions) -> Result<UserFields> {
-        let password = self.new_password(catalog, options)?;
-        let UserOptions { superuser, enabled, sysinfo, createdb, .. } = *options;
-        Ok(UserFields { password, superuser, enabled, sysinfo, createdb })
-    }
+/// Converts a statement's options into user fields, validating and hashing the password.
+fn user_fields(context: &mut StatementContext, catalog: &Catalog, options: &UserOptions) -> Result<UserFields> {
+    let password = new_password(context, catalog, options)?;
+    let UserOptions { superuser, enabled, sysinfo, createdb, .. } = *options;
+    Ok(UserFields { password, superuser, enabled, sysinfo, createdb })
 }
 
 /// Creates a user with memberships. It cannot log in before it has them, because it would have default access.

@@ -6,8 +6,8 @@ use model::plane::{Command, Reply};
 use model::verification::{Finding, Verification};
 use model::{Result, fail};
 
-use crate::session::execute::{text_columns, text_rows};
-use crate::session::{Rows, Session};
+use crate::statement::StatementContext;
+use crate::values::{Rows, text_columns, text_rows};
 use syntax::pgtype::OutputColumn;
 
 const COLUMNS: [&str; 4] = ["db_name", "table_name", "status", "detail"];
@@ -17,16 +17,14 @@ pub(crate) fn columns() -> Arc<[OutputColumn]> {
     COLUMNS.iter().flat_map(|name| text_columns(name).to_vec()).collect()
 }
 
-impl Session {
-    /// Runs VERIFY REPLICA and returns one row for each finding.
-    pub(crate) async fn verify_replica(&self, request: Verification) -> Result<Rows> {
-        let findings = match self.plane().admin(Command::VerifyReplica(request)).await? {
-            Reply::Findings(findings) => findings,
-            other => fail!(InternalError, "unexpected reply to VERIFY REPLICA: {other:?}"),
-        };
-        let row = |Finding { database, table, status, detail }| {
-            vec![Some(database), table, Some(status.name().to_owned()), Some(detail)]
-        };
-        text_rows(&COLUMNS, findings.into_iter().map(row).collect(), "SELECT")
-    }
+/// Runs VERIFY REPLICA and returns one row for each finding.
+pub(crate) async fn verify_replica(context: &StatementContext, request: Verification) -> Result<Rows> {
+    let findings = match context.plane().admin(Command::VerifyReplica(request)).await? {
+        Reply::Findings(findings) => findings,
+        other => fail!(InternalError, "unexpected reply to VERIFY REPLICA: {other:?}"),
+    };
+    let row = |Finding { database, table, status, detail }| {
+        vec![Some(database), table, Some(status.name().to_owned()), Some(detail)]
+    };
+    text_rows(&COLUMNS, findings.into_iter().map(row).collect(), "SELECT")
 }

@@ -7,210 +7,218 @@ use model::schema::{ChildTable, Relation, RelationKind, Table};
 use model::write::{Change, WriteBatch};
 use model::{Result, error, fail};
 
+use super::column_types::{resolve_column_types, type_rules};
+use super::lifetime::{lifetime_tag, set_lifetime};
 use super::plain::expressions::uses_column;
 use super::plain::{TableEditor, check_editable};
-use super::{tags, undefined_column};
+use super::tags::{self, tag_assignments};
+use super::undefined_column;
 use crate::commands::objects::view_updates::ViewUpdates;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use sql_context::access::Need;
 use syntax::statement::{AlterTable, TableName, Using};
 
-impl Session {
-    /// Runs ALTER TABLE or ALTER STABLE.
-    pub(crate) async fn alter_table(
-        &mut self,
-        table: &TableName,
-        changes: Vec<AlterTable>,
-        stable: bool,
-        if_exists: bool,
-    ) -> Result<String> {
-        let tag = if stable { "ALTER STABLE" } else { "ALTER TABLE" };
-        if !stable && Box::pin(crate::commands::objects::alter_as_table(self, table, &changes)).await? {
+/// Runs ALTER TABLE or ALTER STABLE.
+pub(crate) async fn alter_table(
+    context: &mut StatementContext,
+    table: &TableName,
+    changes: Vec<AlterTable>,
+    stable: bool,
+    if_exists: bool,
+) -> Result<String> {
+    let tag = if stable { "ALTER STABLE" } else { "ALTER TABLE" };
+    if !stable && Box::pin(crate::commands::objects::alter_as_table(context, table, &changes)).await? {
+        return Ok(tag.to_owned());
+    }
+    let found = resolve::tables(context.plane(), &context.name_scope(), std::slice::from_ref(table), Need::Alter)
+        .await?
+        .pop()
+        .flatten();
+    let Some(found) = found else {
+        if if_exists {
+            context.notice("00000", format!("relation \"{}\" does not exist, skipping", table.name));
             return Ok(tag.to_owned());
         }
-        let found = resolve::tables(self.plane(), &self.name_scope(), std::slice::from_ref(table), Need::Alter)
-            .await?
-            .pop()
-            .flatten();
-        let Some(found) = found else {
-            if if_exists {
-                self.notice("00000", format!("relation \"{}\" does not exist, skipping", table.name));
-                return Ok(tag.to_owned());
-            }
-            return Err(resolve::undefined_table(table));
-        };
-        if let TableOrView::Table(Table::Relation(relation)) = &found.object
-            && (relation.is_time_series() || !stable)
+        return Err(resolve::undefined_table(table));
+    };
+    if let TableOrView::Table(Table::Relation(relation)) = &found.object
+        && (relation.is_time_series() || !stable)
+    {
+        let has_effect = changes.iter().any(|change| !matches!(change, AlterTable::Ignored(_)));
+        if (has_effect && check_editable(context, &found.database, relation).is_ok())
+            || changes.iter().any(|change| needs_editor(relation, change))
         {
-            let has_effect = changes.iter().any(|change| !matches!(change, AlterTable::Ignored(_)));
-            if (has_effect && check_editable(self, &found.database, relation).is_ok())
-                || changes.iter().any(|change| needs_editor(relation, change))
-            {
-                Box::pin(TableEditor::open(self, &found.database, relation).await?.alter(changes)).await?;
-                return Ok(tag.to_owned());
-            }
+            Box::pin(TableEditor::open(context, &found.database, relation).await?.alter(changes)).await?;
+            return Ok(tag.to_owned());
         }
-        for change in changes {
-            loop {
-                // Resolve the table again, so that each change sees the result of the previous one.
-                let found =
-                    resolve::table(self.plane(), &self.name_scope(), table, Need::Alter).await.unwrap_or(found.clone());
-                // Several collectors may add the same column at once.
-                let retries = matches!(change, AlterTable::AddColumn { if_not_exists: true, .. });
-                match self.alter_one(&found, table, change.clone(), stable).await {
-                    Err(error) if retries && error.state() == model::SqlState::SerializationFailure => {
-                        self.plane().refresh().await?;
-                        resolve::table(self.plane(), &self.name_scope(), table, Need::Alter).await?;
-                    }
-                    done => break done?,
+    }
+    for change in changes {
+        loop {
+            // Resolve the table again, so that each change sees the result of the previous one.
+            let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter)
+                .await
+                .unwrap_or(found.clone());
+            // Several collectors may add the same column at once.
+            let retries = matches!(change, AlterTable::AddColumn { if_not_exists: true, .. });
+            match alter_one(context, &found, table, change.clone(), stable).await {
+                Err(error) if retries && error.state() == model::SqlState::SerializationFailure => {
+                    context.plane().refresh().await?;
+                    resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
                 }
+                done => break done?,
             }
         }
-        Ok(tag.to_owned())
     }
+    Ok(tag.to_owned())
+}
 
-    async fn alter_one(
-        &mut self,
-        found: &ResolvedObject,
-        table: &TableName,
-        change: AlterTable,
-        stable: bool,
-    ) -> Result<()> {
-        let relation = match &found.object {
-            TableOrView::Table(Table::Relation(relation)) => relation.clone(),
-            TableOrView::Table(Table::Child(child)) => {
-                return self.alter_child(&found.database, child, table, change).await;
-            }
-            TableOrView::View(_) => fail!(WrongObjectType, "\"{}\" is a view, not a table", table.name),
-        };
-        if stable && relation.kind != RelationKind::Super {
-            return Err(error!(WrongObjectType, "\"{}\" is not a super table", table.name).at(table.position));
+async fn alter_one(
+    context: &mut StatementContext,
+    found: &ResolvedObject,
+    table: &TableName,
+    change: AlterTable,
+    stable: bool,
+) -> Result<()> {
+    let relation = match &found.object {
+        TableOrView::Table(Table::Relation(relation)) => relation.clone(),
+        TableOrView::Table(Table::Child(child)) => {
+            return alter_child(context, &found.database, child, table, change).await;
         }
-        if let AlterTable::Expiry(expiry) = change {
-            return self.set_lifetime(&found.database, relation.suid, relation.kind, expiry).await;
-        }
-        let cascaded = list_cascaded_columns(std::slice::from_ref(&change));
-        let Some(change) = self.relation_change(&relation, change)? else { return Ok(()) };
-        let views = ViewUpdates::prepare_change(self, &found.database, &relation, &change, &cascaded).await?;
-        let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
-        self.engine.plane.change_catalog(change).await?;
-        Box::pin(views.finish(self, &found.database, false)).await
+        TableOrView::View(_) => fail!(WrongObjectType, "\"{}\" is a view, not a table", table.name),
+    };
+    if stable && relation.kind != RelationKind::Super {
+        return Err(error!(WrongObjectType, "\"{}\" is not a super table", table.name).at(table.position));
     }
+    if let AlterTable::Expiry(expiry) = change {
+        return set_lifetime(context, &found.database, relation.suid, relation.kind, expiry).await;
+    }
+    let cascaded = list_cascaded_columns(std::slice::from_ref(&change));
+    let Some(change) = relation_change(context, &relation, change)? else { return Ok(()) };
+    let views = ViewUpdates::prepare_change(context, &found.database, &relation, &change, &cascaded).await?;
+    let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
+    context.engine.plane.change_catalog(change).await?;
+    Box::pin(views.finish(context, &found.database, false)).await
+}
 
-    async fn alter_child(
-        &mut self,
-        database: &Database,
-        child: &ChildTable,
-        table: &TableName,
-        change: AlterTable,
-    ) -> Result<()> {
-        let values = match change {
-            AlterTable::SetTags(values) => {
-                let using = set_tags_as_using(&child.parent, table, values);
-                self.tag_assignments(&child.parent, &using, database.options.precision).await?
-            }
-            AlterTable::Expiry(expiry) => self.lifetime_tag(expiry).into_iter().collect(),
-            AlterTable::Comment(text) => vec![tags::comment_tag(&text)?],
-            AlterTable::Ignored(name) => {
-                self.notice("00000", format!("{name} is accepted but has no effect"));
-                return Ok(());
-            }
-            _ => {
-                return Err(error!(
-                    WrongObjectType,
-                    "\"{}\" is a child table: only its tags can be changed", table.name
-                )
+async fn alter_child(
+    context: &mut StatementContext,
+    database: &Database,
+    child: &ChildTable,
+    table: &TableName,
+    change: AlterTable,
+) -> Result<()> {
+    let values = match change {
+        AlterTable::SetTags(values) => {
+            let using = set_tags_as_using(&child.parent, table, values);
+            tag_assignments(context, &child.parent, &using, database.options.precision).await?
+        }
+        AlterTable::Expiry(expiry) => lifetime_tag(context, expiry).into_iter().collect(),
+        AlterTable::Comment(text) => vec![tags::comment_tag(&text)?],
+        AlterTable::Ignored(name) => {
+            context.notice("00000", format!("{name} is accepted but has no effect"));
+            return Ok(());
+        }
+        _ => {
+            return Err(error!(WrongObjectType, "\"{}\" is a child table: only its tags can be changed", table.name)
                 .with_hint(format!("ALTER STABLE {} changes the schema of all its child tables", child.parent.name))
                 .at(table.position));
-            }
-        };
-        let change = Change::SetTags { suid: child.parent.suid, name: child.name.clone(), values };
-        self.engine.plane.write(WriteBatch { database: database.id, changes: vec![change] }).await?.total().map(drop)
-    }
+        }
+    };
+    let change = Change::SetTags { suid: child.parent.suid, name: child.name.clone(), values };
+    context.engine.plane.write(WriteBatch { database: database.id, changes: vec![change] }).await?.total().map(drop)
+}
 
-    /// Converts one ALTER TABLE action into a catalog change. Returns `None` if the relation stays as it is.
-    fn relation_change(&mut self, relation: &Relation, change: AlterTable) -> Result<Option<RelationChange>> {
-        let column = |name: &str| {
-            relation.column(name).map(|column| column.id).ok_or_else(|| undefined_column(relation, "column", name))
-        };
-        let tag =
-            |name: &str| relation.tag(name).map(|tag| tag.id).ok_or_else(|| undefined_column(relation, "tag", name));
-        Ok(Some(match change {
-            AlterTable::AddColumn { mut column, if_not_exists, .. } => {
-                if self.skip_existing_column(relation, &column.name, if_not_exists) {
-                    return Ok(None);
-                }
-                self.resolve_column_types(relation.kind, [&mut column])?;
-                RelationChange::AddColumn(column)
-            }
-            AlterTable::DropColumn(name, options) if self.skip_missing_column(relation, &name, options.if_exists) => {
+/// Converts one ALTER TABLE action into a catalog change. Returns `None` if the relation stays as it is.
+fn relation_change(
+    context: &mut StatementContext,
+    relation: &Relation,
+    change: AlterTable,
+) -> Result<Option<RelationChange>> {
+    let column = |name: &str| {
+        relation.column(name).map(|column| column.id).ok_or_else(|| undefined_column(relation, "column", name))
+    };
+    let tag = |name: &str| relation.tag(name).map(|tag| tag.id).ok_or_else(|| undefined_column(relation, "tag", name));
+    Ok(Some(match change {
+        AlterTable::AddColumn { mut column, if_not_exists, .. } => {
+            if skip_existing_column(context, relation, &column.name, if_not_exists) {
                 return Ok(None);
             }
-            AlterTable::DropColumn(name, _) => RelationChange::DropColumn(column(&name)?),
-            AlterTable::ModifyColumn(mut changed) => {
-                let before = relation
-                    .column(&changed.name)
-                    .ok_or_else(|| undefined_column(relation, "column", &changed.name))?;
-                changed.id = before.id;
-                changed.data_type =
-                    self.type_rules(relation.kind).resolve_modified(changed.data_type, before.data_type)?;
-                changed.compression = changed.compression.with_defaults(&before.compression);
-                RelationChange::ModifyColumn(changed)
-            }
-            AlterTable::ModifyCompression(name, compression) => {
-                let mut changed =
-                    relation.column(&name).cloned().ok_or_else(|| undefined_column(relation, "column", &name))?;
-                changed.compression = compression.with_defaults(&changed.compression);
-                changed.compression.check(&name, changed.data_type)?;
-                RelationChange::ModifyColumn(changed)
-            }
-            AlterTable::RenameColumn(from, to) => RelationChange::RenameColumn(column(&from)?, to),
-            AlterTable::AddTag(mut tag) => {
-                self.resolve_column_types(relation.kind, [&mut tag])?;
-                RelationChange::AddTag(tag)
-            }
-            AlterTable::DropTag(name) => RelationChange::DropTag(tag(&name)?),
-            AlterTable::ModifyTag(mut changed) => {
-                self.resolve_column_types(relation.kind, [&mut changed])?;
-                changed.id = tag(&changed.name)?;
-                RelationChange::ModifyTag(changed)
-            }
-            AlterTable::RenameTag(from, to) => RelationChange::RenameTag(tag(&from)?, to),
-            AlterTable::Comment(text) => RelationChange::Comment((!text.is_empty()).then_some(text)),
-            AlterTable::Rename(to) => RelationChange::Rename(to),
-            AlterTable::Expiry(_) => return Ok(None),
-            AlterTable::SetTags(_) => {
-                return Err(error!(
-                    WrongObjectType,
-                    "\"{}\" is not a child table: it has no tag values", relation.name
-                ));
-            }
-            AlterTable::Ignored(name) => {
-                self.notice("00000", format!("{name} is accepted but has no effect"));
-                return Ok(None);
-            }
-            other => fail!(InternalError, "{other:?} needs a table editor"),
-        }))
-    }
-
-    /// Returns whether ADD COLUMN IF NOT EXISTS has nothing to do, and sends a NOTICE if so.
-    pub(super) fn skip_existing_column(&mut self, table: &Relation, name: &str, if_not_exists: bool) -> bool {
-        let skips = if_not_exists && table.column(name).is_some();
-        if skips {
-            self.notice("42701", format!("column \"{name}\" of relation \"{}\" already exists, skipping", table.name));
+            resolve_column_types(context, relation.kind, [&mut column])?;
+            RelationChange::AddColumn(column)
         }
-        skips
-    }
-
-    /// Returns whether DROP COLUMN IF EXISTS has nothing to do, and sends a NOTICE if so.
-    pub(super) fn skip_missing_column(&mut self, table: &Relation, name: &str, if_exists: bool) -> bool {
-        let skips = if_exists && table.column(name).is_none();
-        if skips {
-            self.notice("00000", format!("column \"{name}\" of relation \"{}\" does not exist, skipping", table.name));
+        AlterTable::DropColumn(name, options) if skip_missing_column(context, relation, &name, options.if_exists) => {
+            return Ok(None);
         }
-        skips
+        AlterTable::DropColumn(name, _) => RelationChange::DropColumn(column(&name)?),
+        AlterTable::ModifyColumn(mut changed) => {
+            let before =
+                relation.column(&changed.name).ok_or_else(|| undefined_column(relation, "column", &changed.name))?;
+            changed.id = before.id;
+            changed.data_type =
+                type_rules(context, relation.kind).resolve_modified(changed.data_type, before.data_type)?;
+            changed.compression = changed.compression.with_defaults(&before.compression);
+            RelationChange::ModifyColumn(changed)
+        }
+        AlterTable::ModifyCompression(name, compression) => {
+            let mut changed =
+                relation.column(&name).cloned().ok_or_else(|| undefined_column(relation, "column", &name))?;
+            changed.compression = compression.with_defaults(&changed.compression);
+            changed.compression.check(&name, changed.data_type)?;
+            RelationChange::ModifyColumn(changed)
+        }
+        AlterTable::RenameColumn(from, to) => RelationChange::RenameColumn(column(&from)?, to),
+        AlterTable::AddTag(mut tag) => {
+            resolve_column_types(context, relation.kind, [&mut tag])?;
+            RelationChange::AddTag(tag)
+        }
+        AlterTable::DropTag(name) => RelationChange::DropTag(tag(&name)?),
+        AlterTable::ModifyTag(mut changed) => {
+            resolve_column_types(context, relation.kind, [&mut changed])?;
+            changed.id = tag(&changed.name)?;
+            RelationChange::ModifyTag(changed)
+        }
+        AlterTable::RenameTag(from, to) => RelationChange::RenameTag(tag(&from)?, to),
+        AlterTable::Comment(text) => RelationChange::Comment((!text.is_empty()).then_some(text)),
+        AlterTable::Rename(to) => RelationChange::Rename(to),
+        AlterTable::Expiry(_) => return Ok(None),
+        AlterTable::SetTags(_) => {
+            return Err(error!(WrongObjectType, "\"{}\" is not a child table: it has no tag values", relation.name));
+        }
+        AlterTable::Ignored(name) => {
+            context.notice("00000", format!("{name} is accepted but has no effect"));
+            return Ok(None);
+        }
+        other => fail!(InternalError, "{other:?} needs a table editor"),
+    }))
+}
+
+/// Returns whether ADD COLUMN IF NOT EXISTS has nothing to do, and sends a NOTICE if so.
+pub(super) fn skip_existing_column(
+    context: &mut StatementContext,
+    table: &Relation,
+    name: &str,
+    if_not_exists: bool,
+) -> bool {
+    let skips = if_not_exists && table.column(name).is_some();
+    if skips {
+        context.notice("42701", format!("column \"{name}\" of relation \"{}\" already exists, skipping", table.name));
     }
+    skips
+}
+
+/// Returns whether DROP COLUMN IF EXISTS has nothing to do, and sends a NOTICE if so.
+pub(super) fn skip_missing_column(
+    context: &mut StatementContext,
+    table: &Relation,
+    name: &str,
+    if_exists: bool,
+) -> bool {
+    let skips = if_exists && table.column(name).is_none();
+    if skips {
+        context.notice("00000", format!("column \"{name}\" of relation \"{}\" does not exist, skipping", table.name));
+    }
+    skips
 }
 
 /// Returns the names of the columns that `actions` drop with CASCADE.

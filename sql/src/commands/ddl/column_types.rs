@@ -3,7 +3,7 @@
 use model::schema::{Column, RelationKind};
 use model::{DataType, Precision, Result, error};
 
-use crate::session::Session;
+use crate::statement::StatementContext;
 use syntax::statement::CreateTable;
 
 /// The facts that decide which column type a declared type stands for.
@@ -54,96 +54,97 @@ impl TypeRules {
     }
 }
 
-impl Session {
-    /// Returns the rules for the new columns of a table of this kind.
-    pub(crate) fn type_rules(&self, kind: RelationKind) -> TypeRules {
-        let settings = self.settings.snapshot();
-        TypeRules {
-            is_plain: kind == RelationKind::Plain,
-            feature_level: self.plane().catalog().level,
-            is_tdengine_dialect: settings.get("dialect") != Some("postgresql"),
-            postgres_tables: settings.postgres_tables(),
-        }
+/// Returns the rules for the new columns of a table of this kind.
+pub(crate) fn type_rules(context: &StatementContext, kind: RelationKind) -> TypeRules {
+    let settings = context.settings.snapshot();
+    TypeRules {
+        is_plain: kind == RelationKind::Plain,
+        feature_level: context.plane().catalog().level,
+        is_tdengine_dialect: settings.get("dialect") != Some("postgresql"),
+        postgres_tables: settings.postgres_tables(),
     }
+}
 
-    /// Replaces the declared types of new columns as [`TypeRules::resolve`] does. A second call changes nothing.
-    pub(crate) fn resolve_column_types<'a>(
-        &self,
-        kind: RelationKind,
-        columns: impl IntoIterator<Item = &'a mut Column>,
-    ) -> Result<()> {
-        let rules = self.type_rules(kind);
-        for column in columns {
-            column.data_type = rules.resolve(column.data_type)?;
-        }
-        Ok(())
+/// Replaces the declared types of new columns as [`TypeRules::resolve`] does. A second call changes nothing.
+pub(super) fn resolve_column_types<'a>(
+    context: &StatementContext,
+    kind: RelationKind,
+    columns: impl IntoIterator<Item = &'a mut Column>,
+) -> Result<()> {
+    let rules = type_rules(context, kind);
+    for column in columns {
+        column.data_type = rules.resolve(column.data_type)?;
     }
+    Ok(())
+}
 
-    /// Decides whether a CREATE statement makes a super table, a normal time-series table or a plain relational table.
-    ///
-    /// Without TAGS or `WITH (kind = …)`, a time series needs a first column declared as just `TIMESTAMP`, as in
-    /// TDengine, and `postgres_tables` off. Most PostgreSQL programs spell the type differently. They get a plain table,
-    /// because they expect rows with equal timestamps to be kept.
-    pub(super) fn relation_kind(&self, create: &CreateTable) -> Result<RelationKind> {
-        if create.tags.is_some() {
-            return Ok(RelationKind::Super);
+/// Decides whether a CREATE statement makes a super table, a normal time-series table or a plain relational table.
+///
+/// Without TAGS or `WITH (kind = …)`, a time series needs a first column declared as just `TIMESTAMP`, as in
+/// TDengine, and `postgres_tables` off. Most PostgreSQL programs spell the type differently. They get a plain table,
+/// because they expect rows with equal timestamps to be kept.
+pub(super) fn relation_kind(context: &StatementContext, create: &CreateTable) -> Result<RelationKind> {
+    if create.tags.is_some() {
+        return Ok(RelationKind::Super);
+    }
+    if create.stable {
+        return Err(error!(SyntaxError, "CREATE STABLE requires a TAGS (…) clause").at(create.table.position));
+    }
+    let timed = create.columns.first().is_some_and(|column| column.data_type.is_timestamp());
+    match create.kind.as_deref() {
+        Some("plain") => Ok(RelationKind::Plain),
+        Some("series") if timed => Ok(RelationKind::Normal),
+        Some("series") => Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP")),
+        Some(other) => Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
+            .with_hint("The kind must be 'plain' or 'series'.")),
+        None if create.starts_with_timestamp
+            && create.columns.len() > 1
+            && create.primary_key.is_empty()
+            && create.sequences.is_empty()
+            && !context.settings.snapshot().postgres_tables() =>
+        {
+            Ok(RelationKind::Normal)
         }
-        if create.stable {
-            return Err(error!(SyntaxError, "CREATE STABLE requires a TAGS (…) clause").at(create.table.position));
-        }
-        let timed = create.columns.first().is_some_and(|column| column.data_type.is_timestamp());
-        match create.kind.as_deref() {
-            Some("plain") => Ok(RelationKind::Plain),
-            Some("series") if timed => Ok(RelationKind::Normal),
-            Some("series") => {
-                Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP"))
+        None => Ok(RelationKind::Plain),
+    }
+}
+
+/// Tells the client where a new table differs from PostgreSQL's. `create` must still have its declared types.
+pub(super) fn send_table_notices(
+    context: &mut StatementContext,
+    kind: RelationKind,
+    create: &CreateTable,
+    precision: Precision,
+) {
+    if kind == RelationKind::Normal {
+        let message = format!(
+            "\"{}\" is a time series: a second row at the same time replaces the first; WITH (kind = 'plain') or \
+             SET postgres_tables = on makes an ordinary relational table, which keeps both",
+            create.table.name
+        );
+        context.notice("00000", message);
+    }
+    let rules = type_rules(context, kind);
+    for Column { name, data_type, .. } in create.columns.iter().filter(|_| rules.is_plain) {
+        match (*data_type, rules.resolve(*data_type)) {
+            (_, Ok(DataType::Timestamp)) if precision == Precision::Milli => {
+                // Use a warning, because restoring a dump hides notices.
+                let message = format!(
+                    "column \"{name}\" stores milliseconds and rounds microseconds, because the database has \
+                     PRECISION 'ms' and not all dnodes are upgraded"
+                );
+                return context.warn("01000", &message);
             }
-            Some(other) => Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
-                .with_hint("The kind must be 'plain' or 'series'.")),
-            None if create.starts_with_timestamp
-                && create.columns.len() > 1
-                && create.primary_key.is_empty()
-                && create.sequences.is_empty()
-                && !self.settings.snapshot().postgres_tables() =>
+            (DataType::LocalTimestamp(_), Ok(DataType::Timestamp | DataType::TimestampTz(_)))
+                if !rules.is_tdengine_dialect =>
             {
-                Ok(RelationKind::Normal)
+                let message = format!(
+                    "column \"{name}\" is a timestamp with time zone; with SET postgres_tables = on, new columns of \
+                     this type have no time zone"
+                );
+                return context.notice("00000", message);
             }
-            None => Ok(RelationKind::Plain),
-        }
-    }
-
-    /// Tells the client where a new table differs from PostgreSQL's. `create` must still have its declared types.
-    pub(super) fn send_table_notices(&mut self, kind: RelationKind, create: &CreateTable, precision: Precision) {
-        if kind == RelationKind::Normal {
-            let message = format!(
-                "\"{}\" is a time series: a second row at the same time replaces the first; WITH (kind = 'plain') or \
-                 SET postgres_tables = on makes an ordinary relational table, which keeps both",
-                create.table.name
-            );
-            self.notice("00000", message);
-        }
-        let rules = self.type_rules(kind);
-        for Column { name, data_type, .. } in create.columns.iter().filter(|_| rules.is_plain) {
-            match (*data_type, rules.resolve(*data_type)) {
-                (_, Ok(DataType::Timestamp)) if precision == Precision::Milli => {
-                    // Use a warning, because restoring a dump hides notices.
-                    let message = format!(
-                        "column \"{name}\" stores milliseconds and rounds microseconds, because the database has \
-                         PRECISION 'ms' and not all dnodes are upgraded"
-                    );
-                    return self.warn("01000", &message);
-                }
-                (DataType::LocalTimestamp(_), Ok(DataType::Timestamp | DataType::TimestampTz(_)))
-                    if !rules.is_tdengine_dialect =>
-                {
-                    let message = format!(
-                        "column \"{name}\" is a timestamp with time zone; with SET postgres_tables = on, new columns of \
-                         this type have no time zone"
-                    );
-                    return self.notice("00000", message);
-                }
-                _ => {}
-            }
+            _ => {}
         }
     }
 }

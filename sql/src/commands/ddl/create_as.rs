@@ -11,94 +11,94 @@ use model::schema::{Column, Relation, RelationKind, Table};
 use model::types::{ElementType, IntervalFields};
 use model::{ColumnId, DataType, Result, error};
 
-use crate::commands::dml::bulk_write::group_by_database;
-use crate::commands::dml::insert::InsertTables;
+use super::column_types::{relation_kind, resolve_column_types};
+use super::{create_table, create_table_in, skip_if_exists};
+use crate::commands::dml::bulk_write::{stage_query, write_staged};
+use crate::commands::dml::insert::{InsertTables, table_with_rules};
 use crate::commands::objects;
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
+use crate::values::group_by_database;
 use sql_context::access::Need;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::DisplayScale;
 use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 
-impl Session {
-    /// Runs CREATE TABLE … AS and returns its command tag.
-    pub(crate) async fn create_table_as(&mut self, of: CreateTableAs) -> Result<String> {
-        let CreateTableAs { mut create, names, query, no_data: empty } = of;
-        let done = "CREATE TABLE AS".to_owned();
-        if create.table.is_temporary()
-            && !objects::is_supported(self, &*resolve::database(self.plane(), &self.database).await?)
-        {
-            create.table.qualifier.pop();
-            self.warn("01000", "TEMPORARY is ignored until all dnodes are upgraded: drop the table when you are done");
-        }
-        objects::place_table(self, &mut create).await?;
-        if self.skip_if_exists(&create.table, create.if_not_exists).await? {
-            return Ok(done);
-        }
+/// Runs CREATE TABLE … AS and returns its command tag.
+pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTableAs) -> Result<String> {
+    let CreateTableAs { mut create, names, query, no_data: empty } = of;
+    let done = "CREATE TABLE AS".to_owned();
+    if create.table.is_temporary()
+        && !objects::is_supported(context, &*resolve::database(context.plane(), &context.database).await?)
+    {
+        create.table.qualifier.pop();
+        context.warn("01000", "TEMPORARY is ignored until all dnodes are upgraded: drop the table when you are done");
+    }
+    objects::place_table(context, &mut create).await?;
+    if skip_if_exists(context, &create.table, create.if_not_exists).await? {
+        return Ok(done);
+    }
 
-        let planned = self.plan(&query, &[]).await?;
-        let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
-        create.columns = fields
-            .map(|(field, column)| {
-                Ok(Column::new(ColumnId::KEY, &column.name, output_column_type(column.pg_type, field.data_type())?))
-            })
-            .collect::<Result<_>>()?;
-        if let Some(name) = names.get(create.columns.len()) {
-            return Err(error!(SyntaxError, "too many column names were specified").at(name.position));
-        }
-        create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
-        if empty {
-            self.create_table(create).await?;
-            return Ok(done);
-        }
-        let table = create.table.clone();
-        let (coming, series) = self.provisional_table(&create).await?;
-        let source = InsertSource::Query(query.clone());
-        let target =
-            InsertTarget { alias: None, table: table.clone(), using: None, columns: None, overriding: None, source };
-        let mut whole = self.stage_query(&target, &coming, &query, Vec::new(), &[]).await?;
-        let count = whole.rows();
-        self.create_table_in(create, series).await?;
-        let found = resolve::table(self.plane(), &self.name_scope(), &table, Need::Any(Privileges::INSERT)).await?;
-        let relation = found.relation()?;
-        whole.assign_relation(relation.suid, relation.version)?;
-        if self.has_created(relation.suid) {
-            // No other session sees the table yet, so its rows need not wait for COMMIT.
-            let mut group = Some(whole.take_memory_batches());
-            let mut spilled = whole.read_spilled();
-            while let Some(batches) = group {
-                for batch in group_by_database(batches) {
-                    self.write_under_locks(batch, false).await?;
-                }
-                group = spilled.next().await?;
+    let planned = context.plan(&query, &[]).await?;
+    let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
+    create.columns = fields
+        .map(|(field, column)| {
+            Ok(Column::new(ColumnId::KEY, &column.name, output_column_type(column.pg_type, field.data_type())?))
+        })
+        .collect::<Result<_>>()?;
+    if let Some(name) = names.get(create.columns.len()) {
+        return Err(error!(SyntaxError, "too many column names were specified").at(name.position));
+    }
+    create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
+    if empty {
+        create_table(context, create).await?;
+        return Ok(done);
+    }
+    let table = create.table.clone();
+    let (coming, series) = provisional_table(context, &create).await?;
+    let source = InsertSource::Query(query.clone());
+    let target =
+        InsertTarget { alias: None, table: table.clone(), using: None, columns: None, overriding: None, source };
+    let mut whole = stage_query(context, &target, &coming, &query, Vec::new(), &[]).await?;
+    let count = whole.rows();
+    create_table_in(context, create, series).await?;
+    let found = resolve::table(context.plane(), &context.name_scope(), &table, Need::Any(Privileges::INSERT)).await?;
+    let relation = found.relation()?;
+    whole.assign_relation(relation.suid, relation.version)?;
+    if context.has_created(relation.suid) {
+        // No other session sees the table yet, so its rows need not wait for COMMIT.
+        let mut group = Some(whole.take_memory_batches());
+        let mut spilled = whole.read_spilled();
+        while let Some(batches) = group {
+            for batch in group_by_database(batches) {
+                context.write_under_locks(batch, false).await?;
             }
-        } else if let Err(error) = self.write_staged(whole, false).await {
-            self.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
-            return Err(error);
+            group = spilled.next().await?;
         }
-        Ok(format!("SELECT {count}"))
+    } else if let Err(error) = write_staged(context, whole, false).await {
+        context.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
+        return Err(error);
     }
+    Ok(format!("SELECT {count}"))
+}
 
-    /// Builds the schema that the table of CREATE TABLE AS will have, so that the query's rows can be converted and
-    /// buffered before the table is created. Also returns the series name of a plain table.
-    async fn provisional_table(&self, create: &CreateTable) -> Result<(InsertTables, Option<String>)> {
-        let kind = self.relation_kind(create)?;
-        let database = resolve::database_of(self.plane(), &self.name_scope(), &create.table).await?;
-        // Number the columns as the catalog will.
-        let mut id = if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
-        let mut columns = create.columns.clone();
-        self.resolve_column_types(kind, &mut columns)?;
-        for column in &mut columns {
-            column.id = id;
-            id = id.next();
-        }
-        let series = super::plain::create::choose_series(self, database.id, create, kind);
-        let properties = series.iter().cloned().map(Property::Series).collect();
-        let relation = Relation { columns, next_column: id, properties, ..Relation::new(&create.table.name, kind) };
-        let table = self.table_with_rules(&database, Table::Relation(Arc::new(relation)));
-        Ok((InsertTables::single(&create.table, table), series))
+/// Builds the schema that the table of CREATE TABLE AS will have, so that the query's rows can be converted and
+/// buffered before the table is created. Also returns the series name of a plain table.
+async fn provisional_table(context: &StatementContext, create: &CreateTable) -> Result<(InsertTables, Option<String>)> {
+    let kind = relation_kind(context, create)?;
+    let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
+    // Number the columns as the catalog will.
+    let mut id = if kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
+    let mut columns = create.columns.clone();
+    resolve_column_types(context, kind, &mut columns)?;
+    for column in &mut columns {
+        column.id = id;
+        id = id.next();
     }
+    let series = super::plain::create::choose_series(context, database.id, create, kind);
+    let properties = series.iter().cloned().map(Property::Series).collect();
+    let relation = Relation { columns, next_column: id, properties, ..Relation::new(&create.table.name, kind) };
+    let table = table_with_rules(context, &database, Table::Relation(Arc::new(relation)));
+    Ok((InsertTables::single(&create.table, table), series))
 }
 
 /// Returns the column type that stores the values of a query's output column.

@@ -1,16 +1,17 @@
 //! Recreates a time series from the definition that [`sql_context::catalogs::pg::dump`] put into a dump.
 
 use model::{Result, error, fail};
-use syntax::parser::{parse_statement, split::split};
+
+use super::{create_children, create_table};
+use crate::statement::{StatementContext, resolve};
+use syntax::parser::parse_statement;
+use syntax::parser::split::split;
 use syntax::statement::{CreateTable, DumpedTimeSeries, ParserOptions, Statement};
 
-use crate::session::Session;
-use crate::statement::resolve;
-
 /// Creates a dumped super table with its child tables, or a dumped normal table.
-pub(crate) async fn restore_time_series(session: &mut Session, dumped: &DumpedTimeSeries) -> Result<String> {
+pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: &DumpedTimeSeries) -> Result<String> {
     let DumpedTimeSeries { table, definition, .. } = dumped;
-    let database = resolve::database_of(session.plane(), &session.name_scope(), table).await?;
+    let database = resolve::database_of(context.plane(), &context.name_scope(), table).await?;
     // Another precision would round timestamps, and so merge rows.
     let Some(script) = definition.strip_prefix(&DumpedTimeSeries::header(database.options.precision)) else {
         let precision = definition.split(';').next().unwrap_or_default();
@@ -24,14 +25,14 @@ pub(crate) async fn restore_time_series(session: &mut Session, dumped: &DumpedTi
                 check_columns(&create, dumped)?;
                 create.table = table.clone();
                 create.kind = Some("series".to_owned());
-                session.create_table(*create).await?;
+                create_table(context, *create).await?;
             }
             Statement::CreateChildren(mut children) => {
                 for child in &mut children {
                     child.table.qualifier.clone_from(&table.qualifier);
                     child.using.stable = table.clone();
                 }
-                session.create_children(children).await?;
+                create_children(context, children).await?;
             }
             _ => fail!(InvalidTableDefinition, "the definition of a dumped time series can only create tables"),
         }

@@ -8,41 +8,39 @@ use model::connection::State;
 use model::plane::{Command, Reply};
 use model::{Catalog, Result, error};
 
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::commands::admin::backup::send_backup_command;
+use crate::statement::{StatementContext, resolve};
 use syntax::parser::requalify;
 
-impl Session {
-    /// Renames a database, and updates the references in its views and in this session.
-    pub(crate) async fn rename_database(&mut self, old: &str, new: String) -> Result<String> {
-        let catalog = self.plane().refresh().await?;
-        let database = resolve::database(self.plane(), old).await?;
-        self.reject_open_transactions(old).await?;
-        let mut views = BTreeMap::new();
-        for view in database.views.values() {
-            views.insert(view.suid, rename_in_view(&database, &view.query, old, &new)?);
-        }
-        let rename = DatabaseRename { database: database.id, name: new.clone(), views };
-        let tag = self.send_backup_command(BackupCommand::Rename(rename), "ALTER DATABASE").await?;
-        for view in foreign_views(&catalog, old, &new) {
-            self.notice("00000", format!("view {view} still refers to the old database name \"{old}\""));
-        }
-        for name in [&mut self.database, &mut self.login_database].into_iter().filter(|name| *name == old) {
-            name.clone_from(&new);
-        }
-        Ok(tag)
+/// Renames a database, and updates the references in its views and in this session.
+pub(crate) async fn rename_database(context: &mut StatementContext, old: &str, new: String) -> Result<String> {
+    let catalog = context.plane().refresh().await?;
+    let database = resolve::database(context.plane(), old).await?;
+    reject_open_transactions(context, old).await?;
+    let mut views = BTreeMap::new();
+    for view in database.views.values() {
+        views.insert(view.suid, rename_in_view(&database, &view.query, old, &new)?);
     }
+    let rename = DatabaseRename { database: database.id, name: new.clone(), views };
+    let tag = send_backup_command(context, BackupCommand::Rename(rename), "ALTER DATABASE").await?;
+    for view in foreign_views(&catalog, old, &new) {
+        context.notice("00000", format!("view {view} still refers to the old database name \"{old}\""));
+    }
+    for name in [&mut context.database, &mut context.login_database].into_iter().filter(|name| *name == old) {
+        name.clone_from(&new);
+    }
+    Ok(tag)
+}
 
-    /// Fails if another session has a transaction open in the database. Once the old name is reused, such a transaction
-    /// would read from one database and write to another.
-    async fn reject_open_transactions(&self, name: &str) -> Result<()> {
-        let Reply::Connections(all) = self.plane().admin(Command::Connections).await? else { return Ok(()) };
-        match all.iter().find(|other| other.database == name && other.state == State::InTransaction) {
-            None => Ok(()),
-            Some(other) => Err(error!(ObjectInUse, "database \"{name}\" is being accessed by other users")
-                .with_detail(format!("A session of user \"{}\" has a transaction open in it.", other.user))
-                .with_hint("Wait until it ends, or see SHOW CONNECTIONS and KILL CONNECTION")),
-        }
+/// Fails if another session has a transaction open in the database. Once the old name is reused, such a transaction
+/// would read from one database and write to another.
+async fn reject_open_transactions(context: &StatementContext, name: &str) -> Result<()> {
+    let Reply::Connections(all) = context.plane().admin(Command::Connections).await? else { return Ok(()) };
+    match all.iter().find(|other| other.database == name && other.state == State::InTransaction) {
+        None => Ok(()),
+        Some(other) => Err(error!(ObjectInUse, "database \"{name}\" is being accessed by other users")
+            .with_detail(format!("A session of user \"{}\" has a transaction open in it.", other.user))
+            .with_hint("Wait until it ends, or see SHOW CONNECTIONS and KILL CONNECTION")),
     }
 }
 

@@ -5,101 +5,102 @@ use model::schema::{ChildTable, Column, Relation, check_comment};
 use model::{ColumnId, Precision, Result, Value, error};
 use sqlparser::ast::{self, Expr};
 
-use crate::session::Session;
+use super::lifetime::lifetime_tag;
+use crate::commands::dml::insert::literal_rules;
+use crate::statement::StatementContext;
+use crate::statement::internal_queries::internal_select;
 use syntax::insert::ConstantReader;
 use syntax::literal::{Literal, radix_to_decimal};
 use syntax::statement::{Expiry, Using};
 
-impl Session {
-    /// Returns the tags of `USING … TAGS` with their values, omitting those that are NULL.
-    ///
-    /// # Errors
-    ///
-    /// `UndefinedColumn`, `DuplicateColumn`, `SyntaxError` for the wrong number of values, or an error from parsing a
-    /// value.
-    pub(super) async fn tag_values(
-        &self,
-        stable: &Relation,
-        using: &Using,
-        precision: Precision,
-    ) -> Result<Vec<(ColumnId, Value)>> {
-        let mut given = self.tag_assignments(stable, using, precision).await?;
-        given.retain(|(_, value)| *value != Value::Null);
-        Ok(given)
-    }
+/// Returns the tags of `USING … TAGS` with their values, omitting those that are NULL.
+///
+/// # Errors
+///
+/// `UndefinedColumn`, `DuplicateColumn`, `SyntaxError` for the wrong number of values, or an error from parsing a
+/// value.
+pub(super) async fn tag_values(
+    context: &StatementContext,
+    stable: &Relation,
+    using: &Using,
+    precision: Precision,
+) -> Result<Vec<(ColumnId, Value)>> {
+    let mut given = tag_assignments(context, stable, using, precision).await?;
+    given.retain(|(_, value)| *value != Value::Null);
+    Ok(given)
+}
 
-    /// Converts the TTL and COMMENT options of a new child table into the ids and values of the internal tags that
-    /// store them.
-    pub(crate) fn hidden_tags(&mut self, using: &Using) -> Result<Vec<(ColumnId, Value)>> {
-        let mut tags = Vec::new();
-        if !using.comment.is_empty() {
-            tags.push(comment_tag(&using.comment)?);
-        }
-        if using.ttl_days > 0 {
-            tags.extend(self.lifetime_tag(Expiry::TtlDays(using.ttl_days)));
-        }
-        Ok(tags)
+/// Converts the TTL and COMMENT options of a new child table into the ids and values of the internal tags that
+/// store them.
+pub(crate) fn hidden_tags(context: &mut StatementContext, using: &Using) -> Result<Vec<(ColumnId, Value)>> {
+    let mut tags = Vec::new();
+    if !using.comment.is_empty() {
+        tags.push(comment_tag(&using.comment)?);
     }
+    if using.ttl_days > 0 {
+        tags.extend(lifetime_tag(context, Expiry::TtlDays(using.ttl_days)));
+    }
+    Ok(tags)
+}
 
-    /// Evaluates the values of a TAGS or SET TAG clause. Returns each with the id of its tag, including NULLs.
-    pub(super) async fn tag_assignments(
-        &self,
-        stable: &Relation,
-        using: &Using,
-        precision: Precision,
-    ) -> Result<Vec<(ColumnId, Value)>> {
-        let tags = named_tags(stable, using)?;
-        if tags.len() != using.values.len() {
-            let what = if using.values.len() > tags.len() { "more" } else { "fewer" };
-            return Err(error!(
-                SyntaxError,
-                "the TAGS clause has {what} values than there are tags to set (got {}, expected {})",
-                using.values.len(),
-                tags.len()
-            )
-            .at(using.values_position));
-        }
-        let mut values = Vec::with_capacity(tags.len());
-        for (i, (tag, expr)) in tags.into_iter().zip(&using.values).enumerate() {
-            let position = using.positions.get(i).copied().filter(|position| *position > 0);
-            let value = self.tag_value(tag, expr, precision).await;
-            let value = value.map_err(|error| match position {
-                Some(position) => error.or_at(position),
-                None => error,
-            })?;
-            values.push((tag.id, value));
-        }
-        Ok(values)
+/// Evaluates the values of a TAGS or SET TAG clause. Returns each with the id of its tag, including NULLs.
+pub(super) async fn tag_assignments(
+    context: &StatementContext,
+    stable: &Relation,
+    using: &Using,
+    precision: Precision,
+) -> Result<Vec<(ColumnId, Value)>> {
+    let tags = named_tags(stable, using)?;
+    if tags.len() != using.values.len() {
+        let what = if using.values.len() > tags.len() { "more" } else { "fewer" };
+        return Err(error!(
+            SyntaxError,
+            "the TAGS clause has {what} values than there are tags to set (got {}, expected {})",
+            using.values.len(),
+            tags.len()
+        )
+        .at(using.values_position));
     }
+    let mut values = Vec::with_capacity(tags.len());
+    for (i, (tag, expr)) in tags.into_iter().zip(&using.values).enumerate() {
+        let position = using.positions.get(i).copied().filter(|position| *position > 0);
+        let value = tag_value(context, tag, expr, precision).await;
+        let value = value.map_err(|error| match position {
+            Some(position) => error.or_at(position),
+            None => error,
+        })?;
+        values.push((tag.id, value));
+    }
+    Ok(values)
+}
 
-    async fn tag_value(&self, tag: &Column, expr: &Expr, precision: Precision) -> Result<Value> {
-        let rules = self.literal_rules();
-        let reader = ConstantReader { precision, context: self.literal_context(), rules };
-        // Otherwise the tag is parsed from the value's text, so a number keeps its spelling and a fraction is not a
-        // valid integer.
-        let reads_like_insert = match tag.data_type {
-            model::DataType::Timestamp => true,
-            data_type if data_type.is_text() => rules.tdengine_results,
-            _ => rules.is_lenient,
-        };
-        if reads_like_insert && let Some(Ok(value)) = reader.read_expr(expr, tag.data_type) {
-            return Ok(value);
-        }
-        let text = match literal_text(expr) {
-            Some(text) => text,
-            None => {
-                let mut select = self.internal_select("SELECT 1")?;
-                select.projection = vec![ast::SelectItem::UnnamedExpr(expr.clone())];
-                let batches = self.run_internal(select, Vec::new()).await?;
-                let array = batches.iter().find(|batch| batch.num_rows() > 0).map(|batch| batch.column(0));
-                let Some(array) = array else { return Ok(Value::Null) };
-                let value = ScalarValue::try_from_array(array, 0).map_err(model::Error::internal)?;
-                syntax::pgvalue::scalar_text(&value, &std::sync::Arc::new(self.value_settings()))?
-            }
-        };
-        let Some(text) = text else { return Ok(Value::Null) };
-        reader.read_literal(Literal::Text(&text), tag.data_type)
+async fn tag_value(context: &StatementContext, tag: &Column, expr: &Expr, precision: Precision) -> Result<Value> {
+    let rules = literal_rules(context);
+    let reader = ConstantReader { precision, context: context.literal_context(), rules };
+    // Otherwise the tag is parsed from the value's text, so a number keeps its spelling and a fraction is not a
+    // valid integer.
+    let reads_like_insert = match tag.data_type {
+        model::DataType::Timestamp => true,
+        data_type if data_type.is_text() => rules.tdengine_results,
+        _ => rules.is_lenient,
+    };
+    if reads_like_insert && let Some(Ok(value)) = reader.read_expr(expr, tag.data_type) {
+        return Ok(value);
     }
+    let text = match literal_text(expr) {
+        Some(text) => text,
+        None => {
+            let mut select = internal_select("SELECT 1")?;
+            select.projection = vec![ast::SelectItem::UnnamedExpr(expr.clone())];
+            let batches = context.run_internal(select, Vec::new()).await?;
+            let array = batches.iter().find(|batch| batch.num_rows() > 0).map(|batch| batch.column(0));
+            let Some(array) = array else { return Ok(Value::Null) };
+            let value = ScalarValue::try_from_array(array, 0).map_err(model::Error::internal)?;
+            syntax::pgvalue::scalar_text(&value, &std::sync::Arc::new(context.value_settings()))?
+        }
+    };
+    let Some(text) = text else { return Ok(Value::Null) };
+    reader.read_literal(Literal::Text(&text), tag.data_type)
 }
 
 /// Converts a child table's COMMENT into the id and value of the internal tag that stores it. An empty text becomes

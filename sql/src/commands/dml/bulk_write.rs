@@ -6,129 +6,117 @@
 use datafusion::common::ScalarValue;
 use futures::TryStreamExt;
 use model::Result;
-use model::write::{Change, WriteBatch};
 use sqlparser::ast;
 
+use super::defaults::fill_defaults;
+use super::duplicates::{duplicate_counter, report_duplicates};
 use super::insert::InsertTables;
+use super::query_rows::convert_query_rows;
 use super::restored_tags;
-use crate::session::Session;
 use crate::staging::{StagedRows, StagingBuffer};
+use crate::statement::StatementContext;
 use crate::statement::constraints::{CheckTime, check_new_rows};
+use crate::values::group_by_database;
 use syntax::insert::InsertBatch;
 use syntax::pgtype::PgType;
 use syntax::statement::InsertTarget;
 
-impl Session {
-    /// Creates a buffer that collects a statement's rows before they are written. `what` names the statement in errors,
-    /// for example `COPY`.
-    pub(crate) fn staging_buffer(&self, what: &'static str) -> StagingBuffer {
-        StagingBuffer::new(self.engine.memory(), what)
-    }
-
-    /// Runs the query of INSERT … SELECT or CREATE TABLE AS, and buffers its results as rows of the `target` table
-    /// without writing them yet.
-    pub(crate) async fn stage_query(
-        &self,
-        target: &InsertTarget,
-        tables: &InsertTables,
-        query: &ast::Query,
-        values: Vec<ScalarValue>,
-        types: &[PgType],
-    ) -> Result<StagedRows> {
-        let context = self.plan_context().with_target_columns(super::query_rows::list_target_columns(target, tables)?);
-        let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
-        let planned = self.engine.planner.plan_query(query, context, &types).await?;
-        let (_, mut stream) = self.engine.planner.execute(&planned, values).await?;
-        let mut staged = self.staging_buffer("INSERT … SELECT");
-        while let Some(batch) = stream.try_next().await? {
-            for rows in self.convert_query_rows(target, tables, vec![batch])? {
-                staged.push(self.fill_defaults(rows).await?).await?;
-            }
-        }
-        staged.finish().await
-    }
-
-    /// Checks the constraints on a statement's collected rows, and then writes them or adds them to the open
-    /// transaction. `replaced` is true for an UPDATE, whose rows are checked already.
-    /// Returns the row count, which for an UPDATE excludes rows that
-    /// were deleted in the meantime.
-    pub(crate) async fn write_staged(&mut self, mut whole: StagedRows, replaced: bool) -> Result<u64> {
-        if !replaced && self.authorizer().has_insert_condition(whole.relations())? {
-            self.authorizer().check_inserted_tags(whole.memory_batches()).await?;
-            let mut reader = whole.read_spilled();
-            while let Some(batches) = reader.next().await? {
-                self.authorizer().check_inserted_tags(&batches).await?;
-            }
-        }
-        if !replaced && whole.relations().any(|suid| self.is_plain_table(suid)) {
-            Box::pin(check_new_rows(self, whole.memory_batches(), Some(whole.read_spilled()))).await?;
-        }
-        self.partial_write_guards = None;
-        if !self.transaction.is_open() && self.locks.is_in_use() {
-            self.check_keys(CheckTime::Commit).await?;
-        }
-        let mut twice = (!replaced && !whole.is_ordered()).then(|| self.duplicate_counter(whole.memory_batches()));
-        if whole.is_in_memory() {
-            let effective = self.write_checked(whole.take_memory_batches()).await?;
-            self.report_duplicates(twice);
-            return Ok(effective);
-        }
-        let mut reader = whole.read_spilled();
-        let mut group = reader.next().await?;
-        let (mut written, mut effective) = (0, 0);
-        while let Some(batches) = group {
-            let rows: u64 = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
-            twice.iter_mut().for_each(|twice| twice.add(&batches));
-            let (done, next) = futures::join!(self.write_checked(batches), reader.next());
-            let partly = |error| self.partial_write_error(error, written, whole.rows());
-            effective += done.map_err(partly)?;
-            written += rows;
-            group = next.map_err(|error| self.partial_write_error(error, written, whole.rows()))?;
-        }
-        self.report_duplicates(twice);
-        Ok(effective)
-    }
-
-    /// Returns whether a relation is a plain table, the only kind with constraints.
-    pub(super) fn is_plain_table(&self, suid: model::Suid) -> bool {
-        self.plane().catalog().relation(suid).is_some_and(|(_, relation)| !relation.is_time_series())
-    }
-
-    /// Adds a detail to `error` that reports how many rows were written before it.
-    fn partial_write_error(&self, error: model::Error, written: u64, rows: u64) -> model::Error {
-        if self.transaction.is_open() {
-            return error;
-        }
-        let error = if written > 0 { error.after_partial_write() } else { error };
-        error.add_detail(&format!(
-            "Large statements are written in groups: {written} of {rows} rows were written before the error"
-        ))
-    }
-
-    /// Writes rows whose constraints have been checked, with one write for each database. Returns the number of rows
-    /// written or, in a transaction, the number buffered for COMMIT.
-    pub(super) async fn write_checked(&mut self, batches: Vec<InsertBatch>) -> Result<u64> {
-        let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
-        if restored_tags::is_restore(self) {
-            Box::pin(restored_tags::warn_if_different(self, &batches)).await?;
-        }
-        let mut written = 0;
-        for write in group_by_database(batches) {
-            written += self.write(write).await?.written;
-        }
-        Ok(if self.transaction.is_open() { rows } else { written })
-    }
+/// Creates a buffer that collects a statement's rows before they are written. `what` names the statement in errors,
+/// for example `COPY`.
+pub(super) fn staging_buffer(context: &StatementContext, what: &'static str) -> StagingBuffer {
+    StagingBuffer::new(context.engine.memory(), what)
 }
 
-/// Groups batches into one write for each database, preserving their order.
-pub(crate) fn group_by_database(batches: Vec<InsertBatch>) -> Vec<WriteBatch> {
-    let mut writes: Vec<WriteBatch> = Vec::new();
-    for InsertBatch { database, rows } in batches {
-        let change = Change::Rows(rows);
-        match writes.iter_mut().find(|write| write.database == database) {
-            Some(write) => write.changes.push(change),
-            None => writes.push(WriteBatch { database, changes: vec![change] }),
+/// Runs the query of INSERT … SELECT or CREATE TABLE AS, and buffers its results as rows of the `target` table
+/// without writing them yet.
+pub(crate) async fn stage_query(
+    context: &StatementContext,
+    target: &InsertTarget,
+    tables: &InsertTables,
+    query: &ast::Query,
+    values: Vec<ScalarValue>,
+    types: &[PgType],
+) -> Result<StagedRows> {
+    let planning = context.plan_context().with_target_columns(super::query_rows::list_target_columns(target, tables)?);
+    let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
+    let planned = context.engine.planner.plan_query(query, planning, &types).await?;
+    let (_, mut stream) = context.engine.planner.execute(&planned, values).await?;
+    let mut staged = staging_buffer(context, "INSERT … SELECT");
+    while let Some(batch) = stream.try_next().await? {
+        for rows in convert_query_rows(context, target, tables, vec![batch])? {
+            staged.push(fill_defaults(context, rows).await?).await?;
         }
     }
-    writes
+    staged.finish().await
+}
+
+/// Checks the constraints on a statement's collected rows, and then writes them or adds them to the open
+/// transaction. `replaced` is true for an UPDATE, whose rows are checked already.
+/// Returns the row count, which for an UPDATE excludes rows that
+/// were deleted in the meantime.
+pub(crate) async fn write_staged(context: &mut StatementContext, mut whole: StagedRows, replaced: bool) -> Result<u64> {
+    if !replaced && context.authorizer().has_insert_condition(whole.relations())? {
+        context.authorizer().check_inserted_tags(whole.memory_batches()).await?;
+        let mut reader = whole.read_spilled();
+        while let Some(batches) = reader.next().await? {
+            context.authorizer().check_inserted_tags(&batches).await?;
+        }
+    }
+    if !replaced && whole.relations().any(|suid| is_plain_table(context, suid)) {
+        Box::pin(check_new_rows(context, whole.memory_batches(), Some(whole.read_spilled()))).await?;
+    }
+    context.partial_write_guards = None;
+    if !context.transaction.is_open() && context.locks.is_in_use() {
+        context.check_keys(CheckTime::Commit).await?;
+    }
+    let mut twice = (!replaced && !whole.is_ordered()).then(|| duplicate_counter(context, whole.memory_batches()));
+    if whole.is_in_memory() {
+        let effective = write_checked(context, whole.take_memory_batches()).await?;
+        report_duplicates(context, twice);
+        return Ok(effective);
+    }
+    let mut reader = whole.read_spilled();
+    let mut group = reader.next().await?;
+    let (mut written, mut effective) = (0, 0);
+    while let Some(batches) = group {
+        let rows: u64 = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
+        twice.iter_mut().for_each(|twice| twice.add(&batches));
+        let (done, next) = futures::join!(write_checked(context, batches), reader.next());
+        let partly = |error| partial_write_error(context, error, written, whole.rows());
+        effective += done.map_err(partly)?;
+        written += rows;
+        group = next.map_err(|error| partial_write_error(context, error, written, whole.rows()))?;
+    }
+    report_duplicates(context, twice);
+    Ok(effective)
+}
+
+/// Returns whether a relation is a plain table, the only kind with constraints.
+pub(super) fn is_plain_table(context: &StatementContext, suid: model::Suid) -> bool {
+    context.plane().catalog().relation(suid).is_some_and(|(_, relation)| !relation.is_time_series())
+}
+
+/// Adds a detail to `error` that reports how many rows were written before it.
+fn partial_write_error(context: &StatementContext, error: model::Error, written: u64, rows: u64) -> model::Error {
+    if context.transaction.is_open() {
+        return error;
+    }
+    let error = if written > 0 { error.after_partial_write() } else { error };
+    error.add_detail(&format!(
+        "Large statements are written in groups: {written} of {rows} rows were written before the error"
+    ))
+}
+
+/// Writes rows whose constraints have been checked, with one write for each database. Returns the number of rows
+/// written or, in a transaction, the number buffered for COMMIT.
+pub(super) async fn write_checked(context: &mut StatementContext, batches: Vec<InsertBatch>) -> Result<u64> {
+    let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
+    if restored_tags::is_restore(context) {
+        Box::pin(restored_tags::warn_if_different(context, &batches)).await?;
+    }
+    let mut written = 0;
+    for write in group_by_database(batches) {
+        written += context.write(write).await?.written;
+    }
+    Ok(if context.transaction.is_open() { rows } else { written })
 }

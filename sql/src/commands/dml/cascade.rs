@@ -9,22 +9,23 @@ use model::lock::LockMode;
 use model::property::ReferentialAction;
 use model::write::WriteColumn;
 
+use super::defaults::evaluate_default;
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use crate::statement::constraints::ReferenceUpdate;
 use crate::statement::constraints::keys::{KeyConstraint, RowKeys};
-use crate::statement::constraints::rows::write_column;
 use sql_context::error::from_datafusion;
+use sql_context::plain_table::write_column;
 
 /// Applies all pending actions, and those that they cause.
-pub(crate) fn update_references(session: &mut Session) -> BoxFuture<'_, Result<()>> {
+pub(crate) fn update_references(context: &mut StatementContext) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
-        while let Some(update) = session.keys.get_mut().reference_updates.pop_front() {
-            session.lock_by_suid(update.foreign_key.0, LockMode::Intent).await?;
-            if let Some(foreign) = KeyConstraint::find(&session.plane().catalog(), update.foreign_key) {
-                let editor = Box::pin(edit_referencing_rows(session, &foreign, &update)).await?;
-                editor.write(session).await?;
+        while let Some(update) = context.keys.get_mut().reference_updates.pop_front() {
+            context.lock_by_suid(update.foreign_key.0, LockMode::Intent).await?;
+            if let Some(foreign) = KeyConstraint::find(&context.plane().catalog(), update.foreign_key) {
+                let editor = Box::pin(edit_referencing_rows(context, &foreign, &update)).await?;
+                editor.write(context).await?;
             }
         }
         Ok(())
@@ -32,21 +33,21 @@ pub(crate) fn update_references(session: &mut Session) -> BoxFuture<'_, Result<(
 }
 
 async fn edit_referencing_rows(
-    session: &Session,
+    context: &StatementContext,
     foreign: &KeyConstraint,
     update: &ReferenceUpdate,
 ) -> Result<RowEditor> {
     let deletes = update.action == ReferentialAction::Cascade && update.replacements.is_none();
-    let mut locker = RowLocker::new(session, foreign.table.clone()).await?;
+    let mut locker = RowLocker::new(context, foreign.table.clone()).await?;
     loop {
-        let mut editor = RowEditor::new(session, foreign.table.clone(), foreign.index.columns().filter(|_| !deletes));
-        let mut scan = foreign.find_rows(session, &update.keys).await?;
+        let mut editor = RowEditor::new(context, foreign.table.clone(), foreign.index.columns().filter(|_| !deletes));
+        let mut scan = foreign.find_rows(context, &update.keys).await?;
         while let Some((rows, keys)) = scan.next().await? {
             locker.add(&rows, rows.num_columns() - 1)?;
-            let assigned = if deletes { Vec::new() } else { new_references(session, foreign, update, &keys).await? };
-            editor.change(session, &rows, &assigned).await?;
+            let assigned = if deletes { Vec::new() } else { new_references(context, foreign, update, &keys).await? };
+            editor.change(context, &rows, &assigned).await?;
         }
-        if locker.confirm(session).await? {
+        if locker.confirm(context).await? {
             return Ok(editor);
         }
     }
@@ -54,7 +55,7 @@ async fn edit_referencing_rows(
 
 /// Returns the new values of the referencing columns for rows that have the keys `old`.
 async fn new_references(
-    session: &Session,
+    context: &StatementContext,
     foreign: &KeyConstraint,
     update: &ReferenceUpdate,
     old: &RowKeys,
@@ -66,10 +67,10 @@ async fn new_references(
             (ReferentialAction::Cascade, Some(replacements)) => {
                 let values = old.hashes.iter().flatten().map(|hash| replacements[hash][part].clone());
                 let values = ScalarValue::iter_to_array(values).map_err(from_datafusion)?;
-                session.coerce_to_column(&values, column, table.precision())?
+                context.coerce_to_column(&values, column, table.precision())?
             }
             (ReferentialAction::SetDefault, _) => {
-                session.evaluate_default(&table.database, &table.relation, column, rows).await?
+                evaluate_default(context, &table.database, &table.relation, column, rows).await?
             }
             _ => new_null_array(old.arrays[part].data_type(), rows),
         };

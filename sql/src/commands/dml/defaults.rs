@@ -17,130 +17,134 @@ use model::write::{Keys, WriteColumn};
 use model::{Result, Suid};
 use sqlparser::ast;
 
+use super::bulk_write::staging_buffer;
 use crate::commands::objects::{default_expression, referenced_sequence};
-use crate::session::Session;
 use crate::staging::StagedRows;
-use sql_context::locks::PlainTable;
+use crate::statement::StatementContext;
+use crate::statement::constraints::rows::add_generated_columns;
+use crate::statement::internal_queries::internal_select;
+use crate::values::scalar_to_cell;
+use sql_context::plain_table::PlainTable;
 use syntax::insert::{self, InsertBatch};
 use syntax::parser::nextval_argument;
 
-impl Session {
-    /// Returns the batches with all their defaults filled in.
-    pub(super) async fn fill_all_defaults(&self, batches: Vec<InsertBatch>) -> Result<Vec<InsertBatch>> {
-        if !batches.iter().any(|batch| self.has_defaults(batch.rows.suid)) {
-            return Ok(batches);
+/// Returns the batches with all their defaults filled in.
+pub(super) async fn fill_all_defaults(
+    context: &StatementContext,
+    batches: Vec<InsertBatch>,
+) -> Result<Vec<InsertBatch>> {
+    if !batches.iter().any(|batch| has_defaults(context, batch.rows.suid)) {
+        return Ok(batches);
+    }
+    let mut filled = Vec::with_capacity(batches.len());
+    for batch in batches {
+        filled.push(fill_defaults(context, batch).await?);
+    }
+    Ok(filled)
+}
+
+/// Returns the batch with all its defaults and generated columns filled in.
+pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertBatch) -> Result<InsertBatch> {
+    let catalog = context.plane().catalog();
+    let Some((database, relation)) = catalog.relation(batch.rows.suid) else { return Ok(batch) };
+    let rows = batch.rows.rows();
+    if relation.kind != RelationKind::Plain || matches!(batch.rows.keys, Keys::Given(_)) || rows == 0 {
+        return Ok(batch);
+    }
+    for column in relation.columns.iter().filter(|column| column.default.is_some()) {
+        let given = batch.rows.columns.iter_mut().find(|given| given.id == column.id);
+        match given.map(|given| (given.absent.take(), given)) {
+            Some((None, _)) => {}
+            Some((Some(absent), given)) => {
+                let defaults = evaluate_default(context, database, relation, column, absent.count_set_bits()).await?;
+                given.values = merge_defaults(&given.values, &absent, &defaults)?;
+            }
+            None => {
+                let values = evaluate_default(context, database, relation, column, rows).await?;
+                let (id, data_type) = (column.id, column.data_type);
+                batch.rows.columns.push(WriteColumn { id, data_type, values, absent: None });
+            }
         }
-        let mut filled = Vec::with_capacity(batches.len());
+    }
+    if let Some(table) = PlainTable::new(database, relation).filter(|_| relation.generated_columns().count() > 0) {
+        Box::pin(add_generated_columns(context, &table, &mut batch.rows)).await?;
+    }
+    Ok(batch)
+}
+
+/// Fills omitted columns with their DEFAULT in a second pass over a statement's buffered rows. COPY needs this,
+/// because its parser does not evaluate defaults. `what` names the statement in errors.
+pub(super) async fn fill_staged_defaults(
+    context: &StatementContext,
+    mut whole: StagedRows,
+    what: &'static str,
+) -> Result<StagedRows> {
+    let mut staged = staging_buffer(context, what);
+    for batch in whole.take_memory_batches() {
+        staged.push(fill_defaults(context, batch).await?).await?;
+    }
+    let mut reader = whole.read_spilled();
+    while let Some(batches) = reader.next().await? {
         for batch in batches {
-            filled.push(self.fill_defaults(batch).await?);
+            staged.push(fill_defaults(context, batch).await?).await?;
         }
-        Ok(filled)
     }
+    staged.finish().await
+}
 
-    /// Returns the batch with all its defaults and generated columns filled in.
-    pub(super) async fn fill_defaults(&self, mut batch: InsertBatch) -> Result<InsertBatch> {
-        let catalog = self.plane().catalog();
-        let Some((database, relation)) = catalog.relation(batch.rows.suid) else { return Ok(batch) };
-        let rows = batch.rows.rows();
-        if relation.kind != RelationKind::Plain || matches!(batch.rows.keys, Keys::Given(_)) || rows == 0 {
-            return Ok(batch);
-        }
-        for column in relation.columns.iter().filter(|column| column.default.is_some()) {
-            let given = batch.rows.columns.iter_mut().find(|given| given.id == column.id);
-            match given.map(|given| (given.absent.take(), given)) {
-                Some((None, _)) => {}
-                Some((Some(absent), given)) => {
-                    let defaults = self.evaluate_default(database, relation, column, absent.count_set_bits()).await?;
-                    given.values = merge_defaults(&given.values, &absent, &defaults)?;
-                }
-                None => {
-                    let values = self.evaluate_default(database, relation, column, rows).await?;
-                    let (id, data_type) = (column.id, column.data_type);
-                    batch.rows.columns.push(WriteColumn { id, data_type, values, absent: None });
-                }
-            }
-        }
-        if let Some(table) = PlainTable::new(database, relation).filter(|_| relation.generated_columns().count() > 0) {
-            Box::pin(table.add_generated_columns(self, &mut batch.rows)).await?;
-        }
-        Ok(batch)
-    }
+/// Returns whether the relation is a plain table with a DEFAULT or a generated column.
+fn has_defaults(context: &StatementContext, suid: Suid) -> bool {
+    let catalog = context.plane().catalog();
+    let plain = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Plain);
+    plain.is_some_and(|(_, relation)| {
+        relation.generated_columns().count() > 0 || relation.columns.iter().any(|column| column.default.is_some())
+    })
+}
 
-    /// Fills omitted columns with their DEFAULT in a second pass over a statement's buffered rows. COPY needs this,
-    /// because its parser does not evaluate defaults. `what` names the statement in errors.
-    pub(crate) async fn fill_staged_defaults(&self, mut whole: StagedRows, what: &'static str) -> Result<StagedRows> {
-        let mut staged = self.staging_buffer(what);
-        for batch in whole.take_memory_batches() {
-            staged.push(self.fill_defaults(batch).await?).await?;
-        }
-        let mut reader = whole.read_spilled();
-        while let Some(batches) = reader.next().await? {
-            for batch in batches {
-                staged.push(self.fill_defaults(batch).await?).await?;
-            }
-        }
-        staged.finish().await
+/// Returns the sequence whose next value is the whole default of a column.
+fn default_sequence(database: &Database, relation: &Arc<Relation>, column: &Column) -> Result<Option<Sequence>> {
+    if column.serial_name().is_some() {
+        return Ok(relation.sequence_of(column).map(|own| Sequence::new(relation, own)));
     }
+    let Some(default) = column.default.as_deref().filter(|text| text.contains("regclass")) else { return Ok(None) };
+    let stored = nextval_argument(&syntax::parser::parse_expression(default)?).and_then(referenced_sequence);
+    Ok(stored.and_then(|stored| database.sequence(&stored)).cloned())
+}
 
-    /// Returns whether the relation is a plain table with a DEFAULT or a generated column.
-    fn has_defaults(&self, suid: Suid) -> bool {
-        let catalog = self.plane().catalog();
-        let plain = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Plain);
-        plain.is_some_and(|(_, relation)| {
-            relation.generated_columns().count() > 0 || relation.columns.iter().any(|column| column.default.is_some())
-        })
+/// Evaluates a column's default for `rows` rows. A constant is evaluated once, and any other expression once per
+/// row.
+pub(crate) async fn evaluate_default(
+    context: &StatementContext,
+    database: &Database,
+    relation: &Arc<Relation>,
+    column: &Column,
+    rows: usize,
+) -> Result<ArrayRef> {
+    let precision = database.options.precision;
+    if let Some(sequence) = default_sequence(database, relation, column)? {
+        if relation.identity(column.id).is_none() {
+            context.authorizer().require_on_sequence(Privileges::USAGE.with(Privileges::UPDATE), &sequence).await?;
+        }
+        let numbers: ArrayRef =
+            Arc::new(Int64Array::from(context.sequences.take(&sequence, rows, &|| context.plan_context()).await?));
+        return context.coerce_to_column(&numbers, column, precision);
     }
-
-    /// Returns the sequence whose next value is the whole default of a column.
-    fn default_sequence(
-        &self,
-        database: &Database,
-        relation: &Arc<Relation>,
-        column: &Column,
-    ) -> Result<Option<Sequence>> {
-        if column.serial_name().is_some() {
-            return Ok(relation.sequence_of(column).map(|own| Sequence::new(relation, own)));
-        }
-        let Some(default) = column.default.as_deref().filter(|text| text.contains("regclass")) else { return Ok(None) };
-        let stored = nextval_argument(&syntax::parser::parse_expression(default)?).and_then(referenced_sequence);
-        Ok(stored.and_then(|stored| database.sequence(&stored)).cloned())
+    let (expr, reading) = (default_expression(database, relation, column)?, context.literal_context());
+    if let Some(constant) = insert::constant_array(&expr, column, precision, &reading)? {
+        let all = UInt32Array::from(vec![0; rows]);
+        return take(&constant, &all, None).map_err(model::Error::internal);
     }
-
-    /// Evaluates a column's default for `rows` rows. A constant is evaluated once, and any other expression once per
-    /// row.
-    pub(crate) async fn evaluate_default(
-        &self,
-        database: &Database,
-        relation: &Arc<Relation>,
-        column: &Column,
-        rows: usize,
-    ) -> Result<ArrayRef> {
-        let precision = database.options.precision;
-        if let Some(sequence) = self.default_sequence(database, relation, column)? {
-            if relation.identity(column.id).is_none() {
-                self.authorizer().require_on_sequence(Privileges::USAGE.with(Privileges::UPDATE), &sequence).await?;
-            }
-            let numbers: ArrayRef =
-                Arc::new(Int64Array::from(self.sequences.take(&sequence, rows, &|| self.plan_context()).await?));
-            return self.coerce_to_column(&numbers, column, precision);
+    let mut select = internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))?;
+    select.projection = vec![ast::SelectItem::UnnamedExpr(expr)];
+    let settings = Arc::new(context.value_settings());
+    let mut cells = Vec::with_capacity(rows);
+    for batch in context.run_internal(select, Vec::new()).await? {
+        for row in 0..batch.num_rows() {
+            let value = ScalarValue::try_from_array(batch.column(0), row).map_err(model::Error::internal)?;
+            cells.push(scalar_to_cell(&value, column, &settings)?);
         }
-        let (expr, reading) = (default_expression(database, relation, column)?, self.literal_context());
-        if let Some(constant) = insert::constant_array(&expr, column, precision, &reading)? {
-            let all = UInt32Array::from(vec![0; rows]);
-            return take(&constant, &all, None).map_err(model::Error::internal);
-        }
-        let mut select = self.internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))?;
-        select.projection = vec![ast::SelectItem::UnnamedExpr(expr)];
-        let settings = Arc::new(self.value_settings());
-        let mut cells = Vec::with_capacity(rows);
-        for batch in self.run_internal(select, Vec::new()).await? {
-            for row in 0..batch.num_rows() {
-                let value = ScalarValue::try_from_array(batch.column(0), row).map_err(model::Error::internal)?;
-                cells.push(super::insert::scalar_to_cell(&value, column, &settings)?);
-            }
-        }
-        insert::cells_to_array(&cells, column, precision, &reading)
     }
+    insert::cells_to_array(&cells, column, precision, &reading)
 }
 
 /// Returns the column `given` with the rows flagged in `absent` filled in. `defaults` has one value for each such row,

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use datafusion::execution::memory_pool::MemoryReservation;
 use model::write::Keys;
 
-use crate::session::Session;
+use crate::statement::StatementContext;
 use syntax::insert::InsertBatch;
 
 /// Counts duplicate keys in a statement whose rows are not in time order, by storing a hash of each key.
@@ -17,29 +17,27 @@ pub(crate) struct DuplicateCounter {
     reserved: Option<MemoryReservation>,
 }
 
-impl Session {
-    /// Creates a duplicate counter that starts with the rows of `batches`.
-    pub(super) fn duplicate_counter(&self, batches: &[InsertBatch]) -> DuplicateCounter {
-        let reserved = Some(self.engine.memory().query_reservation("the check for duplicate timestamps"));
-        let mut replaced = DuplicateCounter { hashes: Vec::new(), state: RandomState::new(), reserved };
-        replaced.add(batches);
-        replaced
-    }
+/// Creates a duplicate counter that starts with the rows of `batches`.
+pub(super) fn duplicate_counter(context: &StatementContext, batches: &[InsertBatch]) -> DuplicateCounter {
+    let reserved = Some(context.engine.memory().query_reservation("the check for duplicate timestamps"));
+    let mut replaced = DuplicateCounter { hashes: Vec::new(), state: RandomState::new(), reserved };
+    replaced.add(batches);
+    replaced
+}
 
-    /// Sends a NOTICE if some of a statement's rows were overwritten by its later rows with the same table and
-    /// timestamp. Call it after the rows are written.
-    pub(super) fn report_duplicates(&mut self, replaced: Option<DuplicateCounter>) {
-        let rows = replaced.map_or(0, DuplicateCounter::count);
-        if rows > 0 {
-            let (rows, were) = if rows == 1 { ("1 row".to_owned(), "was") } else { (format!("{rows} rows"), "were") };
-            self.notice(
-                "00000",
-                format!(
-                    "{rows} of this statement {were} replaced by later rows with the same timestamp: a time \
-                         series keeps one row per timestamp; a table created WITH (kind = 'plain') keeps all rows"
-                ),
-            );
-        }
+/// Sends a NOTICE if some of a statement's rows were overwritten by its later rows with the same table and
+/// timestamp. Call it after the rows are written.
+pub(super) fn report_duplicates(context: &mut StatementContext, replaced: Option<DuplicateCounter>) {
+    let rows = replaced.map_or(0, DuplicateCounter::count);
+    if rows > 0 {
+        let (rows, were) = if rows == 1 { ("1 row".to_owned(), "was") } else { (format!("{rows} rows"), "were") };
+        context.notice(
+            "00000",
+            format!(
+                "{rows} of this statement {were} replaced by later rows with the same timestamp: a time \
+                     series keeps one row per timestamp; a table created WITH (kind = 'plain') keeps all rows"
+            ),
+        );
     }
 }
 

@@ -13,14 +13,13 @@ use model::write::{Change, Keys, RowBatch, WriteBatch};
 use model::{Error, Precision, Result, TimeRange, error};
 use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
 
-use super::insert::BoundParameters;
 use super::returning::{Returning, reserve};
-use crate::session::execute::{Description, declared_or_text};
-use crate::session::{Rows, Session};
 use crate::staging::StagedRows;
+use crate::statement::StatementContext;
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::stored_column_names;
+use crate::values::{BoundParameters, Description, Rows, declared_or_text};
 use sql_context::access::Need;
 use syntax::build;
 use syntax::insert::InsertBatch;
@@ -30,75 +29,73 @@ use syntax::statement::Insert;
 /// The memory per row, in bytes, of the map that finds a time series row by its table and timestamp.
 const LOCATION_BYTES: usize = 96;
 
-impl Session {
-    /// Describes an INSERT. `parameters` are the types inferred from its values.
-    pub(crate) async fn describe_insert(
-        &self,
-        insert: &Insert,
-        parameters: Vec<Option<PgType>>,
-    ) -> Result<Description> {
-        let parameters = match &insert.on_conflict {
-            Some(clause) => Box::pin(super::upsert::describe(self, insert, clause, parameters)).await?,
-            None => declared_or_text(&parameters),
-        };
-        if insert.returning.is_empty() {
-            return Ok((parameters, None));
-        }
-        let (_, returning) = resolve_returning(self, insert).await?;
-        returning.describe(self, &parameters).await
+/// Describes an INSERT. `parameters` are the types inferred from its values.
+pub(crate) async fn describe_insert(
+    context: &StatementContext,
+    insert: &Insert,
+    parameters: Vec<Option<PgType>>,
+) -> Result<Description> {
+    let parameters = match &insert.on_conflict {
+        Some(clause) => Box::pin(super::upsert::describe(context, insert, clause, parameters)).await?,
+        None => declared_or_text(&parameters),
+    };
+    if insert.returning.is_empty() {
+        return Ok((parameters, None));
     }
+    let (_, returning) = resolve_returning(context, insert).await?;
+    returning.describe(context, &parameters).await
+}
 
-    /// Evaluates the RETURNING clause of INSERT … SELECT, if it has one.
-    pub(super) async fn return_staged_rows(
-        &self,
-        insert: &Insert,
-        staged: &StagedRows,
-        bound: &BoundParameters<'_>,
-    ) -> Result<Option<Rows>> {
-        if insert.returning.is_empty() {
-            return Ok(None);
-        }
-        let reserved = self.engine.memory().query_reservation("the rows of RETURNING");
-        let batches = load_staged_rows(staged, &reserved).await?;
-        self.return_inserted_rows(insert, &batches, bound).await.map(Some)
+/// Evaluates the RETURNING clause of INSERT … SELECT, if it has one.
+pub(super) async fn return_staged_rows(
+    context: &StatementContext,
+    insert: &Insert,
+    staged: &StagedRows,
+    bound: &BoundParameters<'_>,
+) -> Result<Option<Rows>> {
+    if insert.returning.is_empty() {
+        return Ok(None);
     }
+    let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
+    let batches = load_staged_rows(staged, &reserved).await?;
+    return_inserted_rows(context, insert, &batches, bound).await.map(Some)
+}
 
-    /// Evaluates the RETURNING clause for rows that have their defaults but are not written yet.
-    pub(super) async fn return_inserted_rows(
-        &self,
-        insert: &Insert,
-        batches: &[InsertBatch],
-        bound: &BoundParameters<'_>,
-    ) -> Result<Rows> {
-        let (table, mut returning) = resolve_returning(self, insert).await?;
-        let relation = table.relation()?;
-        let batches: Vec<&RowBatch> = batches.iter().map(|batch| &batch.rows).filter(|rows| rows.rows() > 0).collect();
-        if batches.iter().any(|rows| rows.suid != relation.suid) {
-            return Err(concurrent_change(relation));
-        }
-        if relation.is_time_series() && !batches.is_empty() {
-            add_series_rows(self, &table, &batches, &mut returning).await?;
-        } else {
-            for rows in batches {
-                returning.push(&plain_columns(relation, rows, table.database.options.precision))?;
-            }
-        }
-        returning.evaluate(self, bound, "INSERT 0").await
+/// Evaluates the RETURNING clause for rows that have their defaults but are not written yet.
+pub(super) async fn return_inserted_rows(
+    context: &StatementContext,
+    insert: &Insert,
+    batches: &[InsertBatch],
+    bound: &BoundParameters<'_>,
+) -> Result<Rows> {
+    let (table, mut returning) = resolve_returning(context, insert).await?;
+    let relation = table.relation()?;
+    let batches: Vec<&RowBatch> = batches.iter().map(|batch| &batch.rows).filter(|rows| rows.rows() > 0).collect();
+    if batches.iter().any(|rows| rows.suid != relation.suid) {
+        return Err(concurrent_change(relation));
     }
+    if relation.is_time_series() && !batches.is_empty() {
+        add_series_rows(context, &table, &batches, &mut returning).await?;
+    } else {
+        for rows in batches {
+            returning.push(&plain_columns(relation, rows, table.database.options.precision))?;
+        }
+    }
+    returning.evaluate(context, bound, "INSERT 0").await
 }
 
 /// Returns the table of an INSERT and its RETURNING clause. With USING that is the super table, because the child table
 /// may not exist yet.
 pub(super) async fn resolve_returning<'a>(
-    session: &Session,
+    context: &StatementContext,
     insert: &'a Insert,
 ) -> Result<(ResolvedObject, Returning<'a>)> {
     let target = &insert.targets[0];
     let name = target.using.as_ref().map_or(&target.table, |using| &using.stable);
-    let mut table = resolve::table(session.plane(), &session.name_scope(), name, Need::Any(Privileges::INSERT)).await?;
+    let mut table = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::INSERT)).await?;
     let qualifier = target.alias.as_ref().unwrap_or(&target.table.name);
-    session.authorizer().check_insert_clauses(insert, qualifier, &mut table).await?;
-    let mut returning = Returning::new(session, &insert.returning, qualifier, &table)?;
+    context.authorizer().check_insert_clauses(insert, qualifier, &mut table).await?;
+    let mut returning = Returning::new(context, &insert.returning, qualifier, &table)?;
     if target.using.is_some() {
         returning.hide_tags(table.relation()?);
     }
@@ -118,13 +115,13 @@ fn plain_columns(relation: &Relation, rows: &RowBatch, precision: Precision) -> 
 /// stored data first. This is needed because an overwritten row keeps the columns that the INSERT omits, and an
 /// existing table keeps its tags.
 async fn add_series_rows(
-    session: &Session,
+    context: &StatementContext,
     table: &ResolvedObject,
     batches: &[&RowBatch],
     returning: &mut Returning<'_>,
 ) -> Result<()> {
     let relation = table.relation()?;
-    let reserved = session.engine.memory().query_reservation("the rows of RETURNING");
+    let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
     reserve(&reserved, batches.iter().map(|rows| rows.rows() * LOCATION_BYTES).sum())?;
     // For each table and timestamp, the batch and the row within it where the query has returned that row.
     let mut locations: HashMap<&str, HashMap<i64, _>> = HashMap::new();
@@ -135,12 +132,12 @@ async fn add_series_rows(
     }
     let changes = batches.iter().map(|rows| Change::Rows(RowBatch::clone(rows))).collect();
     let write = WriteBatch { database: table.database.id, changes };
-    sql_context::access::tags::check_returned_rows(session.plane(), &session.current_user(), &write).await?;
-    let mut context = session.plan_context();
-    let overlay = Arc::make_mut(&mut context).overlay.entry(relation.suid).or_default();
+    sql_context::access::tags::check_returned_rows(context.plane(), &context.current_user(), &write).await?;
+    let mut planning = context.plan_context();
+    let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
     let select = covering_query(&table.database.name, relation, batches);
-    let (mut stream, mut found) = (session.stream_in_context(select, Vec::new(), context).await?, Vec::new());
+    let (mut stream, mut found) = (context.stream_in_context(select, Vec::new(), planning).await?, Vec::new());
     while let Some(batch) = stream.try_next().await? {
         let (keys, names) = (to_ticks(batch.column(0))?, to_strings(batch.column(batch.num_columns() - 1))?);
         let (mut is_new, mut kept) = (vec![false; batch.num_rows()], 0);

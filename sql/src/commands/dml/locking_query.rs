@@ -15,15 +15,15 @@ use model::write::UNCOMMITTED_ROW_ID;
 use model::{Error, Result, fail};
 use sqlparser::ast::{self, Expr, LimitClause, LockType, NonBlock, Query, SetExpr, TableFactor, TableWithJoins};
 
-use super::insert::BoundParameters;
 use super::returning::buffer_rows;
 use super::row_locker::RowLocker;
 use super::target_query::qualifiers;
 use super::upsert::take_rows;
-use crate::session::{Rows, Session};
-use crate::statement::internal_queries::to_ticks;
+use crate::statement::StatementContext;
+use crate::statement::internal_queries::{inline_parameters, to_ticks};
 use crate::statement::row_query::{collect_batch, numbered_items};
-use sql_context::locks::PlainTable;
+use crate::values::{BoundParameters, Rows};
+use sql_context::plain_table::PlainTable;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::names::{self, ResolvedTable};
 use syntax::build;
@@ -49,30 +49,34 @@ struct LockedTable {
 
 /// Runs a query and locks its rows. Returns `None` if there are no single rows to lock. Whole tables are then locked,
 /// and the caller runs the query as an ordinary one.
-pub(super) async fn run(session: &Session, query: &Query, bound: &BoundParameters<'_>) -> Result<Option<Rows>> {
+pub(crate) async fn run(
+    context: &StatementContext,
+    query: &Query,
+    bound: &BoundParameters<'_>,
+) -> Result<Option<Rows>> {
     if has_ties(query) && query.locks.iter().any(|clause| clause.nonblock == Some(NonBlock::SkipLocked)) {
         fail!(SyntaxError, "SKIP LOCKED cannot be combined with WITH TIES");
     }
-    let first_lock = session.locks.next_number();
+    let first_lock = context.locks.next_number();
     let mut extended = Box::new(Query { locks: Vec::new(), ..query.clone() });
     let (tables, select) = match &mut *extended.body {
         SetExpr::Select(select) if select.distinct.is_none() && query.with.is_none() => {
-            (Box::pin(lock_from_items(session, &select.from, &query.locks)).await?, select)
+            (Box::pin(lock_from_items(context, &select.from, &query.locks)).await?, select)
         }
-        _ => return lock_whole_tables(session, query, options_of(&query.locks[0])).await.map(|()| None),
+        _ => return lock_whole_tables(context, query, options_of(&query.locks[0])).await.map(|()| None),
     };
     if tables.is_empty() {
         return Ok(None);
     }
     let row_ids = tables.iter().map(|locked| build::qualified(&locked.qualifier, "_rowid")).collect();
     select.projection.extend(numbered_items(row_ids));
-    let reserved = session.engine.memory().query_reservation("the rows of FOR UPDATE");
-    let mut locking = LockingQuery { session, bound, query: extended, tables, reserved };
+    let reserved = context.engine.memory().query_reservation("the rows of FOR UPDATE");
+    let mut locking = LockingQuery { context, bound, query: extended, tables, reserved };
     // The query has been planned before, so it fails here only if it aggregates or depends on an outer query.
     let Ok(planned) = locking.plan().await else {
         // Two sessions that kept their intent locks would deadlock.
-        session.locks.release_since(first_lock).await;
-        return lock_whole_tables(session, query, locking.tables[0].options).await.map(|()| None);
+        context.locks.release_since(first_lock).await;
+        return lock_whole_tables(context, query, locking.tables[0].options).await.map(|()| None);
     };
     let columns: Arc<[_]> = planned.columns[..planned.columns.len() - locking.tables.len()].into();
     let batch = match locking.tables.iter().any(|locked| locked.options.nonblock == Some(NonBlock::SkipLocked)) {
@@ -99,7 +103,7 @@ fn options_of(clause: &ast::LockClause) -> LockOptions {
 
 /// Takes the table locks for a FROM clause, and returns the tables whose rows can be locked one by one.
 async fn lock_from_items(
-    session: &Session,
+    context: &StatementContext,
     from: &[TableWithJoins],
     clauses: &[ast::LockClause],
 ) -> Result<Vec<LockedTable>> {
@@ -120,30 +124,34 @@ async fn lock_from_items(
             continue;
         };
         let alone = Box::new(build::query(ast::Select { from, ..build::empty_select() }));
-        let mut found = find_plain_table(session, factor, &alone).await?;
+        let mut found = find_plain_table(context, factor, &alone).await?;
         while let Some(table) = &found
-            && session.locks.lock_table(table, LockMode::Intent, options.nonblock != Some(NonBlock::Nowait)).await?
+            && context.locks.lock_table(table, LockMode::Intent, options.nonblock != Some(NonBlock::Nowait)).await?
         {
-            found = find_plain_table(session, factor, &alone).await?;
+            found = find_plain_table(context, factor, &alone).await?;
         }
         match found {
             Some(table) => tables.push(LockedTable { table, qualifier, options }),
-            None => lock_whole_tables(session, &alone, options).await?,
+            None => lock_whole_tables(context, &alone, options).await?,
         }
     }
     Ok(tables)
 }
 
 /// Returns the table that `factor` names, if that is a plain one. `query` reads only this factor.
-async fn find_plain_table(session: &Session, factor: &TableFactor, query: &Query) -> Result<Option<PlainTable>> {
+async fn find_plain_table(
+    context: &StatementContext,
+    factor: &TableFactor,
+    query: &Query,
+) -> Result<Option<PlainTable>> {
     let TableFactor::Table { name, args: None, .. } = factor else { return Ok(None) };
-    let names = names::resolve(session.plane(), query, &session.plan_context()).await?;
+    let names = names::resolve(context.plane(), query, &context.plan_context()).await?;
     let table = match names.get(names::SESSION_SCOPE, &build::fold_name_parts(name)) {
         Some(ResolvedTable::Relation(database, relation)) => PlainTable::new(database, relation),
         _ => None,
     };
     if let Some(table) = &table {
-        session.authorizer().require_on_table(Privileges::UPDATE, table).await?;
+        context.authorizer().require_on_table(Privileges::UPDATE, table).await?;
     }
     Ok(table)
 }
@@ -158,13 +166,13 @@ pub(super) fn list_factors(item: &TableWithJoins) -> Vec<&TableFactor> {
     nested.collect()
 }
 
-async fn lock_whole_tables(session: &Session, query: &Query, options: LockOptions) -> Result<()> {
-    session.lock_tables_of(query, Privileges::UPDATE, options.mode, options.nonblock != Some(NonBlock::Nowait)).await
+async fn lock_whole_tables(context: &StatementContext, query: &Query, options: LockOptions) -> Result<()> {
+    context.lock_tables_of(query, Privileges::UPDATE, options.mode, options.nonblock != Some(NonBlock::Nowait)).await
 }
 
 /// A query whose last columns are the row ids of `tables`.
 struct LockingQuery<'a> {
-    session: &'a Session,
+    context: &'a StatementContext,
     bound: &'a BoundParameters<'a>,
     query: Box<Query>,
     tables: Vec<LockedTable>,
@@ -174,20 +182,20 @@ struct LockingQuery<'a> {
 impl LockingQuery<'_> {
     async fn plan(&self) -> Result<PlannedQuery> {
         let types: Vec<_> = self.bound.types.iter().copied().map(Some).collect();
-        Box::pin(self.session.plan(&self.query, &types)).await
+        Box::pin(self.context.plan(&self.query, &types)).await
     }
 
     async fn read(&self, planned: &PlannedQuery) -> Result<RecordBatch> {
         self.reserved.free();
-        let rows = self.session.run_planned(planned, self.session.parameter_values(self.bound)?).await?;
+        let rows = self.context.run_planned(planned, self.context.parameter_values(self.bound)?).await?;
         collect_batch(rows, Some(&self.reserved)).await
     }
 
     async fn create_lockers(&self) -> Result<Vec<RowLocker>> {
         let mut lockers = Vec::new();
         for LockedTable { table, options, .. } in &self.tables {
-            let mut locker = RowLocker::new(self.session, table.clone()).await?;
-            (locker.mode, locker.policy) = (options.mode, self.session.locks.policy(options.nonblock.is_none()));
+            let mut locker = RowLocker::new(self.context, table.clone()).await?;
+            (locker.mode, locker.policy) = (options.mode, self.context.locks.policy(options.nonblock.is_none()));
             lockers.push(locker);
         }
         Ok(lockers)
@@ -203,7 +211,7 @@ impl LockingQuery<'_> {
                     Some(_) => locker.add(&batch, column)?,
                     None => batch = locker.admit(&batch, column)?,
                 }
-                is_current &= locker.confirm(self.session).await?;
+                is_current &= locker.confirm(self.context).await?;
             }
             if is_current {
                 return Ok(batch);
@@ -215,7 +223,7 @@ impl LockingQuery<'_> {
     /// Runs the query with SKIP LOCKED. It reads more rows than its LIMIT, and more again if too many are locked.
     async fn read_unlocked_rows(&mut self) -> Result<RecordBatch> {
         let (offset, limit) = self.take_limits().await?;
-        let (wanted, first_lock) = (offset.saturating_add(limit), self.session.locks.next_number());
+        let (wanted, first_lock) = (offset.saturating_add(limit), self.context.locks.next_number());
         let (mut window, mut reads) = (wanted.saturating_add(SPARE_ROWS), 1);
         loop {
             let limit = i64::try_from(window).ok().map(build::number);
@@ -226,7 +234,7 @@ impl LockingQuery<'_> {
             if chosen.len() >= wanted || (batch.num_rows() < window && (!is_stale || reads >= STALE_READS_MAX)) {
                 return take_rows(&batch, chosen.into_iter().take(wanted).skip(offset).collect());
             }
-            self.session.locks.release_since(first_lock).await;
+            self.context.locks.release_since(first_lock).await;
             (window, reads) = (window.saturating_mul(4), reads + 1);
         }
     }
@@ -249,7 +257,7 @@ impl LockingQuery<'_> {
                 let ids = rows.iter().filter_map(|row| id(*row)).filter(|id| listed.insert(*id)).collect();
                 // The first table determines how many rows are tried.
                 let count = if index == 0 { wanted - chosen.len() } else { usize::MAX };
-                let grant = locker.lock(self.session, ids, WaitPolicy::Skip(count)).await?;
+                let grant = locker.lock(self.context, ids, WaitPolicy::Skip(count)).await?;
                 let is_ours = |row: &usize| id(*row).is_none_or(|id| grant.ids.binary_search(&id).is_ok());
                 rows.retain(is_ours);
                 if index == 0 {
@@ -278,13 +286,13 @@ impl LockingQuery<'_> {
 
     async fn evaluate_count(&self, count: Option<Expr>) -> Result<Option<usize>> {
         let Some(count) = count else { return Ok(None) };
-        let count = self.session.inline_parameters(count, self.bound)?;
+        let count = inline_parameters(self.context, count, self.bound)?;
         if let Ok(number) = count.to_string().parse() {
             return Ok(Some(number));
         }
         let projection = numbered_items(vec![build::cast(count, ast::DataType::BigInt(None))]);
         let query = Box::new(build::query(ast::Select { projection, ..build::empty_select() }));
-        let batch = collect_batch(Box::pin(self.session.run_query(&query, Vec::new())).await?, None).await?;
+        let batch = collect_batch(Box::pin(self.context.run_query(&query, Vec::new())).await?, None).await?;
         match to_ticks(batch.column(0))?.iter().flatten().next().map(usize::try_from) {
             Some(Err(_)) => fail!(InvalidParameterValue, "LIMIT and OFFSET must not be negative"),
             count => Ok(count.and_then(std::result::Result::ok)),

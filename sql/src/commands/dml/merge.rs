@@ -18,21 +18,24 @@ use model::write::Keys;
 use model::{Error, Result, error, fail};
 use sqlparser::ast::{self, BinaryOperator, Expr, Join, JoinConstraint, JoinOperator};
 
+use super::bulk_write::{staging_buffer, write_staged};
+use super::defaults::fill_defaults;
 use super::identity::is_default_keyword;
-use super::insert::BoundParameters;
 use super::returning::reserve;
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{
     assigned_columns, assigned_values, infer_assigned_parameters, qualifiers, resolve_assignments,
 };
-use crate::session::{Outcome, Session};
 use crate::staging::StagingBuffer;
-use crate::statement::internal_queries::to_ticks;
+use crate::statement::StatementContext;
+use crate::statement::constraints::rows::rows_from_query;
+use crate::statement::internal_queries::{format_target_table, internal_select, to_ticks};
 use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::numbered_items;
+use crate::values::{BoundParameters, Outcome};
 use sql_context::access::Need;
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::PlainTable;
 use sql_query::plan::PlannedQuery;
 use syntax::build;
 use syntax::pgtype::PgType;
@@ -46,49 +49,49 @@ const SEEN_BYTES: usize = 24;
 
 /// Checks a MERGE and returns the types of its parameters.
 pub(crate) fn describe<'a>(
-    session: &'a Session,
+    context: &'a StatementContext,
     statement: &'a Merge,
     mut types: Vec<Option<PgType>>,
 ) -> BoxFuture<'a, Result<Vec<PgType>>> {
     Box::pin(async move {
         let mut found = resolve::table(
-            session.plane(),
-            &session.name_scope(),
+            context.plane(),
+            &context.name_scope(),
             &statement.table.name,
             Need::Any(Privileges::SELECT),
         )
         .await?;
-        session.authorizer().check_merge(statement, &mut found).await?;
+        context.authorizer().check_merge(statement, &mut found).await?;
         let merge = ResolvedMerge::new(statement, &found)?;
         merge.assignments.iter().for_each(|assignments| infer_assigned_parameters(assignments, &mut types));
-        Ok(merge.plan(session, &types).await?.parameters)
+        Ok(merge.plan(context, &types).await?.parameters)
     })
 }
 
 /// Runs a MERGE.
 pub(crate) fn run<'a>(
-    session: &'a mut Session,
+    context: &'a mut StatementContext,
     statement: &'a Merge,
     bound: &'a BoundParameters<'a>,
 ) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
         let mut found =
-            session.lock_by_name(&statement.table.name, LockMode::Intent, true, Need::Any(Privileges::SELECT)).await?;
-        session.authorizer().check_merge(statement, &mut found).await?;
+            context.lock_by_name(&statement.table.name, LockMode::Intent, true, Need::Any(Privileges::SELECT)).await?;
+        context.authorizer().check_merge(statement, &mut found).await?;
         let merge = ResolvedMerge::new(statement, &found)?;
-        let mut locker = RowLocker::new(session, merge.table.clone()).await?;
+        let mut locker = RowLocker::new(context, merge.table.clone()).await?;
         let MergeChanges { editors, inserted } = loop {
-            let changes = merge.collect(session, &mut locker, bound).await?;
-            if locker.confirm(session).await? {
+            let changes = merge.collect(context, &mut locker, bound).await?;
+            if locker.confirm(context).await? {
                 break changes;
             }
         };
-        session.transaction.begin_single_statement();
+        context.transaction.begin_single_statement();
         let mut rows = 0;
         for editor in editors {
-            rows += editor.write(session).await?;
+            rows += editor.write(context).await?;
         }
-        rows += session.write_staged(inserted.finish().await?, false).await?;
+        rows += write_staged(context, inserted.finish().await?, false).await?;
         Ok(Outcome::Command(format!("MERGE {rows}")))
     })
 }
@@ -124,15 +127,15 @@ impl<'a> ResolvedMerge<'a> {
         Ok(Self { statement, table, assignments })
     }
 
-    async fn plan(&self, session: &Session, types: &[Option<PgType>]) -> Result<PlannedQuery> {
-        let query = Box::new(self.build_query(session)?);
+    async fn plan(&self, context: &StatementContext, types: &[Option<PgType>]) -> Result<PlannedQuery> {
+        let query = Box::new(self.build_query()?);
         let skipped = std::iter::repeat_n(None, ROW_ID + 1 + self.table.relation.columns.len());
         let targets = skipped.chain(self.assignments.iter().flatten().map(|(column, _)| Some(column)));
-        let context = session.plan_context().with_target_columns(targets);
-        session.engine.planner.plan_query(&query, context, types).await
+        let planning = context.plan_context().with_target_columns(targets);
+        context.engine.planner.plan_query(&query, planning, types).await
     }
 
-    fn build_query(&self, session: &Session) -> Result<ast::Query> {
+    fn build_query(&self) -> Result<ast::Query> {
         let Merge { table, source, condition, clauses } = self.statement;
         let row_id = build::qualified(table.qualifier(), "_rowid");
         let in_scope = |expr: &Expr, is_matched: bool| {
@@ -163,7 +166,7 @@ impl<'a> ResolvedMerge<'a> {
                 computed => build::case(is_chosen.clone(), computed, build::null()),
             }));
         }
-        let mut select = session.internal_select(&format!("SELECT 1 FROM {}", session.format_target_table(table)))?;
+        let mut select = internal_select(&format!("SELECT 1 FROM {}", format_target_table(table)))?;
         let relation = std::mem::replace(&mut select.from[0], source.clone()).relation;
         let join_operator = JoinOperator::LeftOuter(JoinConstraint::On(condition.clone()));
         select.from[0].joins.push(Join { relation, global: false, join_operator });
@@ -172,19 +175,19 @@ impl<'a> ResolvedMerge<'a> {
 
     async fn collect(
         &self,
-        session: &Session,
+        context: &StatementContext,
         locker: &mut RowLocker,
         bound: &BoundParameters<'_>,
     ) -> Result<MergeChanges> {
         let types: Vec<_> = bound.types.iter().copied().map(Some).collect();
-        let planned = self.plan(session, &types).await?;
-        let mut batches = session.run_planned(&planned, session.parameter_values(bound)?).await?.stream;
+        let planned = self.plan(context, &types).await?;
+        let mut batches = context.run_planned(&planned, context.parameter_values(bound)?).await?.stream;
         let editors = self
             .assignments
             .iter()
-            .map(|assigned| RowEditor::new(session, self.table.clone(), assigned_columns(assigned)));
-        let mut changes = MergeChanges { editors: editors.collect(), inserted: session.staging_buffer("MERGE") };
-        let (mut seen, reserved) = (HashSet::new(), session.engine.memory().query_reservation("the rows of MERGE"));
+            .map(|assigned| RowEditor::new(context, self.table.clone(), assigned_columns(assigned)));
+        let mut changes = MergeChanges { editors: editors.collect(), inserted: staging_buffer(context, "MERGE") };
+        let (mut seen, reserved) = (HashSet::new(), context.engine.memory().query_reservation("the rows of MERGE"));
         while let Some(batch) = batches.try_next().await? {
             let chosen = to_ticks(batch.column(0))?;
             reserve(&reserved, (chosen.len() - chosen.null_count()) * SEEN_BYTES)?;
@@ -196,7 +199,7 @@ impl<'a> ResolvedMerge<'a> {
                         .with_hint("Each row of the table must match at most one row of the source."));
                 }
                 if rows.num_rows() > 0 {
-                    self.apply_clause(session, number, &rows, &mut changes).await?;
+                    self.apply_clause(context, number, &rows, &mut changes).await?;
                 }
             }
         }
@@ -205,20 +208,20 @@ impl<'a> ResolvedMerge<'a> {
 
     async fn apply_clause(
         &self,
-        session: &Session,
+        context: &StatementContext,
         number: usize,
         rows: &RecordBatch,
         changes: &mut MergeChanges,
     ) -> Result<()> {
         let (old, values) = rows.columns()[ROW_ID + 1..].split_at(self.table.relation.columns.len());
         let values = &values[self.assignments[..number].iter().map(Vec::len).sum::<usize>()..];
-        let assigned = assigned_values(session, &self.assignments[number], values, self.table.precision())?;
+        let assigned = assigned_values(context, &self.assignments[number], values, self.table.precision())?;
         if self.statement.clauses[number].is_matched {
-            let old = self.table.rows_from_query(session, rows.column(ROW_ID), old)?;
-            return changes.editors[number].change(session, &old, &assigned).await.map(drop);
+            let old = rows_from_query(context, &self.table, rows.column(ROW_ID), old)?;
+            return changes.editors[number].change(context, &old, &assigned).await.map(drop);
         }
         let new = self.table.build_write(Keys::Assigned(rows.num_rows()), assigned);
-        changes.inserted.push(session.fill_defaults(new).await?).await
+        changes.inserted.push(fill_defaults(context, new).await?).await
     }
 }
 

@@ -12,18 +12,22 @@ use model::lock::LockMode;
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{Result, error};
 
-use super::insert::BoundParameters;
+use super::bulk_write::{staging_buffer, write_staged};
+use super::range_delete::{is_simple_delete, try_range_delete};
 use super::returning::Returning;
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{TargetQuery, assigned_columns, assigned_values};
-use crate::session::{Outcome, Session};
+use crate::commands::admin::remote_wal::await_remote_wal;
 use crate::staging::StagingBuffer;
-use crate::statement::constraints::rows::row_values;
+use crate::statement::StatementContext;
+use crate::statement::constraints::rows::rows_from_query;
 use crate::statement::internal_queries::{to_strings, to_ticks};
-use crate::statement::plan_cache::reuse::PlanCell;
+use crate::statement::plan_cache::reuse::{PlanCell, reuse_or_plan};
+use crate::values::{BoundParameters, Outcome};
 use sql_context::access::Need;
 use sql_context::error::from_datafusion;
+use sql_context::plain_table::row_values;
 use sql_query::plan::PlannedQuery;
 use syntax::insert::InsertBatch;
 use syntax::statement::{Modification, RowAction};
@@ -37,56 +41,54 @@ pub(super) const DELETE_BYTES: usize = 32;
 /// The bytes of memory reserved for each entry of `RowChanges::seen`.
 const SEEN_BYTES: usize = 40;
 
-impl Session {
-    /// Runs UPDATE or DELETE. `cell` keeps the plan between the executions of a prepared statement.
-    pub(crate) async fn modify(
-        &mut self,
-        statement: &Modification,
-        need: Need,
-        bound: &BoundParameters<'_>,
-        cell: &PlanCell,
-    ) -> Result<Outcome> {
-        let empties_table = self.is_simple_delete(statement) && statement.condition.is_none();
-        let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
-        let mut table = self.lock_by_name(&statement.table.name, mode, true, need).await?;
-        self.authorizer().check_modification(statement, &mut table).await?;
-        let (target, command) = (TargetQuery::build(self, statement, table)?, statement.command());
-        let mut planned = self.reuse_or_plan(cell, &target.query, target.context(self), bound.types).await?;
-        if let Some(rows) = self.try_range_delete(&target, &planned, bound).await? {
-            return Ok(Outcome::Command(format!("{command} {rows}")));
-        }
-        let engine = Arc::clone(&self.engine);
-        let mut lock = engine.row_locks.optimistic_lock(target.relation.suid);
-        let mut locker = match target.table.plain_table() {
-            Some(table) => Some(RowLocker::new(self, table).await?),
-            None => None,
-        };
-        let mut changes = loop {
-            if locker.is_none() {
-                lock.begin_read();
-            }
-            let mut changes = RowChanges::collect(self, &target, &planned, bound, locker.as_mut()).await?;
-            let is_current = match &mut locker {
-                Some(locker) => locker.confirm(self).await?,
-                None => self.transaction.is_open() || lock.lock_and_validate(changes.keys_to_lock()).await,
-            };
-            if is_current {
-                break changes;
-            }
-            // Plan again, because the parts that a plan computes only once would be based on the old rows.
-            planned =
-                self.reuse_or_plan(&PlanCell::default(), &target.query, target.context(self), bound.types).await?;
-        };
-        let returned = match changes.returning.take() {
-            Some(returning) => Some(returning.evaluate(self, bound, command).await?),
-            None => None,
-        };
-        let rows = changes.write(self).await?;
-        if rows == 0 {
-            self.await_remote_wal(&statement.table.name).await?;
-        }
-        Ok(returned.map_or_else(|| Outcome::Command(format!("{command} {rows}")), Outcome::Rows))
+/// Runs UPDATE or DELETE. `cell` keeps the plan between the executions of a prepared statement.
+pub(crate) async fn run_modification(
+    context: &mut StatementContext,
+    statement: &Modification,
+    need: Need,
+    bound: &BoundParameters<'_>,
+    cell: &PlanCell,
+) -> Result<Outcome> {
+    let empties_table = is_simple_delete(context, statement) && statement.condition.is_none();
+    let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
+    let mut table = context.lock_by_name(&statement.table.name, mode, true, need).await?;
+    context.authorizer().check_modification(statement, &mut table).await?;
+    let (target, command) = (TargetQuery::build(context, statement, table)?, statement.command());
+    let mut planned = reuse_or_plan(context, cell, &target.query, target.context(context), bound.types).await?;
+    if let Some(rows) = try_range_delete(context, &target, &planned, bound).await? {
+        return Ok(Outcome::Command(format!("{command} {rows}")));
     }
+    let engine = Arc::clone(&context.engine);
+    let mut lock = engine.row_locks.optimistic_lock(target.relation.suid);
+    let mut locker = match target.table.plain_table() {
+        Some(table) => Some(RowLocker::new(context, table).await?),
+        None => None,
+    };
+    let mut changes = loop {
+        if locker.is_none() {
+            lock.begin_read();
+        }
+        let mut changes = RowChanges::collect(context, &target, &planned, bound, locker.as_mut()).await?;
+        let is_current = match &mut locker {
+            Some(locker) => locker.confirm(context).await?,
+            None => context.transaction.is_open() || lock.lock_and_validate(changes.keys_to_lock()).await,
+        };
+        if is_current {
+            break changes;
+        }
+        // Plan again, because the parts that a plan computes only once would be based on the old rows.
+        planned =
+            reuse_or_plan(context, &PlanCell::default(), &target.query, target.context(context), bound.types).await?;
+    };
+    let returned = match changes.returning.take() {
+        Some(returning) => Some(returning.evaluate(context, bound, command).await?),
+        None => None,
+    };
+    let rows = changes.write(context).await?;
+    if rows == 0 {
+        await_remote_wal(context, &statement.table.name).await?;
+    }
+    Ok(returned.map_or_else(|| Outcome::Command(format!("{command} {rows}")), Outcome::Rows))
 }
 
 /// The rows that an UPDATE or DELETE is about to change, with any new values. They are collected again on each retry.
@@ -111,7 +113,7 @@ struct RowChanges<'a> {
 impl<'a> RowChanges<'a> {
     /// Runs the query that finds the rows to update or delete. Collects their keys and, for UPDATE, their new values.
     async fn collect(
-        session: &Session,
+        context: &StatementContext,
         target: &'a TargetQuery<'a>,
         planned: &PlannedQuery,
         bound: &BoundParameters<'_>,
@@ -126,16 +128,16 @@ impl<'a> RowChanges<'a> {
             editor: target
                 .table
                 .plain_table()
-                .map(|table| RowEditor::new(session, table, assigned_columns(&target.assignments))),
+                .map(|table| RowEditor::new(context, table, assigned_columns(&target.assignments))),
             keys: Vec::new(),
             ordinals: Vec::new(),
             tables: TableNumbers::default(),
             seen: HashSet::new(),
-            updated: session.staging_buffer("UPDATE"),
-            returning: target.returning(session, planned)?,
-            reserved: session.engine.memory().query_reservation(purpose),
+            updated: staging_buffer(context, "UPDATE"),
+            returning: target.returning(context, planned)?,
+            reserved: context.engine.memory().query_reservation(purpose),
         };
-        let (_, mut batches) = session.engine.planner.execute(planned, session.parameter_values(bound)?).await?;
+        let (_, mut batches) = context.engine.planner.execute(planned, context.parameter_values(bound)?).await?;
         while let Some(batch) = batches.try_next().await? {
             let mut batch = changes.remove_repeated_rows(batch)?;
             if let Some(locker) = &mut locker {
@@ -143,8 +145,8 @@ impl<'a> RowChanges<'a> {
             }
             match target.statement.action {
                 _ if batch.num_rows() == 0 => {}
-                _ if changes.editor.is_some() => changes.add_plain_rows(session, &batch).await?,
-                RowAction::Update(_) => changes.add_updates(session, &batch).await?,
+                _ if changes.editor.is_some() => changes.add_plain_rows(context, &batch).await?,
+                RowAction::Update(_) => changes.add_updates(context, &batch).await?,
                 RowAction::Delete => changes.add_deletes(&batch)?,
             }
         }
@@ -164,12 +166,12 @@ impl<'a> RowChanges<'a> {
         filter_record_batch(&batch, &is_first).map_err(model::Error::internal)
     }
 
-    async fn add_plain_rows(&mut self, session: &Session, batch: &RecordBatch) -> Result<()> {
+    async fn add_plain_rows(&mut self, context: &StatementContext, batch: &RecordBatch) -> Result<()> {
         let Some(editor) = &mut self.editor else { return Ok(()) };
         let (values, others) = batch.columns()[1..].split_at(self.target.assignments.len());
-        let old = editor.table().rows_from_query(session, batch.column(0), others)?;
-        let assigned = assigned_values(session, &self.target.assignments, values, editor.table().precision())?;
-        let rows = editor.change(session, &old, &assigned).await?;
+        let old = rows_from_query(context, editor.table(), batch.column(0), others)?;
+        let assigned = assigned_values(context, &self.target.assignments, values, editor.table().precision())?;
+        let rows = editor.change(context, &old, &assigned).await?;
         let Some(returning) = &mut self.returning else { return Ok(()) };
         returning.push(&[row_values(&rows), &others[self.target.relation.columns.len()..]].concat())
     }
@@ -182,13 +184,13 @@ impl<'a> RowChanges<'a> {
         self.add_returned_rows(batch, &[])
     }
 
-    async fn add_updates(&mut self, session: &Session, batch: &RecordBatch) -> Result<()> {
+    async fn add_updates(&mut self, context: &StatementContext, batch: &RecordBatch) -> Result<()> {
         let TargetQuery { table, relation, assignments, .. } = self.target;
         self.reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;
         let keys = to_ticks(batch.column(0))?.values().to_vec();
         self.keys.extend_from_slice(&keys);
         let values = &batch.columns()[self.target.key_columns()..];
-        let columns = assigned_values(session, assignments, values, table.database.options.precision)?;
+        let columns = assigned_values(context, assignments, values, table.database.options.precision)?;
         self.add_returned_rows(batch, &columns)?;
         let mut tables = TableNumbers::default();
         let ordinals = tables.number_rows(self.target, batch)?;
@@ -230,18 +232,18 @@ impl<'a> RowChanges<'a> {
     }
 
     /// Writes the changes, or buffers them in a transaction. Returns the number of rows.
-    async fn write(self, session: &mut Session) -> Result<u64> {
+    async fn write(self, context: &mut StatementContext) -> Result<u64> {
         if let Some(editor) = self.editor {
-            return editor.write(session).await;
+            return editor.write(context).await;
         }
         let Self { target, keys, ordinals, tables, updated, reserved: _reserved, .. } = self;
         match target.statement.action {
-            RowAction::Update(_) => session.write_staged(updated.finish().await?, true).await,
+            RowAction::Update(_) => write_staged(context, updated.finish().await?, true).await,
             RowAction::Delete if keys.is_empty() => Ok(0),
             RowAction::Delete => {
                 let rows = keys.len() as u64;
                 let change = Change::DeleteKeys { suid: target.relation.suid, ordinals, names: tables.names, keys };
-                session.write(WriteBatch { database: target.table.database.id, changes: vec![change] }).await?;
+                context.write(WriteBatch { database: target.table.database.id, changes: vec![change] }).await?;
                 Ok(rows)
             }
         }

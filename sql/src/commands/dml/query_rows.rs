@@ -6,12 +6,11 @@ use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use datafusion::arrow::datatypes::Int64Type;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
-use model::{ColumnId, Precision, Result, Value, error, fail};
+use model::{ColumnId, Result, Value, error, fail};
 
 use super::identity;
 use super::insert::InsertTables;
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use syntax::insert::stage::not_null_violation;
 use syntax::insert::{InsertBatch, ResolvedTable, TableResolver};
 use syntax::statement::{InsertTarget, Overriding};
@@ -24,82 +23,70 @@ enum Destination<'a> {
     TableName,
 }
 
-impl Session {
-    /// Converts an array to the type of `column`. Ranges and lengths are checked, and nothing is truncated.
-    pub(crate) fn coerce_to_column(
-        &self,
-        values: &ArrayRef,
-        column: &Column,
-        precision: Precision,
-    ) -> Result<ArrayRef> {
-        crate::values::coerce::coerce(values, column, precision, &self.literal_context(), || self.value_settings())
+/// Converts `batches` into rows for the table of `target`.
+pub(super) fn convert_query_rows(
+    context: &StatementContext,
+    target: &InsertTarget,
+    tables: &InsertTables,
+    batches: Vec<RecordBatch>,
+) -> Result<Vec<InsertBatch>> {
+    let (resolved, relation) = resolve_target(target, tables)?;
+    let places = resolve_destinations(target, resolved, relation)?;
+    let mut all = Vec::new();
+    for batch in batches.into_iter().filter(|batch| batch.num_rows() > 0) {
+        // Without a column list, a plain table accepts fewer values than it has columns, as it does with VALUES.
+        let first = target.columns.is_none() && relation.kind == RelationKind::Plain;
+        if batch.num_columns() > places.len() || (batch.num_columns() < places.len() && !first) {
+            let what = if batch.num_columns() > places.len() { "more" } else { "fewer" };
+            fail!(SyntaxError, "INSERT has {what} expressions than target columns");
+        }
+        all.push(InsertBatch {
+            database: resolved.database,
+            rows: convert_batch(context, &batch, &places, target.overriding, resolved, relation)?,
+        });
     }
+    Ok(all)
+}
 
-    /// Converts `batches` into rows for the table of `target`.
-    pub(super) fn convert_query_rows(
-        &self,
-        target: &InsertTarget,
-        tables: &InsertTables,
-        batches: Vec<RecordBatch>,
-    ) -> Result<Vec<InsertBatch>> {
-        let (resolved, relation) = resolve_target(target, tables)?;
-        let places = resolve_destinations(target, resolved, relation)?;
-        let mut all = Vec::new();
-        for batch in batches.into_iter().filter(|batch| batch.num_rows() > 0) {
-            // Without a column list, a plain table accepts fewer values than it has columns, as it does with VALUES.
-            let first = target.columns.is_none() && relation.kind == RelationKind::Plain;
-            if batch.num_columns() > places.len() || (batch.num_columns() < places.len() && !first) {
-                let what = if batch.num_columns() > places.len() { "more" } else { "fewer" };
-                fail!(SyntaxError, "INSERT has {what} expressions than target columns");
+fn convert_batch(
+    context: &StatementContext,
+    batch: &RecordBatch,
+    places: &[Destination<'_>],
+    overriding: Option<Overriding>,
+    resolved: &ResolvedTable,
+    relation: &Relation,
+) -> Result<RowBatch> {
+    let mut keys = Keys::Assigned(batch.num_rows());
+    let mut columns = Vec::new();
+    let mut tags: Vec<(ColumnId, ArrayRef)> = Vec::new();
+    let mut names = None;
+    for (place, values) in places.iter().zip(batch.columns()) {
+        match place {
+            Destination::Column(column) if column.id == ColumnId::KEY && relation.is_time_series() => {
+                let values = context.coerce_to_column(values, column, resolved.precision)?;
+                keys = Keys::Given(checked_keys(&values, column, resolved)?);
             }
-            all.push(InsertBatch {
-                database: resolved.database,
-                rows: self.convert_batch(&batch, &places, target.overriding, resolved, relation)?,
-            });
+            Destination::Column(column) if !identity::accepts_value(relation, column, overriding)? => {}
+            Destination::Column(column) => {
+                let values = context.coerce_to_column(values, column, resolved.precision)?;
+                columns.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None });
+            }
+            Destination::Tag(tag) => tags.push((tag.id, context.coerce_to_column(values, tag, resolved.precision)?)),
+            Destination::TableName => names = Some(values.clone()),
         }
-        Ok(all)
     }
-
-    fn convert_batch(
-        &self,
-        batch: &RecordBatch,
-        places: &[Destination<'_>],
-        overriding: Option<Overriding>,
-        resolved: &ResolvedTable,
-        relation: &Relation,
-    ) -> Result<RowBatch> {
-        let mut keys = Keys::Assigned(batch.num_rows());
-        let mut columns = Vec::new();
-        let mut tags: Vec<(ColumnId, ArrayRef)> = Vec::new();
-        let mut names = None;
-        for (place, values) in places.iter().zip(batch.columns()) {
-            match place {
-                Destination::Column(column) if column.id == ColumnId::KEY && relation.is_time_series() => {
-                    let values = self.coerce_to_column(values, column, resolved.precision)?;
-                    keys = Keys::Given(checked_keys(&values, column, resolved)?);
-                }
-                Destination::Column(column) if !identity::accepts_value(relation, column, overriding)? => {}
-                Destination::Column(column) => {
-                    let values = self.coerce_to_column(values, column, resolved.precision)?;
-                    columns.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None });
-                }
-                Destination::Tag(tag) => tags.push((tag.id, self.coerce_to_column(values, tag, resolved.precision)?)),
-                Destination::TableName => names = Some(values.clone()),
-            }
-        }
-        if relation.is_time_series() && matches!(keys, Keys::Assigned(_)) {
-            return Err(not_null_violation(&relation.columns[0].name, &relation.name));
-        }
-        let (tables, ordinals) = match (&resolved.table, names) {
-            (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
-            (Table::Relation(of), _) if of.kind != RelationKind::Super => {
-                (vec![TableRef { name: of.series().into(), create: None }], Vec::new())
-            }
-            (Table::Relation(_), Some(names)) => distinct_tables(&names, &tags)?,
-            (Table::Relation(_), None) => unreachable!("the target columns of a super table always include tbname"),
-        };
-        Ok(RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns })
+    if relation.is_time_series() && matches!(keys, Keys::Assigned(_)) {
+        return Err(not_null_violation(&relation.columns[0].name, &relation.name));
     }
+    let (tables, ordinals) = match (&resolved.table, names) {
+        (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
+        (Table::Relation(of), _) if of.kind != RelationKind::Super => {
+            (vec![TableRef { name: of.series().into(), create: None }], Vec::new())
+        }
+        (Table::Relation(_), Some(names)) => distinct_tables(&names, &tags)?,
+        (Table::Relation(_), None) => unreachable!("the target columns of a super table always include tbname"),
+    };
+    Ok(RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns })
 }
 
 fn resolve_target<'t>(target: &InsertTarget, tables: &'t InsertTables) -> Result<(&'t ResolvedTable, &'t Relation)> {

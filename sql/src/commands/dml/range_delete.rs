@@ -6,70 +6,73 @@ use model::schema::Relation;
 use model::write::{Change, Tables, WriteBatch};
 use sqlparser::ast::{self, Expr};
 
-use super::insert::BoundParameters;
 use super::target_query::TargetQuery;
-use crate::session::Session;
-use crate::statement::internal_queries::to_ticks;
+use crate::statement::StatementContext;
+use crate::statement::internal_queries::{format_target_table, internal_select, to_ticks};
+use crate::values::BoundParameters;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::context::ReadAccess;
 use syntax::build;
 use syntax::statement::{Modification, RowAction, TargetTable};
 
-impl Session {
-    /// Returns whether a statement is a DELETE that involves no other tables and returns nothing.
-    pub(super) fn is_simple_delete(&self, statement: &Modification) -> bool {
-        let is_alone = statement.sources.is_empty() && !self.steps.is_running();
-        matches!(statement.action, RowAction::Delete) && is_alone && statement.returning.is_empty()
-    }
+/// Returns whether a statement is a DELETE that involves no other tables and returns nothing.
+pub(super) fn is_simple_delete(context: &StatementContext, statement: &Modification) -> bool {
+    let is_alone = statement.sources.is_empty() && !context.steps.is_running();
+    matches!(statement.action, RowAction::Delete) && is_alone && statement.returning.is_empty()
+}
 
-    /// Runs a DELETE as a range delete and returns the number of rows. Returns `None`, without any effect, if the
-    /// statement needs to read its rows.
-    pub(super) async fn try_range_delete(
-        &mut self,
-        target: &TargetQuery<'_>,
-        planned: &PlannedQuery,
-        bound: &BoundParameters<'_>,
-    ) -> Result<Option<u64>> {
-        let Modification { table, condition, .. } = target.statement;
-        let is_referenced = || !target.table.database.references_to(&target.relation).is_empty();
-        let needs_rows = !target.relation.is_time_series() && (condition.is_some() || is_referenced());
-        if needs_rows || !self.is_simple_delete(target.statement) {
-            return Ok(None);
-        }
-        self.lock_table_exclusive(&target.relation).await?;
-        let values = self.parameter_values(bound)?;
-        let Some((tables, range)) = self.engine.planner.plan_range_delete(planned, values).await? else {
-            return Ok(None);
-        };
-        let change = Change::DeleteRange { suid: target.relation.suid, tables, range };
-        // A buffered DELETE cannot know how many rows it will delete at COMMIT, so it reports how many match now.
-        let matching = match self.transaction.is_open() {
-            true => Some(self.count_rows(table, &target.relation, &change).await?),
-            false => None,
-        };
-        let effect = self.write(WriteBatch { database: target.table.database.id, changes: vec![change] }).await?;
-        Ok(Some(matching.unwrap_or(effect.deleted)))
+/// Runs a DELETE as a range delete and returns the number of rows. Returns `None`, without any effect, if the
+/// statement needs to read its rows.
+pub(super) async fn try_range_delete(
+    context: &mut StatementContext,
+    target: &TargetQuery<'_>,
+    planned: &PlannedQuery,
+    bound: &BoundParameters<'_>,
+) -> Result<Option<u64>> {
+    let Modification { table, condition, .. } = target.statement;
+    let is_referenced = || !target.table.database.references_to(&target.relation).is_empty();
+    let needs_rows = !target.relation.is_time_series() && (condition.is_some() || is_referenced());
+    if needs_rows || !is_simple_delete(context, target.statement) {
+        return Ok(None);
     }
+    context.lock_table_exclusive(&target.relation).await?;
+    let values = context.parameter_values(bound)?;
+    let Some((tables, range)) = context.engine.planner.plan_range_delete(planned, values).await? else {
+        return Ok(None);
+    };
+    let change = Change::DeleteRange { suid: target.relation.suid, tables, range };
+    // A buffered DELETE cannot know how many rows it will delete at COMMIT, so it reports how many match now.
+    let matching = match context.transaction.is_open() {
+        true => Some(count_rows(context, table, &target.relation, &change).await?),
+        false => None,
+    };
+    let effect = context.write(WriteBatch { database: target.table.database.id, changes: vec![change] }).await?;
+    Ok(Some(matching.unwrap_or(effect.deleted)))
+}
 
-    /// Counts the rows that the range delete `change` covers now. A DELETE in a transaction reports this count, because
-    /// it is not applied until COMMIT.
-    async fn count_rows(&self, table: &TargetTable, relation: &Relation, change: &Change) -> Result<u64> {
-        let Change::DeleteRange { tables, range, .. } = change else { return Ok(0) };
-        if *tables == Tables::Named(Vec::new()) {
-            return Ok(0);
-        }
-        let key = if relation.is_time_series() { "_c0" } else { "_rowid" };
-        let mut select = self.internal_select(&format!("SELECT {key} FROM {}", self.format_target_table(table)))?;
-        if let (true, Tables::Named(names)) = (relation.is_time_series(), tables) {
-            let list = names.iter().map(|name| build::text(name)).collect();
-            let tbname = Box::new(Expr::Identifier(ast::Ident::new("tbname")));
-            select.selection = Some(Expr::InList { expr: tbname, list, negated: false });
-        }
-        let (mut rows, context) = (0, self.plan_context().with_read_access(ReadAccess::Unchecked));
-        let mut found = self.stream_in_context(select, Vec::new(), context).await?;
-        while let Some(batch) = found.try_next().await? {
-            rows += to_ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)).count();
-        }
-        Ok(rows as u64)
+/// Counts the rows that the range delete `change` covers now. A DELETE in a transaction reports this count, because
+/// it is not applied until COMMIT.
+async fn count_rows(
+    context: &StatementContext,
+    table: &TargetTable,
+    relation: &Relation,
+    change: &Change,
+) -> Result<u64> {
+    let Change::DeleteRange { tables, range, .. } = change else { return Ok(0) };
+    if *tables == Tables::Named(Vec::new()) {
+        return Ok(0);
     }
+    let key = if relation.is_time_series() { "_c0" } else { "_rowid" };
+    let mut select = internal_select(&format!("SELECT {key} FROM {}", format_target_table(table)))?;
+    if let (true, Tables::Named(names)) = (relation.is_time_series(), tables) {
+        let list = names.iter().map(|name| build::text(name)).collect();
+        let tbname = Box::new(Expr::Identifier(ast::Ident::new("tbname")));
+        select.selection = Some(Expr::InList { expr: tbname, list, negated: false });
+    }
+    let (mut rows, planning) = (0, context.plan_context().with_read_access(ReadAccess::Unchecked));
+    let mut found = context.stream_in_context(select, Vec::new(), planning).await?;
+    while let Some(batch) = found.try_next().await? {
+        rows += to_ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)).count();
+    }
+    Ok(rows as u64)
 }

@@ -7,30 +7,30 @@ use model::access::{Object, Permission, Privileges};
 use model::schema::{ChildTable, Table};
 use model::{ColumnId, Result, Value};
 
-use crate::session::Session;
+use crate::statement::StatementContext;
 use syntax::insert::InsertBatch;
 
 /// The most child tables that are looked up at once.
 const LOOKUP_TABLES_MAX: usize = 1024;
 
 /// Returns whether the session appears to restore a dump.
-pub(super) fn is_restore(session: &Session) -> bool {
-    session.settings.snapshot().search_path().listed.iter().all(String::is_empty)
+pub(super) fn is_restore(context: &StatementContext) -> bool {
+    context.settings.snapshot().search_path().listed.iter().all(String::is_empty)
 }
 
 /// Sends one warning if tags in `batches` will be ignored.
-pub(super) async fn warn_if_different(session: &mut Session, batches: &[InsertBatch]) -> Result<()> {
+pub(super) async fn warn_if_different(context: &mut StatementContext, batches: &[InsertBatch]) -> Result<()> {
     let mut different = std::collections::BTreeSet::new();
     for batch in batches.iter().filter(|batch| batch.rows.tables.iter().any(|table| table.create.is_some())) {
         // The warning would let a user without the right to read tags test guesses.
         let (catalog, user, object) =
-            (session.plane().catalog(), session.current_user(), Object::Relation(batch.rows.suid));
+            (context.plane().catalog(), context.current_user(), Object::Relation(batch.rows.suid));
         if catalog.principal(&user).permission(Privileges::SELECT, batch.database, &object) != Permission::Full {
             continue;
         }
         for tables in batch.rows.tables.chunks(LOOKUP_TABLES_MAX) {
             let names: Vec<String> = tables.iter().map(|table| table.name.to_string()).collect();
-            for (found, table) in session.plane().lookup(batch.database, &names).await?.iter().zip(tables) {
+            for (found, table) in context.plane().lookup(batch.database, &names).await?.iter().zip(tables) {
                 if let (Some(Table::Child(child)), Some(tags)) = (found, &table.create)
                     && has_other_tags(child, tags)
                 {
@@ -43,7 +43,7 @@ pub(super) async fn warn_if_different(session: &mut Session, batches: &[InsertBa
         let others = if different.is_empty() { String::new() } else { format!(" and {} more", different.len()) };
         let message =
             format!("kept the existing tags of child table \"{name}\"{others}, although the rows have different ones");
-        session.warn("01000", &message);
+        context.warn("01000", &message);
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use datafusion::arrow::array::ArrayRef;
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::{Field, FieldRef};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::LogicalPlan;
 use futures::{StreamExt, TryStreamExt};
@@ -15,16 +15,15 @@ use model::schema::{Relation, Table};
 use model::{Result, error, fail};
 use sqlparser::ast::SelectItem;
 
-use super::insert::BoundParameters;
 use super::returned_sources::{ALL_TABLES, ReturnedSources, select_all_of};
-use crate::session::execute::Description;
-use crate::session::{Rows, Session};
+use crate::statement::StatementContext;
 use crate::statement::resolve::{ResolvedObject, TableOrView};
 use crate::statement::row_query::{RowQuery, empty_table_like};
+use crate::values::{BoundParameters, Description, Rows, typed_field};
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::changed_rows::ChangedRowsTable;
 use syntax::build;
-use syntax::pgtype::{OutputColumn, PG_OID, PG_TYPMOD, PgType};
+use syntax::pgtype::{OutputColumn, PgType};
 
 /// The name prefix of a separator column. The query of an UPDATE or DELETE returns one separator before the columns of
 /// each table in FROM or USING. For table `t`, it is called `#columns of t`.
@@ -42,14 +41,14 @@ impl<'a> Returning<'a> {
     /// Creates the RETURNING state for a statement that writes to `table`. `qualifier` is the table's name or alias in
     /// that statement.
     pub(super) fn new(
-        session: &Session,
+        context: &StatementContext,
         items: &'a [SelectItem],
         qualifier: &str,
         table: &ResolvedObject,
     ) -> Result<Self> {
         let (relation, precision) = (table.relation()?, table.database.options.precision);
-        let rows = empty_table_like(session, &table.database, relation, qualifier);
-        let reserved = session.engine.memory().query_reservation("the rows of RETURNING");
+        let rows = empty_table_like(context, &table.database, relation, qualifier);
+        let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
         let mut returning = Self { items: items.into(), query: RowQuery { tables: vec![rows], precision }, reserved };
         if matches!(table.object, TableOrView::Table(Table::Child(_))) {
             returning.hide_tags(relation);
@@ -109,8 +108,8 @@ impl<'a> Returning<'a> {
 
     /// Validates the RETURNING clause, and returns the statement's parameter types and result columns. `parameters` are
     /// the types already inferred from the rest of the statement.
-    pub(super) async fn describe(&self, session: &Session, parameters: &[PgType]) -> Result<Description> {
-        let planned = self.plan(session, parameters).await?;
+    pub(super) async fn describe(&self, context: &StatementContext, parameters: &[PgType]) -> Result<Description> {
+        let planned = self.plan(context, parameters).await?;
         check_one_result_per_row(&planned.plan)?;
         Ok((planned.parameters, Some(planned.columns)))
     }
@@ -118,23 +117,23 @@ impl<'a> Returning<'a> {
     /// Computes the whole result, in the order of the rows, because ORMs match returned ids to objects by position.
     pub(super) async fn evaluate(
         self,
-        session: &Session,
+        context: &StatementContext,
         bound: &BoundParameters<'_>,
         tag: &'static str,
     ) -> Result<Rows> {
-        let planned = self.plan(session, bound.types).await?;
-        let rows = session.run_planned(&planned, session.parameter_values(bound)?).await?;
+        let planned = self.plan(context, bound.types).await?;
+        let rows = context.run_planned(&planned, context.parameter_values(bound)?).await?;
         buffer_rows(Rows { tag, ..rows }, self.reserved.new_empty()).await
     }
 
-    async fn plan(&self, session: &Session, parameters: &[PgType]) -> Result<PlannedQuery> {
+    async fn plan(&self, context: &StatementContext, parameters: &[PgType]) -> Result<PlannedQuery> {
         let types: Vec<_> = parameters.iter().copied().map(Some).collect();
-        self.query.plan(session, self.items.to_vec(), None, session.plan_context(), &types).await
+        self.query.plan(context, self.items.to_vec(), None, context.plan_context(), &types).await
     }
 }
 
 /// Reserves memory for rows that a statement must keep until it writes. Fails with 53200 if there is not enough.
-pub(super) fn reserve(reserved: &MemoryReservation, bytes: usize) -> Result<()> {
+pub(crate) fn reserve(reserved: &MemoryReservation, bytes: usize) -> Result<()> {
     reserved.try_grow(bytes).map_err(|cause| {
         error!(OutOfMemory, "not enough memory for {}, so nothing was written", reserved.consumer().name())
             .with_detail(cause.strip_backtrace())
@@ -152,15 +151,8 @@ fn check_one_result_per_row(plan: &LogicalPlan) -> Result<()> {
     }
 }
 
-/// Returns the field of an in-memory table that has the name and the PostgreSQL type of a result column.
-pub(super) fn typed_field(column: &OutputColumn, data_type: &DataType) -> Field {
-    let metadata = [(PG_OID, column.pg_type.oid.to_string()), (PG_TYPMOD, column.typmod.to_string())];
-    let metadata = metadata.map(|(key, value)| (key.to_owned(), value));
-    Field::new(&column.name, data_type.clone(), true).with_metadata(metadata.into())
-}
-
 /// Computes a whole result now. Its memory stays reserved until the client has read it.
-pub(super) async fn buffer_rows(mut rows: Rows, reserved: MemoryReservation) -> Result<Rows> {
+pub(crate) async fn buffer_rows(mut rows: Rows, reserved: MemoryReservation) -> Result<Rows> {
     let mut batches = Vec::new();
     while let Some(batch) = rows.stream.try_next().await? {
         reserve(&reserved, cell_bytes(&batch))?;

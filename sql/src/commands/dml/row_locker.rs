@@ -13,9 +13,9 @@ use model::lock::{Grant, Lock, LockMode, LockTarget, WaitPolicy};
 use model::write::{Change, Keys, RowBatch, UNCOMMITTED_ROW_ID};
 use model::{Error, Result};
 
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_context::error::from_datafusion;
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::PlainTable;
 
 /// The number of reads after which a statement ignores rows that have only just come to match, as PostgreSQL does from
 /// the start. Otherwise a stream of inserts could keep it from ending.
@@ -41,9 +41,9 @@ pub(super) struct RowLocker {
 
 impl RowLocker {
     /// Prepares exclusive locks. Call it before the first read.
-    pub(super) async fn new(session: &Session, table: PlainTable) -> Result<Self> {
+    pub(super) async fn new(context: &StatementContext, table: PlainTable) -> Result<Self> {
         let mut changed_before = HashSet::new();
-        for change in session.transaction.changes_since(session.steps.visible_changes.unwrap_or(usize::MAX)) {
+        for change in context.transaction.changes_since(context.steps.visible_changes.unwrap_or(usize::MAX)) {
             if let Change::Rows(RowBatch { keys: Keys::Given(ids), .. }) | Change::DeleteKeys { keys: ids, .. } = change
                 && change.suid() == table.relation.suid
             {
@@ -51,16 +51,16 @@ impl RowLocker {
             }
         }
         Ok(Self {
-            read_at: session.locks.read_clock(&table).await?,
+            read_at: context.locks.read_clock(&table).await?,
             table,
             mode: LockMode::Exclusive,
-            policy: session.locks.policy(true),
+            policy: context.locks.policy(true),
             reads: 0,
             held: None,
             found: Vec::new(),
             has_left_out_rows: false,
             changed_before,
-            reserved: session.engine.memory().query_reservation("the rows to lock"),
+            reserved: context.engine.memory().query_reservation("the rows to lock"),
         })
     }
 
@@ -83,7 +83,7 @@ impl RowLocker {
     }
 
     /// Locks the rows of the current read. Returns false if the statement must discard its result and read again.
-    pub(super) async fn confirm(&mut self, session: &Session) -> Result<bool> {
+    pub(super) async fn confirm(&mut self, context: &StatementContext) -> Result<bool> {
         let (mut ids, is_partial) = (std::mem::take(&mut self.found), std::mem::take(&mut self.has_left_out_rows));
         self.reads += 1;
         if ids.iter().all(|id| self.holds(*id)) || (is_partial && ids.iter().any(|id| self.holds(*id))) {
@@ -91,20 +91,20 @@ impl RowLocker {
         }
         // Statements that wait without row locks cannot deadlock.
         if let Some(Grant { number, .. }) = self.held.take() {
-            session.locks.release(number..number + 1).await;
+            context.locks.release(number..number + 1).await;
         }
         ids.sort_unstable();
         ids.dedup();
-        let grant = self.lock(session, ids, self.policy).await?;
+        let grant = self.lock(context, ids, self.policy).await?;
         self.read_at = grant.clock;
         Ok(!self.held.insert(grant).is_stale && !is_partial)
     }
 
     /// Locks rows of the current read.
-    pub(super) async fn lock(&self, session: &Session, ids: Vec<i64>, policy: WaitPolicy) -> Result<Grant> {
+    pub(super) async fn lock(&self, context: &StatementContext, ids: Vec<i64>, policy: WaitPolicy) -> Result<Grant> {
         let target = LockTarget::Rows(self.table.relation.suid);
         let lock = Lock { target, mode: self.mode, ids: Arc::new(ids), read_at: self.read_at };
-        session.locks.acquire(&self.table, lock, policy).await
+        context.locks.acquire(&self.table, lock, policy).await
     }
 
     fn holds(&self, id: i64) -> bool {

@@ -18,17 +18,18 @@ use model::{ColumnId, Precision, Result, error, fail};
 use sqlparser::ast::{self, Expr, TableFactor, TableWithJoins};
 
 use super::identity::resolve_assignment;
-use super::insert::column_type;
+use super::parameter_types::infer_parameter_types;
 use super::returned_sources::ReturnedSources;
 use super::returning::Returning;
-use crate::session::Session;
-use crate::session::execute::{Description, infer_parameter_types};
+use crate::statement::StatementContext;
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::constraints::RowChecker;
-use crate::statement::constraints::rows::write_column;
+use crate::statement::internal_queries::{format_target_table, internal_select};
 use crate::statement::plan_cache::reuse::PlanCell;
 use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::{numbered_items, stored_column_names};
+use crate::values::{Description, column_type};
+use sql_context::plain_table::write_column;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::PlanContext;
 use sql_query::tables::context::{ReadAccess, mark_write_target};
@@ -49,7 +50,11 @@ pub(super) struct TargetQuery<'a> {
 
 impl<'a> TargetQuery<'a> {
     /// Resolves the statement's columns in its `table`, and builds the query.
-    pub(super) fn build(session: &Session, statement: &'a Modification, table: ResolvedObject) -> Result<Self> {
+    pub(super) fn build(
+        context: &StatementContext,
+        statement: &'a Modification,
+        table: ResolvedObject,
+    ) -> Result<Self> {
         let (relation, qualifier) = (Arc::clone(table.relation()?), statement.table.qualifier());
         let assignments = match &statement.action {
             RowAction::Update(written) => resolve_assignments(written, &table)?,
@@ -60,13 +65,13 @@ impl<'a> TargetQuery<'a> {
         if !statement.returning.is_empty() {
             values.extend(stored_column_names(&relation).map(|name| build::qualified(qualifier, name)));
         } else if let Some(plain) = table.plain_table() {
-            let needed = RowChecker::new(session, plain, assigned_columns(&assignments)).input_columns();
+            let needed = RowChecker::new(context, plain, assigned_columns(&assignments)).input_columns();
             values.extend(relation.columns.iter().map(|column| match needed.contains(&column.id) {
                 true => build::qualified(qualifier, &column.name),
                 false => build::null(),
             }));
         }
-        let mut select = select_from_tables(session, statement)?;
+        let mut select = select_from_tables(statement)?;
         select.projection = numbered_items(values);
         if !statement.returning.is_empty() {
             select.projection.extend(ReturnedSources::new(statement).select_items());
@@ -81,82 +86,84 @@ impl<'a> TargetQuery<'a> {
     }
 
     /// Returns the context in which the query is planned. It never uses follower reads.
-    pub(super) fn context(&self, session: &Session) -> Arc<PlanContext> {
+    pub(super) fn context(&self, context: &StatementContext) -> Arc<PlanContext> {
         let assigned = self.assignments.iter().map(|(column, _)| Some(column));
         let conditions: Vec<_> = self.table.conditions.iter().map(|condition| TagCondition::clone(condition)).collect();
         let access = ReadAccess::WriteTarget(
             self.relation.suid,
             (!conditions.is_empty()).then_some(TagCondition::All(conditions)),
         );
-        session
+        context
             .plan_context()
             .with_read_access(access)
             .with_target_columns(std::iter::repeat_n(None, self.key_columns()).chain(assigned))
     }
 
     /// Creates an empty collector for the rows of RETURNING. Returns `None` if the statement has no such clause.
-    pub(super) fn returning(&self, session: &Session, planned: &PlannedQuery) -> Result<Option<Returning<'a>>> {
+    pub(super) fn returning(
+        &self,
+        context: &StatementContext,
+        planned: &PlannedQuery,
+    ) -> Result<Option<Returning<'a>>> {
         let Modification { table, returning, .. } = self.statement;
         if returning.is_empty() {
             return Ok(None);
         }
-        let mut returning = Returning::new(session, returning, table.qualifier(), &self.table)?;
+        let mut returning = Returning::new(context, returning, table.qualifier(), &self.table)?;
         returning.add_sources(&ReturnedSources::new(self.statement), planned)?;
         Ok(Some(returning))
     }
 }
 
-impl Session {
-    /// Checks and describes an UPDATE or DELETE, and keeps the plan of its query in `cell`. `declared` has the type oids
-    /// that the client gave for the parameters.
-    pub(crate) async fn describe_modification(
-        &self,
-        statement: &Modification,
-        declared: &[u32],
-        cell: &PlanCell,
-    ) -> Result<Description> {
-        let mut table =
-            resolve::table(self.plane(), &self.name_scope(), &statement.table.name, modification_need(statement))
-                .await?;
-        self.authorizer().check_modification(statement, &mut table).await?;
-        let target = TargetQuery::build(self, statement, table)?;
-        let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
-        infer_assigned_parameters(&target.assignments, &mut types);
-        for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
-            self.reject_multi_row_value(&target, value, &types).await?;
-        }
-        let planned = self.engine.planner.plan_query(&target.query, target.context(self), &types).await?;
-        cell.store_if_reusable(&planned);
-        match target.returning(self, &planned)? {
-            Some(returning) => returning.describe(self, &planned.parameters).await,
-            None => Ok((planned.parameters, None)),
-        }
+/// Checks and describes an UPDATE or DELETE, and keeps the plan of its query in `cell`. `declared` has the type oids
+/// that the client gave for the parameters.
+pub(crate) async fn describe_modification(
+    context: &StatementContext,
+    statement: &Modification,
+    declared: &[u32],
+    cell: &PlanCell,
+) -> Result<Description> {
+    let mut table =
+        resolve::table(context.plane(), &context.name_scope(), &statement.table.name, modification_need(statement))
+            .await?;
+    context.authorizer().check_modification(statement, &mut table).await?;
+    let target = TargetQuery::build(context, statement, table)?;
+    let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
+    infer_assigned_parameters(&target.assignments, &mut types);
+    for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
+        reject_multi_row_value(context, &target, value, &types).await?;
     }
+    let planned = context.engine.planner.plan_query(&target.query, target.context(context), &types).await?;
+    cell.store_if_reusable(&planned);
+    match target.returning(context, &planned)? {
+        Some(returning) => returning.describe(context, &planned.parameters).await,
+        None => Ok((planned.parameters, None)),
+    }
+}
 
-    /// Rejects aggregate and window functions in an UPDATE, as in `SET v = max(v)`. The SELECT that computes the new
-    /// values would not catch this, because `SELECT ts, max(v)` is valid on a time series. So `value` is planned in a
-    /// WHERE clause, which forbids such functions.
-    async fn reject_multi_row_value(
-        &self,
-        target: &TargetQuery<'_>,
-        value: &Expr,
-        types: &[Option<PgType>],
-    ) -> Result<()> {
-        let call = |expr: &Expr| {
-            if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        };
-        if visit_expressions(value, call).is_continue() {
-            return Ok(());
+/// Rejects aggregate and window functions in an UPDATE, as in `SET v = max(v)`. The SELECT that computes the new
+/// values would not catch this, because `SELECT ts, max(v)` is valid on a time series. So `value` is planned in a
+/// WHERE clause, which forbids such functions.
+async fn reject_multi_row_value(
+    context: &StatementContext,
+    target: &TargetQuery<'_>,
+    value: &Expr,
+    types: &[Option<PgType>],
+) -> Result<()> {
+    let call = |expr: &Expr| {
+        if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    if visit_expressions(value, call).is_continue() {
+        return Ok(());
+    }
+    let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
+    let query = build::query(ast::Select { selection, ..select_from_tables(target.statement)? });
+    match context.engine.planner.plan_query(&query, target.context(context), types).await {
+        Err(error) if error.fields().message.contains("WHERE") => {
+            Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
+                .with_hint("Move the function into a subquery, or write the rows with INSERT … SELECT"))
         }
-        let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
-        let query = build::query(ast::Select { selection, ..select_from_tables(self, target.statement)? });
-        match self.engine.planner.plan_query(&query, target.context(self), types).await {
-            Err(error) if error.fields().message.contains("WHERE") => {
-                Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
-                    .with_hint("Move the function into a subquery, or write the rows with INSERT … SELECT"))
-            }
-            planned => planned.map(drop),
-        }
+        planned => planned.map(drop),
     }
 }
 
@@ -166,9 +173,9 @@ fn key_names(relation: &Relation) -> Vec<&str> {
 }
 
 /// Builds `SELECT 1` from the statement's table and its FROM or USING tables.
-fn select_from_tables(session: &Session, statement: &Modification) -> Result<ast::Select> {
-    let table = session.format_target_table(&statement.table);
-    let mut select = session.internal_select(&format!("SELECT 1 FROM {table}"))?;
+fn select_from_tables(statement: &Modification) -> Result<ast::Select> {
+    let table = format_target_table(&statement.table);
+    let mut select = internal_select(&format!("SELECT 1 FROM {table}"))?;
     mark_write_target(&mut select.from[0].relation);
     select.from.extend_from_slice(&statement.sources);
     Ok(select)
@@ -220,14 +227,14 @@ pub(super) fn infer_assigned_parameters(assignments: &[(Column, Expr)], types: &
 
 /// Converts the computed `values` of assignments to the types of their columns.
 pub(super) fn assigned_values(
-    session: &Session,
+    context: &StatementContext,
     assignments: &[(Column, Expr)],
     values: &[ArrayRef],
     precision: Precision,
 ) -> Result<Vec<WriteColumn>> {
     let pairs = assignments.iter().zip(values);
     pairs
-        .map(|((column, _), values)| Ok(write_column(column, session.coerce_to_column(values, column, precision)?)))
+        .map(|((column, _), values)| Ok(write_column(column, context.coerce_to_column(values, column, precision)?)))
         .collect()
 }
 

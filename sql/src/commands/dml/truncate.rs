@@ -6,89 +6,89 @@ use model::namespace::split_name;
 use model::write::{Change, Tables, WriteBatch};
 use model::{Result, TimeRange, error};
 
-use super::insert::BoundParameters;
+use super::modify::run_modification;
 use crate::commands::objects;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use crate::statement::plan_cache::reuse::PlanCell;
+use crate::values::BoundParameters;
 use sql_context::access::Need;
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::PlainTable;
 use syntax::statement::{Modification, TableName};
 
-impl Session {
-    /// Runs TRUNCATE. With `cascade`, it also empties the tables that reference these.
-    pub(crate) async fn truncate(
-        &mut self,
-        mut names: Vec<TableName>,
-        restart_identity: bool,
-        cascade: bool,
-    ) -> Result<String> {
-        let (mut plain, mut others) = (Vec::new(), Vec::new());
-        for name in &names {
-            match self
-                .lock_by_name(name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE))
-                .await?
-                .plain_table()
-            {
-                Some(table) => plain.push(table),
-                None => others.push(name.clone()),
-            }
+/// Runs TRUNCATE. With `cascade`, it also empties the tables that reference these.
+pub(crate) async fn truncate_tables(
+    context: &mut StatementContext,
+    mut names: Vec<TableName>,
+    restart_identity: bool,
+    cascade: bool,
+) -> Result<String> {
+    let (mut plain, mut others) = (Vec::new(), Vec::new());
+    for name in &names {
+        match context
+            .lock_by_name(name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE))
+            .await?
+            .plain_table()
+        {
+            Some(table) => plain.push(table),
+            None => others.push(name.clone()),
         }
-        let listed = plain.len();
-        self.add_referencing_tables(&mut plain, cascade).await?;
-        for PlainTable { database, relation } in &plain[listed..] {
-            let (schema, name) = split_name(&relation.name);
-            self.notice("00000", format!("truncate cascades to table \"{name}\""));
-            names.push(TableName {
-                qualifier: vec![database.name.clone(), schema.to_owned()],
-                name: name.to_owned(),
-                position: 0,
-            });
-        }
-        for name in others {
-            let bound = BoundParameters { values: &[], types: &[] };
-            Box::pin(self.modify(
-                &Modification::delete_all(name),
-                Need::Any(Privileges::TRUNCATE),
-                &bound,
-                &PlanCell::default(),
-            ))
-            .await?;
-        }
-        self.transaction.begin_single_statement();
-        if restart_identity {
-            objects::sequences::restart_owned(self, &names).await?;
-        }
-        for PlainTable { database, relation } in plain {
-            self.lock_table_exclusive(&relation).await?;
-            let tables = Tables::Named(vec![relation.series().to_owned()]);
-            let change = Change::DeleteRange { suid: relation.suid, tables, range: TimeRange::ALL };
-            self.write(WriteBatch { database: database.id, changes: vec![change] }).await?;
-        }
-        Ok("TRUNCATE TABLE".to_owned())
     }
+    let listed = plain.len();
+    add_referencing_tables(context, &mut plain, cascade).await?;
+    for PlainTable { database, relation } in &plain[listed..] {
+        let (schema, name) = split_name(&relation.name);
+        context.notice("00000", format!("truncate cascades to table \"{name}\""));
+        names.push(TableName {
+            qualifier: vec![database.name.clone(), schema.to_owned()],
+            name: name.to_owned(),
+            position: 0,
+        });
+    }
+    for name in others {
+        let bound = BoundParameters { values: &[], types: &[] };
+        Box::pin(run_modification(
+            context,
+            &Modification::delete_all(name),
+            Need::Any(Privileges::TRUNCATE),
+            &bound,
+            &PlanCell::default(),
+        ))
+        .await?;
+    }
+    context.transaction.begin_single_statement();
+    if restart_identity {
+        objects::sequences::restart_owned(context, &names).await?;
+    }
+    for PlainTable { database, relation } in plain {
+        context.lock_table_exclusive(&relation).await?;
+        let tables = Tables::Named(vec![relation.series().to_owned()]);
+        let change = Change::DeleteRange { suid: relation.suid, tables, range: TimeRange::ALL };
+        context.write(WriteBatch { database: database.id, changes: vec![change] }).await?;
+    }
+    Ok("TRUNCATE TABLE".to_owned())
+}
 
-    /// Locks and adds the tables that reference `tables`, directly or not. Without `cascade`, there must be none.
-    async fn add_referencing_tables(&self, tables: &mut Vec<PlainTable>, cascade: bool) -> Result<()> {
-        let mut next = 0;
-        while let Some(parent) = tables.get(next).cloned() {
-            next += 1;
-            for (child, _) in parent.database.references_to(&parent.relation) {
-                if tables.iter().any(|table| table.relation.suid == child.suid) {
-                    continue;
-                }
-                if !cascade {
-                    return Err(error!(
-                        FeatureNotSupported,
-                        "cannot truncate a table referenced in a foreign key constraint"
-                    )
-                    .with_detail(format!("Table \"{}\" references \"{}\".", child.name, parent.relation.name))
-                    .with_hint("Truncate both tables in one statement, or add CASCADE."));
-                }
-                let table = PlainTable { database: parent.database.clone(), relation: child.clone() };
-                self.authorizer().require_on_table(Privileges::TRUNCATE, &table).await?;
-                tables.extend(self.lock_by_suid(child.suid, LockMode::Exclusive).await?);
+/// Locks and adds the tables that reference `tables`, directly or not. Without `cascade`, there must be none.
+async fn add_referencing_tables(context: &StatementContext, tables: &mut Vec<PlainTable>, cascade: bool) -> Result<()> {
+    let mut next = 0;
+    while let Some(parent) = tables.get(next).cloned() {
+        next += 1;
+        for (child, _) in parent.database.references_to(&parent.relation) {
+            if tables.iter().any(|table| table.relation.suid == child.suid) {
+                continue;
             }
+            if !cascade {
+                return Err(error!(
+                    FeatureNotSupported,
+                    "cannot truncate a table referenced in a foreign key constraint"
+                )
+                .with_detail(format!("Table \"{}\" references \"{}\".", child.name, parent.relation.name))
+                .with_hint("Truncate both tables in one statement, or add CASCADE."));
+            }
+            let table = PlainTable { database: parent.database.clone(), relation: child.clone() };
+            context.authorizer().require_on_table(Privileges::TRUNCATE, &table).await?;
+            tables.extend(context.lock_by_suid(child.suid, LockMode::Exclusive).await?);
         }
-        Ok(())
     }
+    Ok(())
 }

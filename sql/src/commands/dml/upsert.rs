@@ -17,20 +17,21 @@ use model::schema::{Column, Relation, Table};
 use model::{Error, Result, error, fail};
 use sqlparser::ast::Expr;
 
-use super::insert::{BoundParameters, InsertTables};
+use super::insert::{InsertTables, write_complete_rows};
 use super::inserted_rows::resolve_returning;
 use super::returning::reserve;
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{assigned_columns, assigned_values, infer_assigned_parameters, resolve_assignments};
-use crate::session::execute::declared_or_text;
-use crate::session::{Outcome, Session};
+use crate::commands::admin::remote_wal::await_remote_wal;
+use crate::statement::StatementContext;
 use crate::statement::constraints::keys::{KeyConstraint, KeySet};
-use crate::statement::constraints::rows::row_values;
+use crate::statement::constraints::rows::check_rows;
 use crate::statement::internal_queries::to_ticks;
 use crate::statement::resolve::ResolvedObject;
 use crate::statement::row_query::{RowQuery, collect_batch};
-use sql_context::locks::PlainTable;
+use crate::values::{BoundParameters, Outcome, declared_or_text};
+use sql_context::plain_table::{PlainTable, row_values};
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::changed_rows::ROW_NUMBER;
 use syntax::build;
@@ -53,7 +54,7 @@ pub(super) fn is_needed(insert: &Insert, tables: &InsertTables) -> bool {
 
 /// Checks an ON CONFLICT clause, and adds the types of its parameters to those of the inserted values.
 pub(super) async fn describe(
-    session: &Session,
+    context: &StatementContext,
     insert: &Insert,
     clause: &OnConflict,
     mut types: Vec<Option<PgType>>,
@@ -61,7 +62,7 @@ pub(super) async fn describe(
     if insert.targets.len() > 1 {
         fail!(FeatureNotSupported, "ON CONFLICT is not supported in an INSERT into several tables");
     }
-    let (found, _) = resolve_returning(session, insert).await?;
+    let (found, _) = resolve_returning(context, insert).await?;
     let Some(upsert) = Upsert::new(insert, &found)? else {
         return check_time_series_clause(insert, clause, found.relation()?).map(|()| declared_or_text(&types));
     };
@@ -72,28 +73,28 @@ pub(super) async fn describe(
 
     infer_assigned_parameters(&upsert.assignments, &mut types);
     let no_rows = RecordBatch::new_empty(upsert.table.row_schema());
-    Ok(upsert.plan_update(session, &no_rows, &no_rows, &types).await?.parameters)
+    Ok(upsert.plan_update(context, &no_rows, &no_rows, &types).await?.parameters)
 }
 
 /// Runs an INSERT … ON CONFLICT for rows that have their defaults.
 pub(super) fn run<'a>(
-    session: &'a mut Session,
+    context: &'a mut StatementContext,
     insert: &'a Insert,
     batches: Vec<InsertBatch>,
     bound: &'a BoundParameters<'a>,
 ) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
-        let (found, mut returning) = resolve_returning(session, insert).await?;
+        let (found, mut returning) = resolve_returning(context, insert).await?;
         let upsert = Upsert::new(insert, &found)?.ok_or_else(|| Error::internal("ON CONFLICT needs a plain table"))?;
-        let (table, reserved) = (&upsert.table, session.engine.memory().query_reservation("the rows of ON CONFLICT"));
+        let (table, reserved) = (&upsert.table, context.engine.memory().query_reservation("the rows of ON CONFLICT"));
         reserve(&reserved, batches.iter().map(|batch| 2 * batch.rows.bytes() + ROW_BYTES * batch.rows.rows()).sum())?;
         let proposed =
             batches.into_iter().map(|batch| table.rows_from_write(&batch.rows)).collect::<Result<Vec<_>>>()?;
         let proposed = concat_batches(&table.row_schema(), &proposed).map_err(Error::internal)?;
-        table.check_rows(session, &proposed, None).await?;
-        let decision = upsert.decide(session, &proposed, &reserved).await?;
-        let mut editor = RowEditor::new(session, table.clone(), assigned_columns(&upsert.assignments));
-        let (updated, origins) = upsert.update(session, &proposed, &decision, &mut editor, bound).await?;
+        check_rows(context, table, &proposed, None).await?;
+        let decision = upsert.decide(context, &proposed, &reserved).await?;
+        let mut editor = RowEditor::new(context, table.clone(), assigned_columns(&upsert.assignments));
+        let (updated, origins) = upsert.update(context, &proposed, &decision, &mut editor, bound).await?;
         let mut outcome = Outcome::Command(format!("INSERT 0 {}", decision.inserted.len() + origins.len()));
         if !insert.returning.is_empty() {
             let mut order: Vec<_> = decision.inserted.iter().map(|row| (0, *row)).collect();
@@ -101,19 +102,20 @@ pub(super) fn run<'a>(
             order.sort_unstable_by_key(|(batch, row)| if *batch == 0 { *row } else { origins[*row] });
             returning
                 .push(row_values(&interleave_record_batch(&[&proposed, &updated], &order).map_err(Error::internal)?))?;
-            outcome = Outcome::Rows(returning.evaluate(session, bound, "INSERT 0").await?);
+            outcome = Outcome::Rows(returning.evaluate(context, bound, "INSERT 0").await?);
         }
         if !origins.is_empty() {
-            session.transaction.begin_single_statement();
-            editor.write(session).await?;
+            context.transaction.begin_single_statement();
+            editor.write(context).await?;
         }
         if decision.inserted.is_empty() {
             if origins.is_empty() {
-                session.await_remote_wal(&insert.targets[0].table).await?;
+                await_remote_wal(context, &insert.targets[0].table).await?;
             }
             return Ok(outcome);
         }
-        session.write_complete_rows(vec![table.rows_to_write(&take_rows(&proposed, decision.inserted)?, None)]).await?;
+        write_complete_rows(context, vec![table.rows_to_write(&take_rows(&proposed, decision.inserted)?, None)])
+            .await?;
         Ok(outcome)
     })
 }
@@ -149,30 +151,30 @@ impl<'a> Upsert<'a> {
     /// Finds the conflicts, and takes the locks that keep the decision valid.
     async fn decide(
         &self,
-        session: &Session,
+        context: &StatementContext,
         proposed: &RecordBatch,
         reserved: &MemoryReservation,
     ) -> Result<Decision> {
         let (mut hashes, mut sets) = (Vec::new(), Vec::new());
         for arbiter in &self.arbiters {
-            let (keys, mut set) = (arbiter.compute(session, proposed).await?, KeySet::default());
+            let (keys, mut set) = (arbiter.compute(context, proposed).await?, KeySet::default());
             set.add(&keys, &|_| true, reserved)?;
             set.sort();
             hashes.push(keys.hashes);
             sets.push(set);
         }
-        let first_lock = session.locks.next_number();
+        let first_lock = context.locks.next_number();
         'attempt: loop {
             let decision = match self.assignments.is_empty() {
-                true => self.skip_conflicts(session, proposed, &hashes, &sets).await?,
-                false => self.lock_conflicts(session, &hashes[0], &sets[0], reserved).await?,
+                true => self.skip_conflicts(context, proposed, &hashes, &sets).await?,
+                false => self.lock_conflicts(context, &hashes[0], &sets[0], reserved).await?,
             };
             for ((arbiter, hashes), set) in self.arbiters.iter().zip(&hashes).zip(&sets) {
                 let mut new = set.subset(decision.inserted.iter().filter_map(|row| hashes[*row]).collect());
                 new.sort();
-                session.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Exclusive, &new.hashes).await?;
-                if !find_existing(session, arbiter, &new).await?.is_empty() {
-                    session.locks.release_since(first_lock).await;
+                context.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Exclusive, &new.hashes).await?;
+                if !find_existing(context, arbiter, &new).await?.is_empty() {
+                    context.locks.release_since(first_lock).await;
                     continue 'attempt;
                 }
             }
@@ -183,18 +185,18 @@ impl<'a> Upsert<'a> {
     /// Decides for DO NOTHING. `hashes` and `sets` have the proposed keys of each arbiter.
     async fn skip_conflicts(
         &self,
-        session: &Session,
+        context: &StatementContext,
         proposed: &RecordBatch,
         hashes: &[Vec<Option<u128>>],
         sets: &[KeySet],
     ) -> Result<Decision> {
         let (mut taken, mut inserted) = (HashSet::new(), Vec::new());
         for (index, (arbiter, set)) in self.arbiters.iter().zip(sets).enumerate() {
-            let (existing, first_lock) = (find_existing(session, arbiter, set).await?, session.locks.next_number());
+            let (existing, first_lock) = (find_existing(context, arbiter, set).await?, context.locks.next_number());
             // Wait for the transactions that are removing these keys.
-            session.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Shared, &existing.hashes).await?;
-            let remaining = find_existing(session, arbiter, &existing).await?;
-            session.locks.release_since(first_lock).await;
+            context.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Shared, &existing.hashes).await?;
+            let remaining = find_existing(context, arbiter, &existing).await?;
+            context.locks.release_since(first_lock).await;
             taken.extend(remaining.hashes.iter().map(|hash| (index, *hash)));
         }
         for row in 0..proposed.num_rows() {
@@ -210,22 +212,22 @@ impl<'a> Upsert<'a> {
     /// Decides for DO UPDATE, and locks the existing rows.
     async fn lock_conflicts(
         &self,
-        session: &Session,
+        context: &StatementContext,
         hashes: &[Option<u128>],
         keys: &KeySet,
         reserved: &MemoryReservation,
     ) -> Result<Decision> {
-        let mut locker = RowLocker::new(session, self.table.clone()).await?;
+        let mut locker = RowLocker::new(context, self.table.clone()).await?;
         let (batches, found) = loop {
             let (mut batches, mut found) = (Vec::new(), Vec::new());
-            let mut scan = self.arbiters[0].find_rows(session, keys).await?;
+            let mut scan = self.arbiters[0].find_rows(context, keys).await?;
             while let Some((rows, keys)) = scan.next().await? {
                 reserve(reserved, 2 * cell_bytes(&rows))?;
                 locker.add(&rows, rows.num_columns() - 1)?;
                 found.extend(keys.hashes);
                 batches.push(rows);
             }
-            if locker.confirm(session).await? {
+            if locker.confirm(context).await? {
                 break (batches, found);
             }
         };
@@ -245,7 +247,7 @@ impl<'a> Upsert<'a> {
     /// Passes the updates to `editor`. Returns the updated rows, and the position of the proposed row for each.
     async fn update(
         &self,
-        session: &Session,
+        context: &StatementContext,
         proposed: &RecordBatch,
         decision: &Decision,
         editor: &mut RowEditor,
@@ -257,42 +259,42 @@ impl<'a> Upsert<'a> {
         let (origins, partners) = decision.conflicts.iter().copied().unzip();
         let (excluded, old) = (take_rows(proposed, origins)?, take_rows(&decision.existing, partners)?);
         let types: Vec<_> = bound.types.iter().copied().map(Some).collect();
-        let planned = self.plan_update(session, &old, &excluded, &types).await?;
+        let planned = self.plan_update(context, &old, &excluded, &types).await?;
         if decision.conflicts.is_empty() {
             return Ok((old, Vec::new()));
         }
         let values =
-            collect_batch(session.run_planned(&planned, session.parameter_values(bound)?).await?, None).await?;
+            collect_batch(context.run_planned(&planned, context.parameter_values(bound)?).await?, None).await?;
         let accepted = to_ticks(values.column(self.assignments.len()))?;
         let (origins, partners): (_, Vec<_>) =
             accepted.values().iter().map(|row| decision.conflicts[*row as usize]).unzip();
         if partners.iter().collect::<HashSet<_>>().len() < partners.len() {
             return Err(affected_twice());
         }
-        let assigned = assigned_values(session, &self.assignments, values.columns(), self.table.precision())?;
-        Ok((editor.change(session, &take_rows(&decision.existing, partners)?, &assigned).await?, origins))
+        let assigned = assigned_values(context, &self.assignments, values.columns(), self.table.precision())?;
+        Ok((editor.change(context, &take_rows(&decision.existing, partners)?, &assigned).await?, origins))
     }
 
     /// Plans the query for the new values and the position of each conflict that satisfies the WHERE clause.
     async fn plan_update(
         &self,
-        session: &Session,
+        context: &StatementContext,
         old: &RecordBatch,
         excluded: &RecordBatch,
         types: &[Option<PgType>],
     ) -> Result<PlannedQuery> {
-        let query = RowQuery::over_whole_rows(session, &self.table, &[(self.qualifier, old), (EXCLUDED, excluded)])?;
+        let query = RowQuery::over_whole_rows(context, &self.table, &[(self.qualifier, old), (EXCLUDED, excluded)])?;
         let values =
             self.assignments.iter().map(|(_, value)| value.clone()).chain([build::qualified(EXCLUDED, ROW_NUMBER)]);
-        let context =
-            session.plan_context().with_target_columns(self.assignments.iter().map(|(column, _)| Some(column)));
+        let planning =
+            context.plan_context().with_target_columns(self.assignments.iter().map(|(column, _)| Some(column)));
         let values = values.collect();
-        query.plan_values(session, values, self.condition.clone(), context, types).await
+        query.plan_values(context, values, self.condition.clone(), planning, types).await
     }
 }
 
-async fn find_existing(session: &Session, unique: &KeyConstraint, keys: &KeySet) -> Result<KeySet> {
-    Box::pin(session.keys.lock().await.select_keys(session, unique, keys, |rows| rows > 0)).await
+async fn find_existing(context: &StatementContext, unique: &KeyConstraint, keys: &KeySet) -> Result<KeySet> {
+    Box::pin(context.keys.lock().await.select_keys(context, unique, keys, |rows| rows > 0)).await
 }
 
 pub(super) fn take_rows(rows: &RecordBatch, positions: Vec<usize>) -> Result<RecordBatch> {

@@ -2,6 +2,7 @@
 
 use model::schema::Column;
 use model::{DataType, Error, Precision, Result, Value, error};
+
 use syntax::literal::{ColumnBuilder, Literal, LiteralContext};
 use syntax::points::Field;
 

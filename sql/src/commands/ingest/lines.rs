@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use model::Result;
-use syntax::points::lines::LineBatch;
 
 use super::{IngestPermit, PointWriter};
-use crate::session::Session;
+use crate::statement::StatementContext;
+use syntax::points::lines::LineBatch;
 
 /// The amount of input that is written at once, if the memory budget allows it.
 const PIECE_BYTES_MAX: usize = 4 << 20;
@@ -36,11 +36,11 @@ impl LineWriter {
     /// # Errors
     ///
     /// As [`PointWriter::write`] and [`PointWriter::reserve_input`].
-    pub async fn feed(&mut self, session: &Session, data: &[u8]) -> Result<()> {
-        let memory = &session.engine.ingest.input;
+    pub async fn feed(&mut self, context: &StatementContext, data: &[u8]) -> Result<()> {
+        let memory = &context.engine.ingest.input;
         for chunk in data.chunks(PERMIT_BYTES) {
             if self.fresh_bytes >= PIECE_BYTES_MAX.min(memory.capacity / 8) || !memory.has_room(PERMIT_BYTES) {
-                self.flush(session).await?;
+                self.flush(context).await?;
             }
             if self.buffer.len() + chunk.len() > self.permits.len() * PERMIT_BYTES {
                 self.permits.push(self.points.reserve_input(PERMIT_BYTES).await?);
@@ -56,8 +56,8 @@ impl LineWriter {
     /// # Errors
     ///
     /// As [`PointWriter::write`].
-    pub async fn flush(&mut self, session: &Session) -> Result<()> {
-        if self.fresh_bytes == 0 { Ok(()) } else { self.write_buffer(session, false).await }
+    pub async fn flush(&mut self, context: &StatementContext) -> Result<()> {
+        if self.fresh_bytes == 0 { Ok(()) } else { self.write_buffer(context, false).await }
     }
 
     /// Writes the remaining lines at the end of the input. The last one needs no newline.
@@ -65,13 +65,13 @@ impl LineWriter {
     /// # Errors
     ///
     /// As [`PointWriter::write`].
-    pub async fn finish(&mut self, session: &Session) -> Result<()> {
-        self.write_buffer(session, true).await
+    pub async fn finish(&mut self, context: &StatementContext) -> Result<()> {
+        self.write_buffer(context, true).await
     }
 
-    async fn write_buffer(&mut self, session: &Session, is_last: bool) -> Result<()> {
+    async fn write_buffer(&mut self, context: &StatementContext, is_last: bool) -> Result<()> {
         let batch = Arc::new(LineBatch { data: std::mem::take(&mut self.buffer), is_last, unit_ns: self.unit_ns });
-        let read = self.points.write(session, Arc::clone(&batch) as _).await?;
+        let read = self.points.write(context, Arc::clone(&batch) as _).await?;
         (self.buffer, self.fresh_bytes) = (batch.data[read..].to_vec(), 0);
         self.permits.truncate(self.buffer.len().div_ceil(PERMIT_BYTES));
         Ok(())

@@ -13,50 +13,14 @@ mod stage;
 mod table;
 mod writer;
 
-use futures::future::BoxFuture;
-use model::{Error, Result, SqlState};
+use model::{Error, SqlState};
 
 pub use crate::statement::ingest::memory::IngestPermit;
 pub use lines::LineWriter;
 pub use writer::PointWriter;
 
-use crate::session::Session;
-use crate::statement::ingest::{memory, series_cache};
-use sql_context::memory::SqlMemory;
-
 /// The number of rejected points whose reasons are reported.
 const REPORTED_ERRORS_MAX: usize = 1000;
-
-/// The state that all schemaless writes of a process share.
-pub(crate) struct IngestState {
-    series: series_cache::SeriesCache,
-    /// The memory for input that has not been converted yet.
-    input: memory::MemoryQueue,
-    /// The memory for converted rows. It is separate, so that input can always be converted and released.
-    rows: memory::MemoryQueue,
-    /// Serializes schema changes, which would otherwise invalidate each other's drafts.
-    schema_lock: tokio::sync::Mutex<()>,
-}
-
-impl IngestState {
-    pub(crate) fn new(memory: &SqlMemory) -> Self {
-        let staging = memory.staging_max();
-        Self {
-            series: series_cache::SeriesCache::new(staging / 5),
-            input: memory::MemoryQueue::new(staging / 2),
-            rows: memory::MemoryQueue::new(staging / 4),
-            schema_lock: tokio::sync::Mutex::default(),
-        }
-    }
-}
-
-/// Audits the schema changes of schemaless writes, which have no statement of their own.
-pub trait SchemaAuditor: Send + Sync {
-    /// Reports that `tables` are about to be created or extended. An error prevents that.
-    fn announce_change(&self, session: &Session, tables: Vec<String>) -> BoxFuture<'_, Result<()>>;
-    /// Reports the outcome of that change.
-    fn record_change(&self, session: &Session, tables: Vec<String>, failure: Option<SqlState>);
-}
 
 /// The destination and the options of a schemaless write.
 #[derive(Clone, Default)]

@@ -13,7 +13,7 @@ use model::{Error, Result, Value, error, fail, feature_level};
 use super::stage::{Refusals, Round, foreign_child_error};
 use super::table::TableStage;
 use crate::commands::objects;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use crate::statement::resolve::{ResolvedObject, TableOrView};
 use sql_context::access::{Need, tags};
 
@@ -36,8 +36,8 @@ impl Refusals {
     }
 
     /// Records the tables that the user may not write, create or extend. Returns whether there is none.
-    pub(super) async fn check_tables(&mut self, session: &Session, round: &Round) -> Result<bool> {
-        let (authorizer, database) = (session.authorizer(), &round.database);
+    pub(super) async fn check_tables(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
+        let (authorizer, database) = (context.authorizer(), &round.database);
         let admit = |need, stored: &Arc<Relation>| {
             let object = TableOrView::Table(Table::Relation(Arc::clone(stored)));
             authorizer
@@ -50,9 +50,9 @@ impl Refusals {
             return Ok(true);
         }
         // A privilege may just have been granted through another dnode.
-        session.plane().refresh().await?;
+        context.plane().refresh().await?;
         let may_create = match round.tables.iter().any(|table| table.stored.is_none()) {
-            true => objects::authorize_creation(session, database, PUBLIC).await,
+            true => objects::authorize_creation(context, database, PUBLIC).await,
             false => Ok(()),
         };
         let (mut room, known) = (DefinitionRoom::measure(database), self.tables.len() + self.changes.len());
@@ -71,18 +71,18 @@ impl Refusals {
 
     /// Records the children that belong to other tables, or are outside the user's conditions on tags. Returns whether
     /// there is none.
-    pub(super) async fn check_children(&mut self, session: &Session, round: &Round) -> Result<bool> {
+    pub(super) async fn check_children(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
         let (checks_all, known) = (self.checks_children, self.children.len());
         // After an ALTER, an existing child may lack the tags that its name was derived from.
         let is_doubtful = |table: &TableStage| checks_all || (table.draft.version > 1 && !table.new_series.is_empty());
         for table in round.tables.iter().filter(|table| table.draft.kind == RelationKind::Super && is_doubtful(table)) {
-            let (catalog, user) = (session.plane().catalog(), session.current_user());
+            let (catalog, user) = (context.plane().catalog(), context.current_user());
             let uncached: Vec<_> = table.children.iter().filter(|child| child.create.is_some()).collect();
             let (stable, object) = (&table.draft, Object::Relation(table.draft.suid));
             let permission = catalog.principal(&user).permission(Privileges::INSERT, round.database.id, &object);
             for children in uncached.chunks(LOOKUP_TABLES_MAX) {
                 let names: Vec<String> = children.iter().map(|child| child.name.to_string()).collect();
-                for (found, child) in session.plane().lookup(round.database.id, &names).await?.into_iter().zip(children)
+                for (found, child) in context.plane().lookup(round.database.id, &names).await?.into_iter().zip(children)
                 {
                     if let Err(error) = check_child(&round.database, stable, &permission, child, found) {
                         self.children.insert((stable.suid, child.name.clone()), error);
@@ -169,8 +169,8 @@ fn estimate_bytes(relation: &Relation) -> usize {
 }
 
 /// Returns whether one of `tables` has been created, changed or dropped since its draft was made.
-pub(super) fn is_outdated(session: &Session, database: &Database, tables: &[&TableStage]) -> bool {
-    let (catalog, identify) = (session.plane().catalog(), |relation: &Arc<Relation>| (relation.suid, relation.version));
+pub(super) fn is_outdated(context: &StatementContext, database: &Database, tables: &[&TableStage]) -> bool {
+    let (catalog, identify) = (context.plane().catalog(), |relation: &Arc<Relation>| (relation.suid, relation.version));
     catalog.database_by_id(database.id).is_none_or(|newest| {
         tables
             .iter()
@@ -179,8 +179,12 @@ pub(super) fn is_outdated(session: &Session, database: &Database, tables: &[&Tab
 }
 
 /// Commits the drafts of `tables`, in one catalog change if all dnodes support that.
-pub(super) async fn commit_drafts(session: &Session, database: &Database, tables: &[&TableStage]) -> Result<()> {
-    let changes = if session.plane().catalog().level >= feature_level::TABLE_PROPERTIES {
+pub(super) async fn commit_drafts(
+    context: &StatementContext,
+    database: &Database,
+    tables: &[&TableStage],
+) -> Result<()> {
+    let changes = if context.plane().catalog().level >= feature_level::TABLE_PROPERTIES {
         let relations = tables.iter().map(|table| Relation::clone(&table.draft)).collect();
         vec![CatalogChange::PutRelations {
             database: database.id,
@@ -190,18 +194,18 @@ pub(super) async fn commit_drafts(session: &Session, database: &Database, tables
         tables.iter().flat_map(|table| list_single_changes(database, table)).collect()
     };
     let names: Vec<_> = tables.iter().map(|table| format!("{}.{}", database.name, table.draft.name)).collect();
-    if let Some(auditor) = session.schema_auditor.get() {
-        auditor.announce_change(session, names.clone()).await?;
+    if let Some(auditor) = context.schema_auditor.get() {
+        auditor.announce_change(context, names.clone()).await?;
     }
     let mut failure = None;
     for change in changes {
-        failure = session.create_objects(change).await.err();
+        failure = context.create_objects(change).await.err();
         if failure.is_some() {
             break;
         }
     }
-    if let Some(auditor) = session.schema_auditor.get() {
-        auditor.record_change(session, names, failure.as_ref().map(Error::state));
+    if let Some(auditor) = context.schema_auditor.get() {
+        auditor.record_change(context, names, failure.as_ref().map(Error::state));
     }
     failure.map_or(Ok(()), Err)
 }

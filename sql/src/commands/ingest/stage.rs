@@ -8,12 +8,12 @@ use model::schema::{RelationKind, TABLE_NAME_BYTES, estimate_tag_bytes};
 use model::write::TableRef;
 use model::{Catalog, Error, Name, Result, Suid, TimeRange, error, fail};
 use siphasher::sip128::SipHasher13;
-use syntax::points::{Point, PointSource, Position, Series, child_table_name, quote_input};
 
 use super::convert::Converter;
 use super::table::TableStage;
 use super::{IngestOptions, IngestReport};
-use crate::session::Engine;
+use crate::statement::Engine;
+use syntax::points::{Point, PointSource, Position, Series, child_table_name, quote_input};
 
 /// The maximum number of tables that one round creates.
 const NEW_TABLES_MAX: usize = 1000;

@@ -6,11 +6,11 @@ use model::fast_hash::FastMap;
 use model::schema::{COLUMN_NAME_BYTES, COLUMNS_MAX, Column, Relation, RelationKind, TAGS_MAX};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, Error, Result, TimeRange, Value, fail};
+
+use super::convert::Converter;
 use syntax::insert::stage::not_null_violation;
 use syntax::literal::{ColumnBuilder, Literal};
 use syntax::points::{Field, quote_input};
-
-use super::convert::Converter;
 
 /// The name of the timestamp in a new table, as in TDengine.
 const KEY_COLUMN: &str = "_ts";

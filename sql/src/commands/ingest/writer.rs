@@ -4,18 +4,17 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use model::{Error, Result, SqlState, error, fail};
-use syntax::insert::InsertBatch;
-use syntax::literal::LiteralContext;
-use syntax::points::{PointSource, Position};
-use syntax::statement::Statement;
 
 use super::convert::Converter;
 use super::stage::{PointStage, Refusals, Round, StageContext};
 use super::{IngestOptions, IngestPermit, IngestReport, schema};
-use crate::commands::dml::bulk_write::group_by_database;
-use crate::session::{Engine, LONG_MESSAGE_BYTES, Session, wall_clock_us};
 use crate::statement::ingest::series_cache::CachedSeries;
-use crate::statement::resolve;
+use crate::statement::{Engine, LONG_MESSAGE_BYTES, StatementContext, resolve, wall_clock_us};
+use crate::values::group_by_database;
+use syntax::insert::InsertBatch;
+use syntax::literal::LiteralContext;
+use syntax::points::{PointSource, Position};
+use syntax::statement::Statement;
 
 /// The least and the most memory for the rows of one round.
 const ROUND_BYTES: (usize, usize) = (32 << 10, 8 << 20);
@@ -39,16 +38,16 @@ impl PointWriter {
     /// # Errors
     ///
     /// If the session is read-only or in a transaction block.
-    pub fn begin(session: &mut Session, options: IngestOptions) -> Result<Self> {
-        session.refresh_read_only();
-        session.begin_data_access(&Statement::InsertValues)?;
-        if session.transaction.is_block() {
+    pub fn begin(context: &mut StatementContext, options: IngestOptions) -> Result<Self> {
+        context.refresh_read_only();
+        context.begin_data_access(&Statement::InsertValues)?;
+        if context.transaction.is_block() {
             fail!(ActiveSqlTransaction, "line protocol cannot be written inside a transaction block");
         }
         Ok(Self {
-            engine: Arc::clone(&session.engine),
+            engine: Arc::clone(&context.engine),
             options: Arc::new(options),
-            literals: LiteralContext { now_nanos: wall_clock_us().saturating_mul(1000), ..session.literal_context() },
+            literals: LiteralContext { now_nanos: wall_clock_us().saturating_mul(1000), ..context.literal_context() },
             position: Position::default(),
             report: IngestReport::default(),
         })
@@ -69,50 +68,54 @@ impl PointWriter {
     /// # Errors
     ///
     /// If a write fails for a reason other than its points. Some of them may have been stored.
-    pub fn write<'a>(&'a mut self, session: &'a Session, source: Arc<dyn PointSource>) -> BoxFuture<'a, Result<usize>> {
+    pub fn write<'a>(
+        &'a mut self,
+        context: &'a StatementContext,
+        source: Arc<dyn PointSource>,
+    ) -> BoxFuture<'a, Result<usize>> {
         Box::pin(async move {
-            while self.write_round(session, &source).await? {}
+            while self.write_round(context, &source).await? {}
             Ok(std::mem::take(&mut self.position.offset))
         })
     }
 
     /// Writes one round, and returns whether the source has more points.
-    async fn write_round(&mut self, session: &Session, source: &Arc<dyn PointSource>) -> Result<bool> {
-        session.check_role(&Statement::InsertValues)?;
-        let shared = &session.engine.ingest;
+    async fn write_round(&mut self, context: &StatementContext, source: &Arc<dyn PointSource>) -> Result<bool> {
+        context.check_role(&Statement::InsertValues)?;
+        let shared = &context.engine.ingest;
         let bytes_max =
             source.bytes().saturating_mul(8).clamp(ROUND_BYTES.0, ROUND_BYTES.1).min(shared.rows.capacity / 2);
-        let _memory = shared.rows.reserve(session.engine.memory(), bytes_max).await?;
+        let _memory = shared.rows.reserve(context.engine.memory(), bytes_max).await?;
         let (mut refusals, mut schema_lock, mut is_fresh) = (Refusals::default(), None, false);
         let mut failure = error!(SerializationFailure, "other sessions keep changing the tables of this write");
         for _ in 0..ATTEMPTS_MAX {
-            let index = session.plane().catalog().index;
-            let round = self.stage_round(session, source, refusals.clone(), bytes_max).await?;
+            let index = context.plane().catalog().index;
+            let round = self.stage_round(context, source, refusals.clone(), bytes_max).await?;
             refusals.end = round.is_full.then_some(round.end);
             let has_changes = round.tables.iter().any(|table| table.is_changed());
             // No point is rejected on the basis of a catalog that another dnode has already replaced.
             if (has_changes || round.report.rejected > 0)
                 && !std::mem::replace(&mut is_fresh, true)
-                && session.plane().refresh().await?.index != index
+                && context.plane().refresh().await?.index != index
             {
                 continue;
             }
-            if !refusals.check_tables(session, &round).await? {
+            if !refusals.check_tables(context, &round).await? {
                 continue;
             }
             if has_changes {
                 if schema_lock.is_none() {
                     schema_lock = Some(shared.schema_lock.lock().await);
                 }
-                Box::pin(change_schema(session, &round, &mut refusals)).await?;
+                Box::pin(change_schema(context, &round, &mut refusals)).await?;
                 continue;
             }
             schema_lock = None;
-            if !refusals.check_children(session, &round).await? {
+            if !refusals.check_children(context, &round).await? {
                 continue;
             }
             let (end, is_full) = (round.end, round.is_full);
-            match store_rows(session, round).await {
+            match store_rows(context, round).await {
                 Ok(report) => {
                     self.report.add_round(report);
                     self.position = end;
@@ -121,22 +124,22 @@ impl PointWriter {
                 Err(error) if concerns_tables(&error) => (failure, refusals.checks_children) = (error, true),
                 Err(error) => return Err(error),
             }
-            session.plane().refresh().await?;
+            context.plane().refresh().await?;
         }
         Err(error!(SerializationFailure, "{failure}"))
     }
 
     async fn stage_round(
         &self,
-        session: &Session,
+        context: &StatementContext,
         source: &Arc<dyn PointSource>,
         refusals: Refusals,
         bytes_max: usize,
     ) -> Result<Round> {
-        let database = resolve::database(session.plane(), &self.options.database).await?;
+        let database = resolve::database(context.plane(), &self.options.database).await?;
         let stage = PointStage::new(StageContext {
             engine: Arc::clone(&self.engine),
-            catalog: session.plane().catalog(),
+            catalog: context.plane().catalog(),
             converter: Converter { precision: database.options.precision, context: self.literals },
             database,
             options: Arc::clone(&self.options),
@@ -152,21 +155,21 @@ impl PointWriter {
 }
 
 /// Commits the drafts of a round, unless they are outdated. Adds those that the catalog rejects to `refusals`.
-async fn change_schema(session: &Session, round: &Round, refusals: &mut Refusals) -> Result<()> {
+async fn change_schema(context: &StatementContext, round: &Round, refusals: &mut Refusals) -> Result<()> {
     let changed: Vec<_> = round.tables.iter().filter(|table| table.is_changed()).collect();
-    if schema::is_outdated(session, &round.database, &changed) {
+    if schema::is_outdated(context, &round.database, &changed) {
         return Ok(());
     }
     let mut pending = vec![&changed[..]];
     while let Some(tables) = pending.pop() {
-        let error = match schema::commit_drafts(session, &round.database, tables).await {
+        let error = match schema::commit_drafts(context, &round.database, tables).await {
             Ok(()) => continue,
             Err(error) if concerns_tables(&error) => error,
             Err(error) => return Err(error),
         };
-        session.plane().refresh().await?;
+        context.plane().refresh().await?;
         match tables {
-            _ if schema::is_outdated(session, &round.database, tables) => break,
+            _ if schema::is_outdated(context, &round.database, tables) => break,
             [table] => refusals.refuse_change(table, error),
             // Bisect to find the tables that the catalog rejects.
             _ => pending.extend(tables.chunks(tables.len().div_ceil(2))),
@@ -182,7 +185,7 @@ fn concerns_tables(error: &Error) -> bool {
 }
 
 /// Writes the rows of a round, and caches its new series.
-async fn store_rows(session: &Session, round: Round) -> Result<IngestReport> {
+async fn store_rows(context: &StatementContext, round: Round) -> Result<IngestReport> {
     let (mut batches, mut new_series) = (Vec::new(), Vec::new());
     for table in round.tables {
         let (suid, version) = (table.draft.suid, table.draft.version);
@@ -191,10 +194,10 @@ async fn store_rows(session: &Session, round: Round) -> Result<IngestReport> {
         }));
         batches.push(InsertBatch { database: round.database.id, rows: table.into_rows() });
     }
-    session.authorizer().check_inserted_tags(&batches).await?;
+    context.authorizer().check_inserted_tags(&batches).await?;
     for batch in group_by_database(batches) {
-        session.engine.plane.write(batch).await?.total()?;
+        context.engine.plane.write(batch).await?.total()?;
     }
-    new_series.into_iter().for_each(|(hash, series)| session.engine.ingest.series.insert(hash, series));
+    new_series.into_iter().for_each(|(hash, series)| context.engine.ingest.series.insert(hash, series));
     Ok(round.report)
 }

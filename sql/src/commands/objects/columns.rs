@@ -5,19 +5,19 @@ use std::sync::Arc;
 use model::catalog::Database;
 use model::namespace::{is_temporary_schema, stored_name};
 use model::schema::{Column, Relation};
-use model::sequence::{Identity, Sequence, SequenceDefinition, serial_default};
+use model::sequence::{Identity, Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::{Result, SqlState, error, fail};
 
 use super::sequences::{alter_options, resolve_options, restart};
-use super::{check_name_free, is_supported, qualify_new_name, sequence_reference};
-use crate::session::Session;
+use super::{check_name_free, is_supported, qualify_new_name};
+use crate::statement::StatementContext;
 use sql_context::catalogs::namespaces::{SequenceValues, find_sequence};
 use syntax::parser::map_sequence_names;
 use syntax::statement::{ColumnSequence, SequenceClauses};
 
 /// Changes the default or the sequence of one column in the new definition of a table.
 pub(crate) struct SequenceBinder<'a> {
-    pub(crate) session: &'a mut Session,
+    pub(crate) context: &'a mut StatementContext,
     pub(crate) database: &'a Database,
     pub(crate) table: &'a mut Relation,
     /// The position of the column.
@@ -52,14 +52,14 @@ impl SequenceBinder<'_> {
             self.table.put_sequence(own);
         }
         self.table.columns[self.at].default.clone_from(&default);
-        let Some(default) = default.filter(|_| is_supported(self.session, self.database)) else { return Ok(()) };
-        match bind_sequences(self.session, self.database, self.table.schema_name(), &default) {
+        let Some(default) = default.filter(|_| is_supported(self.context, self.database)) else { return Ok(()) };
+        match bind_sequences(self.context, self.database, self.table.schema_name(), &default) {
             Ok(bound) => self.table.columns[self.at].default = Some(bound),
             // SHOW CREATE TABLE prints a SERIAL column with such a default.
             Err(error)
                 if error.state() == SqlState::UndefinedTable
                     && self.column().serial_name().is_some()
-                    && !self.session.settings.snapshot().postgres_tables() => {}
+                    && !self.context.settings.snapshot().postgres_tables() => {}
             Err(error) => return Err(error),
         }
         Ok(())
@@ -89,12 +89,12 @@ impl SequenceBinder<'_> {
     /// Carries the counter of the column's sequence over to `successor`, which is about to replace the column.
     pub(crate) async fn pass_counter_to(&self, successor: model::ColumnId) -> Result<()> {
         let Some(own) = self.table.sequence_of(self.column()) else { return Ok(()) };
-        let state = self.session.sequences.state(&self.to_sequence(own.clone()));
+        let state = self.context.sequences.state(&self.to_sequence(own.clone()));
         if !state.is_called && state.last == own.options.start {
             return Ok(());
         }
         let moved = self.to_sequence(SequenceDefinition { column: successor, ..own });
-        self.session.sequences.set_value(&moved, state.last, state.is_called).await
+        self.context.sequences.set_value(&moved, state.last, state.is_called).await
     }
 
     /// Adds, alters or drops the column's own sequence.
@@ -105,7 +105,7 @@ impl SequenceBinder<'_> {
                 self.table.columns[self.at].default = Some(serial_default(&self.choose_name()))
             }
             (ColumnSequence::AddIdentity(_, clauses), None)
-                if !is_supported(self.session, self.database) && **clauses == SequenceClauses::default() =>
+                if !is_supported(self.context, self.database) && **clauses == SequenceClauses::default() =>
             {
                 self.change(&ColumnSequence::Serial)?;
             }
@@ -117,15 +117,15 @@ impl SequenceBinder<'_> {
                 if clauses.data_type.is_some() || clauses.owned_by.is_some() || clauses.name.is_some() {
                     fail!(SyntaxError, "AS, OWNED BY and SEQUENCE NAME cannot be set for an identity column");
                 }
-                let (altered, value) = alter_options(self.session, &self.to_sequence(own), clauses)?;
-                value.map_or(Ok(()), |value| restart(self.session, self.database, &altered, value))?;
+                let (altered, value) = alter_options(self.context, &self.to_sequence(own), clauses)?;
+                value.map_or(Ok(()), |value| restart(self.context, self.database, &altered, value))?;
                 self.table
                     .put_sequence(SequenceDefinition { identity: kind.or(altered.identity), ..altered.definition });
             }
             (ColumnSequence::DropIdentity { .. }, Some(own)) => self.table.remove_sequence(own.column),
             (ColumnSequence::DropIdentity { if_exists: true }, None) => {
                 let message = format!("{} is not an identity column, skipping", self.describe_column());
-                self.session.notice("00000", message);
+                self.context.notice("00000", message);
             }
             (_, None) => fail!(ObjectNotInPrerequisiteState, "{} is not an identity column", self.describe_column()),
         }
@@ -158,8 +158,8 @@ impl SequenceBinder<'_> {
         let own =
             SequenceDefinition { options, identity: Some(kind), ..SequenceDefinition::new(column, Some(name.clone())) };
         // The column may still have the counter of an earlier sequence.
-        if self.session.plane().catalog().serials.contains_key(&(self.table.suid, column.id)) {
-            restart(self.session, self.database, &self.to_sequence(own.clone()), options.start)?;
+        if self.context.plane().catalog().serials.contains_key(&(self.table.suid, column.id)) {
+            restart(self.context, self.database, &self.to_sequence(own.clone()), options.start)?;
         }
         self.table.columns[self.at].default = Some(serial_default(&name));
         self.table.put_sequence(own);
@@ -181,12 +181,17 @@ impl SequenceBinder<'_> {
 }
 
 /// Qualifies the sequences in the default or view `text`, which will be stored in `schema`.
-pub(super) fn bind_sequences(session: &Session, database: &Database, schema: &str, text: &str) -> Result<String> {
-    let mut context = session.catalog_context();
-    context.database.clone_from(&database.name);
+pub(super) fn bind_sequences(
+    context: &StatementContext,
+    database: &Database,
+    schema: &str,
+    text: &str,
+) -> Result<String> {
+    let mut catalogs = context.catalog_context();
+    catalogs.database.clone_from(&database.name);
     map_sequence_names(text, |name| {
-        let sequence = find_sequence(&context, name)?;
-        if context.catalog.relation(sequence.relation.suid).is_some_and(|(owner, _)| owner.id != database.id) {
+        let sequence = find_sequence(&catalogs, name)?;
+        if catalogs.catalog.relation(sequence.relation.suid).is_some_and(|(owner, _)| owner.id != database.id) {
             fail!(FeatureNotSupported, "a default or view cannot use a sequence of another database");
         }
         if is_temporary_schema(sequence.relation.schema_name()) && !is_temporary_schema(schema) {

@@ -10,13 +10,13 @@ use model::namespace::{split_name, stored_name};
 use model::property::Property;
 use model::relations::RelationEdit;
 use model::schema::{Column, Relation};
-use model::sequence::{Sequence, SequenceDefinition, serial_default};
+use model::sequence::{Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::{DatabaseId, Result, Suid, error};
 
 use super::sequences::resolve_options;
-use super::{SchemaObject, check_name_free, edited, referenced_sequence, sequence_reference, views};
+use super::{SchemaObject, check_name_free, edited, put_relations, referenced_sequence, views};
 use crate::commands::ddl::plain::drop::{check_cascade, dependency_error, plan_drops};
-use crate::session::Session;
+use crate::statement::StatementContext;
 use syntax::parser::{map_sequence_names, qualify_tables};
 use syntax::statement::{DropBehavior, SequenceClauses};
 
@@ -83,26 +83,30 @@ impl DropSet {
     }
 
     /// Drops the objects, after dealing with their dependents as `behavior` says.
-    pub(crate) async fn execute(mut self, session: &mut Session, behavior: Option<DropBehavior>) -> Result<()> {
+    pub(crate) async fn execute(
+        mut self,
+        context: &mut StatementContext,
+        behavior: Option<DropBehavior>,
+    ) -> Result<()> {
         for own in self.0.values_mut() {
-            own.include_tables(session, behavior).await?;
-            own.include_views(session, behavior)?;
-            own.include_defaults(session, behavior)?;
+            own.include_tables(context, behavior).await?;
+            own.include_views(context, behavior)?;
+            own.include_defaults(context, behavior)?;
         }
         let mut dependents = crate::commands::streams::dependents::Dependents::default();
         for own in self.0.values_mut() {
-            dependents.add(session, &own.database, &own.names, &mut own.edit, behavior)?;
+            dependents.add(context, &own.database, &own.names, &mut own.edit, behavior)?;
         }
-        Box::pin(dependents.drop_all(session)).await?;
+        Box::pin(dependents.drop_all(context)).await?;
         for DatabaseDrop { database, edit, is_immediate, .. } in self.0.into_values() {
             if is_immediate {
-                session
+                context
                     .engine
                     .plane
                     .change_catalog(CatalogChange::PutRelations { database: database.id, edit })
                     .await?;
             } else {
-                store_drops(session, &database, edit).await?;
+                store_drops(context, &database, edit).await?;
             }
         }
         Ok(())
@@ -110,49 +114,49 @@ impl DropSet {
 }
 
 /// Applies an edit that drops objects, in a form that all dnodes support.
-pub(super) async fn store_drops(session: &mut Session, database: &Database, edit: RelationEdit) -> Result<()> {
-    if !session.has_properties(database.id) && edit.relations.is_empty() {
+pub(super) async fn store_drops(context: &mut StatementContext, database: &Database, edit: RelationEdit) -> Result<()> {
+    if !context.has_properties(database.id) && edit.relations.is_empty() {
         for view in database.views.values() {
             if edit.dropped.contains(&view.suid) {
-                session
+                context
                     .plane()
                     .change_catalog(CatalogChange::DropView { database: database.id, name: view.name.clone() })
                     .await?;
             }
         }
     } else if edit != RelationEdit::default() {
-        session.put_relations(database.id, edit).await?;
+        put_relations(context, database.id, edit).await?;
     }
     Ok(())
 }
 
 /// Returns the edit that drops `views` and the views that depend on them.
 pub(super) fn drop_views_cascade(
-    session: &mut Session,
+    context: &mut StatementContext,
     database: &Arc<Database>,
     views: &[Arc<View>],
 ) -> Result<RelationEdit> {
     let mut dropped = DropSet::default();
     views.iter().for_each(|view| dropped.add(database, &SchemaObject::View(Arc::clone(view))));
     let own = dropped.entry(database);
-    own.include_views(session, Some(DropBehavior::Cascade))?;
+    own.include_views(context, Some(DropBehavior::Cascade))?;
     Ok(std::mem::take(&mut own.edit))
 }
 
 impl DatabaseDrop {
-    async fn include_tables(&mut self, session: &mut Session, behavior: Option<DropBehavior>) -> Result<()> {
-        for planned in plan_drops(session, &self.tables, behavior == Some(DropBehavior::Cascade)).await?.into_values() {
+    async fn include_tables(&mut self, context: &mut StatementContext, behavior: Option<DropBehavior>) -> Result<()> {
+        for planned in plan_drops(context, &self.tables, behavior == Some(DropBehavior::Cascade)).await?.into_values() {
             self.edit.dropped.extend(planned.dropped);
             self.edit.relations.extend(planned.relations);
         }
         // Views may have been created while the statement waited for its locks.
         self.database =
-            Arc::clone(session.plane().catalog().database_by_id(self.database.id).unwrap_or(&self.database));
+            Arc::clone(context.plane().catalog().database_by_id(self.database.id).unwrap_or(&self.database));
         Ok(())
     }
 
-    fn include_views(&mut self, session: &mut Session, behavior: Option<DropBehavior>) -> Result<()> {
-        let behavior = behavior.or(session.settings.snapshot().postgres_tables().then_some(DropBehavior::Restrict));
+    fn include_views(&mut self, context: &mut StatementContext, behavior: Option<DropBehavior>) -> Result<()> {
+        let behavior = behavior.or(context.settings.snapshot().postgres_tables().then_some(DropBehavior::Restrict));
         let mut newly_dropped = self.names.clone();
         while !newly_dropped.is_empty() {
             let mut cascaded = BTreeMap::new();
@@ -161,13 +165,13 @@ impl DatabaseDrop {
                 let (source, dependent) = (format!("{} {name}", newly_dropped[&name]), format!("view {}", view.name));
                 match behavior {
                     Some(behavior) => {
-                        session.notice("00000", check_cascade(&source, &dependent, behavior == DropBehavior::Cascade)?);
+                        context.notice("00000", check_cascade(&source, &dependent, behavior == DropBehavior::Cascade)?);
                         self.edit.dropped.push(view.suid);
                         cascaded.insert(view.name.clone(), "view");
                     }
                     None => {
                         let advice = "CASCADE also drops such a view, and RESTRICT or postgres_tables refuses the DROP";
-                        session
+                        context
                             .warn("01000", &format!("{dependent} depends on {source} and fails without it; {advice}"));
                     }
                 }
@@ -178,7 +182,7 @@ impl DatabaseDrop {
         Ok(())
     }
 
-    fn include_defaults(&mut self, session: &mut Session, behavior: Option<DropBehavior>) -> Result<()> {
+    fn include_defaults(&mut self, context: &mut StatementContext, behavior: Option<DropBehavior>) -> Result<()> {
         if !self.names.values().any(|kind| *kind == "sequence") {
             return Ok(());
         }
@@ -188,7 +192,7 @@ impl DatabaseDrop {
                 let mut used = column.default.iter().flat_map(|text| list_sequences(text)).chain(own);
                 let Some(name) = used.find(|name| self.names.contains_key(name)) else { continue };
                 let cascade = behavior == Some(DropBehavior::Cascade);
-                session.notice(
+                context.notice(
                     "00000",
                     check_cascade(&format!("sequence {name}"), &describe_default(table, column), cascade)?,
                 );

@@ -14,19 +14,19 @@ pub(crate) mod views;
 use std::sync::Arc;
 
 use model::access::{Object, Privileges};
-use model::catalog::{Database, View};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
 use model::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name, stored_name};
-
 use model::relations::RelationEdit;
 use model::schema::{Column, Relation, RelationKind};
-use model::sequence::{Sequence, SequenceDefinition, sequence_reference};
-use model::{DataType, Result, SqlState, error, fail, feature_level};
+use model::sequence::{Sequence, SequenceDefinition};
+use model::{DataType, DatabaseId, Result, SqlState, error, fail, feature_level};
 
+use super::admin::remote_wal::await_remote_wal;
 use super::ddl::plain::naming::find_indexed_table;
 use super::ddl::plain::with_explicit_properties;
-use crate::session::Session;
 use crate::statement::internal_queries::quote_table_name;
-use crate::statement::resolve;
+use crate::statement::stream_checks::check_not_materialized;
+use crate::statement::{StatementContext, resolve};
 use dependents::DropSet;
 use sql_context::access::Need;
 use sql_context::catalogs::names::parse_ident;
@@ -65,9 +65,9 @@ impl SchemaObject {
         }
     }
 
-    async fn authorize(&self, session: &Session, need: Need, database: &Database) -> Result<()> {
-        session.authorizer().require(need, database, self.access_object(), self.name()).await?;
-        super::streams::dependents::check_not_materialized(database, self.name())
+    async fn authorize(&self, context: &StatementContext, need: Need, database: &Database) -> Result<()> {
+        context.authorizer().require(need, database, self.access_object(), self.name()).await?;
+        check_not_materialized(database, self.name())
     }
 
     pub(crate) const fn kind(&self) -> ObjectKind {
@@ -80,38 +80,41 @@ impl SchemaObject {
 }
 
 /// Runs a statement and returns its command tag.
-pub(crate) async fn run(session: &mut Session, statement: ObjectStatement) -> Result<String> {
+pub(crate) async fn run(context: &mut StatementContext, statement: ObjectStatement) -> Result<String> {
     let tag = statement.command_tag();
-    session.plane().refresh().await?;
+    context.plane().refresh().await?;
     match statement {
         ObjectStatement::CreateSchema { name, owner, if_not_exists } => {
-            schemas::create(session, name, owner.as_ref(), if_not_exists).await?;
+            schemas::create(context, name, owner.as_ref(), if_not_exists).await?;
         }
         ObjectStatement::CreateSequence { name, clauses, if_not_exists } => {
-            sequences::create(session, &name, &clauses, if_not_exists).await?;
+            sequences::create(context, &name, &clauses, if_not_exists).await?;
         }
         ObjectStatement::Alter { kind: ObjectKind::Schema, name, action, .. } => {
-            schemas::alter(session, &name.name, action).await?
+            schemas::alter(context, &name.name, action).await?
         }
         ObjectStatement::Alter { kind, name, action, if_exists } => {
-            if let Some((database, object)) = find_target(session, kind, &name, if_exists).await? {
-                alter(session, &database, &object, action).await?;
+            if let Some((database, object)) = find_target(context, kind, &name, if_exists).await? {
+                alter(context, &database, &object, action).await?;
             }
         }
         ObjectStatement::Drop { kind: ObjectKind::Schema, names, if_exists, behavior } => {
-            schemas::drop(session, &names, if_exists, behavior).await?;
+            schemas::drop(context, &names, if_exists, behavior).await?;
         }
         ObjectStatement::Drop { kind, names, if_exists, behavior } => {
-            drop_objects(session, kind, &names, if_exists, behavior).await?
+            drop_objects(context, kind, &names, if_exists, behavior).await?
         }
     }
     Ok(tag.to_owned())
 }
 
 /// Looks up a name in the catalog, which does not list child tables.
-pub(crate) async fn find(session: &Session, name: &TableName) -> Result<Option<(Arc<Database>, SchemaObject)>> {
-    let scope = session.name_scope();
-    match resolve::locate(session.plane(), &scope, name).await {
+pub(crate) async fn find(
+    context: &StatementContext,
+    name: &TableName,
+) -> Result<Option<(Arc<Database>, SchemaObject)>> {
+    let scope = context.name_scope();
+    match resolve::locate(context.plane(), &scope, name).await {
         Ok((database, schema)) => {
             let object = scope.path.find(schema, &name.name, |stored| SchemaObject::find(&database, stored));
             Ok(object.map(|object| (database, object)))
@@ -123,19 +126,19 @@ pub(crate) async fn find(session: &Session, name: &TableName) -> Result<Option<(
 
 /// Looks up the object of an ALTER or DROP. Returns `None` after a notice if IF EXISTS applies.
 async fn find_target(
-    session: &mut Session,
+    context: &mut StatementContext,
     kind: ObjectKind,
     name: &TableName,
     if_exists: bool,
 ) -> Result<Option<(Arc<Database>, SchemaObject)>> {
     let noun = kind.noun();
-    match find(session, name).await? {
+    match find(context, name).await? {
         Some((_, object)) if ![ObjectKind::Table, object.kind()].contains(&kind) => {
             fail!(WrongObjectType, "\"{}\" is not a {noun}", name.name)
         }
         None if if_exists => {
-            session.await_remote_wal(name).await?;
-            session.notice("00000", format!("{noun} \"{}\" does not exist, skipping", name.name));
+            await_remote_wal(context, name).await?;
+            context.notice("00000", format!("{noun} \"{}\" does not exist, skipping", name.name));
             Ok(None)
         }
         None => fail!(UndefinedTable, "{noun} \"{}\" does not exist", name.name),
@@ -144,7 +147,7 @@ async fn find_target(
 }
 
 async fn drop_objects(
-    session: &mut Session,
+    context: &mut StatementContext,
     kind: ObjectKind,
     names: &[TableName],
     if_exists: bool,
@@ -152,8 +155,8 @@ async fn drop_objects(
 ) -> Result<()> {
     let mut dropped = DropSet::default();
     for name in names {
-        if let Some((database, object)) = find_target(session, kind, name, if_exists).await? {
-            object.authorize(session, Need::Drop, &database).await?;
+        if let Some((database, object)) = find_target(context, kind, name, if_exists).await? {
+            object.authorize(context, Need::Drop, &database).await?;
             if matches!(&object, SchemaObject::Sequence(sequence) if sequence.identity.is_some()) {
                 return Err(error!(
                     DependentObjectsStillExist,
@@ -164,21 +167,21 @@ async fn drop_objects(
             dropped.add(&database, &object);
         }
     }
-    dropped.execute(session, behavior).await
+    dropped.execute(context, behavior).await
 }
 
 /// Runs one action of ALTER on a table, view or sequence.
 pub(crate) async fn alter(
-    session: &mut Session,
+    context: &mut StatementContext,
     database: &Arc<Database>,
     object: &SchemaObject,
     action: ObjectAction,
 ) -> Result<()> {
-    object.authorize(session, Need::Alter, database).await?;
+    object.authorize(context, Need::Alter, database).await?;
     let (schema, name) = split_name(object.name());
     let new_name = match (&action, object) {
         (ObjectAction::SetOptions(clauses), SchemaObject::Sequence(sequence)) => {
-            return sequences::alter(session, database, sequence, clauses).await;
+            return sequences::alter(context, database, sequence, clauses).await;
         }
         (ObjectAction::SetOptions(_), _) => fail!(WrongObjectType, "\"{name}\" is not a sequence"),
         (ObjectAction::Rename(new), _) => qualify_new_name(schema, new)?,
@@ -188,7 +191,7 @@ pub(crate) async fn alter(
             stored_name(new, name).into_owned()
         }
     };
-    authorize_creation(session, database, split_name(&new_name).0).await?;
+    authorize_creation(context, database, split_name(&new_name).0).await?;
     check_name_free(database, &new_name)?;
     let mut edit = RelationEdit::default();
     match object {
@@ -201,7 +204,7 @@ pub(crate) async fn alter(
             edited(&mut edit, &own.relation).put_sequence(definition);
         }
     }
-    apply_edit(session, database, edit).await
+    apply_edit(context, database, edit).await
 }
 
 /// Checks that SET SCHEMA can move `object` into `schema`.
@@ -233,37 +236,37 @@ pub(crate) fn check_time_series_schema(schema: &str) -> Result<()> {
 }
 
 /// Returns the database and the stored name for a new object. Creates the session's temporary schema if it is needed.
-pub(crate) async fn place_new(session: &mut Session, name: &TableName) -> Result<(Arc<Database>, String)> {
+pub(crate) async fn place_new(context: &mut StatementContext, name: &TableName) -> Result<(Arc<Database>, String)> {
     // A schema of the search path may just have been created through another dnode.
-    session.plane().refresh().await?;
-    let scope = session.name_scope();
-    let (database, schema) = resolve::locate(session.plane(), &scope, name).await?;
+    context.plane().refresh().await?;
+    let scope = context.name_scope();
+    let (database, schema) = resolve::locate(context.plane(), &scope, name).await?;
     let mut schema = schema.map_or_else(|| scope.path.creation_schema(&database), Ok)?.to_owned();
     if schema == TEMPORARY_ALIAS || is_temporary_schema(&schema) {
-        schema = temporary::ensure_schema(session, &database).await?;
+        schema = temporary::ensure_schema(context, &database).await?;
     }
-    authorize_creation(session, &database, &schema).await?;
+    authorize_creation(context, &database, &schema).await?;
     Ok((database, qualify_new_name(&schema, &name.name)?))
 }
 
 /// Checks that the user may put an object into a schema. Everyone may have temporary objects.
-pub(crate) async fn authorize_creation(session: &Session, database: &Database, schema: &str) -> Result<()> {
+pub(crate) async fn authorize_creation(context: &StatementContext, database: &Database, schema: &str) -> Result<()> {
     if is_temporary_schema(schema) {
         return Ok(());
     }
-    session.authorizer().require_on_schema(Need::Any(Privileges::CREATE), database, schema).await
+    context.authorizer().require_on_schema(Need::Any(Privileges::CREATE), database, schema).await
 }
 
 /// Qualifies the name of a new table with its database and schema. Outside `public`, a table is plain.
-pub(crate) async fn place_table(session: &mut Session, create: &mut CreateTable) -> Result<()> {
+pub(crate) async fn place_table(context: &mut StatementContext, create: &mut CreateTable) -> Result<()> {
     let is_time_series = create.tags.is_some() || create.kind.as_deref() == Some("series");
     if is_time_series
         && create.table.qualifier.is_empty()
-        && !sql_context::catalogs::is_system_schema(&session.database)
+        && !sql_context::catalogs::is_system_schema(&context.database)
     {
         create.table.qualifier.push(PUBLIC.to_owned());
     }
-    let (database, stored) = place_new(session, &create.table).await?;
+    let (database, stored) = place_new(context, &create.table).await?;
     let schema = split_name(&stored).0;
     if is_time_series {
         check_time_series_schema(schema)?;
@@ -281,49 +284,53 @@ pub(crate) async fn place_table(session: &mut Session, create: &mut CreateTable)
 }
 
 /// Rejects the name of a new child table if it has a schema other than `public`.
-pub(crate) fn check_child_name(session: &Session, name: &TableName) -> Result<()> {
+pub(crate) fn check_child_name(context: &StatementContext, name: &TableName) -> Result<()> {
     if name.qualifier.is_empty() {
         return Ok(());
     }
-    let path = session.search_path();
-    path.split_qualifier(&session.plane().catalog(), &session.database, &name.qualifier)?
+    let path = context.search_path();
+    path.split_qualifier(&context.plane().catalog(), &context.database, &name.qualifier)?
         .1
         .map_or(Ok(()), check_time_series_schema)
 }
 
 /// Runs an ALTER TABLE that renames a view or sequence. Returns false for any other.
-pub(crate) async fn alter_as_table(session: &mut Session, name: &TableName, changes: &[AlterTable]) -> Result<bool> {
+pub(crate) async fn alter_as_table(
+    context: &mut StatementContext,
+    name: &TableName,
+    changes: &[AlterTable],
+) -> Result<bool> {
     let [AlterTable::Rename(new)] = changes else { return Ok(false) };
     let action = ObjectAction::Rename(new.clone());
-    session.plane().refresh().await?;
-    match find(session, name).await? {
+    context.plane().refresh().await?;
+    match find(context, name).await? {
         None | Some((_, SchemaObject::Table(_))) => Ok(false),
-        Some((database, object)) => alter(session, &database, &object, action).await.map(|()| true),
+        Some((database, object)) => alter(context, &database, &object, action).await.map(|()| true),
     }
 }
 
 /// Runs COMMENT ON SCHEMA or SEQUENCE. Returns false for the schema `public`, which cannot store a comment.
 pub(crate) async fn set_comment(
-    session: &mut Session,
+    context: &mut StatementContext,
     kind: ObjectKind,
     name: &TableName,
     comment: Option<String>,
 ) -> Result<bool> {
-    session.plane().refresh().await?;
+    context.plane().refresh().await?;
     let (database, mut edit) =
-        (resolve::database_of(session.plane(), &session.name_scope(), name).await?, RelationEdit::default());
+        (resolve::database_of(context.plane(), &context.name_scope(), name).await?, RelationEdit::default());
     if kind == ObjectKind::Schema {
-        session.authorizer().require_on_schema(Need::Alter, &database, &name.name).await?;
+        context.authorizer().require_on_schema(Need::Alter, &database, &name.name).await?;
         match database.schema(&name.name) {
             Some(record) => edited(&mut edit, record).comment = comment,
             None if name.name == PUBLIC => return Ok(false),
             None => return Err(resolve::undefined_schema(&name.name)),
         }
-    } else if let Some((_, SchemaObject::Sequence(own))) = find_target(session, kind, name, false).await? {
-        SchemaObject::Sequence(own.clone()).authorize(session, Need::Alter, &database).await?;
+    } else if let Some((_, SchemaObject::Sequence(own))) = find_target(context, kind, name, false).await? {
+        SchemaObject::Sequence(own.clone()).authorize(context, Need::Alter, &database).await?;
         edited(&mut edit, &own.relation).put_sequence(SequenceDefinition { comment, ..own.definition });
     }
-    apply_edit(session, &database, edit).await.map(|()| true)
+    apply_edit(context, &database, edit).await.map(|()| true)
 }
 
 /// Returns the stored name for a new or renamed object.
@@ -343,12 +350,12 @@ pub(crate) fn check_name_free(database: &Database, stored: &str) -> Result<()> {
 }
 
 /// Returns whether all dnodes, and those of a partner cluster, support schemas and sequences.
-pub(crate) fn is_supported(session: &Session, database: &Database) -> bool {
-    session.plane().catalog().database_level(database.id) >= feature_level::SCHEMAS
+pub(crate) fn is_supported(context: &StatementContext, database: &Database) -> bool {
+    context.plane().catalog().database_level(database.id) >= feature_level::SCHEMAS
 }
 
-fn check_supported(session: &Session, database: &Database) -> Result<()> {
-    match is_supported(session, database) {
+fn check_supported(context: &StatementContext, database: &Database) -> Result<()> {
+    match is_supported(context, database) {
         true => Ok(()),
         false => Err(feature_level::upgrade_required("has no schemas, sequences or temporary tables")),
     }
@@ -376,12 +383,12 @@ fn rename_relation(edit: &mut RelationEdit, relation: &Relation, name: String) {
     edit.relations.push(Relation { name, ..editable });
 }
 
-async fn apply_edit(session: &mut Session, database: &Database, edit: RelationEdit) -> Result<()> {
-    check_supported(session, database)?;
+async fn apply_edit(context: &mut StatementContext, database: &Database, edit: RelationEdit) -> Result<()> {
+    check_supported(context, database)?;
     edit.relations
         .iter()
-        .try_for_each(|relation| session.plane().catalog().check_writable(database.id, relation.suid))?;
-    session.put_relations(database.id, edit).await.map(drop)
+        .try_for_each(|relation| context.plane().catalog().check_writable(database.id, relation.suid))?;
+    put_relations(context, database.id, edit).await.map(drop)
 }
 
 /// Returns the stored name in a text that [`sequence_reference`] has made.
@@ -408,4 +415,23 @@ pub(crate) fn default_expression(
         (None, Some(text)) => map_sequence_names(text, |name| Ok(referenced_sequence(name).as_deref().map(qualify)))?,
         (None, None) => "NULL".to_owned(),
     })
+}
+
+/// Creates, replaces and drops plain tables and views, either now or at COMMIT.
+pub(super) async fn put_relations(
+    context: &mut StatementContext,
+    database: DatabaseId,
+    mut edit: RelationEdit,
+) -> Result<CatalogOutcome> {
+    if let Some(current) = context.plane().catalog().database_by_id(database) {
+        dependents::update_sequences(current, &mut edit)?;
+    }
+    if !context.defers_ddl() || !context.has_properties(database) {
+        return context.create_objects(CatalogChange::PutRelations { database, edit }).await;
+    }
+    context
+        .open_overlay()
+        .await?
+        .stage(database, edit, context.transaction.savepoint_count(), &context.current_user())
+        .await
 }

@@ -12,8 +12,7 @@ use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, rename_relation, views};
 use crate::commands::admin::grants;
 use crate::commands::ddl::plain::drop::check_cascade;
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use sql_context::catalogs::is_system_schema;
 use syntax::parser::{qualify_tables, requalify};
@@ -25,26 +24,26 @@ pub(super) fn new_record(name: &str) -> Relation {
 }
 
 pub(super) async fn create(
-    session: &mut Session,
+    context: &mut StatementContext,
     name: Option<String>,
     owner: Option<&RoleName>,
     if_not_exists: bool,
 ) -> Result<()> {
-    let name = &name.unwrap_or_else(|| grants::role_text(session, owner.unwrap_or(&RoleName::CurrentUser)));
-    let database = resolve::database(session.plane(), &session.database).await?;
-    session.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
+    let name = &name.unwrap_or_else(|| grants::role_text(context, owner.unwrap_or(&RoleName::CurrentUser)));
+    let database = resolve::database(context.plane(), &context.database).await?;
+    context.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
     if if_not_exists && database.has_schema(name) {
-        session.notice("42P06", format!("schema \"{name}\" already exists, skipping"));
+        context.notice("42P06", format!("schema \"{name}\" already exists, skipping"));
         return Ok(());
     }
     check_new_name(&database, name)?;
-    let owner = grants::owners::choose_first_owner(session, owner)?;
-    apply_edit(session, &database, RelationEdit { relations: vec![new_record(name)], ..RelationEdit::default() })
+    let owner = grants::owners::choose_first_owner(context, owner)?;
+    apply_edit(context, &database, RelationEdit { relations: vec![new_record(name)], ..RelationEdit::default() })
         .await?;
-    let database = resolve::database(session.plane(), &database.name).await?;
+    let database = resolve::database(context.plane(), &database.name).await?;
     let change =
         Object::schema(&database, name).zip(owner).map(|(new, owner)| AccessChange::Owner(database.id, new, owner));
-    session.change_access(change.into_iter().collect()).await
+    context.change_access(change.into_iter().collect()).await
 }
 
 fn check_new_name(database: &Database, name: &str) -> Result<()> {
@@ -69,8 +68,8 @@ fn check_changeable(name: &str) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn alter(session: &mut Session, name: &str, action: ObjectAction) -> Result<()> {
-    let database = resolve::database(session.plane(), &session.database).await?;
+pub(super) async fn alter(context: &mut StatementContext, name: &str, action: ObjectAction) -> Result<()> {
+    let database = resolve::database(context.plane(), &context.database).await?;
     if !database.has_schema(name) && !is_system_schema(name) {
         return Err(resolve::undefined_schema(name));
     }
@@ -78,14 +77,14 @@ pub(super) async fn alter(session: &mut Session, name: &str, action: ObjectActio
         fail!(InternalError, "ALTER SCHEMA has no action {action:?}");
     };
     check_changeable(name)?;
-    session.authorizer().require_on_schema(Need::Alter, &database, name).await?;
-    session.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
+    context.authorizer().require_on_schema(Need::Alter, &database, name).await?;
+    context.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
     check_new_name(&database, &new)?;
     let mut edit = RelationEdit::default();
     for relation in database.schema(name).into_iter().chain(database.relations_in(name)) {
         rename_relation(&mut edit, relation, stored_name(&new, relation.local_name()).into_owned());
     }
-    let names_database = session.plane().catalog().database(name).is_some();
+    let names_database = context.plane().catalog().database(name).is_some();
     for view in database.views.values() {
         let query = qualify_tables(&view.query, |parts| match parts {
             [schema, _] if schema == name => Some(vec![new.clone()]),
@@ -104,7 +103,7 @@ pub(super) async fn alter(session: &mut Session, name: &str, action: ObjectActio
             );
         }
     }
-    apply_edit(session, &database, edit).await
+    apply_edit(context, &database, edit).await
 }
 
 /// Returns the tables, standalone sequences and views of a schema.
@@ -115,12 +114,12 @@ pub(super) fn members(database: &Database, schema: &str) -> Vec<SchemaObject> {
 }
 
 pub(super) async fn drop(
-    session: &mut Session,
+    context: &mut StatementContext,
     names: &[TableName],
     if_exists: bool,
     behavior: Option<DropBehavior>,
 ) -> Result<()> {
-    let database = resolve::database(session.plane(), &session.database).await?;
+    let database = resolve::database(context.plane(), &context.database).await?;
     let mut dropped = DropSet::default();
     for TableName { name, .. } in names {
         check_changeable(name)?;
@@ -128,17 +127,17 @@ pub(super) async fn drop(
             if !if_exists {
                 return Err(resolve::undefined_schema(name));
             }
-            session.notice("00000", format!("schema \"{name}\" does not exist, skipping"));
+            context.notice("00000", format!("schema \"{name}\" does not exist, skipping"));
             continue;
         };
-        session.authorizer().require_on_schema(Need::Alter, &database, name).await?;
+        context.authorizer().require_on_schema(Need::Alter, &database, name).await?;
         for member in members(&database, name) {
             let described = format!("{} {}", member.kind().noun(), member.name());
             let cascade = behavior == Some(DropBehavior::Cascade);
-            session.notice("00000", check_cascade(&format!("schema {name}"), &described, cascade)?);
+            context.notice("00000", check_cascade(&format!("schema {name}"), &described, cascade)?);
             dropped.add(&database, &member);
         }
         dropped.add(&database, &SchemaObject::Table(record.clone()));
     }
-    dropped.execute(session, behavior).await
+    dropped.execute(context, behavior).await
 }

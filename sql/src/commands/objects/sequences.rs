@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use model::access::Object;
-use model::access::Privileges;
+use model::access::{Object, Privileges};
 use model::catalog::Database;
 use model::namespace::split_name;
 use model::relations::RelationEdit;
@@ -11,21 +10,20 @@ use model::sequence::{Sequence, SequenceDefinition, SequenceOptions};
 use model::{Result, error, fail};
 
 use super::{apply_edit, check_name_free, check_supported, edited, new_record, place_new};
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use sql_context::catalogs::namespaces::SequenceValues;
 use syntax::statement::{SequenceClauses, TableName};
 
 pub(super) async fn create(
-    session: &mut Session,
+    context: &mut StatementContext,
     name: &TableName,
     clauses: &SequenceClauses,
     if_not_exists: bool,
 ) -> Result<()> {
-    let (database, stored) = place_new(session, name).await?;
+    let (database, stored) = place_new(context, name).await?;
     if let Err(error) = check_name_free(&database, &stored) {
-        return if_not_exists.then(|| session.notice("42P07", format!("{error}, skipping"))).ok_or(error);
+        return if_not_exists.then(|| context.notice("42P07", format!("{error}, skipping"))).ok_or(error);
     }
     if clauses.restart.is_some() {
         return Err(
@@ -35,21 +33,21 @@ pub(super) async fn create(
     let mut record = new_record(stored, "last_value");
     let definition = SequenceDefinition {
         options: resolve_options(None, clauses)?,
-        owned_by: resolve_owner(session, &database, &record.name, clauses).await?,
+        owned_by: resolve_owner(context, &database, &record.name, clauses).await?,
         ..SequenceDefinition::new(&record.columns[0], None)
     };
     record.put_sequence(definition);
-    apply_edit(session, &database, RelationEdit { relations: vec![record], ..RelationEdit::default() }).await
+    apply_edit(context, &database, RelationEdit { relations: vec![record], ..RelationEdit::default() }).await
 }
 
 pub(super) async fn alter(
-    session: &mut Session,
+    context: &mut StatementContext,
     database: &Database,
     sequence: &Sequence,
     clauses: &SequenceClauses,
 ) -> Result<()> {
-    let (mut altered, restart_value) = alter_options(session, sequence, clauses)?;
-    let owner = resolve_owner(session, database, &sequence.name, clauses).await?;
+    let (mut altered, restart_value) = alter_options(context, sequence, clauses)?;
+    let owner = resolve_owner(context, database, &sequence.name, clauses).await?;
     if clauses.owned_by.is_some() && sequence.is_standalone() {
         altered.definition.owned_by = owner;
     } else if clauses.owned_by.is_some()
@@ -65,18 +63,18 @@ pub(super) async fn alter(
     if altered.definition != sequence.definition {
         let mut edit = RelationEdit::default();
         edited(&mut edit, &sequence.relation).put_sequence(altered.definition.clone());
-        apply_edit(session, database, edit).await?;
+        apply_edit(context, database, edit).await?;
     }
-    restart_value.map_or(Ok(()), |value| restart(session, database, &altered, value))
+    restart_value.map_or(Ok(()), |value| restart(context, database, &altered, value))
 }
 
 /// Returns `sequence` with new options, and the value at which it has to restart.
 pub(super) fn alter_options(
-    session: &Session,
+    context: &StatementContext,
     sequence: &Sequence,
     clauses: &SequenceClauses,
 ) -> Result<(Sequence, Option<i64>)> {
-    let (options, state) = (resolve_options(Some(sequence.options), clauses)?, session.sequences.state(sequence));
+    let (options, state) = (resolve_options(Some(sequence.options), clauses)?, context.sequences.state(sequence));
     // An unused sequence has no counter, so a new START would otherwise change its next value.
     let unchanged = (!state.is_called && options.start != sequence.options.start).then_some(state.last);
     let restart = clauses.restart.map(|value| value.unwrap_or(options.start)).or(unchanged);
@@ -87,26 +85,26 @@ pub(super) fn alter_options(
 }
 
 /// Restarts a sequence as part of the current transaction.
-pub(super) fn restart(session: &Session, database: &Database, sequence: &Sequence, value: i64) -> Result<()> {
-    check_supported(session, database)?;
-    session.plane().catalog().check_writable(database.id, sequence.relation.suid)?;
-    session.sequences.restart(sequence, value, session.transaction.savepoint_count());
+pub(super) fn restart(context: &StatementContext, database: &Database, sequence: &Sequence, value: i64) -> Result<()> {
+    check_supported(context, database)?;
+    context.plane().catalog().check_writable(database.id, sequence.relation.suid)?;
+    context.sequences.restart(sequence, value, context.transaction.savepoint_count());
     Ok(())
 }
 
 /// Restarts the sequences that the columns of these tables own.
-pub(crate) async fn restart_owned(session: &mut Session, tables: &[TableName]) -> Result<()> {
+pub(crate) async fn restart_owned(context: &mut StatementContext, tables: &[TableName]) -> Result<()> {
     for name in tables {
         let found =
-            resolve::table(session.plane(), &session.name_scope(), name, Need::Any(Privileges::TRUNCATE)).await?;
-        if !super::is_supported(session, &found.database) {
-            session.warn("01000", "RESTART IDENTITY is ignored until all dnodes are upgraded");
+            resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::TRUNCATE)).await?;
+        if !super::is_supported(context, &found.database) {
+            context.warn("01000", "RESTART IDENTITY is ignored until all dnodes are upgraded");
             continue;
         }
         for sequence in found.database.sequences_owned_by(found.relation()?).collect::<Vec<_>>() {
             let object = Object::Sequence(sequence.relation.suid, sequence.column);
-            session.authorizer().require(Need::Alter, &found.database, object, &sequence.name).await?;
-            restart(session, &found.database, sequence, sequence.options.start)?;
+            context.authorizer().require(Need::Alter, &found.database, object, &sequence.name).await?;
+            restart(context, &found.database, sequence, sequence.options.start)?;
         }
     }
     Ok(())
@@ -114,7 +112,7 @@ pub(crate) async fn restart_owned(session: &mut Session, tables: &[TableName]) -
 
 /// Resolves the OWNED BY clause of the sequence `stored` to a series name and a column.
 async fn resolve_owner(
-    session: &Session,
+    context: &StatementContext,
     database: &Database,
     stored: &str,
     clauses: &SequenceClauses,
@@ -123,7 +121,7 @@ async fn resolve_owner(
         fail!(SyntaxError, "invalid sequence option SEQUENCE NAME");
     }
     let Some(Some((table, column))) = &clauses.owned_by else { return Ok(None) };
-    let found = resolve::table(session.plane(), &session.name_scope(), table, Need::Alter).await?;
+    let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
     let relation = Arc::clone(found.relation()?);
     if relation.is_time_series() {
         fail!(WrongObjectType, "a sequence cannot be owned by the time series \"{}\"", table.name);

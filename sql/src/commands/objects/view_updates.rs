@@ -12,9 +12,9 @@ use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, Error, Result};
 
 use super::dependents::{drop_views_cascade, may_contain_name, store_drops};
-use super::{is_supported, views};
+use super::{is_supported, put_relations, views};
 use crate::commands::ddl::plain::drop::check_cascade;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_query::lower::view_text::ColumnChange;
 use sql_query::tables::PlanContext;
 use sql_query::tables::context::ReadAccess;
@@ -45,7 +45,7 @@ impl ViewUpdates {
     ///
     /// With `postgres_tables`, 2BP01 if a view of the same database reads another dropped column.
     pub(crate) async fn prepare(
-        session: &mut Session,
+        context: &mut StatementContext,
         database: &Database,
         before: &Relation,
         after: &Relation,
@@ -53,9 +53,9 @@ impl ViewUpdates {
     ) -> Result<Self> {
         let mut all = Self::default();
         let Some(change) = ColumnChange::between(before, after) else { return Ok(all) };
-        for (owner, view) in list_candidates(&*session.plane().refresh().await?, database, before) {
-            let context = view_context(session, &owner, &view);
-            let adapted = Box::pin(session.engine.planner.adapt_view(&view, &change, context)).await;
+        for (owner, view) in list_candidates(&*context.plane().refresh().await?, database, before) {
+            let planning = view_context(context, &owner, &view);
+            let adapted = Box::pin(context.engine.planner.adapt_view(&view, &change, planning)).await;
             all.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
             let Ok(Some(rewritten)) = adapted else { continue };
             let lost = &rewritten.lost_columns;
@@ -63,8 +63,8 @@ impl ViewUpdates {
                 let (source, dependent) =
                     (format!("column {column} of table {}", before.name), format!("view {}", view.name));
                 let cascade = cascaded.contains(column);
-                if owner.id == database.id && (cascade || session.settings.snapshot().postgres_tables()) {
-                    session.notice("00000", check_cascade(&source, &dependent, cascade)?);
+                if owner.id == database.id && (cascade || context.settings.snapshot().postgres_tables()) {
+                    context.notice("00000", check_cascade(&source, &dependent, cascade)?);
                     all.dropped.push(view);
                     continue;
                 }
@@ -81,7 +81,7 @@ impl ViewUpdates {
 
     /// Computes the updates for a change that the catalog applies to `before`, as [`Self::prepare`] does.
     pub(crate) async fn prepare_change(
-        session: &mut Session,
+        context: &mut StatementContext,
         database: &Database,
         before: &Relation,
         change: &RelationChange,
@@ -99,15 +99,19 @@ impl ViewUpdates {
             }
             _ => {}
         }
-        Box::pin(Self::prepare(session, database, before, &after, cascaded)).await
+        Box::pin(Self::prepare(context, database, before, &after, cascaded)).await
     }
 
     /// Returns the changes to the views of the table's `database`, which the caller must store.
-    pub(crate) fn take_edit(&mut self, session: &mut Session, database: &Arc<Database>) -> Result<RelationEdit> {
-        if !is_supported(session, database) {
+    pub(crate) fn take_edit(
+        &mut self,
+        context: &mut StatementContext,
+        database: &Arc<Database>,
+    ) -> Result<RelationEdit> {
+        if !is_supported(context, database) {
             return Ok(RelationEdit::default());
         }
-        let mut edit = self.take_drops(session, database)?;
+        let mut edit = self.take_drops(context, database)?;
         for update in self.updates.iter_mut().filter(|update| update.database.id == database.id && !update.is_stored) {
             views::replace(&mut edit, &update.view, update.view.name.clone(), update.view.query.clone());
             update.is_stored = true;
@@ -115,8 +119,8 @@ impl ViewUpdates {
         Ok(edit)
     }
 
-    fn take_drops(&mut self, session: &mut Session, database: &Arc<Database>) -> Result<RelationEdit> {
-        let edit = drop_views_cascade(session, database, &std::mem::take(&mut self.dropped))?;
+    fn take_drops(&mut self, context: &mut StatementContext, database: &Arc<Database>) -> Result<RelationEdit> {
+        let edit = drop_views_cascade(context, database, &std::mem::take(&mut self.dropped))?;
         self.updates.retain(|update| !edit.dropped.contains(&update.view.suid));
         Ok(edit)
     }
@@ -125,31 +129,31 @@ impl ViewUpdates {
     /// `is_deferred` tells whether the table's change waits for COMMIT.
     pub(crate) async fn finish(
         mut self,
-        session: &mut Session,
+        context: &mut StatementContext,
         database: &Arc<Database>,
         is_deferred: bool,
     ) -> Result<()> {
-        let drops = self.take_drops(session, database)?;
-        store_drops(session, database, drops).await?;
+        let drops = self.take_drops(context, database)?;
+        store_drops(context, database, drops).await?;
         for update in self.updates.iter_mut().filter(|update| !update.is_stored) {
-            match update.store(session, is_deferred).await {
+            match update.store(context, is_deferred).await {
                 Ok(()) => update.is_stored = true,
                 Err(error) => self.warnings.push(describe_failure(&update.view, &error)),
             }
         }
         for update in self.updates.iter().filter(|update| update.is_stored) {
-            self.warnings.extend(update.check(session).await.err().map(|error| describe_failure(&update.view, &error)));
+            self.warnings.extend(update.check(context).await.err().map(|error| describe_failure(&update.view, &error)));
         }
-        self.warnings.iter().for_each(|warning| session.warn("01000", warning));
+        self.warnings.iter().for_each(|warning| context.warn("01000", warning));
         Ok(())
     }
 }
 
 impl ViewUpdate {
-    async fn store(&self, session: &mut Session, is_deferred: bool) -> Result<()> {
+    async fn store(&self, context: &mut StatementContext, is_deferred: bool) -> Result<()> {
         let (database, name, query) = (self.database.id, self.view.name.clone(), self.view.query.clone());
-        let plane = Arc::clone(&session.engine.plane);
-        if !is_supported(session, &self.database) {
+        let plane = Arc::clone(&context.engine.plane);
+        if !is_supported(context, &self.database) {
             let change = CatalogChange::CreateView { database, name, query, or_replace: true };
             return plane.change_catalog(change).await.map(drop);
         }
@@ -157,15 +161,15 @@ impl ViewUpdate {
         let mut edit = RelationEdit::default();
         views::replace(&mut edit, &self.view, name, query);
         if is_deferred || committed != Some(self.view.suid) {
-            return session.put_relations(database, edit).await.map(drop);
+            return put_relations(context, database, edit).await.map(drop);
         }
         plane.change_catalog(CatalogChange::PutRelations { database, edit }).await.map(drop)
     }
 
     /// Checks that the new query can be planned.
-    async fn check(&self, session: &Session) -> Result<()> {
-        let (query, context) = (parse_view(&self.view)?, view_context(session, &self.database, &self.view));
-        Box::pin(session.engine.planner.plan_query(&query, context, &[])).await.map(drop)
+    async fn check(&self, context: &StatementContext) -> Result<()> {
+        let (query, planning) = (parse_view(&self.view)?, view_context(context, &self.database, &self.view));
+        Box::pin(context.engine.planner.plan_query(&query, planning, &[])).await.map(drop)
     }
 }
 
@@ -183,8 +187,8 @@ fn list_candidates(catalog: &Catalog, database: &Database, table: &Relation) -> 
 }
 
 /// Returns a context that resolves names as a view does, even if it is a temporary view of another session.
-fn view_context(session: &Session, database: &Database, view: &View) -> Arc<PlanContext> {
-    let (mut context, schema) = (session.committed_context(), split_name(&view.name).0);
+fn view_context(context: &StatementContext, database: &Database, view: &View) -> Arc<PlanContext> {
+    let (mut context, schema) = (context.committed_context(), split_name(&view.name).0);
     context.read_access = ReadAccess::Unchecked;
     context.database.clone_from(&database.name);
     context.search_path = context.search_path.for_views();

@@ -11,9 +11,9 @@ use model::{Result, Suid, error, fail};
 
 use super::columns::bind_sequences;
 use super::{apply_edit, check_name_free, is_supported, place_new};
-use crate::session::Session;
 use crate::statement::internal_queries::parse_internal_query;
-use crate::statement::resolve;
+use crate::statement::stream_checks::check_not_materialized;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::context::ReadAccess;
@@ -22,66 +22,66 @@ use syntax::statement::{ColumnName, TableName};
 
 /// Runs CREATE VIEW. The query is planned first, to validate it.
 pub(crate) async fn create(
-    session: &mut Session,
+    context: &mut StatementContext,
     mut view: TableName,
     columns: &[ColumnName],
     mut query: String,
     or_replace: bool,
 ) -> Result<()> {
-    let planned = plan_definition(session, &query).await?;
+    let planned = plan_definition(context, &query).await?;
     if !columns.is_empty() {
         query = syntax::parser::name_view_columns(&view.name, &query, &column_names(columns, &planned)?);
-        plan_definition(session, &query).await?;
+        plan_definition(context, &query).await?;
     }
-    let database = resolve::database_of(session.plane(), &session.name_scope(), &view).await?;
-    let (query, reads_temporary) = bind_tables(session, &database, &query)?;
+    let database = resolve::database_of(context.plane(), &context.name_scope(), &view).await?;
+    let (query, reads_temporary) = bind_tables(context, &database, &query)?;
     if reads_temporary && view.qualifier.is_empty() {
-        session.notice("00000", format!("view \"{}\" will be a temporary view", view.name));
+        context.notice("00000", format!("view \"{}\" will be a temporary view", view.name));
         view.qualifier.push(TEMPORARY_ALIAS.to_owned());
     }
-    let (database, name) = place_new(session, &view).await?;
+    let (database, name) = place_new(context, &view).await?;
     if reads_temporary && !is_temporary_schema(split_name(&name).0) {
         fail!(InvalidTableDefinition, "cannot create temporary relation in non-temporary schema");
     }
-    let query = bind_sequences(session, &database, split_name(&name).0, &query)?;
+    let query = bind_sequences(context, &database, split_name(&name).0, &query)?;
     let replaced = database.views.get(&name).filter(|_| or_replace);
-    let (catalog, user) = (session.plane().catalog(), session.current_user());
+    let (catalog, user) = (context.plane().catalog(), context.current_user());
     let principal = catalog.principal(&user);
     // A view reads as its owner, so it must not keep that owner for another user's query.
     let keeps_owner = replaced.is_none_or(|old| principal.owns(database.id, &Object::Relation(old.suid)));
     match replaced.map(|old| Object::Relation(old.suid)) {
         None => check_name_free(&database, &name)?,
         Some(old) => {
-            crate::commands::streams::dependents::check_not_materialized(&database, &name)?;
+            check_not_materialized(&database, &name)?;
             let has_grants = catalog.access.acl(database.id, &old).is_some_and(|acl| !acl.grants.is_empty());
-            session.authorizer().require(Need::Alter, &database, old, &name).await?;
+            context.authorizer().require(Need::Alter, &database, old, &name).await?;
             if has_grants && !keeps_owner {
-                session.warn("01000", &format!("view \"{name}\" gets a new owner and loses its grants"));
+                context.warn("01000", &format!("view \"{name}\" gets a new owner and loses its grants"));
             }
         }
     }
     // Unlike an edit, this change succeeds if another session replaces the view at the same time.
-    if !is_supported(session, &database) || (keeps_owner && !session.defers_ddl() && split_name(&name).0 == PUBLIC) {
+    if !is_supported(context, &database) || (keeps_owner && !context.defers_ddl() && split_name(&name).0 == PUBLIC) {
         let or_replace = or_replace && (replaced.is_some() || !principal.is_restricted());
         let change = CatalogChange::CreateView { database: database.id, name, query, or_replace };
-        return session.create_objects(change).await.map(drop);
+        return context.create_objects(change).await.map(drop);
     }
     let mut edit = RelationEdit::default();
     edit.dropped.extend(replaced.map(|old| old.suid));
     edit.replaced_views.extend(replaced.filter(|_| keeps_owner).map(|old| (name.clone(), old.suid)));
     edit.views.push(View { suid: Suid::NEW, name, query, created_ms: 0 });
-    apply_edit(session, &database, edit).await
+    apply_edit(context, &database, edit).await
 }
 
 /// Plans the query of a new view. As in PostgreSQL, the owner's privileges are checked only when the view is read.
-async fn plan_definition(session: &Session, query: &str) -> Result<PlannedQuery> {
-    let context = session.plan_context().with_read_access(ReadAccess::Deferred);
-    session.engine.planner.plan_query(&*parse_internal_query(query)?, context, &[]).await
+async fn plan_definition(context: &StatementContext, query: &str) -> Result<PlannedQuery> {
+    let planning = context.plan_context().with_read_access(ReadAccess::Deferred);
+    context.engine.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await
 }
 
 /// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.
-fn bind_tables(session: &Session, database: &Database, query: &str) -> Result<(String, bool)> {
-    let (catalog, path, mut reads_temporary) = (session.plane().catalog(), session.search_path(), false);
+fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> Result<(String, bool)> {
+    let (catalog, path, mut reads_temporary) = (context.plane().catalog(), context.search_path(), false);
     let bound = syntax::parser::qualify_tables(query, |parts| {
         let schema = match lookup_in_catalog(&catalog, &database.name, parts, &path).ok()? {
             CatalogMatch::Table(table) => table.location().1,

@@ -9,8 +9,8 @@ use model::catalog::Database;
 use model::{DataType, Result};
 
 use crate::commands::ddl::create_as;
-use crate::session::Session;
-use crate::statement::internal_queries::parse_internal_query;
+use crate::statement::StatementContext;
+use crate::statement::internal_queries::{parse_internal_query, quoted_name};
 use crate::statement::resolve::{self, TableOrView};
 use sql_context::access::Need;
 use sql_context::catalogs::names::relation_oid;
@@ -20,31 +20,29 @@ use sql_query::tables::context::ReadAccess;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::statement::TableName;
 
-impl Session {
-    /// Returns the result of DESCRIBE for a table, view or system table.
-    pub(super) async fn describe_columns(&self, name: &TableName) -> Result<RecordBatch> {
-        if relations::find(name.qualifier.last().unwrap_or(&self.database), &name.name).is_some() {
-            return self.describe_query(&self.database, &format!("SELECT * FROM {}", self.quoted_name(name)), "").await;
-        }
-        let found = resolve::table(self.plane(), &self.name_scope(), name, Need::Any(Privileges::ALL)).await?;
-        match &found.object {
-            TableOrView::Table(table) => describe::describe(table),
-            TableOrView::View(view) => self.describe_query(&found.database.name, &view.query, "VIEW COL").await,
-        }
+/// Returns the result of DESCRIBE for a table, view or system table.
+pub(super) async fn describe_columns(context: &StatementContext, name: &TableName) -> Result<RecordBatch> {
+    if relations::find(name.qualifier.last().unwrap_or(&context.database), &name.name).is_some() {
+        return describe_query(context, &context.database, &format!("SELECT * FROM {}", quoted_name(name)), "").await;
     }
+    let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::ALL)).await?;
+    match &found.object {
+        TableOrView::Table(table) => describe::describe(table),
+        TableOrView::View(view) => describe_query(context, &found.database.name, &view.query, "VIEW COL").await,
+    }
+}
 
-    async fn describe_query(&self, database: &str, query: &str, note: &str) -> Result<RecordBatch> {
-        let mut context = self.committed_context();
-        context.read_access = ReadAccess::Unchecked;
-        database.clone_into(&mut context.database);
-        let catalog = Arc::clone(&context.catalog);
-        let planned = self.engine.planner.plan_query(&*parse_internal_query(query)?, Arc::new(context), &[]).await?;
-        let columns = planned.columns.iter().zip(planned.plan.schema().fields()).map(|(column, field)| {
-            let declared = catalog.databases.values().find_map(|database| declared_type(database, column));
-            (column, declared.or_else(|| computed_type(column, field.data_type())))
-        });
-        describe::describe_outputs(&columns.collect::<Vec<_>>(), note)
-    }
+async fn describe_query(context: &StatementContext, database: &str, query: &str, note: &str) -> Result<RecordBatch> {
+    let mut planning = context.committed_context();
+    planning.read_access = ReadAccess::Unchecked;
+    database.clone_into(&mut planning.database);
+    let catalog = Arc::clone(&planning.catalog);
+    let planned = context.engine.planner.plan_query(&*parse_internal_query(query)?, Arc::new(planning), &[]).await?;
+    let columns = planned.columns.iter().zip(planned.plan.schema().fields()).map(|(column, field)| {
+        let declared = catalog.databases.values().find_map(|database| declared_type(database, column));
+        (column, declared.or_else(|| computed_type(column, field.data_type())))
+    });
+    describe::describe_outputs(&columns.collect::<Vec<_>>(), note)
 }
 
 /// If a query's output column comes directly from a column or tag of a table in `database`, returns its declared type.

@@ -18,9 +18,8 @@ use super::grid::Grid;
 use super::source::{load_select, open_owner_session};
 use super::taken_rows::{BatchId, TakenRowsPlane};
 use super::{now_ms, topics};
-use crate::commands::dml::insert::BoundParameters;
-use crate::session::execute::{Description, declared_or_text};
-use crate::session::{Outcome, Rows, Session};
+use crate::statement::{StatementContext, wall_clock_us};
+use crate::values::{BoundParameters, Description, Outcome, Rows, declared_or_text};
 use sql_context::access::Need;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::context::FollowerRead;
@@ -36,7 +35,7 @@ const GROUP_NAME_BYTES_MAX: usize = 192;
 
 /// Returns the parameters and the columns of a CONSUME.
 pub(crate) async fn describe(
-    session: &Session,
+    context: &StatementContext,
     consume: &Consume,
     mut given: Vec<Option<PgType>>,
 ) -> Result<Description> {
@@ -45,15 +44,19 @@ pub(crate) async fn describe(
             given.resize(given.len().max((*number).into()), None);
         }
     }
-    Ok((declared_or_text(&given), Some(Consumer::open(session, consume, "").await?.plan(None).await?.columns)))
+    Ok((declared_or_text(&given), Some(Consumer::open(context, consume, "").await?.plan(None).await?.columns)))
 }
 
-pub(crate) async fn run(session: &mut Session, consume: &Consume, bound: &BoundParameters<'_>) -> Result<Outcome> {
-    if session.transaction.is_block() {
+pub(crate) async fn run(
+    context: &mut StatementContext,
+    consume: &Consume,
+    bound: &BoundParameters<'_>,
+) -> Result<Outcome> {
+    if context.transaction.is_block() {
         return Err(error!(ActiveSqlTransaction, "CONSUME cannot run inside a transaction block")
             .with_hint("Turn on the driver's autocommit."));
     }
-    let values = session.parameter_values(bound)?;
+    let values = context.parameter_values(bound)?;
     let [group, after] = [&consume.group, &consume.after].map(|argument| match argument {
         TextArgument::Literal(text) => text.clone(),
         TextArgument::Parameter(number) => values
@@ -65,12 +68,12 @@ pub(crate) async fn run(session: &mut Session, consume: &Consume, bound: &BoundP
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
         fail!(InvalidParameterValue, "the name of a consumer group must have 1 to {GROUP_NAME_BYTES_MAX} bytes");
     }
-    let consumer = Consumer::open(session, consume, &group).await?;
+    let consumer = Consumer::open(context, consume, &group).await?;
     if !after.is_empty() {
         let batch = BatchId::parse(&after)
             .ok_or_else(|| error!(InvalidParameterValue, "AFTER needs a value of the column _batch"))?;
         if !consumer.try_send(batch, WatchAction::Confirm(batch.round)).await? {
-            session.notice(
+            context.notice(
                 "00000",
                 "this batch is no longer current: unless it was confirmed before, its rows are delivered again"
                     .to_owned(),
@@ -85,24 +88,24 @@ struct Consumer {
     topic: Topic,
     group: WatchClient,
     /// The session in which the topic's query runs.
-    owner: Session,
+    owner: StatementContext,
 }
 
 impl Consumer {
-    async fn open(session: &Session, consume: &Consume, group: &str) -> Result<Self> {
-        let mut found = topics::find(session, &consume.topic).await?;
+    async fn open(context: &StatementContext, consume: &Consume, group: &str) -> Result<Self> {
+        let mut found = topics::find(context, &consume.topic).await?;
         if found.is_none() {
-            session.plane().refresh().await?;
-            found = topics::find(session, &consume.topic).await?;
+            context.plane().refresh().await?;
+            found = topics::find(context, &consume.topic).await?;
         }
         let topic = found.ok_or_else(|| topics::undefined_topic(&consume.topic))?;
         let Topic { database, record, query } = &topic;
-        session
+        context
             .authorizer()
             .require(Need::Any(Privileges::SELECT), database, Object::Relation(record.suid), &record.name)
             .await?;
-        let owner = open_owner_session(&session.engine, database, record, query).await?;
-        Ok(Self { group: topic.group_client(&session.engine.plane, group)?, topic, owner })
+        let owner = open_owner_session(&context.engine, database, record, query).await?;
+        Ok(Self { group: topic.group_client(&context.engine.plane, group)?, topic, owner })
     }
 
     /// Returns `false` if another consumer was faster.
@@ -156,7 +159,7 @@ impl Consumer {
                 drained.clear();
                 continue;
             };
-            let number = crate::session::wall_clock_us().unsigned_abs().max(state.round.number + 1);
+            let number = wall_clock_us().unsigned_abs().max(state.round.number + 1);
             let (batch, slice) =
                 (BatchId { hashes, round: Round { generation: 0, number } }, state.slice.unwrap_or(TimeRange::ALL));
             let is_lent = self

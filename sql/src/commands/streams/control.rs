@@ -15,7 +15,7 @@ use model::{DataPlane, Error, Result, TimeRange, error, fail};
 use super::{choose_by_database, evaluate_time, now_ms};
 use crate::commands::objects::dependents::DropSet;
 use crate::commands::objects::{self, SchemaObject};
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_context::access::Need;
 use syntax::statement::streams::StreamAction;
 use syntax::statement::{DropBehavior, TableName};
@@ -23,7 +23,7 @@ use syntax::statement::{DropBehavior, TableName};
 const REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(
-    session: &mut Session,
+    context: &mut StatementContext,
     kind: StreamKind,
     names: &[TableName],
     if_exists: bool,
@@ -31,13 +31,13 @@ pub(super) async fn run(
 ) -> Result<()> {
     let mut streams = Vec::new();
     for name in names {
-        match find(session, kind, name).await? {
+        match find(context, kind, name).await? {
             Some(stream) if stream.definition.kind != kind && matches!(action, StreamAction::Drop(_)) => {
                 fail!(WrongObjectType, "\"{}\" is a {}", name.name, stream.definition.kind.noun())
             }
             Some(stream) => {
                 let (object, name) = (Object::Relation(stream.target.suid), &stream.definition.name);
-                session.authorizer().require(Need::Alter, &stream.database, object, name).await?;
+                context.authorizer().require(Need::Alter, &stream.database, object, name).await?;
                 streams.push(stream);
             }
             None => {
@@ -47,7 +47,7 @@ pub(super) async fn run(
                     model::SqlState::UndefinedObject
                 };
                 skip_or_fail(
-                    session,
+                    context,
                     if_exists,
                     Error::new(state, format!("{} \"{}\" does not exist", kind.noun(), name.name)),
                 )?;
@@ -58,23 +58,23 @@ pub(super) async fn run(
     streams.sort_by_key(|stream| std::cmp::Reverse(stream.target.suid));
     streams.dedup_by_key(|stream| stream.target.suid);
     for stream in &streams {
-        apply(session, stream, action).await?;
+        apply(context, stream, action).await?;
     }
     Ok(())
 }
 
 /// Turns an error into a notice if the statement has IF EXISTS or IF NOT EXISTS.
-pub(super) fn skip_or_fail(session: &mut Session, may_skip: bool, error: Error) -> Result<()> {
+pub(super) fn skip_or_fail(context: &mut StatementContext, may_skip: bool, error: Error) -> Result<()> {
     if !may_skip {
         return Err(error);
     }
-    session.notice("00000", format!("{}, skipping", error.fields().message));
+    context.notice("00000", format!("{}, skipping", error.fields().message));
     Ok(())
 }
 
 /// Finds a stream. The word STREAM also stands for the other kinds.
-pub(super) async fn find(session: &Session, kind: StreamKind, name: &TableName) -> Result<Option<Stream>> {
-    let (catalog, object) = (session.engine.plane.catalog(), objects::find(session, name).await?);
+pub(super) async fn find(context: &StatementContext, kind: StreamKind, name: &TableName) -> Result<Option<Stream>> {
+    let (catalog, object) = (context.engine.plane.catalog(), objects::find(context, name).await?);
     let view =
         object.as_ref().and_then(|(database, object)| catalog.stream(database.materialized_table(object.name())?.suid));
     match kind {
@@ -92,18 +92,18 @@ pub(super) async fn find(session: &Session, kind: StreamKind, name: &TableName) 
             found.push((stream, databases));
         }
     }
-    choose_by_database(session, name, found).await
+    choose_by_database(context, name, found).await
 }
 
-async fn apply(session: &mut Session, stream: &Stream, action: &StreamAction) -> Result<()> {
-    let (plane, precision) = (Arc::clone(&session.engine.plane), stream.database.options.precision);
+async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamAction) -> Result<()> {
+    let (plane, precision) = (Arc::clone(&context.engine.plane), stream.database.options.precision);
     let mut definition = StreamDefinition::clone(&stream.definition);
     match action {
-        StreamAction::Drop(behavior) => return drop(session, stream, *behavior).await,
+        StreamAction::Drop(behavior) => return drop(context, stream, *behavior).await,
         StreamAction::Refresh => return refresh(&plane, stream).await,
         StreamAction::Recalculate(bounds) => {
-            let min = evaluate_time(session, bounds[0].as_ref(), precision).await?.unwrap_or(i64::MIN);
-            let max = evaluate_time(session, bounds[1].as_ref(), precision).await?.unwrap_or(i64::MAX);
+            let min = evaluate_time(context, bounds[0].as_ref(), precision).await?.unwrap_or(i64::MIN);
+            let max = evaluate_time(context, bounds[1].as_ref(), precision).await?.unwrap_or(i64::MAX);
             if min > max {
                 fail!(InvalidParameterValue, "FROM must not be later than TO");
             }
@@ -126,11 +126,11 @@ async fn apply(session: &mut Session, stream: &Stream, action: &StreamAction) ->
             definition.is_paused = false;
         }
         StreamAction::SetSince(time, is_forced) => {
-            definition.since = evaluate_time(session, Some(time), precision).await?;
+            definition.since = evaluate_time(context, Some(time), precision).await?;
             if *is_forced {
                 definition.expired_before = definition.expired_before.min(definition.since);
             } else if definition.since < definition.expired_before {
-                session.warn("01000", "windows beyond the source's former KEEP stay final; FORCE recomputes them");
+                context.warn("01000", "windows beyond the source's former KEEP stay final; FORCE recomputes them");
             }
             if definition.final_before() < stream.definition.final_before() {
                 definition.restart();
@@ -149,8 +149,12 @@ pub(super) async fn store(plane: &dyn DataPlane, stream: &Stream, definition: Op
 }
 
 /// Drops a stream. The target of CREATE STREAM stays as an ordinary table.
-pub(super) async fn drop(session: &mut Session, stream: &Stream, behavior: Option<DropBehavior>) -> Result<()> {
-    let (plane, database) = (Arc::clone(&session.engine.plane), &stream.database);
+pub(super) async fn drop(
+    context: &mut StatementContext,
+    stream: &Stream,
+    behavior: Option<DropBehavior>,
+) -> Result<()> {
+    let (plane, database) = (Arc::clone(&context.engine.plane), &stream.database);
     if stream.definition.kind == StreamKind::Stream {
         store(&*plane, stream, None).await?;
         // This fences the runner. Elsewhere, leaders remove the watcher when they see the catalog.
@@ -161,7 +165,7 @@ pub(super) async fn drop(session: &mut Session, stream: &Stream, behavior: Optio
         dropped.add(database, &SchemaObject::View(Arc::clone(view)));
     }
     dropped.add_time_series(database, &stream.target);
-    Box::pin(dropped.execute(session, behavior.or(Some(DropBehavior::Restrict)))).await
+    Box::pin(dropped.execute(context, behavior.or(Some(DropBehavior::Restrict)))).await
 }
 
 /// Waits until the due windows of a stream include all earlier writes, also those that pass through other running

@@ -13,17 +13,17 @@ use super::source::{BoundSource, is_wildcard, parse_select, refuse, source_name}
 use super::target::TargetSchema;
 use super::{check_feature_level, control, evaluate_time, now_ms, topics};
 use crate::commands::objects;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use crate::statement::internal_queries::quote_table_name;
 use syntax::statement::streams::CreateStream;
 
-pub(super) async fn run(session: &mut Session, mut create: CreateStream) -> Result<()> {
+pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream) -> Result<()> {
     if create.kind != StreamKind::View && create.target.qualifier.is_empty() {
         create.target.qualifier =
             if create.name.qualifier.is_empty() { vec![PUBLIC.to_owned()] } else { create.name.qualifier.clone() };
     }
-    let (database, stored) = objects::place_new(session, &create.target).await?;
-    let catalog = session.engine.plane.catalog();
+    let (database, stored) = objects::place_new(context, &create.target).await?;
+    let catalog = context.engine.plane.catalog();
     check_feature_level(&catalog, &database)?;
     let (name, table) = match create.kind {
         StreamKind::View if is_temporary_schema(split_name(&stored).0) => return Err(refuse("a temporary schema")),
@@ -35,12 +35,12 @@ pub(super) async fn run(session: &mut Session, mut create: CreateStream) -> Resu
     {
         let state = if create.kind == StreamKind::View { SqlState::DuplicateTable } else { SqlState::DuplicateObject };
         let exists = model::Error::new(state, format!("{} \"{name}\" already exists", other.definition.kind.noun()));
-        return control::skip_or_fail(session, create.if_not_exists, exists);
+        return control::skip_or_fail(context, create.if_not_exists, exists);
     }
     if create.is_recursive {
-        inherit_functions(session, &mut create).await?;
+        inherit_functions(context, &mut create).await?;
     }
-    let mut source = BoundSource::bind(session, &create.query).await?;
+    let mut source = BoundSource::bind(context, &create.query).await?;
     if parse_select(&source.query.text)?.projection.iter().any(is_wildcard) {
         if source.query.reads_view {
             return Err(refuse("* of a materialized view"));
@@ -48,7 +48,7 @@ pub(super) async fn run(session: &mut Session, mut create: CreateStream) -> Resu
         source.query.columns =
             source.table.columns.iter().chain(&source.table.tags).map(|column| column.name.clone()).collect();
     }
-    let shape = QueryShape::analyze(session, &source.query, &source.database, &source.table).await?;
+    let shape = QueryShape::analyze(context, &source.query, &source.database, &source.table).await?;
     let definition = StreamDefinition {
         name,
         kind: create.kind,
@@ -58,48 +58,53 @@ pub(super) async fn run(session: &mut Session, mut create: CreateStream) -> Resu
         watermark_ms: create.watermark_ms,
         window: shape.grid.extent,
         naming: ChildNaming { seed: table.clone(), affixes: create.affixes.clone() },
-        since: evaluate_time(session, create.since.as_ref(), database.options.precision).await?,
+        since: evaluate_time(context, create.since.as_ref(), database.options.precision).await?,
         source_keep_ms: catalog.keep_ms(&source.database, source.table.suid),
         fills_history: create.fills_history,
         created_ms: now_ms(),
         ..StreamDefinition::default()
     };
     check_definition(&definition, &database, &source, &shape)?;
-    topics::check_watcher_limit(&session.engine.plane, &source.database, &source.table).await?;
-    let schema = TargetSchema::derive(session, &create, &source, &shape, &table).await?;
-    let edit = plan_edit(session, &database, schema, definition)?;
+    topics::check_watcher_limit(&context.engine.plane, &source.database, &source.table).await?;
+    let schema = TargetSchema::derive(context, &create, &source, &shape, &table).await?;
+    let edit = plan_edit(context, &database, schema, definition)?;
     let is_new = edit.relations[0].suid == Suid::NEW;
-    session.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
-    let mut streams = session.engine.plane.catalog().streams().into_iter();
+    context.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
+    let mut streams = context.engine.plane.catalog().streams().into_iter();
     let stream = streams.find(|stream| stream.database.id == database.id && stream.target.name == table);
-    start(session, &create, &stream.ok_or_else(|| error!(SerializationFailure, "the stream was dropped"))?, is_new)
+    start(context, &create, &stream.ok_or_else(|| error!(SerializationFailure, "the stream was dropped"))?, is_new)
         .await
 }
 
 /// Makes the vnodes record changes, and waits for the history if the statement asks for that.
-async fn start(session: &mut Session, create: &CreateStream, stream: &Stream, has_new_target: bool) -> Result<()> {
+async fn start(
+    context: &mut StatementContext,
+    create: &CreateStream,
+    stream: &Stream,
+    has_new_target: bool,
+) -> Result<()> {
     for option in &create.ignored_options {
-        session.notice("00000", format!("{option} has no effect: late and updated rows always count"));
+        context.notice("00000", format!("{option} has no effect: late and updated rows always count"));
     }
     if create.kind == StreamKind::Tsma {
-        session.notice("00000", format!("queries are not redirected to a TSMA: read table \"{}\"", stream.target.name));
+        context.notice("00000", format!("queries are not redirected to a TSMA: read table \"{}\"", stream.target.name));
     }
-    let plane = &session.engine.plane;
+    let plane = &context.engine.plane;
     let started =
         if create.waits { control::refresh(plane, stream).await } else { stream.begin(plane).await.map(drop) };
     let Err(error) = started else { return Ok(()) };
-    if has_new_target && create.kind == StreamKind::View && control::drop(session, stream, None).await.is_ok() {
+    if has_new_target && create.kind == StreamKind::View && control::drop(context, stream, None).await.is_ok() {
         return Err(error);
     }
     Err(error.add_detail(&format!("The {} was created nevertheless.", stream.describe())))
 }
 
 /// Gives a recursive TSMA the functions and the source of its base. It reads raw rows, so that averages stay exact.
-async fn inherit_functions(session: &Session, create: &mut CreateStream) -> Result<()> {
+async fn inherit_functions(context: &StatementContext, create: &mut CreateStream) -> Result<()> {
     let name = source_name(&parse_select(&create.query.text)?)?;
-    let base = control::find(session, StreamKind::Tsma, &name).await?;
+    let base = control::find(context, StreamKind::Tsma, &name).await?;
     let base = base.ok_or_else(|| error!(UndefinedObject, "TSMA \"{}\" does not exist", name.name))?;
-    let (catalog, query) = (session.engine.plane.catalog(), &base.definition.query);
+    let (catalog, query) = (context.engine.plane.catalog(), &base.definition.query);
     let (database, table) = base.source(&catalog)?;
     let source = quote_table_name(&database.name, query.child.as_ref().unwrap_or(&table.name));
     let (select_list, _) = query.text.rsplit_once("\nFROM ").unwrap_or_default();
@@ -149,7 +154,7 @@ fn check_definition(
 
 /// Creates the target and its view, or adopts those that a dropped stream, a dump or the other site of a pair has left.
 fn plan_edit(
-    session: &mut Session,
+    context: &mut StatementContext,
     database: &Database,
     schema: TargetSchema,
     definition: StreamDefinition,
@@ -157,10 +162,10 @@ fn plan_edit(
     let (mut edit, name) = (RelationEdit::default(), &schema.table.name);
     let mut target = match database.relations.get(name) {
         Some(existing) => {
-            if !session
+            if !context
                 .plane()
                 .catalog()
-                .principal(&session.current_user())
+                .principal(&context.current_user())
                 .owns(database.id, &Object::Relation(existing.suid))
             {
                 fail!(InsufficientPrivilege, "must be owner of table {name}");
@@ -169,7 +174,7 @@ fn plan_edit(
                 fail!(DuplicateTable, "table \"{name}\" is already the target of {} {}", other.kind.noun(), other.name);
             }
             schema.check_adoptable(existing)?;
-            session.notice("00000", format!("table \"{name}\" already exists: computed windows will replace its rows"));
+            context.notice("00000", format!("table \"{name}\" already exists: computed windows will replace its rows"));
             Relation::clone(existing)
         }
         None if database.options.single_stable && database.tables().any(|table| table.kind == RelationKind::Super) => {

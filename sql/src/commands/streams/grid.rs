@@ -7,7 +7,7 @@ use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments
 
 use super::source::refuse;
 use super::{cast_to_time, evaluate, evaluate_time};
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_functions::grid::IntervalWindows;
 use syntax::build;
 use syntax::parser::markers::{Duration, Unit, WindowClauses};
@@ -20,12 +20,12 @@ const DAY_MS: i64 = 86_400_000;
 const CLOCK_CHANGE_MS: i64 = 3 * 3_600_000;
 
 /// The windows of a stream.
-pub(super) struct Grid {
+pub(crate) struct Grid {
     /// Their exact bounds. Without these, every window that is near enough to a change is computed.
     windows: Option<IntervalWindows>,
-    pub(super) extent: WindowExtent,
+    pub(crate) extent: WindowExtent,
     /// The margin before a window's start that can hold its rows when local times repeat.
-    pub(super) slack: i64,
+    pub(crate) slack: i64,
 }
 
 impl Grid {
@@ -82,7 +82,11 @@ impl Grid {
     }
 
     /// Returns the grid of a call of `time_bucket`, `date_bin` or `date_trunc`.
-    pub(super) async fn of_buckets(session: &Session, mut call: ast::Function, precision: Precision) -> Result<Self> {
+    pub(super) async fn of_buckets(
+        context: &StatementContext,
+        mut call: ast::Function,
+        precision: Precision,
+    ) -> Result<Self> {
         let name = build::fold_name_parts(&call.name).pop().unwrap_or_default();
         let (width, has_options) = match &mut list_arguments(&mut call)[..] {
             [width, time, options @ ..] => {
@@ -91,7 +95,7 @@ impl Grid {
             }
             _ => return Err(refuse("a bucket without a time")),
         };
-        let anchor = match evaluate_time(session, Some(&Expr::Function(call)), precision).await {
+        let anchor = match evaluate_time(context, Some(&Expr::Function(call)), precision).await {
             Err(error) if error.state() != model::SqlState::UndefinedColumn => return Err(error),
             anchor => anchor.ok().flatten().ok_or_else(|| refuse("buckets whose width or origin is not constant"))?,
         };
@@ -101,7 +105,7 @@ impl Grid {
             None => width,
         };
         let width =
-            evaluate(session, build::cast(width, ast::DataType::Interval { fields: None, precision: None })).await?;
+            evaluate(context, build::cast(width, ast::DataType::Interval { fields: None, precision: None })).await?;
         let ScalarValue::IntervalMonthDayNano(Some(width)) = width else { return Err(refuse("this bucket width")) };
         if width.nanoseconds % precision.nanos_per_tick() != 0 {
             return Err(refuse("buckets that are not a whole number of the database's ticks"));
@@ -111,7 +115,7 @@ impl Grid {
             .ms_to_ticks(days.saturating_mul(DAY_MS))
             .saturating_add(width.nanoseconds / precision.nanos_per_tick());
         let is_local = match name.as_str() {
-            "date_trunc" => has_options || session.settings().zone() != TimeZone::UTC,
+            "date_trunc" => has_options || context.settings().zone() != TimeZone::UTC,
             other => other == "time_bucket" && has_options,
         };
         let windows = match is_local || width.months != 0 {
@@ -127,7 +131,7 @@ impl Grid {
     }
 
     /// Returns a range with the starts of all windows that a recorded change affects.
-    pub(super) fn affected_starts(&self, changed: TimeRange) -> TimeRange {
+    pub(crate) fn affected_starts(&self, changed: TimeRange) -> TimeRange {
         match &self.windows {
             Some(windows) => TimeRange {
                 min: windows.floor(changed.min).unwrap_or(i64::MIN),
@@ -141,7 +145,7 @@ impl Grid {
     }
 
     /// Returns a range with all rows of the windows that start within `starts`.
-    pub(super) fn contained_rows(&self, starts: TimeRange) -> TimeRange {
+    pub(crate) fn contained_rows(&self, starts: TimeRange) -> TimeRange {
         let end =
             self.windows.as_ref().filter(|_| self.extent.overlap == 0).and_then(|windows| windows.end(starts.max));
         let max = end.map_or(starts.max.saturating_add(self.extent.length - 1), |end| end - 1);
@@ -149,12 +153,12 @@ impl Grid {
     }
 
     /// Widens a round's slice, so that the next round does not compute the same windows again.
-    pub(super) fn widen_slice(&self, slice: TimeRange) -> TimeRange {
+    pub(crate) fn widen_slice(&self, slice: TimeRange) -> TimeRange {
         self.affected_starts(slice).hull(self.contained_rows(slice))
     }
 
     /// Returns the times whose changes affect only windows that have ended at `tick`.
-    pub(super) fn closed_at(&self, tick: i64) -> Result<TimeRange> {
+    pub(crate) fn closed_at(&self, tick: i64) -> Result<TimeRange> {
         let first_open = self.windows.as_ref().and_then(|windows| windows.earliest_start(tick));
         let first_open =
             first_open.ok_or_else(|| error!(FeatureNotSupported, "this trigger needs a query with INTERVAL"))?;

@@ -1,15 +1,16 @@
 //! Streams, materialized views and topics.
 //!
 //! Vnodes record which tables and times have changed ([`model::watch`]). A stream computes those windows again with the
-//! ordinary query engine, and a topic returns those rows. Start reading at [`runner`] and [`consume`].
+//! ordinary query engine, and a topic returns those rows. Start reading at [`create`] and [`consume`].
+//! [`crate::background`] runs the streams.
 
 pub(crate) mod consume;
 mod control;
 mod create;
 pub(crate) mod dependents;
-mod grid;
-mod shape;
-mod source;
+pub(crate) mod grid;
+pub(crate) mod shape;
+pub(crate) mod source;
 mod taken_rows;
 mod target;
 pub(crate) mod topics;
@@ -19,34 +20,32 @@ use model::catalog::Database;
 use model::{Catalog, DatabaseId, Precision, Result, error, feature_level};
 use sqlparser::ast::{self, Expr};
 
-pub use crate::background::service::StreamHealth;
-use crate::session::Session;
-use crate::statement::resolve;
 use crate::statement::row_query::{collect_batch, numbered_items};
+use crate::statement::{StatementContext, resolve, wall_clock_us};
 use sql_context::error::from_datafusion;
 use syntax::build;
 use syntax::statement::TableName;
 use syntax::statement::streams::StreamStatement;
 
 /// Runs a statement that manages streams or topics, and returns its command tag.
-pub(crate) async fn run(session: &mut Session, statement: StreamStatement) -> Result<String> {
+pub(crate) async fn run(context: &mut StatementContext, statement: StreamStatement) -> Result<String> {
     let tag = statement.command_tag();
-    session.plane().refresh().await?;
+    context.plane().refresh().await?;
     match statement {
-        StreamStatement::Create(definition) => Box::pin(create::run(session, *definition)).await?,
+        StreamStatement::Create(definition) => Box::pin(create::run(context, *definition)).await?,
         StreamStatement::Control { kind, names, if_exists, action } => {
-            Box::pin(control::run(session, kind, &names, if_exists, &action)).await?;
+            Box::pin(control::run(context, kind, &names, if_exists, &action)).await?;
         }
         StreamStatement::CreateTopic { name, if_not_exists, query } => {
-            Box::pin(topics::create(session, &name, if_not_exists, &query)).await?;
+            Box::pin(topics::create(context, &name, if_not_exists, &query)).await?;
         }
-        StreamStatement::DropTopic { name, group, if_exists } => topics::drop(session, &name, group, if_exists).await?,
+        StreamStatement::DropTopic { name, group, if_exists } => topics::drop(context, &name, group, if_exists).await?,
     }
     Ok(tag.to_owned())
 }
 
-fn now_ms() -> i64 {
-    crate::session::wall_clock_us() / 1000
+pub(crate) fn now_ms() -> i64 {
+    wall_clock_us() / 1000
 }
 
 fn check_feature_level(catalog: &Catalog, database: &Database) -> Result<()> {
@@ -61,11 +60,11 @@ fn check_feature_level(catalog: &Catalog, database: &Database) -> Result<()> {
 ///
 /// TDengine's names are global, so a session that has not chosen a database finds those of all databases.
 async fn choose_by_database<T>(
-    session: &Session,
+    context: &StatementContext,
     name: &TableName,
     mut found: Vec<(T, [Option<DatabaseId>; 2])>,
 ) -> Result<Option<T>> {
-    let database = resolve::database_of(session.plane(), &session.name_scope(), name).await?;
+    let database = resolve::database_of(context.plane(), &context.name_scope(), name).await?;
     match (0..2).find(|at| found.iter().any(|(_, ids)| ids[*at] == Some(database.id))) {
         Some(at) => found.retain(|(_, ids)| ids[at] == Some(database.id)),
         None if name.qualifier.is_empty() && database.name == "postgres" => {}
@@ -80,9 +79,9 @@ async fn choose_by_database<T>(
 }
 
 /// Evaluates an expression that reads no table.
-async fn evaluate(session: &Session, expr: Expr) -> Result<ScalarValue> {
+async fn evaluate(context: &StatementContext, expr: Expr) -> Result<ScalarValue> {
     let query = build::query(ast::Select { projection: numbered_items(vec![expr]), ..build::empty_select() });
-    let row = collect_batch(Box::pin(session.run_client_query(&query, Vec::new(), &[])).await?, None).await?;
+    let row = collect_batch(Box::pin(context.run_client_query(&query, Vec::new(), &[])).await?, None).await?;
     if row.num_rows() != 1 {
         return Err(error!(CardinalityViolation, "the expression must have exactly one value"));
     }
@@ -94,12 +93,12 @@ fn cast_to_time(expr: Expr) -> Expr {
 }
 
 /// Evaluates a time to ticks. NULL gives `None`.
-async fn evaluate_time(session: &Session, expr: Option<&Expr>, precision: Precision) -> Result<Option<i64>> {
+async fn evaluate_time(context: &StatementContext, expr: Option<&Expr>, precision: Precision) -> Result<Option<i64>> {
     let Some(expr) = expr else { return Ok(None) };
     if let Ok(ticks) = expr.to_string().parse() {
         return Ok(Some(ticks));
     }
-    let nanos = syntax::pgvalue::instant_nanos(&evaluate(session, cast_to_time(expr.clone())).await?);
+    let nanos = syntax::pgvalue::instant_nanos(&evaluate(context, cast_to_time(expr.clone())).await?);
     Ok(nanos.map(|nanos| {
         nanos.div_euclid(precision.nanos_per_tick().into()).clamp(i64::MIN.into(), i64::MAX.into()) as i64
     }))

@@ -8,7 +8,7 @@ use sqlparser::ast::{self, Expr, GroupByExpr, SelectItem};
 
 use super::grid::{Grid, list_arguments};
 use super::source::{column_name, is_wildcard, load_select, refuse};
-use crate::session::Session;
+use crate::statement::StatementContext;
 use syntax::build::{self, fold_ident, fold_name_parts};
 use syntax::parser::markers::Markers;
 
@@ -25,22 +25,22 @@ pub(super) enum Windowing {
 }
 
 /// A stream's query, arranged for its target.
-pub(super) struct QueryShape {
+pub(crate) struct QueryShape {
     /// The query. If it did not select the window's start or a key, they are appended.
-    pub(super) select: ast::Select,
+    pub(crate) select: ast::Select,
     /// The number of columns before those.
     pub(super) written_columns: usize,
     /// For each column of the target, its position in the result. The window's start is the first.
-    pub(super) columns: Vec<usize>,
+    pub(crate) columns: Vec<usize>,
     /// The same for each tag.
-    pub(super) tags: Vec<usize>,
+    pub(crate) tags: Vec<usize>,
     pub(super) windowing: Windowing,
-    pub(super) grid: Grid,
+    pub(crate) grid: Grid,
 }
 
 impl QueryShape {
-    pub(super) async fn analyze(
-        session: &Session,
+    pub(crate) async fn analyze(
+        context: &StatementContext,
         query: &SourceQuery,
         database: &Database,
         source: &Relation,
@@ -55,13 +55,13 @@ impl QueryShape {
         let bucket = keys.iter().find_map(|key| as_bucket(key, source));
         let (windowing, start, grid) = match (clauses.interval, bucket) {
             (Some(width), _) => {
-                let grid = Grid::of_interval(width, &clauses, session.settings().zone(), precision)?;
+                let grid = Grid::of_interval(width, &clauses, context.settings().zone(), precision)?;
                 (Windowing::Interval, Expr::Identifier("_wstart".into()), grid)
             }
             (None, Some(call)) => (
                 Windowing::Buckets,
                 Expr::Function(call.clone()),
-                Box::pin(Grid::of_buckets(session, call, precision)).await?,
+                Box::pin(Grid::of_buckets(context, call, precision)).await?,
             ),
             (None, None) => {
                 keys.push(Expr::Identifier("tbname".into()));
@@ -86,7 +86,7 @@ impl QueryShape {
     }
 
     /// Returns the source's column that the result has unchanged at this position.
-    pub(super) fn source_column(&self, at: usize) -> Option<String> {
+    pub(crate) fn source_column(&self, at: usize) -> Option<String> {
         column_name(item_expr(&self.select.projection[at])?)
     }
 }

@@ -14,8 +14,8 @@ use model::stream::SourceQuery;
 use model::{Error, Result, error};
 use sqlparser::ast::{self, Expr, SelectItem, SetExpr, TableFactor};
 
-use crate::session::{Engine, Login, Session};
 use crate::statement::resolve::{self, TableOrView};
+use crate::statement::{Engine, Login, StatementContext};
 use sql_context::access::Need;
 use sql_query::plan::PlannedQuery;
 use syntax::build::{self, fold_ident, fold_name_parts};
@@ -72,18 +72,18 @@ pub(super) struct BoundSource {
 
 impl BoundSource {
     /// Checks the query of a CREATE statement with the session's rights and settings.
-    pub(super) async fn bind(session: &Session, text: &QueryText) -> Result<Self> {
-        Self::bind_text(session, &text.text).await.map_err(|error| match session.text.contains(&text.text) {
+    pub(super) async fn bind(context: &StatementContext, text: &QueryText) -> Result<Self> {
+        Self::bind_text(context, &text.text).await.map_err(|error| match context.text.contains(&text.text) {
             true => syntax::message::shift_position(error, text.position - 1),
             false => error.at(text.position),
         })
     }
 
-    async fn bind_text(session: &Session, text: &str) -> Result<Self> {
+    async fn bind_text(context: &StatementContext, text: &str) -> Result<Self> {
         let select = parse_select(text)?;
         let found = resolve::table(
-            session.plane(),
-            &session.name_scope(),
+            context.plane(),
+            &context.name_scope(),
             &source_name(&select)?,
             Need::Any(Privileges::SELECT),
         )
@@ -98,9 +98,9 @@ impl BoundSource {
                 (found.database.materialized_table(&view.name).ok_or_else(|| refuse("a view"))?, None)
             }
         };
-        let settings = session.settings();
+        let settings = context.settings();
         let query = SourceQuery {
-            statement: session.text.trim().to_owned(),
+            statement: context.text.trim().to_owned(),
             text: text.to_owned(),
             database: found.database.name.clone(),
             table: table.name.clone(),
@@ -112,7 +112,7 @@ impl BoundSource {
                 .filter_map(|name| Some(((*name).to_owned(), settings.get(name)?.to_owned())))
                 .collect(),
         };
-        let planned = plan(session, select).await?;
+        let planned = plan(context, select).await?;
         let is_volatile = |node: &LogicalPlan| Ok(node.expressions().iter().any(|expr| expr.is_volatile()));
         if planned.context.embeds_now() || planned.plan.exists(is_volatile).unwrap_or(true) {
             return Err(refuse("now(), random() or another function whose value changes"));
@@ -129,8 +129,8 @@ impl BoundSource {
 }
 
 /// Plans a query that reads committed rows from leaders, whatever the session's `max_staleness` is.
-pub(super) async fn plan(session: &Session, select: ast::Select) -> Result<PlannedQuery> {
-    Box::pin(session.engine.planner.plan_query(&build::query(select), Arc::new(session.committed_context()), &[])).await
+pub(super) async fn plan(context: &StatementContext, select: ast::Select) -> Result<PlannedQuery> {
+    Box::pin(context.engine.planner.plan_query(&build::query(select), Arc::new(context.committed_context()), &[])).await
 }
 
 /// Parses a query, and refuses the clauses that cannot be maintained. ORDER BY has no meaning here and is dropped.
@@ -227,7 +227,7 @@ fn list_used_columns(select: &ast::Select, table: &Relation) -> Vec<String> {
 }
 
 /// Returns a FROM clause for a table in the schema `public`.
-pub(super) fn from_table(database: &str, table: &str, alias: &str) -> Vec<ast::TableWithJoins> {
+pub(crate) fn from_table(database: &str, table: &str, alias: &str) -> Vec<ast::TableWithJoins> {
     let name = [database, model::namespace::PUBLIC, table].map(build::ident).to_vec();
     build::from(build::table(name.into(), Some(build::alias(alias))))
 }
@@ -253,20 +253,22 @@ pub(super) fn load_select(query: &SourceQuery, database: &Database, table: &Rela
 }
 
 /// Opens a session with the rights of the owner of `object`, and with the settings under which `query` was written.
-pub(super) async fn open_owner_session(
+pub(crate) async fn open_owner_session(
     engine: &Arc<Engine>,
     database: &Database,
     object: &Relation,
     query: &SourceQuery,
-) -> Result<Session> {
+) -> Result<StatementContext> {
     let owner = engine.plane.catalog().access.owner(database.id, &Object::Relation(object.suid)).to_owned();
     let fixed = [("role".to_owned(), owner.clone()), ("statement_timeout".to_owned(), "0".to_owned())];
     let parameters = query.settings.iter().cloned().chain(fixed).collect();
-    let session = engine
-        .open_session(Login { user: ROOT.to_owned(), database: database.name.clone(), parameters, ..Login::default() })
-        .await?;
-    if session.current_user() != owner {
+    let context = StatementContext::open(
+        engine,
+        Login { user: ROOT.to_owned(), database: database.name.clone(), parameters, ..Login::default() },
+    )
+    .await?;
+    if context.current_user() != owner {
         return Err(error!(InsufficientPrivilege, "cannot run as role \"{owner}\""));
     }
-    Ok(session)
+    Ok(context)
 }

@@ -7,8 +7,9 @@ use sqlparser::ast::SelectItem;
 
 use super::shape::QueryShape;
 use super::source::{BoundSource, TABLE_NAME_TAG, column_name, plan, refuse};
+use crate::commands::ddl::column_types::type_rules;
 use crate::commands::ddl::create_as::output_column_type;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_query::plan::PlannedQuery;
 use syntax::parser::quote_if_needed;
 use syntax::statement::streams::CreateStream;
@@ -22,13 +23,13 @@ pub(super) struct TargetSchema {
 
 impl TargetSchema {
     pub(super) async fn derive(
-        session: &Session,
+        context: &StatementContext,
         create: &CreateStream,
         source: &BoundSource,
         shape: &QueryShape,
         name: &str,
     ) -> Result<Self> {
-        let planned = plan(session, shape.select.clone()).await?;
+        let planned = plan(context, shape.select.clone()).await?;
         if planned.columns.len() != shape.select.projection.len() {
             return Err(refuse("a function that returns several columns"));
         }
@@ -53,7 +54,7 @@ impl TargetSchema {
             table.columns.push(column);
             table.next_column = table.next_column.next();
         }
-        let rules = session.type_rules(RelationKind::Super);
+        let rules = type_rules(context, RelationKind::Super);
         table.tags = table.columns.split_off(shape.columns.len());
         for (tag, (name, data_type)) in table.tags.iter_mut().zip(&create.tags) {
             *tag =

@@ -17,8 +17,7 @@ use super::control::skip_or_fail;
 use super::source::{BoundSource, parse_select};
 use super::{check_feature_level, choose_by_database};
 use crate::commands::objects;
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use syntax::parser::markers::Markers;
 use syntax::statement::TableName;
@@ -26,12 +25,12 @@ use syntax::statement::streams::QueryText;
 
 /// Runs CREATE TOPIC. A topic is in the database of its source, so that they are restored together.
 pub(super) async fn create(
-    session: &mut Session,
+    context: &mut StatementContext,
     name: &TableName,
     if_not_exists: bool,
     query: &QueryText,
 ) -> Result<()> {
-    let source = BoundSource::bind(session, query).await?;
+    let source = BoundSource::bind(context, query).await?;
     if source.query.reads_view {
         return Err(error!(FeatureNotSupported, "a topic cannot read a view")
             .with_hint(format!("Read its table {}.", source.table.name)));
@@ -40,30 +39,30 @@ pub(super) async fn create(
         return Err(error!(FeatureNotSupported, "a topic cannot aggregate or partition its rows")
             .with_hint("Create a stream, and a topic on its target."));
     }
-    let (database, scope) = (&source.database, session.name_scope());
+    let (database, scope) = (&source.database, context.name_scope());
     if !name.qualifier.is_empty() {
-        let (named, schema) = resolve::locate(session.plane(), &scope, name).await?;
+        let (named, schema) = resolve::locate(context.plane(), &scope, name).await?;
         if (named.id, schema) != (database.id, Some(PUBLIC)) {
             fail!(FeatureNotSupported, "a topic must be in the database and schema of its table");
         }
     }
-    check_feature_level(&session.plane().catalog(), database)?;
-    objects::authorize_creation(session, database, PUBLIC).await?;
+    check_feature_level(&context.plane().catalog(), database)?;
+    objects::authorize_creation(context, database, PUBLIC).await?;
     let name = objects::qualify_new_name(PUBLIC, &name.name)?;
     if database.relations.get(&name).is_some_and(|record| record.topic().is_some()) {
-        return skip_or_fail(session, if_not_exists, error!(DuplicateObject, "topic \"{name}\" already exists"));
+        return skip_or_fail(context, if_not_exists, error!(DuplicateObject, "topic \"{name}\" already exists"));
     }
     objects::check_name_free(database, &name)?;
     let mut record = objects::new_record(name, "topic");
     record.properties.push(Property::Topic(Arc::new(source.query)));
     let edit = RelationEdit { relations: vec![record], ..RelationEdit::default() };
-    session.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await.map(|_| ())
+    context.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await.map(|_| ())
 }
 
-pub(crate) async fn find(session: &Session, name: &TableName) -> Result<Option<Topic>> {
-    let topics = session.engine.plane.catalog().topics().into_iter().filter(|topic| topic.record.name == name.name);
+pub(crate) async fn find(context: &StatementContext, name: &TableName) -> Result<Option<Topic>> {
+    let topics = context.engine.plane.catalog().topics().into_iter().filter(|topic| topic.record.name == name.name);
     let found = topics.map(|topic| (topic.clone(), [Some(topic.database.id), None])).collect();
-    choose_by_database(session, name, found).await
+    choose_by_database(context, name, found).await
 }
 
 pub(super) fn undefined_topic(name: &TableName) -> Error {
@@ -72,22 +71,22 @@ pub(super) fn undefined_topic(name: &TableName) -> Error {
 
 /// Runs DROP TOPIC, or DROP CONSUMER GROUP if `group` is given.
 pub(super) async fn drop(
-    session: &mut Session,
+    context: &mut StatementContext,
     name: &TableName,
     group: Option<String>,
     if_exists: bool,
 ) -> Result<()> {
-    let Some(topic) = find(session, name).await? else {
-        return skip_or_fail(session, if_exists, undefined_topic(name));
+    let Some(topic) = find(context, name).await? else {
+        return skip_or_fail(context, if_exists, undefined_topic(name));
     };
-    let (plane, suid) = (Arc::clone(&session.engine.plane), topic.record.suid);
-    session.authorizer().require(Need::Drop, &topic.database, Object::Relation(suid), &name.name).await?;
+    let (plane, suid) = (Arc::clone(&context.engine.plane), topic.record.suid);
+    context.authorizer().require(Need::Drop, &topic.database, Object::Relation(suid), &name.name).await?;
     let Some(group) = group else {
         return plane.change_catalog(CatalogChange::DropRelation { suid }).await.map(|_| ());
     };
     let client = topic.group_client(&plane, &group)?;
     if client.poll(HashRange::ALL, PollOptions::default()).await?.iter().all(|(_, summary)| summary.is_none()) {
-        return skip_or_fail(session, if_exists, error!(UndefinedObject, "consumer group \"{group}\" does not exist"));
+        return skip_or_fail(context, if_exists, error!(UndefinedObject, "consumer group \"{group}\" does not exist"));
     }
     client.send(&[HashRange::ALL], WatchAction::End(0)).await
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use model::schema::Relation;
 use sqlparser::ast::{Expr, Ident, Query, TableFactor};
 
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_query::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::visit::VisitorMut;
 
 /// Stops at anything that may read a column of the changed table. In doubt, it stops.
 pub(super) struct ColumnFinder<'a> {
-    session: &'a Session,
+    context: &'a StatementContext,
     table: &'a Relation,
     qualifier: &'a str,
     /// For each enclosing subquery, its only table. The columns of that table hide those of the changed one.
@@ -23,17 +23,17 @@ pub(super) struct ColumnFinder<'a> {
 }
 
 impl<'a> ColumnFinder<'a> {
-    pub(super) fn new(session: &'a Session, table: &'a Relation, qualifier: &'a str) -> Self {
-        Self { session, table, qualifier, subqueries: Vec::new(), has_common_tables: false }
+    pub(super) fn new(context: &'a StatementContext, table: &'a Relation, qualifier: &'a str) -> Self {
+        Self { context, table, qualifier, subqueries: Vec::new(), has_common_tables: false }
     }
 
     fn find_only_table(&self, query: &Query) -> Option<Arc<Relation>> {
         let [from] = &query.body.as_select()?.from[..] else { return None };
         let TableFactor::Table { name, alias, args: None, .. } = &from.relation else { return None };
-        let (context, parts) = (self.session.plan_context(), fold_name_parts(name));
-        let is_stored = !self.has_common_tables && context.find_step_result(&parts).is_none();
+        let (planning, parts) = (self.context.plan_context(), fold_name_parts(name));
+        let is_stored = !self.has_common_tables && planning.find_step_result(&parts).is_none();
         let is_simple = from.joins.is_empty() && alias.as_ref().is_none_or(|alias| alias.columns.is_empty());
-        match lookup_in_catalog(&context.catalog, &context.database, &parts, &context.search_path).ok()? {
+        match lookup_in_catalog(&planning.catalog, &planning.database, &parts, &planning.search_path).ok()? {
             CatalogMatch::Table(ResolvedTable::Relation(_, table)) if is_stored && is_simple => Some(table),
             _ => None,
         }

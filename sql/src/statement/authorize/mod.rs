@@ -1,5 +1,4 @@
-//! A session's checks of privileges. [`statements`] lists the right that each kind of statement needs, and [`writes`]
-//! has the rules for changing rows.
+//! Checks privileges on objects. [`writes`] has the rules for changing rows.
 
 mod column_reads;
 pub(crate) mod writes;
@@ -13,10 +12,11 @@ use model::schema::Table;
 use model::sequence::Sequence;
 use model::{Catalog, DataPlane, Error, Result, Suid};
 
+use super::StatementContext;
 use super::resolve::{ResolvedObject, TableOrView};
-use crate::session::Session;
+use super::stream_checks::check_use;
 use sql_context::access::{AccessCheck, Need, check_child, retry_refusal};
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::PlainTable;
 
 /// The checks on tables that a session has passed. They hold until the catalog or the user changes.
 #[derive(Default)]
@@ -30,18 +30,18 @@ pub(crate) struct PassedChecks {
 pub(crate) struct Authorizer<'a> {
     plane: &'a dyn DataPlane,
     user: String,
-    session: &'a Session,
+    context: &'a StatementContext,
 }
 
-impl Session {
+impl StatementContext {
     pub(crate) fn authorizer(&self) -> Authorizer<'_> {
-        Authorizer { plane: self.plane(), user: self.current_user(), session: self }
+        Authorizer { plane: self.plane(), user: self.current_user(), context: self }
     }
 }
 
 impl Authorizer<'_> {
     fn check_in<'a>(&'a self, catalog: &'a Catalog) -> AccessCheck<'a> {
-        AccessCheck { catalog, user: &self.user, missing: &self.session.engine.missing_privileges }
+        AccessCheck { catalog, user: &self.user, missing: &self.context.engine.missing_privileges }
     }
 
     /// Checks a right on the object with this stored name.
@@ -84,7 +84,7 @@ impl Authorizer<'_> {
             }
             (condition, _) => found.conditions.extend(condition?),
         }
-        crate::commands::streams::dependents::check_use(need, &found)?;
+        check_use(need, &found)?;
         Ok(Some(found))
     }
 
@@ -108,7 +108,7 @@ impl Authorizer<'_> {
         suid: Suid,
         name: &str,
     ) -> Result<Option<Arc<TagCondition>>> {
-        let (catalog, mut passed) = (self.plane.catalog(), self.session.passed_checks.lock());
+        let (catalog, mut passed) = (self.plane.catalog(), self.context.passed_checks.lock());
         if passed.catalog.as_ptr() != Arc::as_ptr(&catalog) || passed.user != self.user {
             *passed = PassedChecks { catalog: Arc::downgrade(&catalog), user: self.user.clone(), ..Default::default() };
         }

@@ -8,8 +8,8 @@ use sqlparser::ast::SelectItem;
 
 use super::Authorizer;
 use super::column_reads::ColumnFinder;
-use crate::commands::dml::bulk_write::group_by_database;
 use crate::statement::resolve::ResolvedObject;
+use crate::values::group_by_database;
 use sql_context::access::{Need, tags};
 use syntax::insert::InsertBatch;
 use syntax::statement::{ConflictTarget, Insert, Merge, MergeAction, Modification, RowAction, Statement};
@@ -23,7 +23,7 @@ pub(crate) const fn modification_need(statement: &Modification) -> Need {
 impl Authorizer<'_> {
     /// Checks SELECT for an UPDATE or DELETE that reads its table.
     pub(crate) async fn check_modification(&self, statement: &Modification, found: &mut ResolvedObject) -> Result<()> {
-        let mut finder = ColumnFinder::new(self.session, found.relation()?, statement.table.qualifier());
+        let mut finder = ColumnFinder::new(self.context, found.relation()?, statement.table.qualifier());
         if has_wildcard(&statement.returning)
             || Statement::Modify(statement.clone().into()).visit_trees(&mut finder).is_break()
         {
@@ -46,7 +46,7 @@ impl Authorizer<'_> {
         if updates
             || conflict.is_some_and(|clause| !matches!(clause.target, ConflictTarget::Any))
             || has_wildcard(&insert.returning)
-            || insert.returning.clone().visit_dyn(&mut ColumnFinder::new(self.session, table, qualifier)).is_break()
+            || insert.returning.clone().visit_dyn(&mut ColumnFinder::new(self.context, table, qualifier)).is_break()
         {
             self.require_also(Privileges::SELECT, found).await?;
         }

@@ -12,14 +12,14 @@ use model::write::{Overlay, UNCOMMITTED_ROW_ID};
 use model::{ColumnId, Error, Result, SqlState, TimeRange, Value, feature_level};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};
-use super::rows::row_ids;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_context::catalogs::latest_catalog;
+use sql_context::plain_table::row_ids;
 use sql_query::tables::keys::LookupKey;
 
 /// A running search for the rows that have one of a set of keys.
 pub(crate) struct KeyScan<'a> {
-    session: &'a Session,
+    context: &'a StatementContext,
     constraint: &'a KeyConstraint,
     keys: &'a KeySet,
     columns: Vec<ColumnId>,
@@ -28,31 +28,35 @@ pub(crate) struct KeyScan<'a> {
 
 impl KeyConstraint {
     /// Searches for whole rows with one of `keys`, as the transaction sees them.
-    pub(crate) async fn find_rows<'a>(&'a self, session: &'a Session, keys: &'a KeySet) -> Result<KeyScan<'a>> {
+    pub(crate) async fn find_rows<'a>(
+        &'a self,
+        context: &'a StatementContext,
+        keys: &'a KeySet,
+    ) -> Result<KeyScan<'a>> {
         let columns = self.table.relation.columns.iter().map(|column| column.id).collect();
-        self.scan(session, keys, columns, session.transaction.overlay(self.table.relation.suid)).await
+        self.scan(context, keys, columns, context.transaction.overlay(self.table.relation.suid)).await
     }
 
     /// Waits for the transactions that are changing the first rows with one of `keys`.
-    pub(super) async fn wait_for_writers(&self, session: &Session, keys: &KeySet) -> Result<()> {
-        let Some((rows, _)) = self.find_rows(session, keys).await?.next().await? else { return Ok(()) };
+    pub(super) async fn wait_for_writers(&self, context: &StatementContext, keys: &KeySet) -> Result<()> {
+        let Some((rows, _)) = self.find_rows(context, keys).await?.next().await? else { return Ok(()) };
         let ids = Arc::new(row_ids(&rows).iter().copied().filter(|id| *id < UNCOMMITTED_ROW_ID).collect::<Vec<_>>());
         let lock = Lock { target: LockTarget::Rows(self.table.relation.suid), mode: LockMode::Shared, ids, read_at: 0 };
-        let grant = session.locks.acquire(&self.table, lock, session.locks.policy(true)).await?;
-        session.locks.release_since(grant.number).await;
+        let grant = context.locks.acquire(&self.table, lock, context.locks.policy(true)).await?;
+        context.locks.release_since(grant.number).await;
         Ok(())
     }
 
     /// Searches the stored rows and `overlay` for `keys`, and reads only `columns`.
     pub(super) async fn scan<'a>(
         &'a self,
-        session: &'a Session,
+        context: &'a StatementContext,
         keys: &'a KeySet,
         mut columns: Vec<ColumnId>,
         overlay: Overlay,
     ) -> Result<KeyScan<'a>> {
         columns.push(ColumnId::KEY);
-        let (plane, request) = (session.plane(), self.build_request(session, keys, &columns, overlay));
+        let (plane, request) = (context.plane(), self.build_request(context, keys, &columns, overlay));
         let find_vgroup = || {
             let (catalog, database) = latest_catalog(plane, &plane.catalog(), &self.table.database);
             catalog.database_by_id(database.id).map(|_| catalog.vgroup_of(&database, self.table.relation.series()).id)
@@ -68,10 +72,16 @@ impl KeyConstraint {
                 }
             }
         }
-        Ok(KeyScan { session, constraint: self, keys, columns, batches })
+        Ok(KeyScan { context, constraint: self, keys, columns, batches })
     }
 
-    fn build_request(&self, session: &Session, keys: &KeySet, columns: &[ColumnId], overlay: Overlay) -> ScanRequest {
+    fn build_request(
+        &self,
+        context: &StatementContext,
+        keys: &KeySet,
+        columns: &[ColumnId],
+        overlay: Overlay,
+    ) -> ScanRequest {
         let rows = RowsRequest {
             relation: Arc::clone(&self.table.relation),
             precision: self.table.precision(),
@@ -85,8 +95,8 @@ impl KeyConstraint {
             overlay,
             cachemodel: self.table.database.options.cachemodel,
         };
-        if session.settings.snapshot().pushdown().keys
-            && session.plane().catalog().level >= feature_level::KEY_LOOKUPS
+        if context.settings.snapshot().pushdown().keys
+            && context.plane().catalog().level >= feature_level::KEY_LOOKUPS
             && let Some(columns) = self.index.columns()
             && let Some(lookup) = LookupKey::new(&self.table.relation, &columns, rows.precision)
             && keys.hashes.iter().all(|hash| keys.values.contains_key(hash))
@@ -112,7 +122,7 @@ impl KeyScan<'_> {
         while let Some(batch) = self.batches.try_next().await? {
             let find = |id| Some(Arc::clone(batch.column(self.columns.iter().position(|read| *read == id)?)));
             let rows = self.constraint.table.build_rows(batch.num_rows(), &find)?;
-            let keys = self.constraint.compute(self.session, &rows).await?;
+            let keys = self.constraint.compute(self.context, &rows).await?;
             let matches: BooleanArray =
                 keys.hashes.iter().map(|hash| hash.map(|hash| self.keys.contains(hash))).collect();
             match matches.true_count() {
@@ -120,7 +130,7 @@ impl KeyScan<'_> {
                 count if count == rows.num_rows() => return Ok(Some((rows, keys))),
                 _ => {
                     let rows = filter_record_batch(&rows, &matches).map_err(Error::internal)?;
-                    let keys = self.constraint.compute(self.session, &rows).await?;
+                    let keys = self.constraint.compute(self.context, &rows).await?;
                     return Ok(Some((rows, keys)));
                 }
             }

@@ -17,10 +17,11 @@ use model::{Catalog, ColumnId, DataType, Error, Result, Suid, Value};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use sqlparser::ast::Expr;
 
-use crate::session::Session;
+use super::rows::evaluate_for_rows;
+use crate::statement::StatementContext;
 use crate::values::coerce::value_at;
 use sql_context::error::from_datafusion;
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::PlainTable;
 use sql_functions::pg::jsonb_ordering_key;
 use syntax::build;
 use syntax::literal::to_query_array;
@@ -94,7 +95,7 @@ impl KeyConstraint {
     }
 
     /// Computes the keys of whole rows.
-    pub(crate) async fn compute(&self, session: &Session, rows: &RecordBatch) -> Result<RowKeys> {
+    pub(crate) async fn compute(&self, context: &StatementContext, rows: &RecordBatch) -> Result<RowKeys> {
         let predicate = self.index.predicate.as_deref().map(parse_expression).transpose()?;
         let restrict = |value: Expr| match &predicate {
             Some(predicate) => build::case(predicate.clone(), value, build::null()),
@@ -107,7 +108,7 @@ impl KeyConstraint {
             }
         }
         expressions.extend(predicate.is_some().then(|| restrict(build::boolean(true))));
-        let mut computed = self.table.evaluate(session, expressions, rows).await?;
+        let mut computed = evaluate_for_rows(context, &self.table, expressions, rows).await?;
         let (mut arrays, mut hashers) = (Vec::new(), vec![Some(SipHasher13::new()); rows.num_rows()]);
         for key in &self.index.keys {
             let position = if let IndexKey::Column(id) = key { Some(self.table.position(*id)?) } else { None };

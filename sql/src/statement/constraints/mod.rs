@@ -10,5 +10,5 @@ pub(crate) mod rows;
 mod tracker;
 mod violations;
 
-pub(super) use row_checker::{RowChecker, check_new_rows};
-pub(super) use tracker::{CheckTime, KeyTracker, ReferenceUpdate, TrackerMark};
+pub(crate) use row_checker::{RowChecker, check_new_rows};
+pub(crate) use tracker::{CheckTime, KeyTracker, ReferenceUpdate, TrackerMark};

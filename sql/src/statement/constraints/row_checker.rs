@@ -12,11 +12,12 @@ use model::property::ReferentialAction;
 use model::{ColumnId, Result, Suid};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};
+use super::rows::check_rows;
 use super::violations::invalid_reference;
-use crate::session::Session;
 use crate::staging::SpillReader;
+use crate::statement::StatementContext;
 use sql_context::error::from_datafusion;
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::PlainTable;
 use syntax::insert::InsertBatch;
 
 /// The new value of each updated key, by the hash of the old one.
@@ -43,7 +44,7 @@ pub(crate) struct RowChecker {
 
 impl RowChecker {
     /// Creates a checker for an update of the `assigned` columns, or for an insert or delete.
-    pub(crate) fn new(session: &Session, table: PlainTable, mut assigned: Option<Vec<ColumnId>>) -> Self {
+    pub(crate) fn new(context: &StatementContext, table: PlainTable, mut assigned: Option<Vec<ColumnId>>) -> Self {
         let mut constraints = KeyConstraint::list(&table);
         if let Some(updated) = &mut assigned {
             updated.extend(table.relation.generated_columns().map(|generated| generated.column));
@@ -56,7 +57,7 @@ impl RowChecker {
             KeyChanges { constraint, added, removed, is_update: assigned.is_some(), replacements }
         };
         let changes = constraints.into_iter().map(no_changes).collect();
-        let reserved = session.engine.memory().query_reservation("the primary key check");
+        let reserved = context.engine.memory().query_reservation("the primary key check");
         Self { table, updated: assigned, changes, reserved }
     }
 
@@ -72,19 +73,19 @@ impl RowChecker {
     /// Checks a change of whole rows from `old` to `new`.
     pub(crate) fn add<'a>(
         &'a mut self,
-        session: &'a Session,
+        context: &'a StatementContext,
         old: Option<&'a RecordBatch>,
         new: Option<&'a RecordBatch>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if let Some(new) = new {
-                self.table.check_rows(session, new, self.updated.as_deref()).await?;
+                check_rows(context, &self.table, new, self.updated.as_deref()).await?;
             }
             for changes in &mut self.changes {
                 let mut keys = [None, None];
                 for (keys, rows) in keys.iter_mut().zip([old, new]) {
                     let Some(rows) = rows else { continue };
-                    *keys = Some(changes.constraint.compute(session, rows).await?);
+                    *keys = Some(changes.constraint.compute(context, rows).await?);
                 }
                 changes.add(keys[0].as_ref(), keys[1].as_ref(), &self.reserved)?;
             }
@@ -93,11 +94,11 @@ impl RowChecker {
     }
 
     /// Locks the changed keys and schedules their checks. Call it just before the rows are written or buffered.
-    pub(crate) async fn finish(self, session: &Session) -> Result<()> {
-        let mut tracker = session.keys.lock().await;
+    pub(crate) async fn finish(self, context: &StatementContext) -> Result<()> {
+        let mut tracker = context.keys.lock().await;
         drop(self.reserved);
         for changes in self.changes {
-            tracker.record(session, changes).await?;
+            tracker.record(context, changes).await?;
         }
         Ok(())
     }
@@ -139,38 +140,38 @@ impl KeyChanges {
 
 /// Checks the rows that a statement inserts, in memory and in a temporary file. Rows of time series are ignored.
 pub(crate) async fn check_new_rows(
-    session: &Session,
+    context: &StatementContext,
     batches: &[InsertBatch],
     mut spilled: Option<SpillReader>,
 ) -> Result<()> {
     let mut checkers = BTreeMap::new();
-    add_new_rows(session, batches, &mut checkers).await?;
+    add_new_rows(context, batches, &mut checkers).await?;
     while let Some(reader) = &mut spilled
         && let Some(batches) = reader.next().await?
     {
-        add_new_rows(session, &batches, &mut checkers).await?;
+        add_new_rows(context, &batches, &mut checkers).await?;
     }
     for checker in checkers.into_values() {
-        checker.finish(session).await?;
+        checker.finish(context).await?;
     }
     Ok(())
 }
 
 async fn add_new_rows(
-    session: &Session,
+    context: &StatementContext,
     batches: &[InsertBatch],
     checkers: &mut BTreeMap<Suid, RowChecker>,
 ) -> Result<()> {
     for InsertBatch { rows, .. } in batches {
         let checker = match checkers.entry(rows.suid) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => match session.lock_by_suid(rows.suid, LockMode::Intent).await? {
-                Some(table) => entry.insert(RowChecker::new(session, table, None)),
+            Entry::Vacant(entry) => match context.lock_by_suid(rows.suid, LockMode::Intent).await? {
+                Some(table) => entry.insert(RowChecker::new(context, table, None)),
                 None => continue,
             },
         };
         let new = checker.table.rows_from_write(rows)?;
-        checker.add(session, None, Some(&new)).await?;
+        checker.add(context, None, Some(&new)).await?;
     }
     Ok(())
 }

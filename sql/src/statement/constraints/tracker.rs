@@ -18,7 +18,7 @@ use model::{DatabaseId, Result, Suid};
 use super::keys::{ConstraintId, KeyConstraint, KeySet};
 use super::row_checker::{KeyChanges, Replacements};
 use super::violations::{duplicate_key, missing_parent, remaining_child};
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_context::error::from_datafusion;
 
 /// The memory for one key, in bytes: its hash, its lock and its count.
@@ -99,17 +99,17 @@ pub(crate) struct TrackerMark {
 
 impl KeyTracker {
     /// Locks changed unique keys, and schedules the checks and the updates of referencing rows.
-    pub(super) async fn record(&mut self, session: &Session, changes: KeyChanges) -> Result<()> {
+    pub(super) async fn record(&mut self, context: &StatementContext, changes: KeyChanges) -> Result<()> {
         let KeyChanges { constraint, mut added, mut removed, is_update, replacements } = changes;
         for keys in [&mut removed, &mut added] {
             keys.sort();
-            self.reserve(session, keys.hashes.len() * KEY_BYTES + Multiset::<u128>::overhead(keys.hashes.len()))?;
+            self.reserve(context, keys.hashes.len() * KEY_BYTES + Multiset::<u128>::overhead(keys.hashes.len()))?;
             if constraint.index.unique {
                 let (table, index) = (&constraint.table, constraint.index.id);
-                session.locks.lock_keys(table, index, LockMode::Exclusive, &keys.hashes).await?;
+                context.locks.lock_keys(table, index, LockMode::Exclusive, &keys.hashes).await?;
             }
         }
-        let ledger = self.open_ledger(session, constraint.id());
+        let ledger = self.open_ledger(context, constraint.id());
         ledger.added.insert(&added.hashes);
         ledger.removed.insert(&removed.hashes);
         let database = constraint.table.database.id;
@@ -122,7 +122,7 @@ impl KeyTracker {
             has_passed: false,
         };
         let kind = if constraint.index.unique { CheckKind::Unique } else { CheckKind::AddedChild };
-        self.schedule(session, check(constraint.id(), kind, constraint.index.deferral, added))?;
+        self.schedule(context, check(constraint.id(), kind, constraint.index.deferral, added))?;
         let replacements = is_update.then(|| Arc::new(replacements));
         for (child, key) in constraint.references().filter(|_| !removed.is_empty()) {
             let (foreign_key, keys) = ((child, key.id), removed.clone());
@@ -135,34 +135,34 @@ impl KeyTracker {
                     (CheckKind::RemovedParent, Deferral::NotDeferrable)
                 }
             };
-            self.schedule(session, check(foreign_key, kind, deferral, keys))?;
+            self.schedule(context, check(foreign_key, kind, deferral, keys))?;
         }
         Ok(())
     }
 
-    fn schedule(&mut self, session: &Session, check: KeyCheck) -> Result<()> {
+    fn schedule(&mut self, context: &StatementContext, check: KeyCheck) -> Result<()> {
         if !check.keys.is_empty() {
             let limit = if self.is_deferred(&check) { usize::MAX } else { PASSED_VALUE_BYTES_MAX };
-            self.reserve(session, size_of::<KeyCheck>() + 2 * check.keys.value_bytes.min(limit))?;
+            self.reserve(context, size_of::<KeyCheck>() + 2 * check.keys.value_bytes.min(limit))?;
             self.checks.push(check);
         }
         Ok(())
     }
 
-    fn reserve(&mut self, session: &Session, bytes: usize) -> Result<()> {
-        let create = || session.engine.memory().query_reservation("the keys of a transaction");
+    fn reserve(&mut self, context: &StatementContext, bytes: usize) -> Result<()> {
+        let create = || context.engine.memory().query_reservation("the keys of a transaction");
         self.reserved.get_or_insert_with(create).try_grow(bytes).map_err(from_datafusion)
     }
 
-    fn open_ledger(&mut self, session: &Session, constraint: ConstraintId) -> &mut KeyLedger {
+    fn open_ledger(&mut self, context: &StatementContext, constraint: ConstraintId) -> &mut KeyLedger {
         self.ledgers.entry(constraint).or_insert_with(|| {
             let (added, removed) = Default::default();
-            KeyLedger { earlier: session.transaction.overlay(constraint.0), added, removed }
+            KeyLedger { earlier: context.transaction.overlay(constraint.0), added, removed }
         })
     }
 
     /// Runs the checks that are due, with one lookup for all keys of a constraint.
-    pub(crate) fn check<'a>(&'a mut self, session: &'a Session, time: CheckTime) -> BoxFuture<'a, Result<()>> {
+    pub(crate) fn check<'a>(&'a mut self, context: &'a StatementContext, time: CheckTime) -> BoxFuture<'a, Result<()>> {
         let first = if time == CheckTime::Statement { self.statement_start } else { 0 };
         let due: Vec<usize> =
             (first..self.checks.len()).filter(|index| self.is_due(&self.checks[*index], time)).collect();
@@ -173,24 +173,24 @@ impl KeyTracker {
         Box::pin(async move {
             for ((kind, constraint), mut keys) in merged {
                 keys.sort();
-                self.check_keys(session, kind, constraint, keys).await?;
+                self.check_keys(context, kind, constraint, keys).await?;
             }
             due.into_iter().for_each(|index| self.checks[index].pass());
             self.statement_start = self.checks.len();
             if time == CheckTime::Commit {
-                self.open_all_ledgers(session);
+                self.open_all_ledgers(context);
             }
             Ok(())
         })
     }
 
     /// Opens the ledgers that a repeat of the checks needs, while the transaction still has its buffered changes.
-    fn open_all_ledgers(&mut self, session: &Session) {
-        let catalog = session.plane().catalog();
+    fn open_all_ledgers(&mut self, context: &StatementContext) {
+        let catalog = context.plane().catalog();
         for id in self.checks.iter().map(|check| check.constraint).collect::<BTreeSet<_>>() {
-            self.open_ledger(session, id);
+            self.open_ledger(context, id);
             if let Some(parent) = KeyConstraint::find(&catalog, id).and_then(|foreign| foreign.parent(&catalog)) {
-                self.open_ledger(session, parent.id());
+                self.open_ledger(context, parent.id());
             }
         }
     }
@@ -211,43 +211,43 @@ impl KeyTracker {
 
     async fn check_keys(
         &mut self,
-        session: &Session,
+        context: &StatementContext,
         kind: CheckKind,
         id: ConstraintId,
         mut keys: KeySet,
     ) -> Result<()> {
-        let catalog = session.plane().catalog();
+        let catalog = context.plane().catalog();
         let Some(constraint) = KeyConstraint::find(&catalog, id) else { return Ok(()) };
         if constraint.index.unique {
-            let duplicates = self.select_keys(session, &constraint, &keys, |rows| rows > 1).await?;
+            let duplicates = self.select_keys(context, &constraint, &keys, |rows| rows > 1).await?;
             return if duplicates.is_empty() {
                 Ok(())
             } else {
-                Err(session.authorizer().hide_values(&constraint.table, duplicate_key(&constraint, &duplicates)))
+                Err(context.authorizer().hide_values(&constraint.table, duplicate_key(&constraint, &duplicates)))
             };
         }
         let Some(parent) = constraint.parent(&catalog) else { return Ok(()) };
         if kind == CheckKind::AddedChild {
-            session.locks.lock_table(&parent.table, LockMode::Intent, true).await?;
-            session.locks.lock_keys(&parent.table, parent.index.id, LockMode::Shared, &keys.hashes).await?;
+            context.locks.lock_table(&parent.table, LockMode::Intent, true).await?;
+            context.locks.lock_keys(&parent.table, parent.index.id, LockMode::Shared, &keys.hashes).await?;
         }
         // The table may have been altered during the wait for its lock.
-        let parent = KeyConstraint::find(&session.plane().catalog(), parent.id()).unwrap_or(parent);
+        let parent = KeyConstraint::find(&context.plane().catalog(), parent.id()).unwrap_or(parent);
         if kind != CheckKind::Restricted {
-            keys = self.select_keys(session, &parent, &keys, |rows| rows == 0).await?;
+            keys = self.select_keys(context, &parent, &keys, |rows| rows == 0).await?;
         }
-        keys = self.select_keys(session, &constraint, &keys, |rows| rows > 0).await?;
+        keys = self.select_keys(context, &constraint, &keys, |rows| rows > 0).await?;
         if kind != CheckKind::AddedChild && !keys.is_empty() {
-            Box::pin(constraint.wait_for_writers(session, &keys)).await?;
-            keys = self.select_keys(session, &constraint, &keys, |rows| rows > 0).await?;
+            Box::pin(constraint.wait_for_writers(context, &keys)).await?;
+            keys = self.select_keys(context, &constraint, &keys, |rows| rows > 0).await?;
         }
         match keys {
             orphans if orphans.is_empty() => Ok(()),
             orphans if kind == CheckKind::AddedChild => {
-                Err(session.authorizer().hide_values(&constraint.table, missing_parent(&constraint, &parent, &orphans)))
+                Err(context.authorizer().hide_values(&constraint.table, missing_parent(&constraint, &parent, &orphans)))
             }
             orphans => {
-                Err(session.authorizer().hide_values(&parent.table, remaining_child(&constraint, &parent, &orphans)))
+                Err(context.authorizer().hide_values(&parent.table, remaining_child(&constraint, &parent, &orphans)))
             }
         }
     }
@@ -255,7 +255,7 @@ impl KeyTracker {
     /// Returns those of `keys` whose number of rows, as the transaction sees it, satisfies `is_wanted`.
     pub(crate) async fn select_keys(
         &mut self,
-        session: &Session,
+        context: &StatementContext,
         constraint: &KeyConstraint,
         keys: &KeySet,
         is_wanted: fn(usize) -> bool,
@@ -263,9 +263,9 @@ impl KeyTracker {
         if keys.is_empty() {
             return Ok(KeySet::default());
         }
-        let ledger = &*self.open_ledger(session, constraint.id());
+        let ledger = &*self.open_ledger(context, constraint.id());
         let (mut stored, mut example) = (vec![0_u32; keys.hashes.len()], None);
-        let mut scan = constraint.scan(session, keys, constraint.input_columns(), ledger.earlier.clone()).await?;
+        let mut scan = constraint.scan(context, keys, constraint.input_columns(), ledger.earlier.clone()).await?;
         while let Some((_, found)) = scan.next().await? {
             example = found.hashes[0].zip(Some(found.values(0)?));
             for hash in found.hashes.iter().flatten() {
@@ -290,14 +290,14 @@ impl KeyTracker {
         self.statement_start = 0;
     }
 
-    /// Closes the ledgers of a table that is about to change without a [`super::RowChecker`].
+    /// Closes the ledgers of a table that is about to change without a [`crate::statement::constraints::RowChecker`].
     pub(crate) fn close_ledgers(&mut self, table: Suid) {
         self.ledgers.retain(|(suid, _), _| *suid != table);
     }
 
     /// Forgets the changes to a database after they have been stored. Returns whether it had checks.
-    pub(crate) fn forget_database(&mut self, session: &Session, database: DatabaseId) -> bool {
-        let catalog = session.plane().catalog();
+    pub(crate) fn forget_database(&mut self, context: &StatementContext, database: DatabaseId) -> bool {
+        let catalog = context.plane().catalog();
         self.ledgers.retain(|(suid, _), _| catalog.relation(*suid).is_some_and(|(other, _)| other.id != database));
         self.statement_start = 0;
         self.checks.extract_if(.., |check| check.database == database).count() > 0

@@ -10,9 +10,8 @@ use model::schema::Column;
 use model::{Error, error};
 
 use super::keys::{KeyConstraint, KeySet};
-use super::rows::row_values;
 use sql_context::catalogs::names::quote_ident;
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::{PlainTable, row_values};
 use syntax::literal::to_query_array;
 use syntax::pgvalue::scalar_text;
 

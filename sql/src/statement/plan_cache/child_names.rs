@@ -3,7 +3,7 @@
 use model::schema::Table;
 use model::{DatabaseId, Suid};
 
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_query::plan::template::PlanTemplate;
 use sql_query::tables::PlanContext;
 use sql_query::tables::names::{CatalogMatch, lookup_in_catalog};
@@ -29,15 +29,15 @@ pub(crate) enum ChildSlot {
 
 impl ChildName {
     /// Replaces the name in `key` by a placeholder, if the key has only one FROM and no other use of the name.
-    pub(super) fn extract(key: &mut String, session: &Session) -> Option<Self> {
+    pub(super) fn extract(key: &mut String, context: &StatementContext) -> Option<Self> {
         let lower = key.to_ascii_lowercase();
         let is_word = |next: char| next.is_ascii_alphanumeric() || next == '_';
         let is_unique = |word: &str| lower.split(|next| !is_word(next)).filter(|own| *own == word).count() == 1;
         let written = lower.split_ascii_whitespace().skip_while(|word| *word != "from").nth(1)?.trim_end_matches(';');
         let parts: Vec<String> = written.split('.').map(str::to_owned).collect();
-        let catalog = session.plane().catalog();
+        let catalog = context.plane().catalog();
         let CatalogMatch::MayBeChild(database, name) =
-            lookup_in_catalog(&catalog, &session.database, &parts, &session.search_path()).ok()?
+            lookup_in_catalog(&catalog, &context.database, &parts, &context.search_path()).ok()?
         else {
             return None;
         };
@@ -51,9 +51,13 @@ impl ChildName {
     }
 
     /// Returns the super table of the child table with this name, if there is one.
-    pub(super) async fn find_parent(&self, session: &Session, context: &PlanContext) -> model::Result<Option<Suid>> {
+    pub(super) async fn find_parent(
+        &self,
+        context: &StatementContext,
+        planning: &PlanContext,
+    ) -> model::Result<Option<Suid>> {
         let found =
-            context.lookup_plane(session.plane()).lookup(self.database, std::slice::from_ref(&self.name)).await?;
+            planning.lookup_plane(context.plane()).lookup(self.database, std::slice::from_ref(&self.name)).await?;
         Ok(if let [Some(Table::Child(child))] = &found[..] { Some(child.parent.suid) } else { None })
     }
 }

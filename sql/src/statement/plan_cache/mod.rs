@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use datafusion::common::ScalarValue;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use sql_query::plan::template::PlanTemplate;
 use sql_query::plan::template::literal_type::LiteralType;
@@ -228,5 +229,32 @@ impl CacheState {
             self.entries.remove(&oldest);
             self.bytes -= oldest.len();
         }
+    }
+}
+
+/// One session's use of cached plans, from the arrival of a query until its plan has been cached.
+#[derive(Default)]
+pub(crate) struct QueryPlans {
+    /// The running query's text with its literals separated out, which serves as the plan cache key. Set only if the
+    /// query's plan should be added to the cache.
+    text_to_cache: Option<normalized::NormalizedText>,
+    /// The cached plans that were found for the next statement's text, together with its literals. Held from the lookup
+    /// until the statement is prepared.
+    cache_hit: Option<normalized::CacheHit>,
+    /// The last query, if a reusable plan for it should be added to the plan cache before the next message.
+    cache_candidate: Option<Box<normalized::CacheCandidate>>,
+    /// The time when parsing of the running statement started.
+    parse_started: Option<Instant>,
+}
+
+impl QueryPlans {
+    /// Starts to measure the planning time of a statement.
+    pub(crate) fn start_timer(&mut self) {
+        self.parse_started = Some(Instant::now());
+    }
+
+    /// Returns the key under which the plan of the running query should be cached, if any.
+    pub(crate) fn take_text_to_cache(&mut self) -> Option<normalized::NormalizedText> {
+        self.text_to_cache.take()
     }
 }

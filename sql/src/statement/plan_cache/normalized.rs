@@ -7,7 +7,7 @@
 //! other literals must match exactly.
 //!
 //! Nothing here can fail: in case of doubt the query is planned normally, which reports any error. Start reading at
-//! [`Session::find_cached_query`].
+//! [`QueryPlans::find_cached_query`].
 
 use std::sync::Arc;
 
@@ -17,8 +17,9 @@ use sqlparser::ast::{self, BinaryOperator, Expr, LimitClause, SetExpr, TableFact
 use tokio::time::Instant;
 
 use super::child_names::{ChildName, ChildSlot};
-use super::{CacheLookup, CachedPlan, LiteralSlot};
-use crate::session::{Session, TransactionStatus};
+use super::{CacheLookup, CachedPlan, LiteralSlot, QueryPlans};
+use crate::statement::StatementContext;
+use crate::values::TransactionStatus;
 use sql_query::plan::PlannedQuery;
 use sql_query::plan::template::literal_type::LiteralType;
 use sql_query::plan::template::scanned_schemas;
@@ -185,19 +186,19 @@ pub(crate) struct CacheCandidate {
     pub(crate) planned: PlannedQuery,
 }
 
-impl Session {
+impl QueryPlans {
     /// Looks up a simple-protocol message in the plan cache. If it is a single query that was planned before with other
     /// literals, returns it as a statement that needs no parsing. Returns `None` if the message must be parsed.
-    pub fn find_cached_query(&mut self, text: &str) -> Option<ParsedStatement> {
+    pub(crate) fn find_cached_query(&mut self, context: &StatementContext, text: &str) -> Option<ParsedStatement> {
         (self.text_to_cache, self.cache_hit) = (None, None);
         self.parse_started = Some(Instant::now());
-        let settings = self.settings.snapshot();
-        if !settings.caches_plans() || self.status() == TransactionStatus::Failed || self.transaction.is_dirty() {
+        let settings = context.settings.snapshot();
+        if !settings.caches_plans() || context.status() == TransactionStatus::Failed || context.transaction.is_dirty() {
             return None;
         }
         let mut normalized = NormalizedText::parse(text, settings.parser_options())?;
-        normalized.child = ChildName::extract(&mut normalized.key, self);
-        match self.engine.plans.find(&normalized.key) {
+        normalized.child = ChildName::extract(&mut normalized.key, context);
+        match context.engine.plans.find(&normalized.key) {
             CacheLookup::Unseen | CacheLookup::Uncacheable => None,
             CacheLookup::SeenBefore => {
                 self.text_to_cache = Some(normalized);
@@ -210,26 +211,26 @@ impl Session {
         }
     }
 
-    /// Returns the cached plan that matches the statement found by [`Session::find_cached_query`]. If there is none,
+    /// Returns the cached plan that matches the statement found by [`QueryPlans::find_cached_query`]. If there is none,
     /// the statement must be planned normally, and its plan may then be cached.
-    pub(crate) async fn match_cached_plan(&mut self) -> model::Result<Option<PlanMatch>> {
+    pub(crate) async fn match_cached_plan(&mut self, context: &StatementContext) -> model::Result<Option<PlanMatch>> {
         let Some(CacheHit { normalized, plans }) = self.cache_hit.take() else { return Ok(None) };
-        let context = self.client_query_context();
+        let planning = context.client_query_context();
         let parent = match &normalized.child {
-            Some(child) => child.find_parent(self, &context).await?,
+            Some(child) => child.find_parent(context, &planning).await?,
             None => None,
         };
-        for cached in plans.into_iter().filter(|known| known.template.is_valid_for(&context)) {
+        for cached in plans.into_iter().filter(|known| known.template.is_valid_for(&planning)) {
             let child = match &cached.child {
                 ChildSlot::Fixed(own) if *own == normalized.child => None,
                 ChildSlot::AnyOf(own) if Some(*own) == parent => normalized.child.clone().map(|child| child.name),
                 _ => continue,
             };
-            if let Some(values) = cached.bind_literals(&normalized.literals, &context) {
+            if let Some(values) = cached.bind_literals(&normalized.literals, &planning) {
                 return Ok(Some(PlanMatch { cached, values, key: normalized.key, child }));
             }
         }
-        if self.engine.plans.can_insert(&normalized.key) {
+        if context.engine.plans.can_insert(&normalized.key) {
             self.text_to_cache = Some(normalized);
         }
         Ok(None)
@@ -237,7 +238,7 @@ impl Session {
 
     /// Caches a reusable plan for the last query, if its text had been seen before. Call it between messages, so that
     /// this work does not delay the client's result.
-    pub async fn cache_last_plan(&mut self) {
+    pub(crate) async fn cache_last_plan(&mut self, context: &StatementContext) {
         let Some(candidate) = self
             .cache_candidate
             .take()
@@ -245,44 +246,41 @@ impl Session {
         else {
             return;
         };
-        let known = self.build_cached_plan(&candidate).await;
-        self.engine.plans.insert(&candidate.normalized.key, known, &candidate.planned.context);
+        let known = build_cached_plan(context, &candidate).await;
+        context.engine.plans.insert(&candidate.normalized.key, known, &candidate.planned.context);
     }
+}
 
-    async fn build_cached_plan(&self, candidate: &CacheCandidate) -> Option<CachedPlan> {
-        let CacheCandidate { normalized, query, offset, planned } = candidate;
-        if !planned.is_cacheable_except_for_time() {
-            return None;
-        }
-        let planner = &self.engine.planner;
-        let to_cached = |template, slots| CachedPlan {
-            child: ChildSlot::new(normalized.child.as_ref(), &template),
-            template,
-            slots,
-        };
-        let mut before = None;
-        for most in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
-            let Some(ParameterizedQuery { query, slots, fields, values }) =
-                parameterize(query, *offset, planned, normalized, most)
-            else {
-                break;
-            };
-            if before.as_ref() == Some(&slots) {
-                continue;
-            }
-            if let Some(template) = planner.generalize(query, fields, &values, planned).await {
-                return Some(to_cached(template, slots));
-            }
-            before = Some(slots);
-        }
-        // The plan may still serve the same text with the same literals.
-        let template = match planned.context.embeds_now() {
-            true => planner.generalize(query.clone(), Vec::new(), &[], planned).await,
-            false => planner.build_template(planned, &[], &planned.plan),
-        };
-        let template = template.filter(|template| !template.is_simple() && query.locks.is_empty())?;
-        Some(to_cached(template, normalized.literals.iter().cloned().map(LiteralSlot::Fixed).collect()))
+async fn build_cached_plan(context: &StatementContext, candidate: &CacheCandidate) -> Option<CachedPlan> {
+    let CacheCandidate { normalized, query, offset, planned } = candidate;
+    if !planned.is_cacheable_except_for_time() {
+        return None;
     }
+    let planner = &context.engine.planner;
+    let to_cached =
+        |template, slots| CachedPlan { child: ChildSlot::new(normalized.child.as_ref(), &template), template, slots };
+    let mut before = None;
+    for most in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
+        let Some(ParameterizedQuery { query, slots, fields, values }) =
+            parameterize(query, *offset, planned, normalized, most)
+        else {
+            break;
+        };
+        if before.as_ref() == Some(&slots) {
+            continue;
+        }
+        if let Some(template) = planner.generalize(query, fields, &values, planned).await {
+            return Some(to_cached(template, slots));
+        }
+        before = Some(slots);
+    }
+    // The plan may still serve the same text with the same literals.
+    let template = match planned.context.embeds_now() {
+        true => planner.generalize(query.clone(), Vec::new(), &[], planned).await,
+        false => planner.build_template(planned, &[], &planned.plan),
+    };
+    let template = template.filter(|template| !template.is_simple() && query.locks.is_empty())?;
+    Some(to_cached(template, normalized.literals.iter().cloned().map(LiteralSlot::Fixed).collect()))
 }
 
 /// Selects which literals become parameters of a cached plan. Each variant includes the previous one. Planning tries

@@ -2,10 +2,9 @@
 //!
 //! A plan is reused only if the statement would be planned in the same way ([`PlanContext::is_plan_compatible`]). From
 //! the second run on, it becomes a [`PlanTemplate`] if possible. In all other cases the query is planned again. Start
-//! reading at [`Session::run_fresh_plan`] and [`Session::run_prepared_query`].
+//! reading at [`QueryPlans::run_fresh_plan`] and [`QueryPlans::run_prepared_query`].
 
 use std::sync::Arc;
-
 use std::time::Duration;
 
 use datafusion::common::ScalarValue;
@@ -13,15 +12,33 @@ use model::{DataPlane, Result, SqlState, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
+use super::QueryPlans;
 use super::normalized::{CacheCandidate, NormalizedText, PlanMatch};
-use crate::session::{PreparedStatement, Rows, Session};
+use crate::statement::StatementContext;
+use crate::values::Rows;
 use sql_query::plan::PlannedQuery;
 use sql_query::plan::fast_path::FastPathPlan;
 use sql_query::plan::template::PlanTemplate;
 use sql_query::tables::PlanContext;
 use syntax::message::shift_position;
-use syntax::pgtype::PgType;
-use syntax::statement::Statement;
+use syntax::pgtype::{OutputColumn, PgType};
+use syntax::statement::{ParsedStatement, Statement};
+
+/// A prepared statement, which can be executed any number of times.
+#[derive(Clone, Debug)]
+pub struct PreparedStatement {
+    /// The parsed statement.
+    pub parsed: ParsedStatement,
+    /// The types of `$1`, `$2`, … in order.
+    pub parameters: Vec<PgType>,
+    /// The result columns, or `None` if the statement returns no rows.
+    pub columns: Option<Arc<[OutputColumn]>>,
+    /// For an INSERT of only parameters and literals, a precompiled form that turns parameter values into rows without
+    /// walking the AST.
+    pub(crate) insert: Option<Arc<syntax::insert::template::InsertTemplate>>,
+    /// The query plan, kept so that executions can reuse it. It is empty if the statement is not a query.
+    pub(crate) plan: PlanCell,
+}
 
 /// The planning results that are kept for a prepared statement.
 #[derive(Debug, Default)]
@@ -143,7 +160,7 @@ impl PlanCell {
     }
 }
 
-impl Session {
+impl QueryPlans {
     /// Tries to plan a query on the fast path, without DataFusion's planner.
     ///
     /// Returns `None` if the caller should use DataFusion's planner. That planner handles unsupported queries and
@@ -152,11 +169,18 @@ impl Session {
     /// # Errors
     ///
     /// Errors from vgroups contacted during planning. Falling back would only wait for the same vgroups again.
-    pub(crate) async fn try_plan_directly(&self, query: &ast::Query) -> Result<Option<FastPathPlan>> {
-        if !self.settings.snapshot().plans_directly() || self.text_to_cache.is_some() || self.transaction.is_dirty() {
+    pub(crate) async fn try_plan_directly(
+        &self,
+        context: &StatementContext,
+        query: &ast::Query,
+    ) -> Result<Option<FastPathPlan>> {
+        if !context.settings.snapshot().plans_directly()
+            || self.text_to_cache.is_some()
+            || context.transaction.is_dirty()
+        {
             return Ok(None);
         }
-        match self.engine.planner.plan_fast_path(query, &self.client_query_context()).await {
+        match context.engine.planner.plan_fast_path(query, &context.client_query_context()).await {
             // A vgroup has been split in the meantime. The full planner starts from scratch.
             Err(error) if error.state() == SqlState::SerializationFailure => Ok(None),
             direct => direct,
@@ -166,6 +190,7 @@ impl Session {
     /// Runs a query immediately after it was prepared, using the plan that preparation produced.
     pub(crate) async fn run_fresh_plan(
         &mut self,
+        context: &StatementContext,
         prepared: &PreparedStatement,
         query: &ast::Query,
         values: Vec<ScalarValue>,
@@ -173,17 +198,17 @@ impl Session {
         let direct = prepared.plan.0.lock().direct.take();
         if let Some(direct) = direct {
             let columns = Arc::clone(&direct.columns);
-            let (schema, stream) = self.engine.planner.run_fast_path(direct)?;
+            let (schema, stream) = context.engine.planner.run_fast_path(direct)?;
             let planning = self.take_planning_time();
-            self.engine.plans.record_miss(planning);
+            context.engine.plans.record_miss(planning);
             return Ok(Rows { columns, schema, stream, tag: "SELECT", binary: false });
         }
         let Some(planned) = prepared.plan.planned() else {
-            return self.run_client_query(query, values, &prepared.parameters).await;
+            return context.run_client_query(query, values, &prepared.parameters).await;
         };
-        let rows = self.run_planned(&planned, values).await;
+        let rows = context.run_planned(&planned, values).await;
         let planning = self.take_planning_time() + prepared.plan.take_planning_time();
-        self.engine.plans.record_miss(planning);
+        context.engine.plans.record_miss(planning);
         let repeats = prepared.plan.0.lock().text_to_cache.take();
         self.cache_candidate = repeats.map(|normalized| {
             let (query, offset) = (query.clone(), prepared.parsed.offset);
@@ -195,86 +220,70 @@ impl Session {
     /// Runs a query that was prepared earlier, reusing its plan if that is still valid.
     pub(crate) async fn run_prepared_query(
         &mut self,
+        context: &StatementContext,
         prepared: &PreparedStatement,
         query: &ast::Query,
         values: Vec<ScalarValue>,
     ) -> Result<Rows> {
         let cell = &prepared.plan;
-        if self.settings.snapshot().caches_plans() {
+        if context.settings.snapshot().caches_plans() {
             if let Some(template) = cell.template()
-                && let Some(rows) = self.run_template(&template, &values, None).await
+                && let Some(rows) = run_template(context, &template, &values, None).await
             {
                 let planning = self.take_planning_time() + cell.take_planning_time();
-                self.engine.plans.record_hit(None, planning);
+                context.engine.plans.record_hit(None, planning);
                 return Ok(rows);
             }
             if let Some(planned) = cell.planned()
-                && let Some(planned) = planned.try_reuse(&self.engine.plane, self.client_query_context()).await?
+                && let Some(planned) = planned.try_reuse(&context.engine.plane, context.client_query_context()).await?
             {
                 if cell.should_build_template() {
-                    let planner = &self.engine.planner;
+                    let planner = &context.engine.planner;
                     let original = planner.bind_parameters(&planned, values.clone())?;
                     cell.store_template(planner.build_template(&planned, &values, &original));
                 }
-                let rows = self.run_planned(&planned, values).await;
+                let rows = context.run_planned(&planned, values).await;
                 let planning = self.take_planning_time() + cell.take_planning_time();
-                self.engine.plans.record_hit(None, planning);
+                context.engine.plans.record_hit(None, planning);
                 return rows;
             }
         }
         let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
-        let planned = self.plan_client_query(query, &types).await?;
-        if !planned.context.embeds_now() || planned.large || !self.settings.snapshot().caches_plans() {
+        let planned = context.plan_client_query(query, &types).await?;
+        if !planned.context.embeds_now() || planned.large || !context.settings.snapshot().caches_plans() {
             cell.store_plan(&planned);
         } else if planned.is_cacheable_except_for_time() && cell.store_timed_plan(&planned) {
-            cell.store_template(Box::pin(self.engine.planner.generalize_prepared(query, &values, &planned)).await);
+            cell.store_template(Box::pin(context.engine.planner.generalize_prepared(query, &values, &planned)).await);
         }
-        let rows = self.run_planned(&planned, values).await;
+        let rows = context.run_planned(&planned, values).await;
         let planning = self.take_planning_time() + cell.take_planning_time();
-        self.engine.plans.record_miss(planning);
+        context.engine.plans.record_miss(planning);
         rows
-    }
-
-    /// Returns the plan of the query with which an UPDATE or DELETE finds its rows. Reuses the plan in `cell` if that is
-    /// still valid in `context`.
-    pub(crate) async fn reuse_or_plan(
-        &self,
-        cell: &PlanCell,
-        query: &ast::Query,
-        context: Arc<PlanContext>,
-        types: &[PgType],
-    ) -> Result<PlannedQuery> {
-        if self.settings.snapshot().caches_plans()
-            && let Some(planned) = cell.planned().filter(|planned| planned.parameters == types)
-            && let Some(planned) = planned.try_reuse(&self.engine.plane, Arc::clone(&context)).await?
-        {
-            return Ok(planned);
-        }
-        let types: Vec<_> = types.iter().copied().map(Some).collect();
-        let planned = self.engine.planner.plan_query(query, context, &types).await?;
-        cell.store_if_reusable(&planned);
-        Ok(planned)
     }
 
     /// Runs a statement that matched the plan cache. If the cached plan is no longer valid, plans the statement
     /// normally.
-    pub(crate) async fn run_cached_plan(&mut self, prepared: &PreparedStatement) -> Result<Rows> {
+    pub(crate) async fn run_cached_plan(
+        &mut self,
+        context: &mut StatementContext,
+        prepared: &PreparedStatement,
+    ) -> Result<Rows> {
         let matched = prepared.plan.0.lock().matched.clone();
         if let Some(PlanMatch { cached: known, values, key, child }) = matched
-            && let Some(rows) = self.run_template(&known.template, &values, child.as_deref()).await
+            && let Some(rows) = run_template(context, &known.template, &values, child.as_deref()).await
         {
             let planning = self.take_planning_time();
-            self.engine.plans.record_hit(Some(&key), planning);
+            context.engine.plans.record_hit(Some(&key), planning);
             return Ok(rows);
         }
-        let parsed = self.parse_one(&prepared.parsed.text)?;
+        let parsed = context.parse_one(&prepared.parsed.text)?;
         let Statement::Query(query) = &parsed.statement else {
             fail!(InternalError, "a cached query no longer parses as a query");
         };
-        self.text = Arc::from(parsed.text.as_str());
-        let rows = self.run_client_query(query, Vec::new(), &[]).await;
+        context.text = Arc::from(parsed.text.as_str());
+        let rows = context.run_client_query(query, Vec::new(), &[]).await;
         let planning = self.take_planning_time();
-        self.engine.plans.record_miss(planning);
+        context.engine.plans.record_miss(planning);
         rows.map_err(|error| shift_position(error, parsed.offset))
     }
 
@@ -282,19 +291,39 @@ impl Session {
     fn take_planning_time(&mut self) -> Duration {
         self.parse_started.take().map_or(Duration::ZERO, |began| began.elapsed())
     }
+}
 
-    /// Runs a reusable plan with these parameter values. Returns `None` if the statement must be planned from scratch.
-    /// It also returns `None` on an error, so that the full planner reports it.
-    async fn run_template(&self, template: &PlanTemplate, values: &[ScalarValue], child: Option<&str>) -> Option<Rows> {
-        let context = self.client_query_context();
-        let run = self.engine.planner.run_template(template, values, child, &context).await;
-        let (schema, stream) = run.ok().flatten()?;
-        Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
+/// Returns the plan of the query with which an UPDATE or DELETE finds its rows. Reuses the plan in `cell` if that is
+/// still valid in `context`.
+pub(crate) async fn reuse_or_plan(
+    context: &StatementContext,
+    cell: &PlanCell,
+    query: &ast::Query,
+    planning: Arc<PlanContext>,
+    types: &[PgType],
+) -> Result<PlannedQuery> {
+    if context.settings.snapshot().caches_plans()
+        && let Some(planned) = cell.planned().filter(|planned| planned.parameters == types)
+        && let Some(planned) = planned.try_reuse(&context.engine.plane, Arc::clone(&planning)).await?
+    {
+        return Ok(planned);
     }
+    let types: Vec<_> = types.iter().copied().map(Some).collect();
+    let planned = context.engine.planner.plan_query(query, planning, &types).await?;
+    cell.store_if_reusable(&planned);
+    Ok(planned)
+}
 
-    /// Executes a planned query with these parameter values.
-    pub(crate) async fn run_planned(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<Rows> {
-        let (schema, stream) = self.engine.planner.execute(planned, values).await?;
-        Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })
-    }
+/// Runs a reusable plan with these parameter values. Returns `None` if the statement must be planned from scratch.
+/// It also returns `None` on an error, so that the full planner reports it.
+async fn run_template(
+    context: &StatementContext,
+    template: &PlanTemplate,
+    values: &[ScalarValue],
+    child: Option<&str>,
+) -> Option<Rows> {
+    let planning = context.client_query_context();
+    let run = context.engine.planner.run_template(template, values, child, &planning).await;
+    let (schema, stream) = run.ok().flatten()?;
+    Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
 }

@@ -15,11 +15,12 @@ use model::sequence::{Sequence, SequenceOptions};
 use model::{Result, fail};
 use parking_lot::Mutex;
 
-pub(super) use allocator::SequenceAllocator;
 use allocator::{ContextSource, take_next};
 use sql_context::catalogs::CatalogContext;
 use sql_context::catalogs::namespaces::SequenceValues;
 use sql_query::tables::PlanContext;
+
+pub(super) use allocator::SequenceAllocator;
 
 /// The sequence state of one session.
 pub(crate) struct SessionSequences {

@@ -1,4 +1,4 @@
-//! Transactions: their start and end, the writes that they buffer until COMMIT, row locks and read-only mode.
+//! The state of a transaction: the writes and DDL that wait for COMMIT, its locks, and read-only mode.
 
 mod coalesce;
 mod locking;
@@ -9,3 +9,4 @@ pub(crate) mod row_locks;
 pub(crate) mod transaction;
 pub(crate) mod transactional;
 mod uncommitted_rows;
+pub(crate) mod writes;

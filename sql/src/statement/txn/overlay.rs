@@ -20,6 +20,7 @@ use model::{Catalog, DataPlane, DatabaseId, Error, Result, Suid, VgroupId, error
 use parking_lot::Mutex;
 
 use super::pending_access::PendingAccess;
+use crate::statement::wall_clock_us;
 
 /// The distance between the next id of the catalog and the provisional ids of uncommitted views.
 const PROVISIONAL_SUID_GAP: u32 = 1 << 18;
@@ -160,7 +161,7 @@ impl SchemaOverlay {
 
     /// Enters a hidden copy of a new relation into the stored catalog, and gives `relation` its id.
     async fn create_hidden(&self, database: DatabaseId, relation: &mut Relation, creator: &str) -> Result<()> {
-        let now_us = crate::session::wall_clock_us();
+        let now_us = wall_clock_us();
         let mut hidden = Relation { name: format!(".{now_us:x}.{}", relation.name), ..relation.clone() };
         hidden.properties.extend([Property::Hidden, Property::Owner(self.owner)]);
         let edit = RelationEdit { relations: vec![hidden], ..RelationEdit::default() };

@@ -1,10 +1,11 @@
 //! Decides which statements a read-only transaction rejects, using PostgreSQL's command names, and when a whole session
 //! is read-only.
 
+use model::presets::PresetOwner;
+use model::replication::{Action, ReplicationCommand};
 use model::{DataPlane, Result, error};
 
-use crate::commands::admin::{default_settings, replication};
-use crate::session::Session;
+use crate::statement::StatementContext;
 use sql_context::settings::ReadOnlyReason;
 use syntax::statement::{Statement, UnimplementedStatement};
 
@@ -18,7 +19,17 @@ pub(crate) fn read_only_reason(plane: &dyn DataPlane, began_leaderless: bool) ->
     (began_leaderless && plane.no_leader_error().is_some()).then_some(ReadOnlyReason::Leaderless)
 }
 
-impl Session {
+impl StatementContext {
+    /// Rejects a write in a read-only transaction, and records that the transaction has accessed data.
+    pub(crate) fn begin_data_access(&mut self, statement: &Statement) -> Result<()> {
+        self.check_read_only(statement)?;
+        self.temporary.has_written |= self.temporary.has_commit_actions() && write_command_name(statement).is_some();
+        if self.transaction.is_open() && accesses_data(statement) {
+            self.settings.mark_data_accessed();
+        }
+        Ok(())
+    }
+
     /// Updates the session's read-only state after the cluster has become a standby, has been promoted, or has an mnode
     /// leader again.
     pub(crate) fn refresh_read_only(&self) {
@@ -29,7 +40,7 @@ impl Session {
     }
 
     /// Rejects a statement that writes if the transaction is read-only.
-    pub(super) fn check_read_only(&self, statement: &Statement) -> Result<()> {
+    fn check_read_only(&self, statement: &Statement) -> Result<()> {
         let Some(command) = write_command_name(statement).filter(|_| self.settings.snapshot().is_read_only()) else {
             return Ok(());
         };
@@ -78,7 +89,7 @@ pub(crate) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::Cluster(statement) => statement.command_tag(),
         Statement::CreateUser { .. } => "CREATE ROLE",
         Statement::AlterUser { .. } => "ALTER ROLE",
-        Statement::Preset { owner, .. } => default_settings::command_tag(owner.as_ref()),
+        Statement::Preset { owner, .. } => preset_tag(owner.as_ref()),
         Statement::DropUser { .. } => "DROP ROLE",
         Statement::Trim(_) => "TRIM DATABASE",
         Statement::BackupSchedule(statement) => statement.command_tag(),
@@ -86,7 +97,7 @@ pub(crate) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::ArchiveCluster(_) => "ALTER CLUSTER",
         Statement::Promote { .. } => "PROMOTE STANDBY",
         Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
-        Statement::Replica(order) => replication::command_tag(order),
+        Statement::Replica(order) => replication_tag(order),
         // Commands that only reorganize storage are allowed, as VACUUM is in PostgreSQL.
         Statement::Other(UnimplementedStatement::Accept(tag))
             if !matches!(*tag, "VACUUM" | "ANALYZE" | "REINDEX" | "CLUSTER") =>
@@ -102,4 +113,49 @@ fn is_administrative(statement: &Statement) -> bool {
     use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
     matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
         || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
+}
+
+/// Returns the command tag for changing default settings: `ALTER DATABASE` if `owner` is a database, and otherwise
+/// `ALTER ROLE`.
+pub(crate) fn preset_tag(owner: Option<&PresetOwner>) -> &'static str {
+    if matches!(owner, Some(PresetOwner::Database(_))) { "ALTER DATABASE" } else { "ALTER ROLE" }
+}
+
+/// Returns the command tag of a replication statement.
+pub(crate) const fn replication_tag(order: &ReplicationCommand) -> &'static str {
+    match order {
+        ReplicationCommand::Create { .. } => "CREATE REPLICA",
+        ReplicationCommand::Change(_, Action::Drop { .. }) => "DROP REPLICA",
+        ReplicationCommand::Change(..) => "ALTER REPLICA",
+        ReplicationCommand::DropSubscriber(_) => "DROP SUBSCRIBER",
+        ReplicationCommand::TakeOver { .. } => "TAKE OVER",
+    }
+}
+
+/// Returns whether a statement counts as accessing data. After such a statement, the transaction's isolation level can
+/// no longer be changed.
+fn accesses_data(statement: &Statement) -> bool {
+    !matches!(
+        statement,
+        Statement::Empty
+            | Statement::Set { .. }
+            | Statement::Reset(_)
+            | Statement::ShowSetting(_)
+            | Statement::SetTransaction { .. }
+            | Statement::Begin { .. }
+            | Statement::Commit { .. }
+            | Statement::Rollback { .. }
+            | Statement::Savepoint(_)
+            | Statement::Release(_)
+            | Statement::RollbackTo(_)
+            | Statement::Fetch { .. }
+            | Statement::Close(_)
+            | Statement::Deallocate(_)
+            | Statement::Channel(_)
+            | Statement::Discard(_)
+            | Statement::Lock(_)
+            | Statement::SetConstraints(..)
+            | Statement::Accepted(_)
+            | Statement::Other(UnimplementedStatement::Refuse(_))
+    )
 }

@@ -14,12 +14,12 @@ use model::write::{Change, Overlay, WriteBatch};
 use model::{DatabaseId, Result, Suid, error, fail};
 
 use super::uncommitted_rows;
-use crate::session::TransactionStatus;
 use crate::statement::constraints::TrackerMark;
+use crate::values::TransactionStatus;
 use sql_context::settings::Settings;
 
 /// The most bytes of writes that one transaction may buffer. Beyond that it fails with 53200.
-pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
+pub(crate) const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 /// The number of new changes at which small ones are joined.
 const COALESCE_INTERVAL: usize = 64;

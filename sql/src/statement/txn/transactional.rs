@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::access::AccessChange;
-use model::catalog::{CatalogChange, CatalogOutcome};
+use model::catalog::CatalogChange;
 use model::integrity::IntegrityChange;
 use model::relations::RelationEdit;
 use model::write::WriteBatch;
 use model::{DatabaseId, Result, Suid, fail, feature_level};
 
 use super::overlay::SchemaOverlay;
-use crate::session::Session;
-use syntax::statement::Statement;
+use crate::statement::StatementContext;
 
 /// The uncommitted DDL of a transaction. Dropping it rolls the DDL back.
 pub(crate) struct PendingDdl(pub(crate) Arc<SchemaOverlay>);
@@ -26,9 +25,9 @@ impl Drop for PendingDdl {
 impl PendingDdl {
     /// Writes the transaction's rows of the tables that it has defined, and then commits the definitions. Leaves the
     /// other rows in `batches`, so that a crash cannot keep the record of a migration without the migration.
-    pub(crate) async fn commit(self, session: &Session, batches: &mut Vec<WriteBatch>) -> Result<()> {
+    pub(crate) async fn commit(self, context: &StatementContext, batches: &mut Vec<WriteBatch>) -> Result<()> {
         let edits = self.0.prepare_commit().await?;
-        session.announce_edits(&edits.values().collect::<Vec<_>>()).await?;
+        context.announce_edits(&edits.values().collect::<Vec<_>>()).await?;
         let mut has_written = false;
         let describe = |error: model::Error, has_written| if has_written { error.after_partial_write() } else { error };
         for WriteBatch { database, changes } in batches.iter_mut() {
@@ -37,7 +36,7 @@ impl PendingDdl {
             let defined: BTreeSet<Suid> = edit.relations.iter().map(|relation| relation.suid).collect();
             let changes: Vec<_> = changes.extract_if(.., |change| defined.contains(&change.suid())).collect();
             if !changes.is_empty() {
-                let written = session.write_under_locks(WriteBatch { database: *database, changes }, false).await;
+                let written = context.write_under_locks(WriteBatch { database: *database, changes }, false).await;
                 written.map_err(|error| describe(error, has_written))?;
                 has_written = true;
             }
@@ -51,7 +50,7 @@ impl PendingDdl {
     }
 }
 
-impl Session {
+impl StatementContext {
     /// Returns whether plain tables in `database` can have properties.
     pub(crate) fn has_properties(&self, database: DatabaseId) -> bool {
         self.engine.plane.catalog().database_level(database) >= feature_level::TABLE_PROPERTIES
@@ -67,21 +66,6 @@ impl Session {
         self.pending_ddl.as_ref().is_some_and(|pending| pending.0.has_created(suid))
     }
 
-    /// Creates, replaces and drops plain tables and views, either now or at COMMIT.
-    pub(crate) async fn put_relations(
-        &mut self,
-        database: DatabaseId,
-        mut edit: RelationEdit,
-    ) -> Result<CatalogOutcome> {
-        if let Some(current) = self.plane().catalog().database_by_id(database) {
-            crate::commands::objects::dependents::update_sequences(current, &mut edit)?;
-        }
-        if !self.defers_ddl() || !self.has_properties(database) {
-            return self.create_objects(CatalogChange::PutRelations { database, edit }).await;
-        }
-        self.open_overlay().await?.stage(database, edit, self.transaction.savepoint_count(), &self.current_user()).await
-    }
-
     /// Changes grants, memberships and owners, either now or at COMMIT.
     pub(crate) async fn change_access(&mut self, changes: Vec<AccessChange>) -> Result<()> {
         if changes.is_empty() {
@@ -93,7 +77,7 @@ impl Session {
         self.open_overlay().await?.stage_access(changes, self.transaction.savepoint_count())
     }
 
-    async fn open_overlay(&mut self) -> Result<Arc<SchemaOverlay>> {
+    pub(crate) async fn open_overlay(&mut self) -> Result<Arc<SchemaOverlay>> {
         let owner = self.owner().await?;
         let begin = || PendingDdl(Arc::new(SchemaOverlay::new(Arc::clone(&self.engine.plane), owner)));
         Ok(Arc::clone(&self.pending_ddl.get_or_insert_with(begin).0))
@@ -122,21 +106,5 @@ impl Session {
             fail!(SerializationFailure, "a failover interrupted the schema change: run it again");
         }
         Ok(())
-    }
-
-    /// Runs DDL in a transaction block, and sends a NOTICE if ROLLBACK will not undo it.
-    pub(crate) async fn run_ddl_in_block(&mut self, statement: Statement) -> Result<String> {
-        const IMMEDIATE: &str = "DDL inside a transaction takes effect at once and is not undone by ROLLBACK";
-        if !self.defers_ddl() {
-            self.notice("00000", format!("{IMMEDIATE}; for plain tables, SET postgres_tables = on changes that"));
-            return self.run_ddl(statement).await;
-        }
-        let steps = |session: &Self| session.pending_ddl.as_ref().map(|pending| pending.0.step_count());
-        let before = steps(self);
-        let tag = self.run_ddl(statement).await?;
-        if steps(self) == before && !self.notices.last().is_some_and(|notice| notice.message.ends_with("skipping")) {
-            self.notice("00000", format!("this {IMMEDIATE}"));
-        }
-        Ok(tag)
     }
 }

@@ -9,18 +9,18 @@ use model::{Catalog, Result, SqlState, error, fail};
 
 use super::targets::AccessTarget;
 use super::{check_supported, resolve_own_role, resolve_role};
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::commands::ddl::alter::alter_table;
+use crate::statement::{StatementContext, resolve};
 use syntax::statement::{DatabaseOption, ObjectClass, RoleName, SetOwner};
 
 /// Turns a refused owner into a warning, unless privileges are enforced or the user is restricted. Earlier releases
 /// accepted and ignored every owner, and their scripts must keep working.
-fn tolerate_refusal<T>(session: &mut Session, outcome: Result<T>) -> Result<Option<T>> {
-    let catalog = session.plane().catalog();
-    let is_strict = catalog.access.enforced || catalog.principal(&session.current_user()).is_restricted();
+fn tolerate_refusal<T>(context: &mut StatementContext, outcome: Result<T>) -> Result<Option<T>> {
+    let catalog = context.plane().catalog();
+    let is_strict = catalog.access.enforced || catalog.principal(&context.current_user()).is_restricted();
     match check_supported(&catalog).and(outcome) {
         Err(error) if !is_strict => {
-            session.warn("01000", &format!("the owner was not changed: {}", error.fields().message));
+            context.warn("01000", &format!("the owner was not changed: {}", error.fields().message));
             Ok(None)
         }
         outcome => outcome.map(Some),
@@ -28,55 +28,62 @@ fn tolerate_refusal<T>(session: &mut Session, outcome: Result<T>) -> Result<Opti
 }
 
 /// Checks the owner that a CREATE statement names. Returns `None` if the object stays with its creator.
-pub(crate) fn choose_first_owner(session: &mut Session, owner: Option<&RoleName>) -> Result<Option<String>> {
-    let Some(outcome) = owner.map(|owner| resolve_own_role(session, owner)) else { return Ok(None) };
-    tolerate_refusal(session, outcome)
+pub(crate) fn choose_first_owner(context: &mut StatementContext, owner: Option<&RoleName>) -> Result<Option<String>> {
+    let Some(outcome) = owner.map(|owner| resolve_own_role(context, owner)) else { return Ok(None) };
+    tolerate_refusal(context, outcome)
 }
 
 /// Applies [`choose_first_owner`] to the options of CREATE DATABASE.
-pub(crate) async fn choose_database_owner(session: &mut Session, options: &[DatabaseOption]) -> Result<Option<String>> {
+pub(crate) async fn choose_database_owner(
+    context: &mut StatementContext,
+    options: &[DatabaseOption],
+) -> Result<Option<String>> {
     for option in options.iter().rev() {
         if let DatabaseOption::Owner(name) = option {
-            session.plane().refresh().await?;
-            return choose_first_owner(session, Some(&RoleName::Named(name.clone())));
+            context.plane().refresh().await?;
+            return choose_first_owner(context, Some(&RoleName::Named(name.clone())));
         }
     }
     Ok(None)
 }
 
 /// Checks an OWNER TO and runs the other actions of its ALTER TABLE. Returns the changes of owners.
-pub(super) async fn alter_object(session: &mut Session, statement: SetOwner) -> Result<Vec<AccessChange>> {
+pub(super) async fn alter_object(context: &mut StatementContext, statement: SetOwner) -> Result<Vec<AccessChange>> {
     let SetOwner { kind, stable, name, owner, if_exists, changes } = statement;
-    let outcome = match AccessTarget::find(session, kind, &name).await {
+    let outcome = match AccessTarget::find(context, kind, &name).await {
         Err(error) if if_exists && error.state() == SqlState::UndefinedTable => {
-            session.notice("00000", format!("relation \"{}\" does not exist, skipping", name.name));
+            context.notice("00000", format!("relation \"{}\" does not exist, skipping", name.name));
             return Ok(Vec::new());
         }
         Err(error) if error.state() != SqlState::FeatureNotSupported => return Err(error),
-        found => found.and_then(|target| plan_owner(session, &target, &owner)),
+        found => found.and_then(|target| plan_owner(context, &target, &owner)),
     };
-    let planned = tolerate_refusal(session, outcome)?.unwrap_or_default();
+    let planned = tolerate_refusal(context, outcome)?.unwrap_or_default();
     if !changes.is_empty() {
-        Box::pin(session.alter_table(&name, changes, stable, if_exists)).await?;
+        Box::pin(alter_table(context, &name, changes, stable, if_exists)).await?;
     }
     Ok(planned)
 }
 
-pub(super) async fn plan_database_owner(session: &Session, name: &str, owner: &RoleName) -> Result<Vec<AccessChange>> {
-    let database = resolve::database(session.plane(), name).await?;
-    plan_owner(session, &AccessTarget::of_database(database, Object::Database), owner)
+pub(super) async fn plan_database_owner(
+    context: &StatementContext,
+    name: &str,
+    owner: &RoleName,
+) -> Result<Vec<AccessChange>> {
+    let database = resolve::database(context.plane(), name).await?;
+    plan_owner(context, &AccessTarget::of_database(database, Object::Database), owner)
 }
 
 /// Returns the changes that give an object, and the sequences that its columns own, to `owner`.
-fn plan_owner(session: &Session, target: &AccessTarget, owner: &RoleName) -> Result<Vec<AccessChange>> {
-    let (catalog, database) = (session.plane().catalog(), &target.database);
-    target.require_ownership(session)?;
+fn plan_owner(context: &StatementContext, target: &AccessTarget, owner: &RoleName) -> Result<Vec<AccessChange>> {
+    let (catalog, database) = (context.plane().catalog(), &target.database);
+    target.require_ownership(context)?;
     let owner = match owner {
         // A dump names this role as the owner of the schema `public`.
         RoleName::Named(name) if name == "pg_database_owner" => {
             catalog.access.owner(database.id, &Object::Database).to_owned()
         }
-        _ => resolve_role(session, owner)?,
+        _ => resolve_role(context, owner)?,
     };
     if catalog.access.owner(database.id, &target.object) == owner {
         return Ok(Vec::new());
@@ -84,8 +91,8 @@ fn plan_owner(session: &Session, target: &AccessTarget, owner: &RoleName) -> Res
     if is_owned_sequence(target) {
         fail!(FeatureNotSupported, "cannot change owner of sequence \"{}\" apart from its table", target.local_name());
     }
-    let owner = resolve_own_role(session, &RoleName::Named(owner))?;
-    check_creation_right(session, target, &owner)?;
+    let owner = resolve_own_role(context, &RoleName::Named(owner))?;
+    check_creation_right(context, target, &owner)?;
     let sequences = target.table().into_iter().flat_map(|table| database.sequences_owned_by(table));
     let materialized = database.materialized_table(&target.name).filter(|_| target.noun == "view");
     let records = sequences.map(|own| &own.relation).chain(materialized);
@@ -99,8 +106,8 @@ fn is_owned_sequence(target: &AccessTarget) -> bool {
 }
 
 /// Checks PostgreSQL's rule that a change of owner achieves nothing that dropping and creating the object could not.
-fn check_creation_right(session: &Session, target: &AccessTarget, owner: &str) -> Result<()> {
-    let (catalog, user, database) = (session.plane().catalog(), session.current_user(), Arc::clone(&target.database));
+fn check_creation_right(context: &StatementContext, target: &AccessTarget, owner: &str) -> Result<()> {
+    let (catalog, user, database) = (context.plane().catalog(), context.current_user(), Arc::clone(&target.database));
     let (creator, parent) = match (&target.object, split_name(&target.name).0) {
         (_, schema) if is_temporary_schema(schema) || catalog.principal(&user).is_superuser() => return Ok(()),
         (Object::Database, _) if catalog.users.get(&user).is_some_and(|own| own.createdb) => return Ok(()),
@@ -116,23 +123,23 @@ fn check_creation_right(session: &Session, target: &AccessTarget, owner: &str) -
 
 /// Returns the changes of REASSIGN OWNED, which covers all databases and the contents of the current one.
 pub(super) async fn plan_reassignment(
-    session: &Session,
+    context: &StatementContext,
     old: &[RoleName],
     new: &RoleName,
 ) -> Result<Vec<AccessChange>> {
-    let old = old.iter().map(|role| resolve_own_role(session, role)).collect::<Result<Vec<_>>>()?;
-    let new = resolve_own_role(session, new)?;
-    let (current, catalog) = (resolve::database(session.plane(), &session.database).await?, session.plane().catalog());
+    let old = old.iter().map(|role| resolve_own_role(context, role)).collect::<Result<Vec<_>>>()?;
+    let new = resolve_own_role(context, new)?;
+    let (current, catalog) = (resolve::database(context.plane(), &context.database).await?, context.plane().catalog());
     let targets = list_owned(&catalog, &current, &old)?;
-    targets.iter().try_for_each(|target| check_creation_right(session, target, &new))?;
+    targets.iter().try_for_each(|target| check_creation_right(context, target, &new))?;
     Ok(targets.into_iter().map(|target| AccessChange::Owner(target.database.id, target.object, new.clone())).collect())
 }
 
 /// Returns the changes of DROP OWNED, which revoke the grants of `roles` in the current database.
-pub(super) async fn plan_drop_owned(session: &Session, roles: &[RoleName]) -> Result<Vec<AccessChange>> {
-    let roles = super::resolve_roles(session, roles)?;
-    super::require_superuser(session, "run DROP OWNED")?;
-    let (current, catalog) = (resolve::database(session.plane(), &session.database).await?, session.plane().catalog());
+pub(super) async fn plan_drop_owned(context: &StatementContext, roles: &[RoleName]) -> Result<Vec<AccessChange>> {
+    let roles = super::resolve_roles(context, roles)?;
+    super::require_superuser(context, "run DROP OWNED")?;
+    let (current, catalog) = (resolve::database(context.plane(), &context.database).await?, context.plane().catalog());
     if let Some(owned) = list_owned(&catalog, &current, &roles)?.iter().find(|own| own.object != Object::Database) {
         return Err(error!(FeatureNotSupported, "DROP OWNED cannot drop {} {}", owned.noun, owned.local_name())
             .with_hint("Drop the role's objects or run REASSIGN OWNED first."));

@@ -6,8 +6,7 @@ use model::{DatabaseId, Result, error, fail};
 
 use super::targets::AccessTarget;
 use super::{check_pair_count, require_superuser, resolve_own_role, resolve_role};
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::tags;
 use syntax::statement::{GrantStatement, GrantTarget, ObjectClass, PrivilegeName, RoleName};
 
@@ -18,30 +17,33 @@ const ON_SEQUENCE: Privileges = Privileges::SELECT.with(Privileges::UPDATE).with
 const ON_SESSION: Privileges = Privileges::CONNECT.with(Privileges::TEMPORARY);
 
 /// Checks a statement and returns its changes.
-pub(super) async fn plan_grant(session: &mut Session, statement: &GrantStatement) -> Result<Vec<AccessChange>> {
+pub(super) async fn plan_grant(
+    context: &mut StatementContext,
+    statement: &GrantStatement,
+) -> Result<Vec<AccessChange>> {
     let resolve_grantee = |role: &RoleName| match role {
         RoleName::Public => Ok(EVERYONE.to_owned()),
-        _ => resolve_role(session, role),
+        _ => resolve_role(context, role),
     };
     let grantees = statement.grantees.iter().map(resolve_grantee).collect::<Result<_>>()?;
     if statement.condition.is_some() && !statement.targets.iter().all(|own| matches!(own, GrantTarget::Object(..))) {
         fail!(WrongObjectType, "a condition on tags needs the name of a super table");
     }
-    let mut planner = GrantPlanner { session, statement, grantees, changes: Vec::new() };
+    let mut planner = GrantPlanner { context, statement, grantees, changes: Vec::new() };
     for target in &statement.targets {
         planner.add_target(target).await?;
     }
     if !planner.changes.is_empty() {
-        check_default_access_ends(planner.session, &planner.grantees)?;
+        check_default_access_ends(planner.context, &planner.grantees)?;
     }
     Ok(planner.changes)
 }
 
 /// Fails if a restricted user would end another's default access. Any user can own a temporary table, and could
 /// otherwise lock applications out of all their data by a GRANT on it.
-fn check_default_access_ends(session: &Session, grantees: &[String]) -> Result<()> {
-    let catalog = session.plane().catalog();
-    if catalog.principal(&session.current_user()).is_restricted()
+fn check_default_access_ends(context: &StatementContext, grantees: &[String]) -> Result<()> {
+    let catalog = context.plane().catalog();
+    if catalog.principal(&context.current_user()).is_restricted()
         && let Some(name) = grantees.iter().find(|name| catalog.principal(name).has_default_access())
     {
         return Err(error!(InsufficientPrivilege, "permission denied to end the default access of \"{name}\"")
@@ -52,7 +54,7 @@ fn check_default_access_ends(session: &Session, grantees: &[String]) -> Result<(
 
 /// Collects the changes of one statement.
 struct GrantPlanner<'a> {
-    session: &'a mut Session,
+    context: &'a mut StatementContext,
     statement: &'a GrantStatement,
     grantees: Vec<String>,
     changes: Vec<AccessChange>,
@@ -60,22 +62,22 @@ struct GrantPlanner<'a> {
 
 impl GrantPlanner<'_> {
     async fn add_target(&mut self, target: &GrantTarget) -> Result<()> {
-        let session = &*self.session;
+        let context = &*self.context;
         let found = match target {
             GrantTarget::Everything => {
-                require_superuser(session, "change privileges on *.*")?;
+                require_superuser(context, "change privileges on *.*")?;
                 return self.push_changes(self.resolve_privileges(&Object::Contents)?, None, None);
             }
             GrantTarget::Contents(name) => {
                 let found =
-                    AccessTarget::of_database(resolve::database(session.plane(), name).await?, Object::Contents);
-                found.require_ownership(session)?;
+                    AccessTarget::of_database(resolve::database(context.plane(), name).await?, Object::Contents);
+                found.require_ownership(context)?;
                 found
             }
             GrantTarget::Database(name) => {
-                AccessTarget::of_database(resolve::database(session.plane(), name).await?, Object::Database)
+                AccessTarget::of_database(resolve::database(context.plane(), name).await?, Object::Database)
             }
-            GrantTarget::Object(kind, name) => AccessTarget::find(session, *kind, name).await?,
+            GrantTarget::Object(kind, name) => AccessTarget::find(context, *kind, name).await?,
             GrantTarget::AllInSchema(class, name) => return self.add_schema_contents(*class, name).await,
             GrantTarget::Defaults(class, creator, schema) => {
                 return self.add_defaults(*class, creator, schema.as_deref()).await;
@@ -85,12 +87,12 @@ impl GrantPlanner<'_> {
     }
 
     async fn add_schema_contents(&mut self, class: ObjectClass, name: &str) -> Result<()> {
-        let schema = AccessTarget::find_schema(self.session, name).await?;
+        let schema = AccessTarget::find_schema(self.context, name).await?;
         if class == ObjectClass::Functions {
             return self.accept_execute();
         }
         let contents = schema.list_contents(class);
-        if contents.is_empty() && schema.is_owned_by(self.session) {
+        if contents.is_empty() && schema.is_owned_by(self.context) {
             // Default access ends even if there is nothing to grant yet.
             return self.push_changes(Privileges::NONE, None, None);
         }
@@ -98,8 +100,8 @@ impl GrantPlanner<'_> {
     }
 
     async fn add_defaults(&mut self, class: ObjectClass, creator: &RoleName, schema: Option<&str>) -> Result<()> {
-        let creator = resolve_own_role(self.session, creator)?;
-        let database = resolve::database(self.session.plane(), &self.session.database).await?;
+        let creator = resolve_own_role(self.context, creator)?;
+        let database = resolve::database(self.context.plane(), &self.context.database).await?;
         if let Some(name) = schema.filter(|name| !database.has_schema(name)) {
             return Err(resolve::undefined_schema(name));
         }
@@ -122,13 +124,13 @@ impl GrantPlanner<'_> {
 
     fn warn_if_revoked(&mut self, keyword: &str) {
         if !self.statement.grants {
-            self.session.warn("01006", &format!("revoking {keyword} has no effect: every user has this privilege"));
+            self.context.warn("01006", &format!("revoking {keyword} has no effect: every user has this privilege"));
         }
     }
 
     fn add_object(&mut self, target: &AccessTarget) -> Result<()> {
         let privileges = self.resolve_privileges(&target.object)?;
-        if !target.is_owned_by(self.session) {
+        if !target.is_owned_by(self.context) {
             return self.refuse_non_owner(target);
         }
         let unchecked = match target.object {
@@ -145,11 +147,11 @@ impl GrantPlanner<'_> {
     }
 
     fn warn_if_not_granted(&mut self, target: &AccessTarget, condition: &TagCondition) {
-        let catalog = self.session.plane().catalog();
+        let catalog = self.context.plane().catalog();
         for name in &self.grantees {
             let grant = catalog.access.acl(target.database.id, &target.object).and_then(|acl| acl.grants.get(name));
             if grant.is_none_or(|grant| grant.conditional.iter().all(|(known, _)| known != condition)) {
-                self.session
+                self.context
                     .warn("01006", &format!("nothing was revoked: \"{name}\" has no grant with this condition"));
             }
         }
@@ -157,7 +159,7 @@ impl GrantPlanner<'_> {
 
     /// As in PostgreSQL, warns a user who has some privilege on the object, and fails for any other.
     fn refuse_non_owner(&mut self, target: &AccessTarget) -> Result<()> {
-        let (catalog, user, name) = (self.session.plane().catalog(), self.session.current_user(), target.local_name());
+        let (catalog, user, name) = (self.context.plane().catalog(), self.context.current_user(), target.local_name());
         if !matches!(target.object, Object::Database | Object::Schema(None))
             && !catalog.principal(&user).has_any(Privileges::ALL, target.database.id, &target.object)
         {
@@ -165,7 +167,7 @@ impl GrantPlanner<'_> {
         }
         let (code, outcome) =
             if self.statement.grants { ("01007", "were granted") } else { ("01006", "could be revoked") };
-        self.session.warn(code, &format!("no privileges {outcome} for \"{name}\""));
+        self.context.warn(code, &format!("no privileges {outcome} for \"{name}\""));
         Ok(())
     }
 
@@ -174,7 +176,7 @@ impl GrantPlanner<'_> {
         let Some(stable) = target.table().filter(|table| table.kind == RelationKind::Super) else {
             fail!(WrongObjectType, "\"{}\" is not a super table, so it has no tags", target.local_name());
         };
-        tags::bind(expr, stable, target.database.options.precision, &self.session.literal_context()).map(Some)
+        tags::bind(expr, stable, target.database.options.precision, &self.context.literal_context()).map(Some)
     }
 
     /// Returns the privileges that the statement names on this kind of object.

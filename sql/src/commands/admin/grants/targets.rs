@@ -9,8 +9,7 @@ use model::schema::Relation;
 use model::{Result, error, fail};
 
 use crate::commands::objects::{self, SchemaObject};
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use syntax::statement::{ObjectClass, ObjectKind, TableName};
 
@@ -38,20 +37,20 @@ impl AccessTarget {
     }
 
     /// Looks up a schema of the current database.
-    pub(super) async fn find_schema(session: &Session, name: &str) -> Result<Self> {
-        Self::of_schema(resolve::database(session.plane(), &session.database).await?, name)
+    pub(super) async fn find_schema(context: &StatementContext, name: &str) -> Result<Self> {
+        Self::of_schema(resolve::database(context.plane(), &context.database).await?, name)
     }
 
     /// Looks up a schema, table, view or sequence.
-    pub(super) async fn find(session: &Session, kind: ObjectKind, name: &TableName) -> Result<Self> {
+    pub(super) async fn find(context: &StatementContext, kind: ObjectKind, name: &TableName) -> Result<Self> {
         if kind == ObjectKind::Schema {
-            return Self::find_schema(session, &name.name).await;
+            return Self::find_schema(context, &name.name).await;
         }
-        let Some((database, found)) = objects::find(session, name).await? else {
-            if let Some(topic) = crate::commands::streams::topics::find(session, name).await? {
+        let Some((database, found)) = objects::find(context, name).await? else {
+            if let Some(topic) = crate::commands::streams::topics::find(context, name).await? {
                 return Ok(Self::of_object(topic.database, &SchemaObject::Table(topic.record)));
             }
-            resolve::table(session.plane(), &session.name_scope(), name, Need::Alter).await?;
+            resolve::table(context.plane(), &context.name_scope(), name, Need::Alter).await?;
             return Err(error!(FeatureNotSupported, "a child table has the owner and privileges of its super table")
                 .with_hint("To select child tables, use GRANT … ON super_table WITH tag = value TO …."));
         };
@@ -93,12 +92,12 @@ impl AccessTarget {
     }
 
     /// Returns whether the session's current user may act as the owner.
-    pub(super) fn is_owned_by(&self, session: &Session) -> bool {
-        session.plane().catalog().principal(&session.current_user()).owns(self.database.id, &self.object)
+    pub(super) fn is_owned_by(&self, context: &StatementContext) -> bool {
+        context.plane().catalog().principal(&context.current_user()).owns(self.database.id, &self.object)
     }
 
-    pub(super) fn require_ownership(&self, session: &Session) -> Result<()> {
-        if !self.is_owned_by(session) {
+    pub(super) fn require_ownership(&self, context: &StatementContext) -> Result<()> {
+        if !self.is_owned_by(context) {
             fail!(InsufficientPrivilege, "must be owner of {} {}", self.noun, self.local_name());
         }
         Ok(())

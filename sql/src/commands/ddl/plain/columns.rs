@@ -14,6 +14,7 @@ use model::{ColumnId, DataType, Result, error, fail};
 use super::expressions::{ExpressionRole, uses_column};
 use super::rows::quote;
 use super::{TableEditor, naming, with_explicit_properties};
+use crate::commands::ddl::column_types::{resolve_column_types, type_rules};
 use crate::commands::objects::columns::SequenceBinder;
 use crate::statement::txn::overlay::find_unchanged;
 use syntax::parser::table_expression;
@@ -28,7 +29,7 @@ fn is_longer(old: DataType, new: DataType) -> bool {
 impl TableEditor<'_> {
     /// Returns the table's definition in the stored catalog.
     pub(super) fn stored_table(&self) -> Result<Relation> {
-        find_unchanged(&self.session.engine.plane.catalog(), &self.table).cloned()
+        find_unchanged(&self.context.engine.plane.catalog(), &self.table).cloned()
     }
 
     /// Raises the version of the stored definition without a visible change, and adds `column` as a hidden column.
@@ -41,13 +42,13 @@ impl TableEditor<'_> {
         stored.properties.extend(column.map(hide).map(Property::HiddenColumn));
         stored.next_column = self.table.next_column;
         let edit = RelationEdit { relations: vec![stored], ..RelationEdit::default() };
-        self.session
+        self.context
             .engine
             .plane
             .change_catalog(CatalogChange::PutRelations { database: self.database.id, edit })
             .await?;
         self.table.version += 1;
-        self.session.pending_ddl.iter().for_each(|pending| pending.0.follow_stored(&self.table));
+        self.context.pending_ddl.iter().for_each(|pending| pending.0.follow_stored(&self.table));
         Ok(())
     }
 
@@ -72,7 +73,7 @@ impl TableEditor<'_> {
     pub(super) fn sequence_binder(&mut self, name: &str) -> Result<SequenceBinder<'_>> {
         let at = self.table.columns.iter().position(|column| column.name == name);
         let at = at.ok_or_else(|| super::undefined_column(&self.table, "column", name))?;
-        Ok(SequenceBinder { session: self.session, database: &self.database, table: &mut self.table, at })
+        Ok(SequenceBinder { context: self.context, database: &self.database, table: &mut self.table, at })
     }
 
     /// Appends a column to the definition, and returns its id.
@@ -96,7 +97,7 @@ impl TableEditor<'_> {
         constraints: Vec<Constraint>,
         sequence: Option<ColumnSequence>,
     ) -> Result<()> {
-        self.session.resolve_column_types(RelationKind::Plain, [&mut column])?;
+        resolve_column_types(self.context, RelationKind::Plain, [&mut column])?;
         self.push_column(column.clone())?;
         self.sequence_binder(&column.name)?.define(sequence.as_ref())?;
         let column = self.column(&column.name)?.clone();
@@ -107,7 +108,7 @@ impl TableEditor<'_> {
             self.table.generated_columns().find(|of| of.column == column.id).map(|of| of.expression.clone());
         if generated.is_some() || column.default.is_some() {
             self.fill_column(&column, &self.table.clone(), generated.as_deref()).await
-        } else if self.session.defers_ddl() {
+        } else if self.context.defers_ddl() {
             self.update_stored_table(Some(&column)).await
         } else {
             Ok(())
@@ -127,7 +128,7 @@ impl TableEditor<'_> {
         let generated = self.generated_from(self.column(name)?);
         for dependent in &generated {
             let notice = super::drop::check_cascade(&object, &format!("column {dependent}"), cascade)?;
-            self.session.notice("00000", notice);
+            self.context.notice("00000", notice);
         }
         for name in generated.iter().map(String::as_str).chain([name]) {
             let column = self.column(name)?.clone();
@@ -153,7 +154,7 @@ impl TableEditor<'_> {
     /// Runs TDengine's MODIFY COLUMN, which can only lengthen a column and change its compression.
     pub(super) fn modify_column(&mut self, new: Column) -> Result<()> {
         let old = self.column(&new.name)?.data_type;
-        let data_type = self.session.type_rules(RelationKind::Plain).resolve_modified(new.data_type, old)?;
+        let data_type = type_rules(self.context, RelationKind::Plain).resolve_modified(new.data_type, old)?;
         if data_type != old && !is_longer(old, data_type) {
             return Err(error!(
                 InvalidTableDefinition,
@@ -209,7 +210,7 @@ impl TableEditor<'_> {
     async fn change_type(&mut self, name: &str, data_type: DataType, using: Option<String>) -> Result<()> {
         let old = self.column(name)?.clone();
         let mut new = Column { data_type, ..old.clone() };
-        self.session.resolve_column_types(RelationKind::Plain, [&mut new])?;
+        resolve_column_types(self.context, RelationKind::Plain, [&mut new])?;
         if let Some(generated) = self.generated_from(&old).first() {
             fail!(FeatureNotSupported, "cannot alter type of column \"{name}\": \"{generated}\" is generated from it");
         }

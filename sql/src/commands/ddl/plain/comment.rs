@@ -6,79 +6,84 @@ use model::relations::RelationEdit;
 use model::schema::{Relation, Table};
 
 use super::{TableEditor, check_editable, index};
-use crate::commands::ddl::undefined_column;
+use crate::commands::ddl::alter::alter_table;
+use crate::commands::ddl::{alter_database, undefined_column};
 use crate::commands::objects;
-use crate::session::Session;
-use crate::statement::resolve;
-use crate::statement::resolve::TableOrView;
+use crate::statement::StatementContext;
+use crate::statement::resolve::{self, TableOrView};
 use sql_context::access::Need;
 use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, TableName};
 
 /// Runs COMMENT ON and returns its command tag.
-pub(crate) async fn run(session: &mut Session, target: CommentTarget, text: Option<String>) -> Result<String> {
+pub(crate) async fn run(context: &mut StatementContext, target: CommentTarget, text: Option<String>) -> Result<String> {
     // PostgreSQL and earlier releases accept any length, so a long comment must not stop a migration.
     if let Some(Err(error)) = text.as_deref().map(model::schema::check_comment) {
-        session.warn("01000", &format!("{}, skipping", error.fields().message));
+        context.warn("01000", &format!("{}, skipping", error.fields().message));
         return Ok("COMMENT".to_owned());
     }
     match target {
         CommentTarget::Table(table) => {
-            session.alter_table(&table, vec![AlterTable::Comment(text.unwrap_or_default())], false, false).await?;
+            alter_table(context, &table, vec![AlterTable::Comment(text.unwrap_or_default())], false, false).await?;
         }
-        CommentTarget::Column(table, column) => comment_on_column(session, &table, &column, text).await?,
+        CommentTarget::Column(table, column) => comment_on_column(context, &table, &column, text).await?,
         CommentTarget::Constraint(table, name) => {
-            let found = resolve::table(session.plane(), &session.name_scope(), &table, Need::Alter).await?;
-            let mut editor = TableEditor::open(session, &found.database, found.relation()?).await?;
+            let found = resolve::table(context.plane(), &context.name_scope(), &table, Need::Alter).await?;
+            let mut editor = TableEditor::open(context, &found.database, found.relation()?).await?;
             editor.set_comment(editor.find_constraint(&name)?, text);
             editor.finish().await?;
         }
-        CommentTarget::Index(name) => match index::find_table(session, &name).await? {
+        CommentTarget::Index(name) => match index::find_table(context, &name).await? {
             Some((database, table)) => {
-                let mut editor = TableEditor::open(session, &database, &table).await?;
+                let mut editor = TableEditor::open(context, &database, &table).await?;
                 editor.set_comment(editor.find_index(&name.name)?.0, text);
                 editor.finish().await?;
             }
-            None => index::skip_missing(session, &name),
+            None => index::skip_missing(context, &name),
         },
         CommentTarget::Database(name) => {
-            session.alter_database(&name, &[DatabaseOption::Comment(text.unwrap_or_default())]).await?;
+            alter_database(context, &name, &[DatabaseOption::Comment(text.unwrap_or_default())]).await?;
         }
         CommentTarget::Object(kind, name) => {
-            if !objects::set_comment(session, kind, &name, text).await? {
-                skip_comment(session);
+            if !objects::set_comment(context, kind, &name, text).await? {
+                skip_comment(context);
             }
         }
-        CommentTarget::Other => skip_comment(session),
+        CommentTarget::Other => skip_comment(context),
     }
     Ok("COMMENT".to_owned())
 }
 
-fn skip_comment(session: &mut Session) {
-    session.notice("00000", "a comment on this object cannot be stored, skipping".to_owned());
+fn skip_comment(context: &mut StatementContext) {
+    context.notice("00000", "a comment on this object cannot be stored, skipping".to_owned());
 }
 
-async fn comment_on_column(session: &mut Session, table: &TableName, name: &str, text: Option<String>) -> Result<()> {
-    let found = resolve::table(session.plane(), &session.name_scope(), table, Need::Alter).await?;
+async fn comment_on_column(
+    context: &mut StatementContext,
+    table: &TableName,
+    name: &str,
+    text: Option<String>,
+) -> Result<()> {
+    let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
     match &found.object {
-        TableOrView::Table(Table::Relation(old)) if check_editable(session, &found.database, old).is_ok() => {
-            let mut editor = TableEditor::open(session, &found.database, old).await?;
+        TableOrView::Table(Table::Relation(old)) if check_editable(context, &found.database, old).is_ok() => {
+            let mut editor = TableEditor::open(context, &found.database, old).await?;
             editor.column_mut(name)?.comment = text;
             editor.finish().await?;
         }
         TableOrView::Table(Table::Relation(old))
-            if old.is_time_series() && session.has_properties(found.database.id) =>
+            if old.is_time_series() && context.has_properties(found.database.id) =>
         {
             let mut new = Relation::clone(old);
             let column = new.columns.iter_mut().chain(&mut new.tags).find(|column| column.name == name);
             column.ok_or_else(|| undefined_column(old, "column", name))?.comment = text;
             let edit = RelationEdit { relations: vec![new], ..RelationEdit::default() };
-            session
+            context
                 .engine
                 .plane
                 .change_catalog(CatalogChange::PutRelations { database: found.database.id, edit })
                 .await?;
         }
-        _ => skip_comment(session),
+        _ => skip_comment(context),
     }
     Ok(())
 }

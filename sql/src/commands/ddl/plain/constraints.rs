@@ -188,7 +188,7 @@ impl TableEditor<'_> {
         validated: bool,
     ) -> Result<()> {
         let parent = self.lock_parent(&reference).await?;
-        if self.session.temporary.is_emptied_on_commit(parent.suid) && !self.is_cleared_on_commit {
+        if self.context.temporary.is_emptied_on_commit(parent.suid) && !self.is_cleared_on_commit {
             fail!(FeatureNotSupported, "a table that keeps its rows cannot reference one with ON COMMIT DELETE ROWS");
         }
         if let Some(away) = [&self.table, &parent].into_iter().find(|table| !table.is_at_home()) {
@@ -230,9 +230,9 @@ impl TableEditor<'_> {
 
     /// Resolves and locks the table that a new foreign key references, which may be the one that is being created.
     async fn lock_parent(&mut self, Reference { parent, .. }: &Reference) -> Result<Relation> {
-        let session = &*self.session;
-        let scope = session.name_scope();
-        let (database, schema) = resolve::locate(session.plane(), &scope, parent).await?;
+        let context = &*self.context;
+        let scope = context.name_scope();
+        let (database, schema) = resolve::locate(context.plane(), &scope, parent).await?;
         if database.id != self.database.id {
             return Err(
                 error!(FeatureNotSupported, "a foreign key cannot reference another database").at(parent.position)
@@ -245,7 +245,7 @@ impl TableEditor<'_> {
             return Ok(self.table.clone());
         }
         let found =
-            resolve::table(session.plane(), &session.name_scope(), parent, Need::Any(Privileges::REFERENCES)).await?;
+            resolve::table(context.plane(), &context.name_scope(), parent, Need::Any(Privileges::REFERENCES)).await?;
         if is_temporary_schema(found.relation()?.schema_name()) != is_temporary_schema(self.table.schema_name()) {
             fail!(InvalidTableDefinition, "a foreign key cannot connect a temporary and a permanent table");
         }
@@ -267,7 +267,7 @@ impl TableEditor<'_> {
     pub(super) async fn drop_constraint(&mut self, name: &str, options: DropOptions) -> Result<()> {
         match self.find_constraint(name) {
             Err(error) if options.if_exists => {
-                self.session.notice("00000", format!("{}, skipping", error.fields().message))
+                self.context.notice("00000", format!("{}, skipping", error.fields().message))
             }
             at => {
                 self.remove_property(at?, &format!("constraint {name} on table {}", self.table.name), options.cascade)
@@ -289,7 +289,7 @@ impl TableEditor<'_> {
         for (child, key) in self.edited_database().references_to(&self.table) {
             if key.parent_key == index.id {
                 let notice = drop_reference(self.include_table(&child).await?, &key, object, cascade)?;
-                self.session.notice("00000", notice);
+                self.context.notice("00000", notice);
             }
         }
         Ok(())

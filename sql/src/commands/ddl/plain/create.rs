@@ -11,22 +11,21 @@ use model::schema::{Relation, RelationKind};
 use model::{DatabaseId, Result, SqlState};
 
 use super::{TableEditor, with_explicit_properties};
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, OnCommit, TableName};
 
 /// Returns the series name for a new table, or `None` if the table cannot have properties.
 pub(in crate::commands::ddl) fn choose_series(
-    session: &Session,
+    context: &StatementContext,
     database: DatabaseId,
     create: &CreateTable,
     kind: RelationKind,
 ) -> Option<String> {
     // The stored catalog still has the tables that the transaction has dropped.
-    let stored = session.engine.plane.catalog();
+    let stored = context.engine.plane.catalog();
     let database =
-        stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && session.has_properties(database))?;
+        stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && context.has_properties(database))?;
     Some(database.choose_series(&placed_name(&create.table), !create.spread))
 }
 
@@ -37,7 +36,7 @@ fn placed_name(table: &TableName) -> String {
 
 /// Creates a plain table whose rows are stored under `series`.
 pub(in crate::commands::ddl) async fn create_table(
-    session: &mut Session,
+    context: &mut StatementContext,
     database: &Arc<Database>,
     create: CreateTable,
     series: String,
@@ -48,7 +47,7 @@ pub(in crate::commands::ddl) async fn create_table(
         properties: vec![Property::Series(series)],
         ..Relation::new(placed_name(&name), RelationKind::Plain)
     };
-    let mut editor = TableEditor::new(session, Arc::clone(database), table);
+    let mut editor = TableEditor::new(context, Arc::clone(database), table);
     editor.is_cleared_on_commit = create.on_commit.is_some_and(|action| action != OnCommit::PreserveRows);
     editor.check_table_name(&name.name)?;
     let with_defaults: Vec<_> = columns.iter().filter(|of| of.default.is_some()).map(|of| of.name.clone()).collect();
@@ -63,15 +62,15 @@ pub(in crate::commands::ddl) async fn create_table(
         let declared = sequences.iter().find(|(name, _)| *name == column).map(|(_, sequence)| sequence);
         editor.sequence_binder(&column)?.define(declared)?;
     }
-    if !editor.session.settings.snapshot().postgres_tables() {
+    if !editor.context.settings.snapshot().postgres_tables() {
         editor.relax_primary_key(&mut constraints);
     } else if super::naming::find_indexed_table(database, &editor.table.name).is_some() {
         model::fail!(DuplicateTable, "relation \"{}\" already exists", name.name);
     }
     editor.add_constraints(constraints).await?;
     match editor.finish().await {
-        Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !session.defers_ddl() => {
-            resolve::table(session.plane(), &session.name_scope(), &name, Need::Nothing)
+        Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !context.defers_ddl() => {
+            resolve::table(context.plane(), &context.name_scope(), &name, Need::Nothing)
                 .await
                 .map(|_| CatalogOutcome::Existed)
                 .or(Err(error))
@@ -100,8 +99,8 @@ impl TableEditor<'_> {
     /// Appends the columns of a LIKE clause, with the parts that it includes.
     async fn copy_table(&mut self, like: &LikeClause) -> Result<()> {
         let found = resolve::table(
-            self.session.plane(),
-            &self.session.name_scope(),
+            self.context.plane(),
+            &self.context.name_scope(),
             &like.source,
             Need::Any(Privileges::SELECT),
         )

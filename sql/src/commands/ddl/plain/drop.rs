@@ -9,7 +9,7 @@ use model::schema::Relation;
 use model::{DatabaseId, Result, error};
 
 use super::{check_editable, lock_table};
-use crate::session::Session;
+use crate::statement::StatementContext;
 
 /// Fails with 2BP01 unless CASCADE was given. Otherwise returns the notice that `dependent` is dropped with `object`.
 pub(crate) fn check_cascade(object: &str, dependent: &str, cascade: bool) -> Result<String> {
@@ -34,21 +34,21 @@ pub(super) fn drop_reference(child: &mut Relation, key: &ForeignKey, object: &st
 
 /// Locks plain tables, and returns the edits that drop them and, with `cascade`, the foreign keys that reference them.
 pub(crate) async fn plan_drops(
-    session: &mut Session,
+    context: &mut StatementContext,
     tables: &[Arc<Relation>],
     cascade: bool,
 ) -> Result<BTreeMap<DatabaseId, RelationEdit>> {
     let mut edits = BTreeMap::<DatabaseId, RelationEdit>::new();
     let mut children = BTreeMap::new();
     for table in tables {
-        let (database, table) = lock_table(session, table).await?;
+        let (database, table) = lock_table(context, table).await?;
         edits.entry(database.id).or_default().dropped.push(table.suid);
         for (child, key) in database.references_to(&table) {
             if tables.iter().all(|dropped| dropped.suid != child.suid) {
-                check_editable(session, &database, &child)?;
-                let (_, locked) = lock_table(session, &child).await?;
+                check_editable(context, &database, &child)?;
+                let (_, locked) = lock_table(context, &child).await?;
                 let child = children.entry((database.id, child.suid)).or_insert(locked);
-                session.notice("00000", drop_reference(child, &key, &format!("table {}", table.name), cascade)?);
+                context.notice("00000", drop_reference(child, &key, &format!("table {}", table.name), cascade)?);
             }
         }
     }

@@ -13,33 +13,32 @@ use super::constraints::{column_names, resolve_columns};
 use super::expressions::ExpressionRole;
 use super::naming::find_indexed_table;
 use super::{TableEditor, check_editable};
-use crate::session::Session;
-use crate::statement::resolve;
+use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::parse_expression;
 use syntax::statement::{CreateIndex, DropOptions, IndexStatement, TableName};
 
 /// Runs a statement about indexes and returns its command tag.
-pub(crate) async fn run(session: &mut Session, statement: IndexStatement) -> Result<String> {
+pub(crate) async fn run(context: &mut StatementContext, statement: IndexStatement) -> Result<String> {
     let tag = statement.command_tag();
     match statement {
-        IndexStatement::Create(create) if create.unique => create_index(session, *create).await?,
-        IndexStatement::Create(create) => match create_index(session, *create).await {
+        IndexStatement::Create(create) if create.unique => create_index(context, *create).await?,
+        IndexStatement::Create(create) => match create_index(context, *create).await {
             // No query could use an index on an expression that is not supported, such as full-text search.
             Err(error) if matches!(error.state(), SqlState::UndefinedFunction | SqlState::FeatureNotSupported) => {
-                session.warn("01000", &format!("cannot create the index: {}, skipping", error.fields().message));
+                context.warn("01000", &format!("cannot create the index: {}, skipping", error.fields().message));
             }
             created => created?,
         },
-        IndexStatement::Drop(names, options) => drop_indexes(session, &names, options).await?,
-        IndexStatement::Rename { index, to, if_exists } => match find_table(session, &index).await? {
+        IndexStatement::Drop(names, options) => drop_indexes(context, &names, options).await?,
+        IndexStatement::Rename { index, to, if_exists } => match find_table(context, &index).await? {
             Some((database, table)) => {
-                let mut editor = TableEditor::open(session, &database, &table).await?;
+                let mut editor = TableEditor::open(context, &database, &table).await?;
                 editor.rename_property(editor.find_index(&index.name)?.0, to)?;
                 editor.finish().await?;
             }
-            None if if_exists => skip_missing(session, &index),
+            None if if_exists => skip_missing(context, &index),
             None => return Err(resolve::undefined_table(&index)),
         },
     }
@@ -47,10 +46,13 @@ pub(crate) async fn run(session: &mut Session, statement: IndexStatement) -> Res
 }
 
 /// Returns the table that has the named index, and its database. The user must be allowed to alter it.
-pub(super) async fn find_table(session: &Session, index: &TableName) -> Result<Option<(Arc<Database>, Relation)>> {
-    session.plane().refresh().await?;
-    let scope = session.name_scope();
-    let (database, schema) = match resolve::locate(session.plane(), &scope, index).await {
+pub(super) async fn find_table(
+    context: &StatementContext,
+    index: &TableName,
+) -> Result<Option<(Arc<Database>, Relation)>> {
+    context.plane().refresh().await?;
+    let scope = context.name_scope();
+    let (database, schema) = match resolve::locate(context.plane(), &scope, index).await {
         Err(error) if error.state() == model::SqlState::InvalidSchemaName => return Ok(None),
         located => located?,
     };
@@ -61,15 +63,15 @@ pub(super) async fn find_table(session: &Session, index: &TableName) -> Result<O
 }
 
 /// Reports an unknown index. That is no error, because earlier releases and time series do not store their indexes.
-pub(super) fn skip_missing(session: &mut Session, index: &TableName) {
-    session.notice("00000", format!("index \"{}\" does not exist, skipping", index.name));
+pub(super) fn skip_missing(context: &mut StatementContext, index: &TableName) {
+    context.notice("00000", format!("index \"{}\" does not exist, skipping", index.name));
 }
 
-async fn create_index(session: &mut Session, create: CreateIndex) -> Result<()> {
+async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Result<()> {
     let CreateIndex { name, table, unique, if_not_exists, method, keys, included, predicate } = create;
-    let found = resolve::table(session.plane(), &session.name_scope(), &table, Need::Alter).await?;
-    if !unique && check_editable(session, &found.database, found.relation()?).is_err() {
-        session.notice("00000", format!("an index on \"{}\" would have no effect, skipping", table.name));
+    let found = resolve::table(context.plane(), &context.name_scope(), &table, Need::Alter).await?;
+    if !unique && check_editable(context, &found.database, found.relation()?).is_err() {
+        context.notice("00000", format!("an index on \"{}\" would have no effect, skipping", table.name));
         return Ok(());
     }
     match method.as_deref() {
@@ -77,13 +79,13 @@ async fn create_index(session: &mut Session, create: CreateIndex) -> Result<()> 
             fail!(FeatureNotSupported, "access method \"{method}\" does not support unique indexes")
         }
         None | Some("hash") => {}
-        Some(method) => session.notice("00000", format!("a {method} index speeds up only comparisons for equality")),
+        Some(method) => context.notice("00000", format!("a {method} index speeds up only comparisons for equality")),
     }
     // Earlier releases accepted the same CREATE INDEX any number of times.
-    let may_exist = if_not_exists || !(unique || session.settings.snapshot().postgres_tables());
-    let mut editor = TableEditor::open(session, &found.database, found.relation()?).await?;
+    let may_exist = if_not_exists || !(unique || context.settings.snapshot().postgres_tables());
+    let mut editor = TableEditor::open(context, &found.database, found.relation()?).await?;
     if let Some(name) = name.as_ref().filter(|name| may_exist && editor.is_relation_name(name)) {
-        session.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
+        context.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
         return Ok(());
     }
     let mut index = Index { unique, method, included: resolve_columns(&editor.table, &included)?, ..Index::default() };
@@ -103,16 +105,16 @@ async fn create_index(session: &mut Session, create: CreateIndex) -> Result<()> 
     editor.finish().await.map(drop)
 }
 
-async fn drop_indexes(session: &mut Session, names: &[TableName], options: DropOptions) -> Result<()> {
+async fn drop_indexes(context: &mut StatementContext, names: &[TableName], options: DropOptions) -> Result<()> {
     // The first pass stores nothing, so that an error leaves all the indexes.
     for is_final in [false, true] {
-        let notices = session.notices.len();
+        let notices = context.notices.len();
         for name in names {
-            let Some((database, table)) = find_table(session, name).await? else {
-                skip_missing(session, name);
+            let Some((database, table)) = find_table(context, name).await? else {
+                skip_missing(context, name);
                 continue;
             };
-            let mut editor = TableEditor::open(session, &database, &table).await?;
+            let mut editor = TableEditor::open(context, &database, &table).await?;
             let (at, index) = editor.find_index(&name.name)?;
             if index.is_constraint {
                 return Err(error!(DependentObjectsStillExist, "cannot drop index {}: it is a constraint", index.name)
@@ -124,7 +126,7 @@ async fn drop_indexes(session: &mut Session, names: &[TableName], options: DropO
             }
         }
         if !is_final {
-            session.notices.truncate(notices);
+            context.notices.truncate(notices);
         }
     }
     Ok(())

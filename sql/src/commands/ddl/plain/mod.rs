@@ -20,14 +20,17 @@ use model::relations::RelationEdit;
 use model::schema::{Column, Relation};
 use model::{ColumnId, Result, Suid, error, fail, feature_level};
 
+use super::alter::{skip_existing_column, skip_missing_column};
+use super::lifetime::set_lifetime;
 use super::undefined_column;
+use crate::commands::objects::put_relations;
 use crate::commands::objects::view_updates::ViewUpdates;
-use crate::session::Session;
+use crate::statement::StatementContext;
 use syntax::statement::{AlterTable, Expiry};
 
 /// One statement's changes to the definition of a plain table.
-pub(super) struct TableEditor<'a> {
-    session: &'a mut Session,
+pub(crate) struct TableEditor<'a> {
+    context: &'a mut StatementContext,
     database: Arc<Database>,
     /// The definition before the statement.
     before: Relation,
@@ -44,9 +47,9 @@ pub(super) struct TableEditor<'a> {
 }
 
 /// Locks a plain table exclusively, and returns its newest definition and database.
-async fn lock_table(session: &Session, table: &Relation) -> Result<(Arc<Database>, Relation)> {
-    session.lock_table_exclusive(table).await?;
-    let catalog = session.plane().refresh().await?;
+async fn lock_table(context: &StatementContext, table: &Relation) -> Result<(Arc<Database>, Relation)> {
+    context.lock_table_exclusive(table).await?;
+    let catalog = context.plane().refresh().await?;
     let Some((database, newest)) = catalog.relation(table.suid).filter(|(_, newest)| newest.name == table.name) else {
         fail!(UndefinedTable, "relation \"{}\" does not exist", table.name);
     };
@@ -66,7 +69,7 @@ pub(crate) fn with_explicit_properties(stored: &Relation) -> Relation {
 }
 
 /// Checks that a table can be changed by a [`TableEditor`].
-pub(super) fn check_editable(session: &Session, database: &Database, table: &Relation) -> Result<()> {
+pub(super) fn check_editable(context: &StatementContext, database: &Database, table: &Relation) -> Result<()> {
     if table.is_time_series() {
         return Err(error!(
             FeatureNotSupported,
@@ -74,20 +77,20 @@ pub(super) fn check_editable(session: &Session, database: &Database, table: &Rel
         )
         .with_hint("Only plain tables have constraints, defaults and ALTER COLUMN."));
     }
-    if !session.has_properties(database.id) {
+    if !context.has_properties(database.id) {
         return Err(feature_level::upgrade_required("does not support this schema change")
             .with_detail("The dnodes of a cluster that replicates this database count too."));
     }
-    session.plane().catalog().check_writable(database.id, table.suid)
+    context.plane().catalog().check_writable(database.id, table.suid)
 }
 
 impl<'a> TableEditor<'a> {
-    fn new(session: &'a mut Session, database: Arc<Database>, table: Relation) -> Self {
+    pub(crate) fn new(context: &'a mut StatementContext, database: Arc<Database>, table: Relation) -> Self {
         let (related, unchecked_constraints, unchecked_columns) = Default::default();
-        let is_cleared_on_commit = session.temporary.is_cleared_on_commit(table.suid);
+        let is_cleared_on_commit = context.temporary.is_cleared_on_commit(table.suid);
         Self {
             is_cleared_on_commit,
-            session,
+            context,
             database,
             before: table.clone(),
             table,
@@ -98,16 +101,16 @@ impl<'a> TableEditor<'a> {
     }
 
     /// Locks an existing table and starts to edit it.
-    pub(super) async fn open(session: &'a mut Session, database: &Database, table: &Relation) -> Result<Self> {
-        check_editable(session, database, table)?;
-        let (database, table) = lock_table(session, table).await?;
-        Ok(Self::new(session, database, table))
+    pub(super) async fn open(context: &'a mut StatementContext, database: &Database, table: &Relation) -> Result<Self> {
+        check_editable(context, database, table)?;
+        let (database, table) = lock_table(context, table).await?;
+        Ok(Self::new(context, database, table))
     }
 
     /// Runs the actions of ALTER TABLE, which take effect together or not at all.
     pub(super) async fn alter(mut self, actions: Vec<AlterTable>) -> Result<()> {
         // The transaction's rows are written before its definitions, and may hold NULLs that only those allow.
-        if self.session.defers_ddl() && self.stored_table()?.has_original_nullability() {
+        if self.context.defers_ddl() && self.stored_table()?.has_original_nullability() {
             self.update_stored_table(None).await?;
         }
         let (mut expiries, cascaded) = (Vec::new(), super::alter::list_cascaded_columns(&actions));
@@ -115,12 +118,12 @@ impl<'a> TableEditor<'a> {
             self.apply(action, &mut expiries).await?;
         }
         let mut views =
-            ViewUpdates::prepare(self.session, &self.database, &self.before, &self.table, &cascaded).await?;
-        let (edit, is_deferred) = (views.take_edit(self.session, &self.database)?, self.session.defers_ddl());
+            ViewUpdates::prepare(self.context, &self.database, &self.before, &self.table, &cascaded).await?;
+        let (edit, is_deferred) = (views.take_edit(self.context, &self.database)?, self.context.defers_ddl());
         self.finish_with(edit).await?;
-        views.finish(self.session, &self.database, is_deferred).await?;
+        views.finish(self.context, &self.database, is_deferred).await?;
         for expiry in expiries {
-            self.session.set_lifetime(&self.database, self.table.suid, self.table.kind, expiry).await?;
+            set_lifetime(self.context, &self.database, self.table.suid, self.table.kind, expiry).await?;
         }
         Ok(())
     }
@@ -128,12 +131,12 @@ impl<'a> TableEditor<'a> {
     async fn apply(&mut self, action: AlterTable, expiries: &mut Vec<Expiry>) -> Result<()> {
         match action {
             AlterTable::AddColumn { column, constraints, sequence, if_not_exists } => {
-                if !self.session.skip_existing_column(&self.table, &column.name, if_not_exists) {
+                if !skip_existing_column(self.context, &self.table, &column.name, if_not_exists) {
                     self.add_column(column, constraints, sequence).await?;
                 }
             }
             AlterTable::DropColumn(name, options) => {
-                if !self.session.skip_missing_column(&self.table, &name, options.if_exists) {
+                if !skip_missing_column(self.context, &self.table, &name, options.if_exists) {
                     self.drop_column(&name, options.cascade).await?;
                 }
             }
@@ -147,7 +150,7 @@ impl<'a> TableEditor<'a> {
             AlterTable::ValidateConstraint(name) => self.validate_constraint(&name).await?,
             AlterTable::AlterConstraint(name, deferral) => self.set_deferral(&name, deferral)?,
             AlterTable::Rename(name) => {
-                crate::commands::objects::authorize_creation(self.session, &self.database, self.table.schema_name())
+                crate::commands::objects::authorize_creation(self.context, &self.database, self.table.schema_name())
                     .await?;
                 self.rename_table(&name).await?;
             }
@@ -156,7 +159,7 @@ impl<'a> TableEditor<'a> {
                 self.table.comment = Some(text).filter(|text| !text.is_empty());
             }
             AlterTable::Expiry(expiry) => expiries.push(expiry),
-            AlterTable::Ignored(name) => self.session.notice("00000", format!("{name} is accepted but has no effect")),
+            AlterTable::Ignored(name) => self.context.notice("00000", format!("{name} is accepted but has no effect")),
             AlterTable::AddTag(_)
             | AlterTable::DropTag(_)
             | AlterTable::ModifyTag(_)
@@ -184,10 +187,10 @@ impl<'a> TableEditor<'a> {
         }
         let relations = [&self.table].into_iter().chain(self.related.values()).cloned().collect();
         let edit = RelationEdit { relations, ..views };
-        if !self.session.defers_ddl() {
-            self.session.announce_edits(&[&edit]).await?;
+        if !self.context.defers_ddl() {
+            self.context.announce_edits(&[&edit]).await?;
         }
-        self.session.put_relations(self.database.id, edit).await
+        put_relations(self.context, self.database.id, edit).await
     }
 
     /// Locks another table and adds it to the edit. Its version rises, so that its writers notice the change. Returns
@@ -196,8 +199,8 @@ impl<'a> TableEditor<'a> {
         if other.suid == self.table.suid {
             return Ok(&mut self.table);
         }
-        check_editable(self.session, &self.database, other)?;
-        let (_, locked) = lock_table(self.session, other).await?;
+        check_editable(self.context, &self.database, other)?;
+        let (_, locked) = lock_table(self.context, other).await?;
         Ok(self.related.entry(other.suid).or_insert(locked))
     }
 

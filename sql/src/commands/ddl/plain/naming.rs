@@ -111,7 +111,7 @@ impl TableEditor<'_> {
         self.check_table_name(name)?;
         self.check_name_unused(name, true, false)?;
         self.table.name = self.qualify(name);
-        match self.session.plane().lookup(self.database.id, std::slice::from_ref(&self.table.name)).await?.pop() {
+        match self.context.plane().lookup(self.database.id, std::slice::from_ref(&self.table.name)).await?.pop() {
             Some(Some(Table::Child(_))) => fail!(DuplicateTable, "relation \"{name}\" already exists"),
             _ => Ok(()),
         }

@@ -15,8 +15,9 @@ use model::{Error, Result, error, fail};
 
 use super::TableEditor;
 use super::constraints::{check_key_types, column_names};
+use crate::commands::dml::defaults::evaluate_default;
 use crate::statement::internal_queries::{parse_internal_query, quote_table_name, to_ticks};
-use sql_context::locks::PlainTable;
+use sql_context::plain_table::PlainTable;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::context::ReadAccess;
 
@@ -44,26 +45,26 @@ impl TableEditor<'_> {
         tables: &[&Relation],
         target: Option<&Column>,
     ) -> Result<PlannedQuery> {
-        let mut context = self.session.plan_context().with_target_columns([target].into_iter());
+        let mut planning = self.context.plan_context().with_target_columns([target].into_iter());
         // Only the check of a foreign key reads two tables, and it needs no SELECT privilege on the other one.
         if tables.len() > 1 {
-            context = context.with_read_access(ReadAccess::Unchecked);
+            planning = planning.with_read_access(ReadAccess::Unchecked);
         }
-        let catalog = Arc::make_mut(&mut Arc::make_mut(&mut context).catalog);
+        let catalog = Arc::make_mut(&mut Arc::make_mut(&mut planning).catalog);
         if let Some(database) = catalog.databases.get_mut(&self.database.name).map(Arc::make_mut) {
             let numbered =
                 tables.iter().enumerate().map(|(at, table)| (at.to_string(), Arc::new(Relation::clone(table))));
             (database.relations, database.views) = (numbered.collect(), Default::default());
         }
-        let planned = self.session.engine.planner.plan_query(&*parse_internal_query(query)?, context, &[]).await;
+        let planned = self.context.engine.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await;
         // A position in the generated query would mislead the client.
         planned.map_err(|error| Error::new(error.state(), error.fields().message.clone()))
     }
 
     /// Fails if the statement takes effect at once, but depends on rows that ROLLBACK could still change.
     fn check_rows_committed(&self, table: &Relation) -> Result<()> {
-        let mut written = self.session.transaction.changes_since(0);
-        if !self.session.defers_ddl() && written.any(|change| change.suid() == table.suid) {
+        let mut written = self.context.transaction.changes_since(0);
+        if !self.context.defers_ddl() && written.any(|change| change.suid() == table.suid) {
             return Err(error!(ObjectInUse, "cannot check the rows of \"{}\": some are not committed yet", table.name)
                 .with_hint("COMMIT first, or SET postgres_tables = on, which makes DDL a part of the transaction."));
         }
@@ -74,9 +75,9 @@ impl TableEditor<'_> {
     async fn find_row(&self, query: &str, tables: &[&Relation]) -> Result<Option<String>> {
         tables.iter().try_for_each(|table| self.check_rows_committed(table))?;
         let planned = self.plan_over(&format!("{query} LIMIT 1"), tables, None).await?;
-        let batches: Vec<_> = self.session.engine.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
+        let batches: Vec<_> = self.context.engine.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
-        let (settings, mut texts) = (Arc::new(self.session.value_settings()), Vec::new());
+        let (settings, mut texts) = (Arc::new(self.context.value_settings()), Vec::new());
         for (values, column) in batch.columns().iter().zip(planned.columns.iter()) {
             texts.push(
                 syntax::pgvalue::value_text(values, 0, column.pg_type, &settings)?.unwrap_or_else(|| "null".into()),
@@ -104,7 +105,7 @@ impl TableEditor<'_> {
     }
 
     /// Checks the rows against some of the table's NOT NULL columns, and against some of its constraints, chosen by id.
-    pub(super) async fn check_own_constraints(
+    pub(crate) async fn check_own_constraints(
         &self,
         is_unchecked_column: &(dyn Fn(&Column) -> bool + Sync),
         is_unchecked: &(dyn Fn(u32) -> bool + Sync),
@@ -188,7 +189,7 @@ impl TableEditor<'_> {
             parent.name
         ));
         let table = PlainTable { database: Arc::clone(&self.database), relation: Arc::new(child.clone()) };
-        Err(self.session.authorizer().hide_values(&table, violation))
+        Err(self.context.authorizer().hide_values(&table, violation))
     }
 
     /// Stores `column` as a hidden column, and sets it in every row to `expression` over the columns of `source`, or to
@@ -207,15 +208,15 @@ impl TableEditor<'_> {
         let (precision, table) = (self.database.options.precision, Arc::new(self.table.clone()));
         // Reject a type that cannot be assigned, even if the table is empty.
         let no_values = new_empty_array(planned.plan.schema().field(0).data_type());
-        self.session.coerce_to_column(&no_values, column, precision)?;
+        self.context.coerce_to_column(&no_values, column, precision)?;
         self.update_stored_table(Some(column)).await?;
-        let (_, mut batches) = self.session.engine.planner.execute(&planned, Vec::new()).await?;
+        let (_, mut batches) = self.context.engine.planner.execute(&planned, Vec::new()).await?;
         while let Some(batch) = batches.try_next().await? {
             let rows = batch.num_rows();
             let values = if expression.is_some() {
-                self.session.coerce_to_column(batch.column(0), column, precision)?
+                self.context.coerce_to_column(batch.column(0), column, precision)?
             } else {
-                self.session.evaluate_default(&self.database, &table, column, rows).await?
+                evaluate_default(self.context, &self.database, &table, column, rows).await?
             };
             self.write_cells(column, to_ticks(batch.column(1))?.values(), &values).await?;
         }
@@ -242,9 +243,9 @@ impl TableEditor<'_> {
             };
             let batch = WriteBatch { database: self.database.id, changes: vec![Change::Rows(rows)] };
             if stored {
-                self.session.write_under_locks(batch, false).await?;
+                self.context.write_under_locks(batch, false).await?;
             } else {
-                self.session.transaction.buffer_write(batch)?;
+                self.context.transaction.buffer_write(batch)?;
             }
         }
         Ok(())

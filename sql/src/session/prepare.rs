@@ -1,0 +1,178 @@
+//! Parses statements, and determines their parameter types and result columns.
+
+use std::sync::Arc;
+
+use model::Result;
+use tokio::sync::Semaphore;
+
+use super::{Session, compound};
+use crate::commands::dml::inserted_rows::describe_insert;
+use crate::commands::dml::merge;
+use crate::commands::dml::parameter_types::infer_insert_parameters;
+use crate::commands::dml::target_query::describe_modification;
+use crate::commands::explain::explain_columns;
+use crate::commands::rights::authorize;
+use crate::commands::settings::setting_columns;
+use crate::commands::show::show_columns;
+use crate::commands::streams;
+use crate::statement::LONG_MESSAGE_BYTES;
+use crate::statement::plan_cache::reuse::{PlanCell, PreparedStatement};
+use crate::values::{Description, TransactionStatus, declared_or_text};
+use syntax::insert::template::InsertTemplate;
+use syntax::message::shift_position;
+use syntax::pgtype::PgType;
+use syntax::statement::{ParsedStatement, ParserOptions, Statement};
+
+/// The size in bytes from which parsing a message needs a permit from [`HUGE_PARSE_PERMITS`]. This limits memory use,
+/// because tokens take about a hundred times as much memory as the text.
+const HUGE_MESSAGE_BYTES: usize = 256 << 10;
+
+/// Allows at most two huge messages to be parsed at a time.
+static HUGE_PARSE_PERMITS: Semaphore = Semaphore::const_new(2);
+
+impl Session {
+    /// Parses a message of the simple query protocol, whose statements run immediately and have no parameters. Unlike
+    /// in [`StatementContext::parse`], a message that consists of one INSERT is not parsed until it runs. The text may be moved
+    /// out of `sql` to avoid a copy.
+    ///
+    /// # Errors
+    ///
+    /// As [`StatementContext::parse`].
+    pub async fn parse_simple_query(&self, sql: &mut String) -> Result<Vec<ParsedStatement>> {
+        // If the INSERT were rejected before being parsed, its syntax errors would never be reported.
+        let refused =
+            self.context.status() == TransactionStatus::Failed || self.context.settings.snapshot().is_read_only();
+        if !refused && let Some(insert) = syntax::message::take_unparsed_insert(sql, self.context.parser_options()) {
+            return Ok(vec![insert]);
+        }
+        self.parse_with(sql, syntax::message::parse_to_run).await
+    }
+
+    /// Runs `parse` on a message. A long message is parsed on a planner thread, so that it does not delay other
+    /// clients.
+    pub(super) async fn parse_with(
+        &self,
+        sql: &str,
+        parse: fn(&str, &ParserOptions) -> Result<Vec<ParsedStatement>>,
+    ) -> Result<Vec<ParsedStatement>> {
+        let options = self.context.parser_options();
+        if sql.len() < LONG_MESSAGE_BYTES {
+            return parse(sql, &options);
+        }
+        let turn = match sql.len() {
+            ..HUGE_MESSAGE_BYTES => None,
+            _ => Some(HUGE_PARSE_PERMITS.acquire().await.map_err(model::Error::internal)?),
+        };
+        let sql = sql.to_owned();
+        let parsed = self.context.engine.planner.run_on_pool(move || parse(&sql, &options)).await;
+        drop(turn);
+        parsed
+    }
+
+    /// Prepares a statement, determining its parameter types and result columns. `types` are the oids that the client
+    /// declared for the parameters, with 0 for an unspecified type.
+    ///
+    /// # Errors
+    ///
+    /// Errors in the statement's names and types.
+    pub async fn prepare(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
+        self.prepare_statement(parsed, types, false).await
+    }
+
+    /// Prepares a statement. `once` is true if it will run only once, immediately.
+    pub(super) async fn prepare_statement(
+        &mut self,
+        parsed: ParsedStatement,
+        types: &[u32],
+        once: bool,
+    ) -> Result<PreparedStatement> {
+        self.context.check_role(&parsed.statement)?;
+        self.reject_if_aborted(&parsed.statement)?;
+        self.begin_statement(&parsed);
+        let parsed = match &parsed.statement {
+            Statement::CachedQuery => match self.plans.match_cached_plan(&self.context).await? {
+                Some(matched) => {
+                    let columns = Some(matched.cached.template.columns());
+                    let plan = PlanCell::from_match(matched);
+                    return Ok(PreparedStatement { parsed, parameters: Vec::new(), columns, insert: None, plan });
+                }
+                None => {
+                    let parsed = self.context.parse_one(&parsed.text)?;
+                    self.context.text = Arc::from(parsed.text.as_str());
+                    parsed
+                }
+            },
+            _ => parsed,
+        };
+        if let Statement::Query(query) = &parsed.statement {
+            if once && let Some(direct) = self.plans.try_plan_directly(&self.context, query).await? {
+                let (columns, plan) = (Some(Arc::clone(&direct.columns)), PlanCell::from_direct(direct));
+                return Ok(PreparedStatement { parsed, parameters: Vec::new(), columns, insert: None, plan });
+            }
+            let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
+            let planned = self
+                .context
+                .plan_client_query(query, &given)
+                .await
+                .map_err(|error| shift_position(error, parsed.offset))?;
+            let (parameters, columns) = (planned.parameters.clone(), Some(Arc::clone(&planned.columns)));
+            let plan = PlanCell::from_plan(planned);
+            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
+        }
+        if let Statement::Modify(modification) = &parsed.statement {
+            let plan = PlanCell::default();
+            let described = Box::pin(describe_modification(&self.context, modification, types, &plan)).await;
+            let (parameters, columns) = described.map_err(|error| shift_position(error, parsed.offset))?;
+            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
+        }
+        let (parameters, columns) =
+            self.describe_statement(&parsed, types).await.map_err(|error| shift_position(error, parsed.offset))?;
+        let insert = match &parsed.statement {
+            Statement::Insert(insert) => InsertTemplate::from_insert(insert).map(Arc::new),
+            _ => None,
+        };
+        Ok(PreparedStatement { parsed, parameters, columns, insert, plan: PlanCell::default() })
+    }
+
+    async fn describe_statement(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<Description> {
+        let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
+        match &parsed.statement {
+            Statement::Explain { statement, format, .. } => {
+                let parameters = match statement.as_ref() {
+                    Statement::Query(query) => self.context.plan_client_query(query, &given).await?.parameters,
+                    _ => declared_or_text(&given),
+                };
+                Ok((parameters, Some(explain_columns(*format))))
+            }
+            Statement::Declare { query, .. } => {
+                Ok((self.context.plan_client_query(query, &given).await?.parameters, None))
+            }
+            Statement::Insert(insert) => {
+                let parameters = infer_insert_parameters(&self.context, insert, &given).await?;
+                describe_insert(&self.context, insert, parameters).await
+            }
+            Statement::Merge(statement) => Ok((merge::describe(&self.context, statement, given).await?, None)),
+            Statement::Compound(statement) => compound::describe(self, statement, types).await,
+            Statement::Fetch { cursor, only_move: false, .. } => {
+                Ok((Vec::new(), self.cursors.describe(cursor).map(|(columns, _)| columns)))
+            }
+            Statement::Subscribe => {
+                Ok((vec![PgType::BYTEA], Some(crate::commands::admin::replication::subscribe_columns())))
+            }
+            Statement::Consume(consume) => Box::pin(streams::consume::describe(&self.context, consume, given)).await,
+            Statement::VerifyReplica(_) => Ok((Vec::new(), Some(crate::commands::admin::verify::columns()))),
+            Statement::ShowSetting(name) => Ok((Vec::new(), Some(setting_columns(name)))),
+            Statement::Show(_) | Statement::Describe(_) => {
+                authorize(&self.context, &parsed.statement).await?;
+                Ok((Vec::new(), Some(show_columns(&self.context, &parsed.statement).await?)))
+            }
+            Statement::Execute { name, .. } => {
+                let kept = self.statements.require(name)?;
+                let (inner, _) = Box::pin(self.prepare_named(&kept)).await?;
+                Ok((Vec::new(), inner.columns.clone()))
+            }
+
+            _ => Ok((declared_or_text(&given), None)),
+        }
+    }
+}

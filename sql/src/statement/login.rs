@@ -1,0 +1,125 @@
+//! Creates the context of a user who has logged in.
+
+use std::sync::{Arc, OnceLock};
+
+use model::{Catalog, DataPlane, Result, SqlState};
+
+use super::{Engine, StatementContext, resolve, role, sequences, txn};
+use crate::values::Notice;
+use sql_context::locks::SessionLocks;
+use sql_context::settings::{Settings, SharedSettings};
+
+/// The user, database and connection details that a client logs in with.
+#[derive(Clone, Debug, Default)]
+pub struct Login {
+    /// The user, already authenticated.
+    pub user: String,
+    /// The database that the client requested.
+    pub database: String,
+    /// Startup parameters that are settings: `application_name`, `TimeZone`, `DateStyle`, `client_encoding`, …
+    pub parameters: Vec<(String, String)>,
+    /// The session id that the client receives as PostgreSQL's backend process id.
+    pub backend: i32,
+    /// The client's address.
+    pub address: String,
+    /// Whether the connection is encrypted.
+    pub encrypted: bool,
+}
+
+impl Login {
+    /// Returns the requested database. As in libpq, it defaults to the user's name.
+    fn requested_database(&self) -> &str {
+        if self.database.is_empty() { &self.user } else { &self.database }
+    }
+}
+
+impl StatementContext {
+    /// Creates the context for an authenticated user.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidCatalogName` if the database does not exist, or the error for an invalid startup parameter.
+    /// `CannotConnectNow` while the mnode group has no leader, so that clients try the next dnode; superusers get a
+    /// read-only session instead.
+    pub(crate) async fn open(engine: &Arc<Engine>, login: Login) -> Result<Self> {
+        let known = engine.plane.catalog().users.get(&login.user).map(|user| (user.created_ms, user.superuser));
+        let (role_created_ms, superuser) = known.ok_or_else(|| role::dropped_user_error(&login.user))?;
+        let leaderless = engine.plane.no_leader_error();
+        let database = match &leaderless {
+            None => database_at_login(&*engine.plane, &login).await?,
+            Some(error) if superuser => cached_login_database(&*engine.plane, &login).ok_or_else(|| error.clone())?,
+            Some(error) => return Err(error.clone()),
+        };
+        let restraint = txn::read_only::read_only_reason(&*engine.plane, leaderless.is_some());
+        let notices = leaderless.into_iter().map(|why| Notice {
+            severity: "WARNING",
+            code: "57P03",
+            message: format!(
+                "{why}; this session is read-only, and the databases and users that it shows may be out of date"
+            ),
+        });
+        let settings = SharedSettings::default();
+        settings.update(|settings| {
+            settings.set_login(&login.user, Arc::clone(&engine.plane));
+            engine.settings.server_settings.iter().for_each(|(name, value)| settings.set_internal(name, value));
+            apply_at_login(settings, &engine.plane.catalog(), &login, &database)
+        })?;
+        settings.set_read_only_reason(restraint);
+        Ok(Self {
+            engine: engine.clone(),
+            locks: SessionLocks::new(&engine.plane, login.backend, &settings),
+            keys: Default::default(),
+            partial_write_guards: None,
+            steps: Default::default(),
+            login,
+            role_created_ms,
+            passed_checks: Default::default(),
+            login_database: database.clone(),
+            database,
+            settings,
+            transaction: txn::transaction::Transaction::new(
+                engine.memory().staging_reservation("the writes of a transaction"),
+            ),
+            pending_rows: None,
+            pending_ddl: None,
+            sequences: sequences::SessionSequences::new(&engine.sequences),
+            temporary: Default::default(),
+            objects: Arc::default(),
+            notices: notices.collect(),
+            now_us: None,
+            text: Arc::from(""),
+            schema_auditor: OnceLock::new(),
+        })
+    }
+}
+
+/// Resolves the database that a login requests. If that is the user's name and no such database exists, falls back
+/// to `postgres`.
+async fn database_at_login(plane: &dyn DataPlane, login: &Login) -> Result<String> {
+    let asked = login.requested_database();
+    match resolve::database(plane, asked).await {
+        Ok(database) => Ok(database.name.clone()),
+        Err(error) if error.state() == SqlState::InvalidCatalogName && asked == login.user => Ok("postgres".to_owned()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Resolves the database of a login from the local copy of the catalog, without contacting the mnode leader.
+fn cached_login_database(plane: &dyn DataPlane, login: &Login) -> Option<String> {
+    let asked = login.requested_database();
+    let known = plane.catalog().database(asked).map(|database| database.name.clone());
+    known.or_else(|| (asked == login.user).then(|| "postgres".to_owned()))
+}
+
+/// Applies the initial settings of a session. Startup parameters override the user's settings, which override the
+/// database's.
+fn apply_at_login(settings: &mut Settings, catalog: &Catalog, login: &Login, database: &str) -> Result<()> {
+    let of_database = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
+    for values in of_database.map(|own| &own.settings).into_iter().chain(catalog.presets.users.get(&login.user)) {
+        // Skip revoked roles and the settings of other server versions, so that they cannot prevent logins.
+        let before = settings.clone();
+        let known = |(name, value): &(&String, &String)| before.clone().set_at_startup(name, value).is_ok();
+        settings.apply_startup_values(values.iter().filter(known))?;
+    }
+    settings.apply_startup_values(login.parameters.iter().map(|(name, value)| (name, value)))
+}

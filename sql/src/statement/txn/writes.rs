@@ -1,0 +1,124 @@
+//! Buffers a transaction's writes, and sends them to the cluster under its locks.
+
+use futures::future::BoxFuture;
+use model::write::{Change, Effect, NewTable, TableRef, WriteBatch};
+use model::{Result, SqlState};
+
+use crate::statement::StatementContext;
+use crate::statement::constraints::CheckTime;
+use sql_context::plain_table::PlainTable;
+
+/// The most attempts at a write whose locks keep getting lost.
+pub(crate) const WRITE_ATTEMPTS_MAX: usize = 8;
+
+/// The size in bytes from which a write may take several log entries.
+const LARGE_WRITE_BYTES: usize = 4 << 20;
+
+impl StatementContext {
+    /// Sends the transaction's buffered writes to the cluster. The transaction ends even if they fail.
+    pub(crate) async fn commit_buffered_writes(&mut self) -> Result<()> {
+        if self.locks.is_in_use() {
+            self.check_keys(CheckTime::Commit).await.inspect_err(|_| self.transaction.clear())?;
+        }
+        let (mut batches, _reserved) = self.transaction.finish()?;
+        let has_ddl = self.pending_ddl.is_some();
+        if let Some(pending) = self.pending_ddl.take() {
+            Box::pin(pending.commit(self, &mut batches)).await?;
+        } else if batches.is_empty() && self.locks.excludes_writers() {
+            self.locks.verify().await?;
+        }
+        for (index, batch) in batches.into_iter().enumerate() {
+            self.store(batch)
+                .await
+                .map_err(|error| if index > 0 || has_ddl { error.after_partial_write() } else { error })?;
+        }
+        Ok(())
+    }
+
+    /// Writes a batch and returns the counts of what it changed. In a transaction, only buffers the batch and returns
+    /// zero counts.
+    pub(crate) async fn write(&mut self, mut batch: model::write::WriteBatch) -> Result<model::write::Effect> {
+        if self.transaction.is_open() {
+            self.create_buffered_children(&mut batch).await?;
+            self.transaction.buffer_write(batch)?;
+            return Ok(model::write::Effect::default());
+        }
+        self.store(batch).await
+    }
+
+    /// Sends the final changes of a statement or transaction to the cluster, provided that its keys are valid and its
+    /// locks are held.
+    pub(crate) async fn store(&mut self, batch: WriteBatch) -> Result<Effect> {
+        if !self.locks.is_in_use() {
+            return self.plane().write(batch).await?.total();
+        }
+        let database = batch.database;
+        if let Some(guards) = self.partial_write_guards.as_ref().filter(|guards| guards[0].database == database) {
+            return self.plane().write_guarded(batch, guards).await?.total();
+        }
+        self.check_keys(CheckTime::Commit).await?;
+        let (effect, guards) = self.write_under_locks(batch, true).await?;
+        if self.keys.lock().await.forget_database(self, database) && !guards.is_empty() {
+            self.partial_write_guards = Some(guards);
+        }
+        Ok(effect)
+    }
+
+    /// Writes a batch at once and keeps the locks. Lost locks are taken again, and then keys are checked again if
+    /// `checks_keys` is set. Also returns the guards under which the write succeeded.
+    pub(crate) fn write_under_locks(
+        &self,
+        batch: WriteBatch,
+        checks_keys: bool,
+    ) -> BoxFuture<'_, Result<(Effect, Vec<model::lock::WriteGuard>)>> {
+        Box::pin(async move {
+            let catalog = self.plane().catalog();
+            let has_plain_rows = batch.changes.iter().any(|change| PlainTable::find(&catalog, change.suid()).is_some());
+            // Without a guard, rows that cannot conflict survive a failover between two of their log entries.
+            let is_guarded = has_plain_rows && (self.locks.excludes_writers() || batch.bytes() < LARGE_WRITE_BYTES);
+            let mut attempts = 0;
+            loop {
+                if attempts > 0 || !is_guarded || self.locks.guards()?.0.len() > 1 {
+                    self.locks.verify().await?;
+                }
+                attempts += 1;
+                let (mut guards, was_interrupted) = self.locks.guards()?;
+                guards.retain(|guard| is_guarded && guard.database == batch.database);
+                if was_interrupted && checks_keys {
+                    self.check_keys(CheckTime::AfterFailover(batch.database)).await?;
+                }
+                let may_retry = !guards.is_empty() && attempts < WRITE_ATTEMPTS_MAX;
+                match self.plane().write_guarded(batch.clone(), &guards).await.and_then(|outcome| outcome.total()) {
+                    Err(error) if may_retry && error.state() == SqlState::SerializationFailure => {}
+                    written => return Ok((written?, guards)),
+                }
+            }
+        })
+    }
+
+    /// Creates the missing child tables of an `INSERT … USING` in a transaction, so that later statements can find them
+    /// by name and tags. Like all DDL, this takes effect immediately, while the rows in `batch` wait for COMMIT.
+    async fn create_buffered_children(&mut self, batch: &mut WriteBatch) -> Result<()> {
+        let mut changes = Vec::new();
+        for change in &mut batch.changes {
+            let Change::Rows(rows) = change else { continue };
+            let create =
+                |table: &mut TableRef| Some(NewTable { name: table.name.to_string(), tags: table.create.take()? });
+            let tables: Vec<NewTable> = rows.tables.iter_mut().filter_map(create).collect();
+            if !tables.is_empty() {
+                changes.push(Change::CreateTables { suid: rows.suid, tables, if_not_exists: true });
+            }
+        }
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let made = self.engine.plane.write(WriteBatch { database: batch.database, changes }).await?.total()?;
+        if made.created > 0 && self.transaction.is_block() {
+            self.notice(
+                "00000",
+                format!("{} child tables were created immediately and are not removed by ROLLBACK", made.created),
+            );
+        }
+        Ok(())
+    }
+}
