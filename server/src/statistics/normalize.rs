@@ -7,6 +7,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use sql::session::{Session, summary};
+use syntax::parser::fragments::{Fragment, take_fragment};
 use syntax::statement::{ParsedStatement, ParserOptions, Statement};
 
 use crate::wire::registry::truncate_at_password;
@@ -65,51 +66,38 @@ fn cut_text(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TokenKind {
-    /// White space, a comment or the final semicolon.
-    Space,
-    /// A literal or a parameter.
-    Value,
-    /// A keyword, or a name with its qualifiers.
-    Name,
-    Symbol,
-}
-
 fn normalize(mut text: &str, options: ParserOptions, is_child: &dyn Fn(&[String], &str) -> bool) -> String {
     let mut output = String::with_capacity(text.len().min(KEPT_BYTES_MAX) + 16);
     let (mut values, mut previous, mut is_insert) = (0, "", false);
     // In a list after IN or ARRAY, the length of the output after its first value.
     let (mut list_end, mut opens_list) = (None, false);
-    while !text.is_empty() {
-        let may_be_signed = previous.ends_with(['(', '[', ',', '=', '<', '>']);
-        let (kind, length) = scan_token(text.as_bytes(), options, may_be_signed);
-        let token;
-        (token, text) = text.split_at(length);
+    let precedes_sign = |token: &str| token.ends_with(['(', '[', ',', '=', '<', '>']);
+    while let Some((kind, token)) = take_fragment(&mut text, options, precedes_sign(previous)) {
+        let is_value = matches!(kind, Fragment::String | Fragment::Number | Fragment::Parameter);
         let follows = |words: &[&str]| words.iter().any(|word| previous.eq_ignore_ascii_case(word));
         match kind {
-            TokenKind::Space => {
+            _ if matches!(kind, Fragment::Space | Fragment::Comment) || token == ";" => {
                 output.extend((!output.is_empty() && !output.ends_with(' ')).then_some(' '));
                 continue;
             }
-            TokenKind::Value if let Some(end) = list_end => output.replace_range(end.., MORE_ITEMS),
-            TokenKind::Value => {
+            _ if is_value && let Some(end) = list_end => output.replace_range(end.., MORE_ITEMS),
+            _ if is_value => {
                 values += 1;
                 let _ = write!(output, "${values}");
                 list_end = opens_list.then_some(output.len());
             }
-            TokenKind::Name if is_insert && token.eq_ignore_ascii_case("VALUES") => return output + "VALUES (...)",
+            Fragment::Name if is_insert && token.eq_ignore_ascii_case("VALUES") => return output + "VALUES (...)",
             // Without a digit, an unknown name in a query is more likely a CTE, a function or a system table.
-            TokenKind::Name if follows(&TABLE_KEYWORDS) && (follows(&["INTO"]) || token.contains(char::is_numeric)) => {
+            Fragment::Name if follows(&TABLE_KEYWORDS) && (follows(&["INTO"]) || token.contains(char::is_numeric)) => {
                 let mut parts: Vec<String> = token.split('.').map(fold_name).collect();
                 match parts.pop().is_some_and(|name| is_child(&parts, &name)) {
                     true => output.extend([&token[..token.rfind('.').map_or(0, |dot| dot + 1)], "$table"]),
                     false => output.push_str(token),
                 }
             }
-            TokenKind::Name | TokenKind::Symbol => output.push_str(token),
+            _ => output.push_str(token),
         }
-        list_end = list_end.filter(|_| kind == TokenKind::Value || token == ",");
+        list_end = list_end.filter(|_| is_value || token == ",");
         opens_list = matches!(token, "(" | "[") && follows(&["IN", "ARRAY"]);
         is_insert |= previous.is_empty() && token.eq_ignore_ascii_case("INSERT");
         previous = token;
@@ -120,51 +108,6 @@ fn normalize(mut text: &str, options: ParserOptions, is_child: &dyn Fn(&[String]
 
 fn fold_name(name: &str) -> String {
     if name.starts_with(['"', '`']) { name.trim_matches(['"', '`']).to_owned() } else { name.to_ascii_lowercase() }
-}
-
-/// Returns the kind and the length of the first token of `text`.
-fn scan_token(text: &[u8], options: ParserOptions, may_be_signed: bool) -> (TokenKind, usize) {
-    let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | 0x80..);
-    let skip_word = |from: usize| from + text[from..].iter().take_while(|byte| is_word(byte)).count();
-    let skip_past = |from: usize, end: &[u8]| {
-        memchr::memmem::find(&text[from..], end).map_or(text.len(), |at| from + at + end.len())
-    };
-    match text {
-        [b' ' | b'\t' | b'\r' | b'\n' | b';', ..] => (TokenKind::Space, 1),
-        [b'-', b'-', ..] => (TokenKind::Space, skip_past(2, b"\n")),
-        [b'/', b'*', ..] => (TokenKind::Space, skip_past(2, b"*/")),
-        [b'\'', ..] => (TokenKind::Value, skip_quoted(text, options.backslash_escapes)),
-        [b'"', ..] if options.double_quotes_are_strings => {
-            (TokenKind::Value, skip_quoted(text, options.backslash_escapes))
-        }
-        [b'e' | b'E', b'\'', ..] => (TokenKind::Value, 1 + skip_quoted(&text[1..], true)),
-        [b'0'..=b'9', ..] | [b'.' | b'$', b'0'..=b'9', ..] => (TokenKind::Value, skip_word(1)),
-        [b'-', b'0'..=b'9', ..] if may_be_signed => (TokenKind::Value, skip_word(1)),
-        [b'$', ..] if text.get(skip_word(1)) == Some(&b'$') => {
-            let delimiter = &text[..=skip_word(1)];
-            (TokenKind::Value, skip_past(delimiter.len(), delimiter))
-        }
-        _ => {
-            let mut end = skip_word(0);
-            while matches!(text.get(end), Some(b'"' | b'`')) {
-                end = skip_word(end + skip_quoted(&text[end..], false));
-            }
-            if end == 0 { (TokenKind::Symbol, 1) } else { (TokenKind::Name, end) }
-        }
-    }
-}
-
-/// Returns the length of the quoted text at the start of `text`.
-fn skip_quoted(text: &[u8], has_escapes: bool) -> usize {
-    let mut at = 1;
-    while let Some(&byte) = text.get(at) {
-        let is_quote = byte == text[0];
-        if is_quote && text.get(at + 1) != Some(&byte) {
-            return at + 1;
-        }
-        at += 1 + usize::from(is_quote || (has_escapes && byte == b'\\'));
-    }
-    text.len()
 }
 
 #[cfg(test)]

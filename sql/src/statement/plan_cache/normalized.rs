@@ -25,6 +25,7 @@ use sql_query::plan::template::literal_type::LiteralType;
 use sql_query::plan::template::scanned_schemas;
 use sql_query::tables::PlanContext;
 use syntax::build::fold_ident;
+use syntax::parser::fragments::{Fragment, take_fragment};
 use syntax::parser::markers::position_of;
 use syntax::statement::{ParsedStatement, ParserOptions, Statement};
 use syntax::visit::visit_expressions_mut;
@@ -64,93 +65,52 @@ impl NormalizedText {
         // Literals in the SELECT list are part of the plan, so column names derived from them also match.
         normalized.key.push(if options.written_names { '(' } else { ' ' });
         let (mut rest, mut at) = (text, 1_u32);
-        let special = |of: char| {
-            matches!(of, '\'' | '"' | '-' | '/' | '$' | ';' | '\\' | NUMBER_PLACEHOLDER) || of.is_ascii_digit()
-        };
-        while let Some(found) = rest.find(special) {
-            let (before, after) = rest.split_at(found);
-            normalized.key.push_str(before);
-            at += count_chars(before);
-            let taken = match after.as_bytes()[0] {
-                b'\'' => normalized.extract_string(after, at)?,
-                b'"' if options.double_quotes_are_strings && normalized.at_token_start() => {
-                    normalized.extract_string(after, at)?
+        while let Some((kind, fragment)) = take_fragment(&mut rest, options, normalized.may_precede_sign()) {
+            match kind {
+                Fragment::String if normalized.at_token_start() => normalized.extract_string(fragment, at)?,
+                Fragment::Number if normalized.at_token_start() && is_plain_number(fragment) => {
+                    normalized.add_literal(&[NUMBER_PLACEHOLDER], fragment, at);
                 }
-                b'"' => normalized.copy_identifier(after)?,
-                b'0'..=b'9' => normalized.extract_number(after, at),
-                b'-' if normalized.is_sign(&after[1..]) => normalized.extract_number(after, at),
-                b'-' if !after.starts_with("--") => normalized.copy_char(after),
-                b'/' if !after.starts_with("/*") => normalized.copy_char(after),
-                b';' if after[1..].trim().is_empty() => break,
-                _ => return None,
-            };
-            at += count_chars(&after[..taken]);
-            rest = &after[taken..];
-        }
-        if !rest.starts_with(';') {
-            normalized.key.push_str(rest);
+                Fragment::String | Fragment::Comment | Fragment::Parameter => return None,
+                Fragment::Symbol if fragment == ";" && rest.trim().is_empty() => break,
+                Fragment::Symbol if fragment.starts_with([';', '$', '\\', NUMBER_PLACEHOLDER]) => return None,
+                _ => normalized.key.push_str(fragment),
+            }
+            at += count_chars(fragment);
         }
         Some(normalized)
     }
 
-    /// Extracts the quoted literal at the start of `text`. Returns its length in bytes, including both quotes.
-    fn extract_string(&mut self, text: &str, at: u32) -> Option<usize> {
-        if !self.at_token_start() {
-            return None;
-        }
-        let quote = char::from(text.as_bytes()[0]);
-        let end = text[1..].find(quote)? + 1;
-        if text[end + 1..].starts_with(quote) {
-            return None;
-        }
-        self.key.extend([quote, '?', quote]);
-        self.literals.push(text[1..end].to_owned());
+    /// Records a quoted literal. Returns `None` unless its value is exactly the text between its quotes.
+    fn extract_string(&mut self, quoted: &str, at: u32) -> Option<()> {
+        let quote = quoted.chars().next().filter(|first| matches!(first, '\'' | '"'))?;
+        let value = quoted[1..].strip_suffix(quote).filter(|value| !value.contains(quote))?;
+        self.add_literal(&[quote, '?', quote], value, at);
+        Some(())
+    }
+
+    fn add_literal(&mut self, placeholder: &[char], value: &str, at: u32) {
+        self.key.extend(placeholder);
+        self.literals.push(value.to_owned());
         self.positions.push(at);
-        Some(end + 1)
     }
 
-    /// Returns whether the next character starts a new token. A quote or digit directly after an identifier character
-    /// does not, as in `E'…'` or `t1`.
+    /// Returns whether the next character starts a new token. A quote directly after a letter does not, as in `x'…'`.
     fn at_token_start(&self) -> bool {
-        let plain = |before: char| before.is_whitespace() || "(,=<>|+*%".contains(before);
-        self.key.chars().next_back().is_some_and(plain)
+        self.key.ends_with(|last: char| last.is_whitespace() || "(,=<>|+*%".contains(last))
     }
 
-    /// Returns whether a `-` followed by `rest` looks like the sign of a number rather than a subtraction. A wrong
-    /// guess, as in `a -1`, is harmless: the cached plan then requires that exact literal.
-    fn is_sign(&self, rest: &str) -> bool {
-        let apart = |before: char| before.is_whitespace() || "(,=".contains(before);
-        rest.starts_with(|next: char| next.is_ascii_digit()) && self.key.chars().next_back().is_some_and(apart)
+    /// Returns whether a minus at this point looks like a sign rather than a subtraction. A wrong guess, as in `a -1`,
+    /// is harmless: the cached plan then requires that exact literal.
+    fn may_precede_sign(&self) -> bool {
+        self.key.ends_with(|last: char| last.is_whitespace() || matches!(last, '(' | ',' | '='))
     }
+}
 
-    /// Consumes the numeric token at the start of `text` and returns its length in bytes. A plain number such as `-1.5`
-    /// is recorded as a literal. Anything else, such as `10s`, stays in the cache key.
-    fn extract_number(&mut self, text: &str, at: u32) -> usize {
-        let sign = usize::from(text.starts_with('-'));
-        let word = |of: char| !(of.is_alphanumeric() || of == '_' || of == '.');
-        let end = text[sign..].find(word).map_or(text.len(), |end| end + sign);
-        let (whole, fraction) = text[sign..end].split_once('.').unwrap_or((&text[sign..end], "0"));
-        let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        if digits(whole) && digits(fraction) && self.at_token_start() {
-            self.key.push(NUMBER_PLACEHOLDER);
-            self.literals.push(text[..end].to_owned());
-            self.positions.push(at);
-        } else {
-            self.key.push_str(&text[..end]);
-        }
-        end
-    }
-
-    fn copy_identifier(&mut self, text: &str) -> Option<usize> {
-        let end = text[1..].find('"')? + 2;
-        self.key.push_str(&text[..end]);
-        Some(end)
-    }
-
-    fn copy_char(&mut self, text: &str) -> usize {
-        self.key.push_str(&text[..1]);
-        1
-    }
+/// Returns whether a number has the form of `-1.5` or `2`. Others, such as `10s`, stay in the cache key.
+fn is_plain_number(text: &str) -> bool {
+    let mut parts = text.strip_prefix('-').unwrap_or(text).splitn(2, '.');
+    parts.all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 fn count_chars(text: &str) -> u32 {
@@ -485,4 +445,21 @@ impl<'a> Parameterizer<'a> {
 fn is_comparison(op: &BinaryOperator) -> bool {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
     matches!(op, Eq | Lt | LtEq | Gt | GtEq)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_literals_leave_the_key() {
+        let parse = |text| NormalizedText::parse(text, ParserOptions::default());
+        let query = parse("SELECT 'é', -1.5, 10s, a-1 FROM t1; ").unwrap();
+        assert_eq!(query.key.trim_start(), "SELECT '?', \u{2}, 10s, a-1 FROM t1");
+        assert_eq!(query.literals, ["é", "-1.5"]);
+        assert_eq!(query.positions, [8, 13]);
+        for text in ["SELECT 'a''b'", "SELECT E'a'", "SELECT x'1'", "SELECT '", "SELECT $1", "SELECT 1; SELECT 2"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
 }

@@ -12,6 +12,7 @@ mod asyncpg;
 pub mod chains;
 mod cursor;
 mod dialect;
+pub mod fragments;
 mod grammar;
 mod in_lists;
 mod labels;
