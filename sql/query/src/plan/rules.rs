@@ -55,6 +55,9 @@ const MULTI_TABLE_PHYSICAL_RULES: [&str; 6] = [
 /// already pushed predicates down as far as possible.
 const DISABLED_RULE: &str = "FilterPushdown";
 
+/// The name of the physical rule that pushes projections down. It runs twice.
+const PROJECTION_RULE: &str = "ProjectionPushdown";
+
 /// The DataFusion rules that run even with `optimizer = off`, because some plans cannot execute without them. For
 /// example, `coalesce` works only after simplification, and a scan that reads only tags needs the other columns pruned.
 const REQUIRED_RULES: [&str; 15] = [
@@ -114,7 +117,7 @@ impl RuleSet {
         let mut rules = PhysicalOptimizer::default().rules;
         rules.retain(|rule| self.includes(rule.name()));
         if self == Self::All
-            && let Some(second) = rules.iter().rposition(|rule| rule.name() == "ProjectionPushdown")
+            && let Some(second) = rules.iter().rposition(|rule| rule.name() == PROJECTION_RULE)
         {
             rules.insert(second, Arc::new(filters::SplitFilterProjectionRule));
         }
@@ -141,5 +144,30 @@ impl RuleSet {
             rules.push(Arc::new(crate::exec::rank::SortedRankRule));
         }
         rules
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_named_rule_exists() {
+        let lists =
+            [&MULTI_TABLE_RULES[..], &MULTI_TABLE_PHYSICAL_RULES, &REQUIRED_RULES, &[DISABLED_RULE, PROJECTION_RULE]];
+        for name in lists.concat() {
+            assert!(rule_wrapper::is_datafusion_rule(name), "DataFusion has no rule named {name}");
+        }
+        // Each wrapper asserts that its rule exists.
+        RuleSet::All.logical();
+        RuleSet::All.physical(1 << 30);
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic = "DataFusion has no rule named renamed"]
+    fn a_wrapper_notices_that_its_rule_is_gone() {
+        let rule = Optimizer::new().rules.remove(0);
+        rule_wrapper::wrap_rule(rule, "renamed", |rule, plan, config| rule.rewrite(plan, config));
     }
 }
