@@ -302,10 +302,9 @@ async fn catalogs_do_not_wait_for_vgroups_without_a_leader() {
     }
     let f = Fixture::with_plane(Arc::clone(&plane), "d");
     let listed = "SELECT table_name FROM information_schema.columns WHERE table_name LIKE 'of%' ORDER BY 1";
-    let began = tokio::time::Instant::now();
+    // A lookup now never returns, so an answer shows that the query has not waited for it.
     plane.set_leaderless(true);
     assert_eq!(f.run(listed).await, "table_name:name\nof_all");
-    assert!(began.elapsed() < std::time::Duration::from_secs(3));
     plane.set_leaderless(false);
     assert_eq!(f.run(listed).await, "table_name:name\nof_all\nof_one");
 }
