@@ -17,22 +17,29 @@ const FILE_LINES_MAX: usize = 700;
 /// The maximum number of lines in a function, from `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
 
+/// Types that attract methods: the name, the only folder that may define methods, and the most methods and files.
+const TYPE_LIMITS: [(&str, &str, usize, usize); 2] =
+    [("Session", "sql/src/session", 50, 8), ("StatementContext", "sql/src/statement", 60, 9)];
+
 /// The workspace crates that each crate may depend on.
-const CRATE_DEPENDENCIES: [(&str, &[&str]); 10] = [
+const CRATE_DEPENDENCIES: [(&str, &[&str]); 13] = [
     ("model", &[]),
     ("storage", &["model"]),
     ("archive", &["model"]),
     ("cluster", &["model", "storage", "archive"]),
     ("syntax", &["model"]),
-    ("sql", &["model", "syntax"]),
-    ("marigraph", &["model", "storage", "archive", "cluster", "syntax", "sql"]),
+    ("sql_context", &["model", "syntax"]),
+    ("sql_functions", &["model", "syntax", "sql_context"]),
+    ("sql_query", &["model", "syntax", "sql_context", "sql_functions"]),
+    ("sql", &["model", "syntax", "sql_context", "sql_functions", "sql_query"]),
+    ("marigraph", &["model", "storage", "archive", "cluster", "syntax", "sql_context", "sql_query", "sql"]),
     ("tests", &[]),
     ("sqllogictests", &["tests"]),
     ("benches", &["tests"]),
 ];
 
 /// The module layers of the large crates, from the lowest up. A module may depend only on those listed before it.
-const MODULE_LAYERS: [(&str, &[&str]); 3] = [
+const MODULE_LAYERS: [(&str, &[&str]); 5] = [
     (
         "cluster/src",
         &[
@@ -96,28 +103,9 @@ const MODULE_LAYERS: [(&str, &[&str]); 3] = [
             "message",
         ],
     ),
-    (
-        "sql/src",
-        &[
-            "asynchronous",
-            "error",
-            "settings",
-            "memory",
-            "locks",
-            "notifier",
-            "access",
-            "catalogs",
-            "functions",
-            "exec",
-            "compat",
-            "tables",
-            "lower",
-            "plan",
-            "staging",
-            "copy",
-            "session",
-        ],
-    ),
+    ("sql/context/src", &["asynchronous", "error", "settings", "memory", "locks", "notifier", "access", "catalogs"]),
+    ("sql/query/src", &["exec", "compat", "tables", "lower", "plan"]),
+    ("sql/src", &["staging", "copy", "values", "statement", "commands", "session", "background"]),
 ];
 
 /// Third-party libraries, each with the only crates that may depend on it.
@@ -126,8 +114,8 @@ const LIBRARY_OWNERS: [(&str, &[&str]); 11] = [
     ("pgwire", &["marigraph"]),
     ("axum", &["marigraph"]),
     ("clap", &["marigraph"]),
-    ("sqlparser", &["syntax", "sql"]),
-    ("datafusion", &["sql"]),
+    ("sqlparser", &["syntax", "sql_context", "sql_functions", "sql_query", "sql"]),
+    ("datafusion", &["sql_context", "sql_functions", "sql_query", "sql"]),
     ("openraft", &["cluster"]),
     ("tonic", &["cluster"]),
     ("tokio-rustls", &["cluster"]),
@@ -183,11 +171,16 @@ fn crates_have_only_allowed_dependencies() {
     }
 }
 
-/// Returns the top-level modules that a source file refers to with `crate::`, ignoring comments.
-fn referenced_modules(text: &str) -> Vec<&str> {
-    let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-    let rest = code.flat_map(|line| line.split("crate::").skip(1));
-    rest.filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next()).collect()
+/// Returns the top-level modules that a source file refers to, ignoring comments. `depth` is the number of `super::`
+/// that lead from the file to the root of its crate.
+fn referenced_modules(text: &str, depth: usize) -> Vec<String> {
+    let code: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code = code.join("\n").replace(&"super::".repeat(depth), "crate::");
+    let paths = code.split("crate::").skip(1).flat_map(|rest| match rest.strip_prefix('{') {
+        Some(list) => list.split(';').next().unwrap_or_default().split(',').collect(),
+        None => vec![rest],
+    });
+    paths.map(|path| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()).collect()
 }
 
 #[test]
@@ -209,8 +202,10 @@ fn modules_depend_only_on_lower_layers() {
                 .unwrap_or_else(|| panic!("{} is a new module: assign it a layer in tests/tidy.rs", parts[0]));
             let text = read(&path);
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            let above =
-                referenced_modules(code).into_iter().filter(|module| layer_of(module).is_some_and(|layer| layer > own));
+            let depth = parts.iter().filter(|part| **part != "mod").count();
+            let above = referenced_modules(code, depth)
+                .into_iter()
+                .filter(|module| layer_of(module).is_some_and(|layer| layer > own));
             wrong.extend(above.map(|module| {
                 format!("{}: {} must not depend on {module}, which is in a higher layer", path.display(), parts[0])
             }));
@@ -222,9 +217,33 @@ fn modules_depend_only_on_lower_layers() {
 #[test]
 fn layer_check_finds_module_references() {
     assert_eq!(
-        referenced_modules("use crate::plan::Planner;\n//! [`crate::lower`]\n    crate::exec::run()"),
+        referenced_modules("use crate::plan::Planner;\n//! [`crate::lower`]\n    crate::exec::run()", 1),
         ["plan", "exec"]
     );
+    assert_eq!(referenced_modules("use crate::{a, b::C};\nuse super::super::d;\nuse super::e;", 2), ["a", "b", "d"]);
+}
+
+/// Returns the number of functions in the inherent `impl` blocks of a type.
+fn count_methods(text: &str, type_name: &str) -> usize {
+    let header = format!("\nimpl {type_name} {{\n");
+    let lines = text.split(&header).skip(1).flat_map(|block| block.lines().take_while(|line| *line != "}"));
+    lines.filter(|line| !line.trim_start().starts_with("//") && line.contains(" fn ")).count()
+}
+
+/// A method in a higher layer would also let lower layers call upward without an import.
+#[test]
+fn central_types_stay_small_and_in_their_layer() {
+    for (name, folder, methods_max, files_max) in TYPE_LIMITS {
+        let (mut methods, mut files) = (0, 0);
+        for path in sources_of(&root().join("sql/src")) {
+            let count = count_methods(&read(&path), name);
+            assert!(count == 0 || path.starts_with(root().join(folder)), "{} must not extend {name}", path.display());
+            methods += count;
+            files += usize::from(count > 0);
+        }
+        assert!((1..=methods_max).contains(&methods), "{name} has {methods} methods, the limit is {methods_max}");
+        assert!(files <= files_max, "{name} has methods in {files} files, the limit is {files_max}");
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! The protocol uses only these two traits, so that its tests need no cluster. [`super::engine`] implements them with
 //! `sql` and the catalog. They box their futures by hand, because `#[async_trait]` is slow to compile (see
-//! `sql/src/asynchronous.rs`).
+//! `sql/context/src/asynchronous.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
