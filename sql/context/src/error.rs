@@ -379,15 +379,15 @@ fn clean_message(message: &str) -> String {
 /// An error about expressions whose types must agree, such as the branches of a CASE. It records which expression is at
 /// fault, so that the client can be shown its position in the SQL text.
 #[derive(Debug)]
-pub(crate) struct LocatedError {
+pub struct LocatedError {
     error: Error,
     /// The SQL construct whose expressions must agree in type: `CASE`, `COALESCE`, `UNION`, …
-    pub(crate) construct: String,
+    pub construct: String,
     /// The index of the faulty expression within its construct, such as an argument of COALESCE. For a set operation it
     /// is the index of the SELECT, and for VALUES that of the row.
-    pub(crate) index: usize,
+    pub index: usize,
     /// The index of the faulty output column, if the error is in a set operation or VALUES.
-    pub(crate) column: usize,
+    pub column: usize,
 }
 
 impl fmt::Display for LocatedError {
@@ -412,13 +412,13 @@ impl LocatedError {
 /// Wraps `error` in a [`LocatedError`], which records the expression at fault. `construct` names the SQL construct,
 /// such as CASE, and `at` is the index of the expression in it. For a set operation or VALUES, `column` is the index of
 /// the output column.
-pub(crate) fn located_error(error: Error, construct: &str, at: usize, column: usize) -> DataFusionError {
+pub fn located_error(error: Error, construct: &str, at: usize, column: usize) -> DataFusionError {
     DataFusionError::External(Box::new(LocatedError { error, construct: construct.to_owned(), index: at, column }))
 }
 
 /// Records that a [`LocatedError`] concerns the output column with index `to` of a set operation or VALUES. Returns
 /// other errors unchanged.
-pub(crate) fn with_error_column(fault: DataFusionError, to: usize) -> DataFusionError {
+pub fn with_error_column(fault: DataFusionError, to: usize) -> DataFusionError {
     match fault {
         DataFusionError::External(inner) => match inner.downcast::<LocatedError>() {
             Ok(mut spotted) => {

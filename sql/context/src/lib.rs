@@ -3,11 +3,12 @@
 //! This is the lowest of the crates that use DataFusion. It neither plans nor runs queries. Start reading at
 //! [`catalogs::CatalogContext`].
 
-pub(crate) mod access;
-mod asynchronous;
+pub mod access;
+pub mod asynchronous;
 pub mod catalogs;
 pub mod error;
-pub(crate) mod locks;
+pub mod locks;
 pub mod memory;
 pub mod notifier;
+pub mod plain_table;
 pub mod settings;

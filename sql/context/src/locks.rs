@@ -6,52 +6,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
-use model::catalog::Database;
 use model::lock::{Grant, Lock, LockAddress, LockHolder, LockMode, LockScope, LockTarget, WaitPolicy, WriteGuard};
-use model::schema::Relation;
-use model::{Catalog, DataPlane, DatabaseId, Error, Result, Suid, error};
+use model::{DataPlane, DatabaseId, Error, Result, Suid, error};
 use parking_lot::Mutex;
 
+use crate::plain_table::PlainTable;
 use crate::settings::SharedSettings;
 
 /// A release of locks. It proceeds whether or not it is awaited.
-pub(crate) type Release = OptionFuture<BoxFuture<'static, ()>>;
-
-/// The definition of a plain table, with its database.
-#[derive(Clone)]
-pub(crate) struct PlainTable {
-    pub(crate) database: Arc<Database>,
-    pub(crate) relation: Arc<Relation>,
-}
-
-impl PlainTable {
-    /// Returns `None` if the relation does not exist or is a time series.
-    pub(crate) fn find(catalog: &Catalog, suid: Suid) -> Option<Self> {
-        let (database, relation) = catalog.relation(suid)?;
-        Self::new(database, relation)
-    }
-
-    /// Returns `None` if the relation is a time series.
-    pub(crate) fn new(database: &Arc<Database>, relation: &Arc<Relation>) -> Option<Self> {
-        (!relation.is_time_series()).then(|| Self { database: Arc::clone(database), relation: Arc::clone(relation) })
-    }
-
-    fn address(&self) -> LockAddress {
-        LockAddress { database: self.database.id, hash: model::hash::table_hash(self.relation.series()) }
-    }
-}
+pub type Release = OptionFuture<BoxFuture<'static, ()>>;
 
 /// An advisory lock in one mode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct AdvisoryLock {
-    pub(crate) database: DatabaseId,
-    pub(crate) is_pair: bool,
-    pub(crate) key: i64,
-    pub(crate) mode: LockMode,
+pub struct AdvisoryLock {
+    /// The database in which the key applies.
+    pub database: DatabaseId,
+    /// Whether the key was given as two integers. Such keys never conflict with single ones.
+    pub is_pair: bool,
+    /// The number that the application has chosen.
+    pub key: i64,
+    /// Shared or exclusive.
+    pub mode: LockMode,
 }
 
 /// Takes and releases the locks of one session.
-pub(crate) struct SessionLocks {
+pub struct SessionLocks {
     plane: Arc<dyn DataPlane>,
     backend: i32,
     settings: SharedSettings,
@@ -78,7 +57,8 @@ struct AdvisoryLocks {
 }
 
 impl SessionLocks {
-    pub(crate) fn new(plane: &Arc<dyn DataPlane>, backend: i32, settings: &SharedSettings) -> Arc<Self> {
+    /// Creates the lock state of the session with the process id `backend`.
+    pub fn new(plane: &Arc<dyn DataPlane>, backend: i32, settings: &SharedSettings) -> Arc<Self> {
         let (transaction, advisory, last_release) = Default::default();
         Arc::new(Self {
             plane: Arc::clone(plane),
@@ -91,14 +71,14 @@ impl SessionLocks {
     }
 
     /// Returns the policy of a request that waits for at most `lock_timeout`, or not at all.
-    pub(crate) fn policy(&self, waits: bool) -> WaitPolicy {
+    pub fn policy(&self, waits: bool) -> WaitPolicy {
         let millis = self.settings.snapshot().get("lock_timeout").and_then(|millis| millis.parse().ok());
         let limit = millis.filter(|millis| *millis > 0).map(Duration::from_millis);
         if waits { WaitPolicy::Wait(limit) } else { WaitPolicy::NoWait }
     }
 
     /// Locks a table. Returns false if the transaction held that lock already.
-    pub(crate) async fn lock_table(&self, table: &PlainTable, mode: LockMode, waits: bool) -> Result<bool> {
+    pub async fn lock_table(&self, table: &PlainTable, mode: LockMode, waits: bool) -> Result<bool> {
         let suid = table.relation.suid;
         if self.transaction.lock().tables.contains_key(&(suid, mode)) {
             return Ok(false);
@@ -109,18 +89,12 @@ impl SessionLocks {
     }
 
     /// Returns whether the transaction has locked a table exclusively.
-    pub(crate) fn holds_exclusively(&self, table: Suid) -> bool {
+    pub fn holds_exclusively(&self, table: Suid) -> bool {
         self.transaction.lock().tables.contains_key(&(table, LockMode::Exclusive))
     }
 
     /// Locks values of the unique index with the id `index`, given their ascending hashes.
-    pub(crate) async fn lock_keys(
-        &self,
-        table: &PlainTable,
-        index: u32,
-        mode: LockMode,
-        hashes: &[u128],
-    ) -> Result<()> {
+    pub async fn lock_keys(&self, table: &PlainTable, index: u32, mode: LockMode, hashes: &[u128]) -> Result<()> {
         // The 63 highest bits keep the order.
         let mut ids: Vec<i64> = hashes.iter().map(|hash| (hash >> 65) as i64).collect();
         ids.dedup();
@@ -133,7 +107,7 @@ impl SessionLocks {
     }
 
     /// Takes a lock on a table or a part of it until the transaction ends. Fails with 55P03 if it is not available.
-    pub(crate) async fn acquire(&self, table: &PlainTable, lock: Lock, policy: WaitPolicy) -> Result<Grant> {
+    pub async fn acquire(&self, table: &PlainTable, lock: Lock, policy: WaitPolicy) -> Result<Grant> {
         let part = if matches!(lock.target, LockTarget::Rows(_)) { "row in " } else { "" };
         self.transaction.lock().excludes_writers |= lock.mode != LockMode::Intent;
         let grant = self.holder(LockScope::Transaction)?.acquire(table.address(), lock, policy).await?;
@@ -144,12 +118,12 @@ impl SessionLocks {
     }
 
     /// Returns the value for [`Lock::read_at`] of rows that are about to be read.
-    pub(crate) async fn read_clock(&self, table: &PlainTable) -> Result<u64> {
+    pub async fn read_clock(&self, table: &PlainTable) -> Result<u64> {
         self.holder(LockScope::Transaction)?.read_clock(table.address()).await
     }
 
     /// Takes an advisory lock. Returns false if it is not available and `waits` is not set.
-    pub(crate) async fn lock_advisory(&self, advisory: AdvisoryLock, scope: LockScope, waits: bool) -> Result<bool> {
+    pub async fn lock_advisory(&self, advisory: AdvisoryLock, scope: LockScope, waits: bool) -> Result<bool> {
         let AdvisoryLock { database, is_pair, key, mode } = advisory;
         let lock = Lock::single(LockTarget::Advisory { is_pair }, mode, key);
         let holder = self.holder(scope)?;
@@ -163,7 +137,7 @@ impl SessionLocks {
     }
 
     /// Releases an advisory lock of the session once. Returns `None` if it is not held.
-    pub(crate) fn unlock_advisory(&self, lock: AdvisoryLock) -> Option<BoxFuture<'static, ()>> {
+    pub fn unlock_advisory(&self, lock: AdvisoryLock) -> Option<BoxFuture<'static, ()>> {
         let mut advisory = self.advisory.lock();
         let numbers = advisory.numbers.get_mut(&lock)?;
         let number = numbers.pop()?;
@@ -174,12 +148,12 @@ impl SessionLocks {
     }
 
     /// Releases all advisory locks of the session.
-    pub(crate) fn unlock_all_advisory(&self) -> Release {
+    pub fn unlock_all_advisory(&self) -> Release {
         std::mem::take(&mut *self.advisory.lock()).holder.map(|holder| holder.close()).into()
     }
 
     /// Fails, and so ends the session, if another session has taken one of its advisory locks.
-    pub(crate) fn check_advisory(&self) -> Result<()> {
+    pub fn check_advisory(&self) -> Result<()> {
         if self.advisory.lock().holder.as_ref().is_some_and(|holder| holder.guards().is_err()) {
             return Err(error!(ConnectionFailure, "terminating connection because the session lost an advisory lock")
                 .with_detail("Another session took the lock while this dnode could not renew it."));
@@ -188,24 +162,24 @@ impl SessionLocks {
     }
 
     /// Returns the number that the transaction's next lock will get.
-    pub(crate) fn next_number(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         self.transaction.lock().holder.as_ref().map_or(0, |holder| holder.next_number())
     }
 
     /// Releases the transaction's locks with these numbers.
-    pub(crate) fn release(&self, numbers: Range<u64>) -> Release {
+    pub fn release(&self, numbers: Range<u64>) -> Release {
         let mut transaction = self.transaction.lock();
         transaction.tables.retain(|_, number| !numbers.contains(number));
         transaction.holder.as_ref().map(|holder| holder.release(numbers)).into()
     }
 
     /// Releases the locks that the transaction has taken since [`Self::next_number`] returned `first`.
-    pub(crate) fn release_since(&self, first: u64) -> Release {
+    pub fn release_since(&self, first: u64) -> Release {
         self.release(first..self.next_number())
     }
 
     /// Starts to release all locks of the transaction.
-    pub(crate) fn end_transaction(&self) {
+    pub fn end_transaction(&self) {
         let mut advisory = self.advisory.lock();
         if advisory.numbers.is_empty() {
             // A query that is about to get its first lock still refers to the holder.
@@ -217,28 +191,28 @@ impl SessionLocks {
     }
 
     /// Returns the release that [`Self::end_transaction`] has started. Once it is done, other clients get the locks.
-    pub(crate) fn take_last_release(&self) -> Release {
+    pub fn take_last_release(&self) -> Release {
         std::mem::take(&mut *self.last_release.lock())
     }
 
     /// Returns whether the transaction has asked for any lock.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.transaction.lock().holder.is_some()
     }
 
     /// Returns whether the transaction has taken a lock that ordinary writers may have to wait for.
-    pub(crate) fn excludes_writers(&self) -> bool {
+    pub fn excludes_writers(&self) -> bool {
         self.transaction.lock().excludes_writers
     }
 
     /// Confirms that the transaction has its locks, as [`LockHolder::verify`] does.
-    pub(crate) async fn verify(&self) -> Result<()> {
+    pub async fn verify(&self) -> Result<()> {
         let Some(holder) = self.transaction.lock().holder.clone() else { return Ok(()) };
         holder.verify().await
     }
 
     /// Returns the guards of the transaction's writes, and [`LockHolder::was_interrupted`].
-    pub(crate) fn guards(&self) -> Result<(Vec<WriteGuard>, bool)> {
+    pub fn guards(&self) -> Result<(Vec<WriteGuard>, bool)> {
         let Some(holder) = self.transaction.lock().holder.clone() else { return Ok(Default::default()) };
         Ok((holder.guards()?, holder.was_interrupted()))
     }

@@ -93,19 +93,19 @@ impl Notifier {
     }
 
     /// Records a SAVEPOINT.
-    pub(crate) fn add_savepoint(&self, name: &str) {
+    pub fn add_savepoint(&self, name: &str) {
         let pending = &mut *self.pending.lock();
         pending.savepoints.push((name.to_owned(), pending.commands.len()));
     }
 
     /// Forgets a savepoint and all later ones.
-    pub(crate) fn release_savepoint(&self, name: &str) {
+    pub fn release_savepoint(&self, name: &str) {
         let savepoints = &mut self.pending.lock().savepoints;
         savepoints.truncate(savepoints.iter().rposition(|(own, _)| own == name).unwrap_or(usize::MAX));
     }
 
     /// Discards the commands since a savepoint.
-    pub(crate) fn roll_back_to(&self, name: &str) {
+    pub fn roll_back_to(&self, name: &str) {
         let pending = &mut *self.pending.lock();
         let Some(index) = pending.savepoints.iter().rposition(|(own, _)| own == name) else { return };
         pending.savepoints.truncate(index + 1);
@@ -118,7 +118,7 @@ impl Notifier {
     }
 
     /// Carries out the transaction's commands if it has committed, and discards them otherwise.
-    pub(crate) fn end_transaction(&self, is_committed: bool, plane: &dyn DataPlane) {
+    pub fn end_transaction(&self, is_committed: bool, plane: &dyn DataPlane) {
         let commands = std::mem::take(&mut *self.pending.lock()).commands;
         let Some(bus) = (is_committed && !commands.is_empty()).then(|| plane.notifications()).flatten() else { return };
         let subscribe = || {

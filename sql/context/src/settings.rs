@@ -7,6 +7,7 @@ mod check;
 mod definitions;
 mod derived;
 mod dialect;
+mod pushdown;
 mod role;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ pub use definitions::{SERVER_VERSION, SERVER_VERSION_NUM, SETTINGS, Setting};
 
 use definitions::find;
 use derived::DerivedSettings;
+pub use pushdown::Pushdown;
 use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
 
@@ -53,7 +55,7 @@ pub struct Settings {
 
 /// The reason why a session is read-only regardless of its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadOnlyReason {
+pub enum ReadOnlyReason {
     /// The cluster is a standby of another cluster.
     Standby,
     /// The mnode group, which replicates the catalog, has had no leader since the session started.
@@ -344,7 +346,7 @@ impl Settings {
     /// # Errors
     ///
     /// As [`Settings::set`].
-    pub(crate) fn apply_startup_values<'a>(
+    pub fn apply_startup_values<'a>(
         &mut self,
         mut source: impl Iterator<Item = (&'a String, &'a String)> + Clone,
     ) -> Result<()> {
@@ -359,7 +361,7 @@ impl Settings {
     /// # Errors
     ///
     /// As [`Settings::set`].
-    pub(crate) fn validate_default(name: &str, values: &[String]) -> Result<String> {
+    pub fn validate_default(name: &str, values: &[String]) -> Result<String> {
         if let Some((_, default)) = CHARACTERISTICS.iter().find(|(own, _)| *own == name) {
             return Err(error!(CantChangeRuntimeParam, "parameter \"{name}\" applies only to a single transaction")
                 .with_hint(format!("Set {default} instead.")));
@@ -370,7 +372,7 @@ impl Settings {
 
     /// Lets the server supply the value of a setting that clients cannot change and that has no fixed default. The
     /// value is not validated. `name` must be in lowercase.
-    pub(crate) fn set_internal(&mut self, name: &str, value: &str) {
+    pub fn set_internal(&mut self, name: &str, value: &str) {
         self.startup.insert(name.to_owned(), value.to_owned());
         if name == "session_authorization" {
             self.refresh_derived();
@@ -483,7 +485,7 @@ fn check_custom_name(name: &str) -> Result<()> {
 }
 
 /// Returns the error for an unknown setting name.
-pub(crate) fn unknown_setting(name: &str) -> model::Error {
+pub fn unknown_setting(name: &str) -> model::Error {
     error!(UndefinedObject, "unrecognized configuration parameter \"{name}\"")
         .with_hint("SHOW ALL lists the settings. To define your own, use a name with a dot, such as my.setting.")
 }
@@ -521,12 +523,12 @@ impl SharedSettings {
     }
 
     /// Returns the reason why the session is forced to be read-only, if it is.
-    pub(crate) fn read_only_reason(&self) -> Option<ReadOnlyReason> {
+    pub fn read_only_reason(&self) -> Option<ReadOnlyReason> {
         self.0.lock().read_only_reason
     }
 
     /// Sets or clears the reason why the session is forced to be read-only.
-    pub(crate) fn set_read_only_reason(&self, restraint: Option<ReadOnlyReason>) {
+    pub fn set_read_only_reason(&self, restraint: Option<ReadOnlyReason>) {
         let mut now = self.0.lock();
         if now.read_only_reason != restraint {
             Arc::make_mut(&mut now).read_only_reason = restraint;
@@ -534,17 +536,17 @@ impl SharedSettings {
     }
 
     /// Returns an independent copy that does not follow later changes.
-    pub(crate) fn detached_copy(&self) -> Self {
+    pub fn detached_copy(&self) -> Self {
         Self(Arc::new(Mutex::new(self.snapshot())))
     }
 
     /// Restores a snapshot that [`SharedSettings::snapshot`] returned earlier.
-    pub(crate) fn restore(&self, before: Arc<Settings>) {
+    pub fn restore(&self, before: Arc<Settings>) {
         *self.0.lock() = before;
     }
 
     /// Reverts SET LOCAL at the end of a transaction.
-    pub(crate) fn end_transaction(&self) {
+    pub fn end_transaction(&self) {
         let mut now = self.0.lock();
         if !now.local.is_empty() || now.progress != TransactionProgress::default() {
             Arc::make_mut(&mut now).end_transaction();
@@ -552,7 +554,7 @@ impl SharedSettings {
     }
 
     /// Records that a statement that reads or writes has run in the transaction.
-    pub(crate) fn mark_data_accessed(&self) {
+    pub fn mark_data_accessed(&self) {
         let mut now = self.0.lock();
         if !now.progress.accessed_data {
             Arc::make_mut(&mut now).progress.accessed_data = true;
@@ -561,7 +563,7 @@ impl SharedSettings {
 
     /// Records whether the transaction has an open savepoint (`nested`). Also sets `transaction_read_only` to
     /// `read_only`, if given. When a savepoint ends, that setting must return to its earlier value.
-    pub(crate) fn set_savepoint_state(&self, nested: bool, read_only: Option<bool>) {
+    pub fn set_savepoint_state(&self, nested: bool, read_only: Option<bool>) {
         let mut now = self.0.lock();
         let now = Arc::make_mut(&mut now);
         now.progress.has_savepoint = nested;
@@ -575,46 +577,6 @@ impl SharedSettings {
 impl fmt::Debug for SharedSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.snapshot().fmt(f)
-    }
-}
-
-/// The session settings that control which parts of a query are pushed down to vgroups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pushdown {
-    /// `push_aggregates`: whether vgroups aggregate their own rows.
-    pub aggregates: bool,
-    /// `block_statistics`: whether a query may be answered from the statistics stored with each block of rows, without
-    /// decoding the rows.
-    pub statistics: bool,
-    /// `push_conditions`: whether vgroups evaluate numeric predicates.
-    pub conditions: bool,
-    /// `distributed`: whether LIMIT is pushed down, so that vgroups return only their first rows.
-    pub limits: bool,
-    /// `last_cache`: whether queries may be answered from the vgroups' cache of newest values.
-    pub last_cache: bool,
-    /// `push_joins`: whether vgroups skip tables and time ranges that have no match on the other side of a join.
-    pub joins: bool,
-    /// `use_keys`: whether rows of plain tables are looked up by primary key, and child tables by tag.
-    pub keys: bool,
-    /// `enable_hashjoin`: whether joins may hold one side in memory.
-    pub hash_joins: bool,
-    /// `optimizer`: whether the planner applies its optional rules.
-    pub optimizer: bool,
-}
-
-impl Default for Pushdown {
-    fn default() -> Self {
-        Self {
-            aggregates: true,
-            statistics: true,
-            conditions: true,
-            limits: true,
-            last_cache: true,
-            joins: true,
-            keys: true,
-            hash_joins: true,
-            optimizer: true,
-        }
     }
 }
 

@@ -10,16 +10,17 @@ use model::error;
 
 use sql_context::error::to_datafusion;
 
-pub(crate) const ASOF_MARKER: &str = "__nearest";
+/// The name of the function that marks the condition of an ASOF join.
+pub const ASOF_MARKER: &str = "__nearest";
 
 /// Returns `__nearest`, a placeholder function in a join condition that tells the planner to use the ASOF or WINDOW
 /// join operator.
-pub(crate) fn function() -> ScalarUDF {
+pub fn function() -> ScalarUDF {
     ScalarUDF::from(AsofMarker(Signature::user_defined(Volatility::Immutable)))
 }
 
 /// Returns the error for an ASOF or WINDOW join with a condition that the join operator does not support.
-pub(crate) fn unsupported() -> DataFusionError {
+pub fn unsupported() -> DataFusionError {
     let error = error!(FeatureNotSupported, "unsupported condition in ASOF or WINDOW join");
     to_datafusion(error.with_hint(
         "ON supports equality of keys, one comparison of the timestamps, and conditions on the table in which \

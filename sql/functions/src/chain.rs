@@ -18,7 +18,7 @@ use datafusion::logical_expr::{
     Volatility,
 };
 
-pub(crate) use operators::{function as operator_function, operator_of};
+pub use operators::{function as operator_function, operator_of};
 
 /// The minimum number of nested operators, as in `a + b + c …`, that are flattened into one function call. Shorter
 /// chains remain expression trees in the plan.
@@ -51,14 +51,14 @@ fn as_chain(call: &ScalarFunction) -> Option<&OperatorChain> {
 
 /// Returns the result type of `call` if it is an [`OperatorChain`], the single call that replaces a long expression
 /// such as `a + b - c …`. Otherwise returns `None`.
-pub(crate) fn result_type(call: &ScalarFunction) -> Option<&DataType> {
+pub fn result_type(call: &ScalarFunction) -> Option<&DataType> {
     as_chain(call).map(|chain| &chain.returns)
 }
 
 /// Replaces a long left-nested expression such as `a + b - c …` with one function call, which is faster to plan.
 /// Returns other expressions unchanged. `is_step` tells which two-argument functions, such as `checked_add`, are
 /// treated like operators.
-pub(crate) fn flatten_chain(
+pub fn flatten_chain(
     expr: Expr,
     is_step: impl Fn(&ScalarUDF) -> bool,
     type_of: impl Fn(&Expr) -> Option<DataType>,
@@ -114,7 +114,7 @@ fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
 
 /// If `call` is an [`OperatorChain`], which stands for `a + b - c …`, returns the function of each operator from left
 /// to right. Otherwise returns `None`.
-pub(crate) fn steps_of(call: &ScalarFunction) -> Option<Vec<Arc<ScalarUDF>>> {
+pub fn steps_of(call: &ScalarFunction) -> Option<Vec<Arc<ScalarUDF>>> {
     as_chain(call).map(|chain| chain.steps.clone())
 }
 

@@ -43,7 +43,7 @@ checked!(DIVIDE, Divide);
 
 /// Returns the function that applies `operator` to these types and fails on overflow or division by zero. Returns
 /// `None` if DataFusion's operator already fails in those cases, or if the types are not covered here.
-pub(crate) fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'static Arc<ScalarUDF>> {
+pub fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'static Arc<ScalarUDF>> {
     let whole = types.iter().all(|of| of.is_signed_integer());
     match operator {
         Operator::Plus if whole => Some(&PLUS),
@@ -57,7 +57,7 @@ pub(crate) fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'sta
 }
 
 /// Returns the operator that `function` replaces, or `None` if it is not a checked arithmetic function.
-pub(crate) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
+pub fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     let inner = function.inner().as_ref() as &dyn std::any::Any;
     inner.downcast_ref::<CheckedOperator>().map(|checked| checked.operator)
 }

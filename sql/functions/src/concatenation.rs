@@ -12,7 +12,7 @@ use datafusion::logical_expr::{
 };
 
 /// The function behind `||`. It is named `textcat`, as in PostgreSQL.
-pub(crate) static TEXTCAT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+pub static TEXTCAT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let signature = Signature::new(TypeSignature::Exact(vec![DataType::Utf8; 2]), Volatility::Immutable);
     super::size_limit::limit_concatenation(ScalarUDF::from(Concatenation { signature }))
 });

@@ -15,7 +15,7 @@ use super::pg::numeric::to_unscaled;
 /// Returns whether Arrow's cast from the decimal type `from` to the float type `to` may be inexact, giving
 /// 6.300000000000001 for 6.3. Arrow converts the digits and a power of ten to floats and divides them, which gives the
 /// nearest float only as long as neither conversion rounds.
-pub(crate) fn rounds_twice(from: &DataType, to: &DataType) -> bool {
+pub fn rounds_twice(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (DataType::Decimal128(..=15, 0..=22), DataType::Float64) => false,
         _ => from.is_decimal() && matches!(to, DataType::Float32 | DataType::Float64),
@@ -23,7 +23,7 @@ pub(crate) fn rounds_twice(from: &DataType, to: &DataType) -> bool {
 }
 
 /// Casts values to a type. Decimals become the nearest floats.
-pub(crate) fn cast_nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+pub fn cast_nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     match (values.data_type(), to) {
         (from, _) if !rounds_twice(from, to) => Ok(cast(values, to)?),
         (DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale), DataType::Float32) => {
@@ -35,7 +35,7 @@ pub(crate) fn cast_nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef>
 }
 
 /// Converts a decimal literal to the nearest float. Returns `None` for any other value.
-pub(crate) fn nearest_literal(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
+pub fn nearest_literal(value: &ScalarValue, to: &DataType) -> Option<ScalarValue> {
     if value.is_null() || !value.data_type().is_decimal() {
         return None;
     }

@@ -4,18 +4,18 @@
 //! functions ([`pg`]). [`size_limit`] limits the size of the results of DataFusion's built-in functions.
 
 pub mod aggregate;
-pub(crate) mod asof_marker;
-pub(crate) mod cast_markers;
-pub(crate) mod chain;
-pub(crate) mod checked;
-pub(crate) mod concatenation;
-pub(crate) mod floats;
+pub mod asof_marker;
+pub mod cast_markers;
+pub mod chain;
+pub mod checked;
+pub mod concatenation;
+pub mod floats;
 pub mod grid;
 mod normal_form;
 pub mod pg;
-pub(crate) mod size_limit;
-pub(crate) mod streaming;
-pub(crate) mod strict;
+pub mod size_limit;
+pub mod streaming;
+pub mod strict;
 pub mod timeseries;
 pub mod window;
 
@@ -29,7 +29,7 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
 
 /// Calls `body` with the arguments as arrays and the number of rows. If all arguments are scalars, the arrays have one
 /// row and the result is a scalar too.
-pub(crate) fn invoke_on_arrays(
+pub fn invoke_on_arrays(
     args: &ScalarFunctionArgs,
     body: impl FnOnce(&[ArrayRef], usize) -> Result<ArrayRef>,
 ) -> Result<ColumnarValue> {
@@ -47,7 +47,7 @@ pub(crate) fn invoke_on_arrays(
 
 /// Converts an array to the numeric type `T`. A timestamp becomes the time since the epoch in its own unit (ms, µs or
 /// ns).
-pub(crate) fn to_numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
+pub fn to_numbers<T: ArrowPrimitiveType>(cells: &ArrayRef) -> Result<PrimitiveArray<T>> {
     match cells.as_primitive_opt() {
         Some(same) => Ok(same.clone()),
         None => Ok(floats::cast_nearest(cells, &T::DATA_TYPE)?.as_primitive().clone()),

@@ -69,7 +69,7 @@ const FUNCTIONS: [(&str, SizeEstimator); 21] = [
 /// # Errors
 ///
 /// Fails if one of the functions is missing from the registry.
-pub(crate) fn limit_result_sizes(registry: &mut dyn FunctionRegistry) -> Result<()> {
+pub fn limit_result_sizes(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for (name, estimate) in FUNCTIONS {
         let inner = registry.udf(name)?;
         registry.register_udf(Arc::new(ScalarUDF::from(SizeLimitedFunction { inner, estimate })))?;

@@ -12,7 +12,7 @@ use super::invoke_on_arrays;
 
 /// Wraps `function` so that it returns NULL if any argument is NULL. The wrapper keeps the name, such as `greatest`,
 /// because the planner uses it to decide how to coerce the arguments.
-pub(crate) fn make_strict(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
+pub fn make_strict(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::from(StrictFunction(function)))
 }
 

@@ -34,7 +34,7 @@ use syntax::pgvalue::{instant_nanos, unit_nanos};
 
 /// INTERP groups each row under the last interpolation time at or before it. This sentinel is the group key of the rows
 /// that precede the first interpolation time.
-pub(crate) const BEFORE_FIRST_POINT: i64 = i64::MIN;
+pub const BEFORE_FIRST_POINT: i64 = i64::MIN;
 
 /// Identifies an internal time window function, such as `__window_start`. The module documentation lists them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -79,14 +79,14 @@ pub fn all() -> Vec<ScalarUDF> {
 
 /// Returns an expression that interprets the integer `ticks` as a timestamp of type `time`, in that type's unit since
 /// the epoch. A plain cast is not used, because it would assume the precision of the current database.
-pub(crate) fn from_ticks(ticks: Expr, time: &DataType) -> Expr {
+pub fn from_ticks(ticks: Expr, time: &DataType) -> Expr {
     call_conversion(TimeWindowKind::FromTicks, ticks, time)
 }
 
 /// Returns an expression that converts the timestamp `value` to an integer since the epoch, in the unit of the
 /// timestamp type `time`. A plain cast is not used, because the result's metadata would still name a PostgreSQL
 /// timestamp type.
-pub(crate) fn to_ticks(value: Expr, time: &DataType) -> Expr {
+pub fn to_ticks(value: Expr, time: &DataType) -> Expr {
     call_conversion(TimeWindowKind::ToTicks, value, time)
 }
 
@@ -217,7 +217,7 @@ impl TimeWindowFunction {
 
 /// Builds the INTERVAL windows for a call such as `__window_start(ts, width, offset, sliding, zone)`. `constants` holds
 /// the arguments after `ts`. If `offset` is a timestamp, one window starts at it.
-pub(crate) fn parse_windows(constants: &[ScalarValue], unit: TimeUnit) -> model::Result<IntervalWindows> {
+pub fn parse_windows(constants: &[ScalarValue], unit: TimeUnit) -> model::Result<IntervalWindows> {
     let [width, offset, sliding, zone] = [0, 1, 2, 3].map(|at| text_argument(constants, at));
     let windows = IntervalWindows::parse(width, offset, sliding, zone, unit)?;
     let Some(anchor) = tick_argument(constants, 1) else { return Ok(windows) };
@@ -227,7 +227,7 @@ pub(crate) fn parse_windows(constants: &[ScalarValue], unit: TimeUnit) -> model:
 /// Returns the time range of an INTERP query's `RANGE(first, last)` clause. `constants` holds the arguments of a
 /// `__window_point` call, without the first. For a call of another function, such as `__window_start`, returns an
 /// unbounded range.
-pub(crate) fn interp_range(constants: &[ScalarValue]) -> TimeRange {
+pub fn interp_range(constants: &[ScalarValue]) -> TimeRange {
     tick_argument(constants, 1)
         .zip(tick_argument(constants, 4))
         .map_or(TimeRange::ALL, |(min, max)| TimeRange { min, max })

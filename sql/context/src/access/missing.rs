@@ -15,7 +15,7 @@ const ENTRIES_MAX: usize = 100_000;
 
 /// The privileges that users have needed on this dnode since it started, but were not granted.
 #[derive(Debug, Default)]
-pub(crate) struct MissingPrivileges(Mutex<BTreeMap<(String, DatabaseId, Object), Privileges>>);
+pub struct MissingPrivileges(Mutex<BTreeMap<(String, DatabaseId, Object), Privileges>>);
 
 impl MissingPrivileges {
     /// Records that a user needed one of the `wanted` privileges.

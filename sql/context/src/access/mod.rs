@@ -4,7 +4,7 @@
 //! state their [`Need`] when they resolve a name.
 
 mod missing;
-pub(crate) mod tags;
+pub mod tags;
 
 use model::access::{Object, Permission, Privileges, TagCondition};
 use model::catalog::Database;
@@ -13,11 +13,11 @@ use model::schema::ChildTable;
 use model::sequence::Sequence;
 use model::{Catalog, DataPlane, Result, SqlState, error};
 
-pub(crate) use missing::MissingPrivileges;
+pub use missing::MissingPrivileges;
 
 /// The right that a statement needs on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Need {
+pub enum Need {
     /// None: the statement only tests whether the name is taken, or has been authorized already.
     Nothing,
     /// At least one of these privileges.
@@ -29,11 +29,13 @@ pub(crate) enum Need {
 }
 
 /// Checks the rights of one user in one version of the catalog.
-pub(crate) struct AccessCheck<'a> {
-    pub(crate) catalog: &'a Catalog,
-    pub(crate) user: &'a str,
+pub struct AccessCheck<'a> {
+    /// The catalog with the owners and grants.
+    pub catalog: &'a Catalog,
+    /// The user whose rights are checked.
+    pub user: &'a str,
     /// Receives what only default access allows.
-    pub(crate) missing: &'a MissingPrivileges,
+    pub missing: &'a MissingPrivileges,
 }
 
 impl AccessCheck<'_> {
@@ -42,7 +44,7 @@ impl AccessCheck<'_> {
     /// # Errors
     ///
     /// `InsufficientPrivilege`.
-    pub(crate) fn require(
+    pub fn require(
         &self,
         need: Need,
         database: &Database,
@@ -82,7 +84,7 @@ impl AccessCheck<'_> {
     }
 
     /// Checks that the user has one of the `wanted` privileges on a sequence.
-    pub(crate) fn require_on_sequence(&self, wanted: Privileges, sequence: &Sequence) -> Result<()> {
+    pub fn require_on_sequence(&self, wanted: Privileges, sequence: &Sequence) -> Result<()> {
         let (suid, column) = sequence.key();
         let dropped = || error!(UndefinedTable, "relation \"{}\" does not exist", sequence.name);
         let (database, _) = self.catalog.relation(suid).ok_or_else(dropped)?;
@@ -90,7 +92,7 @@ impl AccessCheck<'_> {
     }
 
     /// Returns whether a child table is outside all conditions of the user. It must then appear not to exist.
-    pub(crate) fn is_hidden(&self, database: &Database, child: &ChildTable) -> bool {
+    pub fn is_hidden(&self, database: &Database, child: &ChildTable) -> bool {
         let object = Object::Relation(child.parent.suid);
         match self.catalog.principal(self.user).permission(Privileges::ALL, database.id, &object) {
             Permission::Conditional(condition) => !tags::matches(&condition, &child.parent, &child.tags),
@@ -100,7 +102,7 @@ impl AccessCheck<'_> {
 }
 
 /// Checks that a child table is within the `condition` of a privilege on its super table.
-pub(crate) fn check_child(condition: Option<&TagCondition>, child: &ChildTable) -> Result<()> {
+pub fn check_child(condition: Option<&TagCondition>, child: &ChildTable) -> Result<()> {
     if condition.is_some_and(|condition| !tags::matches(condition, &child.parent, &child.tags)) {
         return Err(error!(InsufficientPrivilege, "permission denied for table {}", child.name));
     }
@@ -108,7 +110,7 @@ pub(crate) fn check_child(condition: Option<&TagCondition>, child: &ChildTable) 
 }
 
 /// Runs `check`, and after a refusal once more on the newest catalog. A GRANT therefore holds at once on all dnodes.
-pub(crate) async fn retry_refusal<T>(plane: &dyn DataPlane, check: impl Fn() -> Result<T>) -> Result<T> {
+pub async fn retry_refusal<T>(plane: &dyn DataPlane, check: impl Fn() -> Result<T>) -> Result<T> {
     match check() {
         Err(error) if error.state() == SqlState::InsufficientPrivilege && plane.no_leader_error().is_none() => {
             plane.refresh().await.map_or(Err(error), |_| check())

@@ -9,18 +9,18 @@
 
 pub mod names;
 pub mod namespaces;
-pub(crate) mod objects;
+pub mod objects;
 pub mod pg;
 mod provider;
 pub mod relations;
 pub mod rows;
 pub mod session_objects;
 pub mod show;
-pub(crate) mod sizes;
+pub mod sizes;
 mod statements;
 pub mod static_rows;
 pub mod tdengine;
-pub(crate) mod visibility;
+pub mod visibility;
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -77,29 +77,30 @@ pub struct CatalogContext {
     /// The configuration of this server process.
     pub variables: Option<Variables>,
     /// The locks of the session. A plan that outlives the session must not keep them.
-    pub(crate) locks: std::sync::Weak<crate::locks::SessionLocks>,
+    pub locks: std::sync::Weak<crate::locks::SessionLocks>,
     /// The columns of the current database's views. Filled in only if the statement reads them.
     pub views: Arc<ViewColumns>,
     /// The facts that were fetched from the vgroups for this execution.
-    pub(crate) fetched: FetchedFacts,
+    pub fetched: FetchedFacts,
     /// The last result of [`Self::database_objects`].
-    pub(crate) listed: Arc<parking_lot::Mutex<Option<Arc<objects::DatabaseObjects>>>>,
+    pub listed: Arc<parking_lot::Mutex<Option<Arc<objects::DatabaseObjects>>>>,
     /// The cursors and prepared statements of the session.
     pub objects: Option<Arc<session_objects::SessionObjects>>,
     /// The privileges that users with default access have used on this dnode.
-    pub(crate) missing_privileges: Arc<crate::access::MissingPrivileges>,
+    pub missing_privileges: Arc<crate::access::MissingPrivileges>,
     /// The values of sequences.
     pub sequences: Option<Arc<dyn namespaces::SequenceValues>>,
 }
 
 /// Facts that only the vgroups know. Each is fetched only for a query that reads it.
 #[derive(Clone, Default)]
-pub(crate) struct FetchedFacts {
-    pub(crate) tables: sizes::TableSizes,
+pub struct FetchedFacts {
+    /// The sizes and row estimates of tables.
+    pub tables: sizes::TableSizes,
     /// The bytes of each database.
-    pub(crate) databases: HashMap<model::DatabaseId, i64>,
+    pub databases: HashMap<model::DatabaseId, i64>,
     /// The result of [`dump::fetch_conditions`].
-    pub(crate) dump_conditions: HashMap<Suid, model::Result<String>>,
+    pub dump_conditions: HashMap<Suid, model::Result<String>>,
 }
 
 /// Gives system tables access to the list of client sessions, which the server maintains outside this crate. An
@@ -147,16 +148,13 @@ impl CatalogContext {
     }
 
     /// Adds LISTEN, UNLISTEN or NOTIFY to the session's transaction, and returns the command tag.
-    pub(crate) fn queue_channel_command(
-        &self,
-        command: syntax::statement::ChannelCommand,
-    ) -> model::Result<&'static str> {
+    pub fn queue_channel_command(&self, command: syntax::statement::ChannelCommand) -> model::Result<&'static str> {
         let objects = self.objects.as_ref().ok_or_else(|| model::Error::internal("notifications need a session"))?;
         objects.notifier.queue(command, self.current_database().map(|database| database.id), self.backend)
     }
 
     /// Returns the rights of the current user.
-    pub(crate) fn principal(&self) -> model::access::Principal<'_> {
+    pub fn principal(&self) -> model::access::Principal<'_> {
         self.catalog.principal(&self.user)
     }
 
@@ -167,7 +165,7 @@ impl CatalogContext {
     }
 
     /// Returns the classes and constraints of the current database. They are listed once per statement.
-    pub(crate) fn database_objects(&self) -> Arc<objects::DatabaseObjects> {
+    pub fn database_objects(&self) -> Arc<objects::DatabaseObjects> {
         let (database, is_dump) = (self.current_database(), dump::is_dumping(self));
         let mut listed = self.listed.lock();
         listed.take_if(|objects| !objects.describes(database, is_dump));
@@ -242,7 +240,7 @@ impl ExtensionOptions for SessionExtension {
 
 /// Returns the newest catalog and its version of `database`, because a vgroup may have been split since the statement
 /// was planned. If the database has been dropped, returns the given versions.
-pub(crate) fn latest_catalog(
+pub fn latest_catalog(
     plane: &dyn DataPlane,
     catalog: &Arc<Catalog>,
     database: &Arc<Database>,

@@ -18,24 +18,29 @@ use super::names::{self, relation_oid};
 const FIRST_MEMBER_OID: u32 = 0x6000_0000;
 
 /// A row of `pg_class`.
-pub(crate) struct Class {
+pub struct Class {
     pub(crate) oid: u32,
     pub(crate) schema: String,
     pub(crate) name: String,
-    pub(crate) kind: ClassKind,
+    /// The object that the class stands for.
+    pub kind: ClassKind,
 }
 
 /// The definition of a [`Class`].
-pub(crate) enum ClassKind {
+pub enum ClassKind {
+    /// A table.
     Table(Arc<Relation>),
+    /// A view.
     View(Arc<View>),
+    /// A sequence.
     Sequence(Sequence),
+    /// An index, with its table.
     Index(Arc<Relation>, Index),
 }
 
 impl Class {
     /// Returns the object that has the owner and the grants of the class.
-    pub(crate) fn object(&self) -> Object {
+    pub fn object(&self) -> Object {
         match &self.kind {
             ClassKind::Table(table) | ClassKind::Index(table, _) => Object::Relation(table.suid),
             ClassKind::View(view) => Object::Relation(view.suid),
@@ -48,7 +53,8 @@ impl Class {
         stored_name(&self.schema, &self.name).into_owned()
     }
 
-    pub(crate) fn comment(&self) -> Option<&String> {
+    /// Returns the text of COMMENT ON.
+    pub fn comment(&self) -> Option<&String> {
         match &self.kind {
             ClassKind::Table(table) => table.comment.as_ref(),
             ClassKind::View(_) => None,
@@ -59,7 +65,7 @@ impl Class {
 }
 
 /// A row of `pg_constraint`. A key constraint has the oid of its index.
-pub(crate) struct Constraint {
+pub struct Constraint {
     pub(crate) oid: u32,
     pub(crate) table: Arc<Relation>,
     pub(crate) kind: ConstraintKind,
@@ -85,7 +91,8 @@ impl Constraint {
         }
     }
 
-    pub(crate) fn comment(&self) -> Option<&String> {
+    /// Returns the text of COMMENT ON CONSTRAINT.
+    pub fn comment(&self) -> Option<&String> {
         match &self.kind {
             ConstraintKind::Key(Index { comment, .. })
             | ConstraintKind::Check(Check { comment, .. })
@@ -146,7 +153,7 @@ pub(crate) enum Member {
 
 /// The classes and constraints of one version of a database.
 #[derive(Default)]
-pub(crate) struct DatabaseObjects {
+pub struct DatabaseObjects {
     database: Option<Arc<Database>>,
     /// Whether the objects are listed for pg_dump.
     pub(crate) is_dump: bool,
@@ -243,7 +250,8 @@ impl DatabaseObjects {
         self.member_oids.get(&(table.suid, member)).copied().unwrap_or(0)
     }
 
-    pub(crate) fn class(&self, oid: u32) -> Option<&Class> {
+    /// Finds a class by its oid.
+    pub fn class(&self, oid: u32) -> Option<&Class> {
         self.class_positions.get(&oid).map(|at| &self.classes[*at])
     }
 
@@ -252,7 +260,8 @@ impl DatabaseObjects {
         self.class(*self.oids_by_name.get(stored)?)
     }
 
-    pub(crate) fn constraint(&self, oid: u32) -> Option<&Constraint> {
+    /// Finds a constraint by its oid.
+    pub fn constraint(&self, oid: u32) -> Option<&Constraint> {
         self.constraint_positions.get(&oid).map(|at| &self.constraints[*at])
     }
 }

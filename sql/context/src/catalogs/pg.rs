@@ -4,17 +4,17 @@
 //! A system relation that has neither a case in [`add_rows`] nor a list in [`super::static_rows`] is empty, because
 //! this server has no such objects.
 
-pub(crate) mod acls;
+pub mod acls;
 pub(crate) mod attributes;
 pub(crate) mod classes;
 pub(crate) mod constraints;
-pub(crate) mod definitions;
+pub mod definitions;
 pub(crate) mod dependencies;
-pub(crate) mod dump;
-pub(crate) mod expressions;
+pub mod dump;
+pub mod expressions;
 pub mod information_schema;
 pub(crate) mod role_settings;
-pub(crate) mod roles;
+pub mod roles;
 pub(crate) mod sequences;
 
 use model::catalog::User;
@@ -24,10 +24,6 @@ use super::relations::{self, SystemRelation};
 use super::rows::{Cell, RowsBuilder, timestamp_cell};
 use super::static_rows::OWNER;
 use super::{CatalogContext, names};
-use attributes;
-use classes;
-use constraints;
-use dependencies;
 use syntax::kill;
 
 /// Generates the contents of one `pg_catalog` relation into `rows`. `rows.relation()` selects the relation.

@@ -25,7 +25,7 @@ use crate::error::to_datafusion;
 /// The `column = 'text'` conditions of a query on a system table, as (column, text) pairs. They let the scan skip rows
 /// that cannot match.
 #[derive(Clone, Debug, Default)]
-pub(super) struct EqualityFilters(Vec<(String, String)>);
+pub(crate) struct EqualityFilters(Vec<(String, String)>);
 
 impl EqualityFilters {
     /// Returns whether a row whose `column` is `value` can satisfy the conditions.

@@ -163,7 +163,7 @@ fn zero_value(of: &DataType) -> Cell {
 }
 
 /// Converts `cells` into an Arrow array of the type of `field`.
-pub(crate) fn build_array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
+pub fn build_array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
     macro_rules! build {
         ($builder:expr, $($pattern:pat => $value:expr),+) => {{
             let mut builder = $builder;

@@ -14,23 +14,33 @@ use super::rows::{Cell, RowsBuilder};
 /// Describes a cursor or a named portal.
 #[derive(Debug)]
 pub struct CursorInfo {
-    pub(crate) name: String,
-    pub(crate) statement: Arc<str>,
-    pub(crate) is_holdable: bool,
-    pub(crate) is_binary: bool,
-    pub(crate) created_us: i64,
+    /// The name of the cursor or portal.
+    pub name: String,
+    /// The text of the statement that opened it.
+    pub statement: Arc<str>,
+    /// Whether it was declared WITH HOLD.
+    pub is_holdable: bool,
+    /// Whether it was declared BINARY.
+    pub is_binary: bool,
+    /// The creation time, in microseconds since the epoch.
+    pub created_us: i64,
 }
 
 /// Describes a prepared statement.
 #[derive(Debug, Default)]
 pub struct StatementInfo {
-    pub(crate) name: String,
-    pub(crate) statement: Arc<str>,
+    /// The name of the statement.
+    pub name: String,
+    /// The text that the client sent.
+    pub statement: Arc<str>,
     /// The oids of the parameters' types, stated or inferred.
-    pub(crate) parameter_types: Vec<i64>,
-    pub(crate) from_sql: bool,
-    pub(crate) created_us: i64,
-    pub(crate) executions: AtomicI64,
+    pub parameter_types: Vec<i64>,
+    /// Whether PREPARE created it, rather than a Parse message.
+    pub from_sql: bool,
+    /// The creation time, in microseconds since the epoch.
+    pub created_us: i64,
+    /// How often it has run.
+    pub executions: AtomicI64,
 }
 
 impl StatementInfo {
@@ -43,7 +53,8 @@ impl StatementInfo {
 /// The cursors, prepared statements and notification channels of one session.
 #[derive(Default)]
 pub struct SessionObjects {
-    pub(crate) notifier: crate::notifier::Notifier,
+    /// The state of LISTEN and NOTIFY.
+    pub notifier: crate::notifier::Notifier,
     /// Cursors and named portals.
     pub cursors: WeakList<CursorInfo>,
     /// Statements created by PREPARE, and named statements created by Parse messages.

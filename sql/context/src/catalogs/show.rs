@@ -1,9 +1,9 @@
 //! Translates TDengine's SHOW statements into SELECTs over the system tables.
 
-pub(crate) mod backups;
+pub mod backups;
 pub mod describe;
-pub(crate) mod recovery;
-pub(crate) mod show_create;
+pub mod recovery;
+pub mod show_create;
 
 use model::{Result, error, fail};
 

@@ -20,17 +20,17 @@ const VGROUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The estimated size of a table. Overwritten and deleted rows count until they are compacted.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TableSize {
+pub struct TableSize {
     pub(crate) rows: i64,
     /// The bytes that one replica has flushed to disk.
-    pub(crate) bytes: i64,
+    pub bytes: i64,
 }
 
 /// The sizes of tables by oid. A size is `None` if a vgroup of the table is unavailable, or the user may not know it.
 pub(crate) type TableSizes = HashMap<u32, Option<TableSize>>;
 
 /// Fetches the sizes of the current database's tables whose oids pass `is_needed`.
-pub(crate) async fn fetch_table_sizes(context: &CatalogContext, is_needed: impl Fn(u32) -> bool) -> TableSizes {
+pub async fn fetch_table_sizes(context: &CatalogContext, is_needed: impl Fn(u32) -> bool) -> TableSizes {
     let Some(planned) = context.current_database() else { return TableSizes::new() };
     let (catalog, database) = latest_catalog(context.plane.as_ref(), &context.catalog, planned);
     let mut sizes = TableSizes::new();
@@ -68,7 +68,7 @@ async fn fetch_from_vgroup(context: &CatalogContext, vgroup: VgroupId, tables: V
 }
 
 /// Fetches the bytes on disk of each database, counting the largest replica of each vgroup.
-pub(crate) async fn fetch_database_sizes(context: &CatalogContext) -> Result<HashMap<DatabaseId, i64>> {
+pub async fn fetch_database_sizes(context: &CatalogContext) -> Result<HashMap<DatabaseId, i64>> {
     let mut largest: HashMap<VgroupId, i64> = HashMap::new();
     for vnode in fetch_status(context.plane.as_ref()).await?.vnodes {
         let bytes = largest.entry(vnode.vgroup).or_default();

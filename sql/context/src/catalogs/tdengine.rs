@@ -4,7 +4,7 @@ pub(crate) mod children;
 pub(crate) mod grants;
 pub(crate) mod monitoring;
 pub(crate) mod replicas;
-pub(crate) mod stream_status;
+pub mod stream_status;
 pub(crate) mod streams;
 
 use std::sync::Arc;
@@ -19,7 +19,6 @@ use model::{DataPlane, DataType, Error, Result, VgroupId};
 use super::relations::{self, SystemRelation};
 use super::rows::{Cell, RowsBuilder, timestamp_cell};
 use super::{CatalogContext, pg, visibility};
-use grants;
 use syntax::kill;
 
 /// The maximum number of mnodes in a cluster.
@@ -67,7 +66,7 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
 }
 
 /// Fetches the status of all vnodes, mnodes and dnodes.
-pub(crate) async fn fetch_status(plane: &dyn DataPlane) -> Result<Status> {
+pub async fn fetch_status(plane: &dyn DataPlane) -> Result<Status> {
     match plane.admin(Command::Status).await? {
         Reply::Status(status) => Ok(status),
         other => Err(Error::internal(format!("unexpected reply to a request for the cluster status: {other:?}"))),

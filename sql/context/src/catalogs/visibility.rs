@@ -36,7 +36,7 @@ const TABLES_WITHOUT_SYSINFO: [&str; 7] =
     ["ins_qnodes", "ins_snodes", "ins_functions", "perf_apps", "perf_consumers", "pg_authid", "pg_shadow"];
 
 /// Checks that `user` may read these columns of a system table. `None` means all columns.
-pub(crate) fn check_access(
+pub fn check_access(
     catalog: &model::Catalog,
     user: &str,
     relation: &SystemRelation,
@@ -66,7 +66,7 @@ pub(crate) fn check_access(
 }
 
 /// Returns whether the user may see URLs, all sizes, and the sessions and grants of other users.
-pub(crate) fn can_monitor(context: &CatalogContext) -> bool {
+pub fn can_monitor(context: &CatalogContext) -> bool {
     let principal = context.principal();
     !principal.is_restricted() || principal.is_member_of(MONITOR)
 }
@@ -82,7 +82,7 @@ pub(super) fn has_privilege(context: &CatalogContext, wanted: Privileges, object
 }
 
 /// Returns whether the user monitors the cluster, or has any right on a database or on something in it.
-pub(crate) fn is_database_listed(context: &CatalogContext, database: &Database) -> bool {
+pub fn is_database_listed(context: &CatalogContext, database: &Database) -> bool {
     let principal = context.principal();
     let has_right = |object: &Object| principal.has_any(Privileges::ALL, database.id, object);
     let access = context.catalog.access.databases.get(&database.id);

@@ -37,7 +37,7 @@ const CHANNEL_DIVISOR: usize = 4;
 /// Tracks the memory of all queries, and limits how many memory-intensive ones run at once. Each of those needs one of
 /// a few permits, called slots.
 #[derive(Debug)]
-pub(crate) struct Admission {
+pub struct Admission {
     size: usize,
     /// The most bytes that one large query may reserve.
     quota: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Admission {
 /// Holds a query's slot (its permit to use much memory), its batch size and whether it has ended. These are kept when
 /// the query restarts to wait for memory or to use smaller batches.
 #[derive(Debug, Default)]
-pub(crate) struct QuerySlot {
+pub struct QuerySlot {
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// Whether the query has ended, so that its rows are no longer needed.
     ended: AtomicBool,
@@ -70,23 +70,23 @@ pub(crate) struct QuerySlot {
 impl QuerySlot {
     /// Creates the state for a query that must not be run twice. It never waits for a permit for large queries, because
     /// waiting involves a restart.
-    pub(crate) fn non_blocking() -> Self {
+    pub fn non_blocking() -> Self {
         Self { non_blocking: true, ..Self::default() }
     }
 
     /// Gives back the query's permit to use much memory, so that another large query can start before this one ends.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         self.permit.lock().take();
     }
 
     /// Signals to the query's running work that its results are no longer needed.
-    pub(crate) fn mark_ended(&self) {
+    pub fn mark_ended(&self) {
         self.ended.store(true, Ordering::Relaxed);
     }
 
     /// Returns the rows per batch if the query has restarted with smaller batches to save memory, or `None` for the
     /// default size.
-    pub(crate) fn batch_rows(&self) -> Option<usize> {
+    pub fn batch_rows(&self) -> Option<usize> {
         Some(self.batch_rows.load(Ordering::Relaxed)).filter(|rows| *rows > 0)
     }
 }
@@ -114,7 +114,7 @@ impl Admission {
     }
 
     /// Returns the most bytes that a query may reserve before it needs a permit for large queries.
-    pub(crate) fn small_quota(&self) -> usize {
+    pub fn small_quota(&self) -> usize {
         self.size / SMALL_QUERY_DIVISOR
     }
 
@@ -139,7 +139,7 @@ impl Admission {
     }
 
     /// Waits for a permit to run a large query, and stores it in `slot`. Waiting queries are served in arrival order.
-    pub(crate) async fn acquire_slot(&self, slot: &QuerySlot) {
+    pub async fn acquire_slot(&self, slot: &QuerySlot) {
         /// Decrements the count of waiting queries on drop, even if the query is cancelled.
         struct Waiting<'a>(&'a AtomicUsize);
         impl Drop for Waiting<'_> {
@@ -163,7 +163,7 @@ impl Admission {
 
 /// The memory pool of one query.
 #[derive(Debug)]
-pub(crate) struct QueryPool {
+pub struct QueryPool {
     admission: Arc<Admission>,
     slot: Arc<QuerySlot>,
     state: Mutex<PoolState>,
@@ -223,7 +223,7 @@ fn is_merge(consumer: &MemoryConsumer) -> bool {
 impl QueryPool {
     /// Creates the memory pool for one attempt to run a query. If `slot` already holds a permit for large queries, the
     /// full per-query limit applies from the start.
-    pub(crate) fn new(all: &Arc<Admission>, slot: &Arc<QuerySlot>) -> Self {
+    pub fn new(all: &Arc<Admission>, slot: &Arc<QuerySlot>) -> Self {
         let standing = match *slot.permit.lock() {
             Some(_) => AdmissionState::Large,
             None if slot.non_blocking => AdmissionState::Streaming,
@@ -255,13 +255,13 @@ impl QueryPool {
 
     /// Waits until the query has to restart, either to queue for more memory or to use smaller batches. The caller
     /// should then drop the running query and start it again.
-    pub(crate) async fn wait_for_restart(&self) {
+    pub async fn wait_for_restart(&self) {
         self.stopped.notified().await;
     }
 
     /// Records that the query is about to return rows, after which it cannot be restarted. Returns false if a restart
     /// is already pending, in which case the rows must not be sent.
-    pub(crate) fn begin_output(&self) -> bool {
+    pub fn begin_output(&self) -> bool {
         let mut held = self.state.lock();
         if held.status == AdmissionState::Small {
             held.status = AdmissionState::Streaming;
@@ -295,7 +295,7 @@ impl QueryPool {
 
     /// Returns whether the query was stopped because all permits for large queries were taken. It must get one before
     /// it restarts.
-    pub(crate) fn needs_slot(&self) -> bool {
+    pub fn needs_slot(&self) -> bool {
         self.state.lock().needs_slot
     }
 

@@ -2,8 +2,8 @@
 //!
 //! [`admission`] decides how much memory each query gets.
 
-pub(crate) mod admission;
-pub(crate) mod query_context;
+pub mod admission;
+pub mod query_context;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ pub struct SqlMemory {
 }
 
 /// A guard that, when dropped, adds the bytes that a query spilled to the total.
-pub(crate) struct SpillGuard {
+pub struct SpillGuard {
     plan: Arc<dyn ExecutionPlan>,
     admission: Arc<Admission>,
     rejections: u64,
@@ -133,7 +133,7 @@ fn total_spilled_bytes(plan: &Arc<dyn ExecutionPlan>) -> u64 {
 
 impl SqlMemory {
     /// Creates the memory pools and the manager of temporary files.
-    pub(crate) fn new(settings: &PlannerSettings) -> Result<Self> {
+    pub fn new(settings: &PlannerSettings) -> Result<Self> {
         let admission = Admission::new(settings.memory_bytes);
         query_context::install_propagator();
         let mut disk = DiskManager::builder().with_max_spill_merge_fan_in(merge_fan_in(settings, admission.quota()));
@@ -150,29 +150,29 @@ impl SqlMemory {
     }
 
     /// Returns a guard for a query that is starting. Dropping the guard counts the bytes that the query spilled.
-    pub(crate) fn track_spills(&self, plan: &Arc<dyn ExecutionPlan>) -> SpillGuard {
+    pub fn track_spills(&self, plan: &Arc<dyn ExecutionPlan>) -> SpillGuard {
         let (admission, total) = (Arc::clone(&self.admission), Arc::clone(&self.spilled));
         SpillGuard { plan: Arc::clone(plan), rejections: admission.rejections(), admission, total }
     }
 
     /// Returns the admission control, which decides which queries may run and how much memory they get.
-    pub(crate) fn admission(&self) -> &Arc<Admission> {
+    pub fn admission(&self) -> &Arc<Admission> {
         &self.admission
     }
 
     /// Returns DataFusion's runtime environment for queries.
-    pub(crate) fn runtime(&self) -> &Arc<RuntimeEnv> {
+    pub fn runtime(&self) -> &Arc<RuntimeEnv> {
         &self.runtime
     }
 
     /// Creates an empty memory reservation for rows that a statement buffers before writing them. `who` names the
     /// statement in errors.
-    pub(crate) fn staging_reservation(&self, who: &'static str) -> MemoryReservation {
+    pub fn staging_reservation(&self, who: &'static str) -> MemoryReservation {
         MemoryConsumer::new(who).register(&self.staging)
     }
 
     /// Creates a reservation in query memory, for a consumer that holds query results and cannot spill them.
-    pub(crate) fn query_reservation(&self, who: &'static str) -> MemoryReservation {
+    pub fn query_reservation(&self, who: &'static str) -> MemoryReservation {
         MemoryConsumer::new(who).register(&(Arc::new(QueryPool::without_slot(&self.admission)) as _))
     }
 

@@ -26,7 +26,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 /// The target size of a batch, in bytes, when a query restarts because its batches were too large.
 const BATCH_BYTES: usize = 4 << 20;
 /// The maximum size of a constant that is computed during planning. Each row of a batch may hold a copy of it.
-pub(crate) const CONSTANT_BYTES_MAX: usize = 4 << 10;
+pub const CONSTANT_BYTES_MAX: usize = 4 << 10;
 
 tokio::task_local! {
     static QUERY: Arc<QueryPool>;
@@ -37,7 +37,7 @@ tokio::task_local! {
 /// # Errors
 ///
 /// `QueryCanceled` (57014) if the query has ended.
-pub(crate) fn check_cancelled() -> Result<()> {
+pub fn check_cancelled() -> Result<()> {
     match QUERY.try_with(|query| query.is_ended()) {
         Ok(true) => {
             Err(to_datafusion(error!(QueryCanceled, "query execution was stopped because its statement has ended")))
@@ -52,7 +52,7 @@ pub(crate) fn check_cancelled() -> Result<()> {
 /// # Errors
 ///
 /// 53200 if there is not enough memory, or if the query restarts.
-pub(crate) fn reserve_batch(who: &str, bytes: usize, rows: usize) -> Result<Option<MemoryReservation>> {
+pub fn reserve_batch(who: &str, bytes: usize, rows: usize) -> Result<Option<MemoryReservation>> {
     check_cancelled()?;
     let reserved = QUERY.try_with(|query| {
         query.fit_batches(bytes, rows)?;
@@ -75,7 +75,7 @@ pub(crate) fn reserve_batch(who: &str, bytes: usize, rows: usize) -> Result<Opti
 /// # Errors
 ///
 /// 53200 if the query restarts.
-pub(crate) fn check_row_width(bytes: usize, rows: usize, batch_rows: usize) -> Result<()> {
+pub fn check_row_width(bytes: usize, rows: usize, batch_rows: usize) -> Result<()> {
     let whole = bytes.checked_div(rows).unwrap_or(0).saturating_mul(batch_rows);
     QUERY.try_with(|query| query.fit_batches(whole, batch_rows)).unwrap_or(Ok(()))
 }
@@ -99,7 +99,7 @@ impl QueryPool {
 }
 
 /// A stream that sets the task-local query context whenever it is polled.
-pub(crate) struct ScopedStream {
+pub struct ScopedStream {
     pub(crate) query: Arc<QueryPool>,
     pub(crate) rows: SendableRecordBatchStream,
 }
@@ -107,7 +107,7 @@ pub(crate) struct ScopedStream {
 impl ScopedStream {
     /// Calls `begin` to start a query, and wraps the resulting stream. The task-local memory pool is already set to
     /// `query` during that call, because operators may spawn tasks as soon as they start.
-    pub(crate) fn start(
+    pub fn start(
         query: &Arc<QueryPool>,
         begin: impl FnOnce() -> Result<SendableRecordBatchStream>,
     ) -> Result<SendableRecordBatchStream> {

@@ -11,13 +11,13 @@ pub(super) const NO_ROLE: &str = "none";
 
 impl Settings {
     /// Sets the user who logged in, and the cluster whose catalog has that user's roles.
-    pub(crate) fn set_login(&mut self, user: &str, plane: Arc<dyn DataPlane>) {
+    pub fn set_login(&mut self, user: &str, plane: Arc<dyn DataPlane>) {
         self.plane = Some(plane);
         self.set_internal("session_authorization", user);
     }
 
     /// Returns the role that SET ROLE has selected.
-    pub(crate) fn role(&self) -> Option<&str> {
+    pub fn role(&self) -> Option<&str> {
         let value = [&self.local, &self.session, &self.startup].into_iter().find_map(|layer| layer.get("role"));
         value.map(String::as_str).filter(|role| *role != NO_ROLE)
     }
@@ -27,7 +27,7 @@ impl Settings {
     }
 
     /// Checks that the selected role still exists, and that the user is still a member of it.
-    pub(crate) fn check_current_role(&self) -> Result<()> {
+    pub fn check_current_role(&self) -> Result<()> {
         self.check_membership(self.role().unwrap_or(NO_ROLE)).map_err(|_| {
             error!(InsufficientPrivilege, "the session can no longer use role \"{}\"", self.current_user())
                 .with_hint("Run SET ROLE NONE.")

@@ -16,7 +16,8 @@ use serde_json::Value;
 use crate::to_numbers;
 use sql_context::error::to_datafusion;
 
-pub(crate) const HISTOGRAM: &str = "__histogram";
+/// The name of the aggregate to which `histogram` is lowered.
+pub const HISTOGRAM: &str = "__histogram";
 
 /// The maximum number of bins in a histogram, not counting the two outer bins that `"infinity": true` adds.
 const BINS_MAX: usize = 1000;
@@ -28,7 +29,7 @@ pub(super) fn function() -> AggregateUDF {
 
 /// Parses the bin type and the JSON bin description of a `histogram` call into the boundaries (edges) of the bins.
 /// Returns at least two edges, in ascending order. A bin includes its upper edge.
-pub(crate) fn parse_edges(kind: &str, description: &str) -> model::Result<Vec<f64>> {
+pub fn parse_edges(kind: &str, description: &str) -> model::Result<Vec<f64>> {
     let json: Value = serde_json::from_str(description).unwrap_or_default();
     let (edges, example) = match kind.to_ascii_lowercase().as_str() {
         "user_input" => {

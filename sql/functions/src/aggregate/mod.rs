@@ -3,7 +3,7 @@
 
 mod average;
 mod distinct;
-pub(crate) mod histogram;
+pub mod histogram;
 mod interval_average;
 mod mode;
 pub(crate) mod moving;

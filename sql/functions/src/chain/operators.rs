@@ -33,12 +33,12 @@ static OPERATOR_FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
 });
 
 /// Returns a scalar function equivalent to the operator `+`, `-` or `*`, or `None` for any other operator.
-pub(crate) fn function(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
+pub fn function(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
     OPERATOR_FUNCTIONS.iter().find(|function| operator_of(function) == Some(of))
 }
 
 /// Returns the operator that `function` wraps, or `None` if it is not such a wrapper.
-pub(crate) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
+pub fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     let inner = function.inner().as_ref() as &dyn std::any::Any;
     inner.downcast_ref::<OperatorFunction>().map(|plain| plain.operator)
 }

@@ -1,6 +1,6 @@
 //! PostgreSQL's array functions, and the helper functions into which `sql_query::compat` rewrites PostgreSQL's syntax.
 
-pub(crate) mod any;
+pub mod any;
 mod literal;
 mod mixed_numbers;
 mod subscripts;
@@ -22,7 +22,8 @@ use datafusion::logical_expr::ScalarUDF;
 use super::batch_function::BatchFunction;
 use super::scalar::Call;
 use crate::normal_form::normalize_values;
-pub(crate) use literal::{ArrayLiteral, parse_array};
+pub use literal::ArrayLiteral;
+pub use literal::parse_array;
 pub(super) use mixed_numbers::{ELEMENT_FUNCTIONS, accept_mixed_numbers};
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
@@ -31,26 +32,26 @@ use syntax::pgvalue::OidNames as _;
 
 /// Holds the name of the identity function that `compat` wraps around the expressions of a VALUES list, so that the
 /// planner can choose the column types later.
-pub(crate) mod values_marker {
+pub mod values_marker {
     /// The name of the identity function that wraps the expressions of a VALUES list.
     ///
     /// With a dummy second argument, the function declares its result type as NULL. This hides the real type from
     /// DataFusion until our planner chooses the column's type.
-    pub(crate) const NAME: &str = "pg_given";
+    pub const NAME: &str = "pg_given";
 }
 
 /// Returns the function that implements `CAST(x AS text)`.
-pub(crate) fn text_function() -> &'static Arc<ScalarUDF> {
+pub fn text_function() -> &'static Arc<ScalarUDF> {
     static TEXT: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(BatchFunction::udf("pg_text", text_type, to_text)));
     &TEXT
 }
 
 /// The SQL name of [`as_nullable`], the identity function that declares its result nullable.
-pub(crate) const AS_NULLABLE: &str = "pg_maybe";
+pub const AS_NULLABLE: &str = "pg_maybe";
 
 /// Returns an identity function whose result is declared nullable even if its argument is not.
-pub(crate) fn as_nullable() -> &'static Arc<ScalarUDF> {
+pub fn as_nullable() -> &'static Arc<ScalarUDF> {
     static MAYBE_NULL: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf(AS_NULLABLE, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))))
     });
@@ -59,7 +60,7 @@ pub(crate) fn as_nullable() -> &'static Arc<ScalarUDF> {
 
 /// Returns the function that converts an `int2vector` or `oidvector` to an ordinary array, with subscripts starting
 /// at 1.
-pub(crate) fn vector_to_array() -> &'static Arc<ScalarUDF> {
+pub fn vector_to_array() -> &'static Arc<ScalarUDF> {
     static MEMBERS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf("pg_members", vector_array_type, |_, args, _, _| Ok(Arc::clone(&args[0]))))
     });
@@ -68,7 +69,7 @@ pub(crate) fn vector_to_array() -> &'static Arc<ScalarUDF> {
 
 /// Returns the function that extracts the only element of an array. It yields NULL for an empty array, and fails if
 /// there are several elements.
-pub(crate) fn single_element_function() -> &'static Arc<ScalarUDF> {
+pub fn single_element_function() -> &'static Arc<ScalarUDF> {
     static ONLY: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(BatchFunction::udf("pg_only", single_element_type, single_element)));
     &ONLY
@@ -129,7 +130,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 
 /// The name of the marker `pg_compared_array(x, array)`, which stands for the literal or parameter of `x < ALL(array)`
 /// until coercion has made that an array of the type of `x`.
-pub(crate) const COMPARED_ARRAY: &str = "pg_compared_array";
+pub const COMPARED_ARRAY: &str = "pg_compared_array";
 
 fn compared_array_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
@@ -269,7 +270,7 @@ pub(super) fn element_range(lists: &ListArray, row: usize) -> Range<usize> {
 
 /// Returns the type `array` with its innermost element type replaced by `element`: `int[][]` and `text` give
 /// `text[][]`. If `array` is not an array type, returns `element`.
-pub(crate) fn with_element_type(array: &DataType, element: &DataType) -> DataType {
+pub fn with_element_type(array: &DataType, element: &DataType) -> DataType {
     match array {
         DataType::List(item) => DataType::new_list(with_element_type(item.data_type(), element), true),
         _ => element.clone(),
@@ -281,7 +282,7 @@ fn list_field(element: DataType) -> FieldRef {
 }
 
 /// Returns the function that flattens a multidimensional array to one dimension.
-pub(crate) fn flatten_function() -> ScalarUDF {
+pub fn flatten_function() -> ScalarUDF {
     BatchFunction::udf("pg_flatten", flat_type, flatten)
 }
 

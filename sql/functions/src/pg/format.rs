@@ -6,7 +6,7 @@ mod pattern;
 mod print;
 mod read;
 mod resolve;
-pub(crate) mod strict;
+pub mod strict;
 mod strings;
 
 use std::sync::Arc;
@@ -27,8 +27,9 @@ use super::time::datetime_ops::{is_interval_or_time, out_of_range, to_intervals}
 use super::time::precision::round_timestamp;
 use super::time::{SECOND_NS, is_infinite, to_ticks, to_timestamps};
 use crate::floats;
-pub(crate) use bytes::octet_length;
-pub(crate) use bytes::{decode_base64, encode_base64};
+pub use bytes::decode_base64;
+pub(crate) use bytes::encode_base64;
+pub use bytes::octet_length;
 use number_pattern::{Number, NumberPattern};
 pub(super) use pattern::{ordinal_suffix, roman_numeral, take_literal};
 use print::TimeFields;
@@ -62,7 +63,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 }
 
 /// Returns TDengine's `to_timestamp(text, pattern)` for a database with nanosecond precision.
-pub(crate) fn to_nanosecond_timestamp() -> ScalarUDF {
+pub fn to_nanosecond_timestamp() -> ScalarUDF {
     BatchFunction::udf(
         "to_timestamp_ns",
         |_| {

@@ -29,7 +29,9 @@ use model::error;
 use super::arrays::parse_array;
 use super::batch_function::BatchFunction;
 use super::scalar::{Call, Cell, RowFunction, text};
-pub(crate) use ordering::{encode_key, jsonb_extreme, ordering_key};
+pub use ordering::encode_key;
+pub use ordering::jsonb_extreme;
+pub use ordering::ordering_key;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
@@ -70,7 +72,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 
 /// Returns the function `__json_field(json, key)`, which extracts an object field or array element like `json -> key`.
 /// A JSON null stays a JSON null instead of becoming SQL NULL.
-pub(crate) fn json_field() -> &'static Arc<ScalarUDF> {
+pub fn json_field() -> &'static Arc<ScalarUDF> {
     static FIELD: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let field = RowFunction::new("__json_field", "ta", PgType::JSONB, |call, args| {
             extract(call, args, |of| Some(of.into()))

@@ -13,7 +13,7 @@ use datafusion::logical_expr::{PartitionEvaluator, Signature, Volatility, Window
 use crate::to_numbers;
 
 /// Returns `lag` or `lead` as a window function of a value, an offset and an optional default.
-pub(crate) fn varying_lag_lead(is_lag: bool) -> Arc<WindowUDF> {
+pub fn varying_lag_lead(is_lag: bool) -> Arc<WindowUDF> {
     Arc::new(WindowUDF::from(LagLead { is_lag, signature: Signature::variadic_any(Volatility::Immutable) }))
 }
 

@@ -81,10 +81,10 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 }
 
 /// The SQL name of [`float_normalizer`], the function that normalizes -0 and NaN for comparisons.
-pub(crate) const NORMALIZE_FLOAT: &str = "pg_one_zero";
+pub const NORMALIZE_FLOAT: &str = "pg_one_zero";
 
 /// Returns the function that applies [`normalize_values`], so that -0 becomes 0.
-pub(crate) fn float_normalizer() -> &'static Arc<ScalarUDF> {
+pub fn float_normalizer() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf(NORMALIZE_FLOAT, same_type, |_, args, _, _| Ok(normalize_values(&args[0]))))
     });
@@ -92,7 +92,7 @@ pub(crate) fn float_normalizer() -> &'static Arc<ScalarUDF> {
 }
 
 /// Returns NULLIF for two floats. DataFusion's version would treat 0 and -0 as different.
-pub(crate) fn float_nullif() -> &'static Arc<ScalarUDF> {
+pub fn float_nullif() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf("pg_nullif", nullif_type, |_, args, _, _| {
             let compared = |arg: &ArrayRef| {
@@ -112,7 +112,7 @@ fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Returns the function that negates a float. NaN is left without a sign, so that all NaNs stay equal.
-pub(crate) fn float_negation() -> &'static Arc<ScalarUDF> {
+pub fn float_negation() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf("pg_negated", same_type, |_, args, _, _| {
             Ok(normalize_nan(arrow::compute::kernels::numeric::neg(&args[0])?))

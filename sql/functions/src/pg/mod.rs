@@ -5,51 +5,51 @@
 //!
 //! Start reading at [`scalar::RowFunction`], which turns a row-wise function into a DataFusion function.
 
-mod arrays;
+pub mod arrays;
 mod batch_function;
-pub(crate) mod casts;
+pub mod casts;
 mod coalesce;
-pub(crate) mod format;
+pub mod format;
 mod json;
 mod lag_lead;
 pub(crate) mod math;
-pub(crate) mod numeric;
+pub mod numeric;
 mod percentile;
 mod regexp;
 pub mod scalar;
-pub(crate) mod series;
-pub(crate) mod system;
+pub mod series;
+pub mod system;
 mod tdengine;
-mod time;
+pub mod time;
 
 use std::sync::Arc;
 
 use arrays::any;
-pub(crate) use arrays::{
+pub use arrays::{
     AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, as_nullable, flatten_function, parse_array, single_element_function,
     text_function, values_marker, vector_to_array, with_element_type,
 };
-pub(crate) use casts::convert::{conversion, is_conversion};
+pub use casts::convert::{conversion, is_conversion};
 use casts::text_casts;
 use datafusion::common::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::ScalarUDF;
-pub(crate) use format::number_pattern::parse_number;
-pub(crate) use format::{octet_length, to_nanosecond_timestamp};
-pub(crate) use json::jsonb::{jsonb_scalar, operators as json_operators};
-pub(crate) use json::{encode_key as jsonb_ordering_key, json_field, jsonb_extreme, ordering_key};
+pub use format::number_pattern::parse_number;
+pub use format::{octet_length, to_nanosecond_timestamp};
+pub use json::jsonb::{jsonb_scalar, operators as json_operators};
+pub use json::{encode_key as jsonb_ordering_key, json_field, jsonb_extreme, ordering_key};
 use json::{jsonb, to_json};
-pub(crate) use lag_lead::varying_lag_lead;
-pub(crate) use math::{NORMALIZE_FLOAT, float_negation, float_normalizer, float_nullif};
+pub use lag_lead::varying_lag_lead;
+pub use math::{NORMALIZE_FLOAT, float_negation, float_normalizer, float_nullif};
 pub(crate) use regexp::regex_translate::compile_regex;
-pub(crate) use regexp::regexp_like_function;
+pub use regexp::regexp_like_function;
 use regexp::similar;
-pub(crate) use series::series_table::{TIMESTAMP_SERIES, TimestampSeriesFunction};
+pub use series::series_table::{TIMESTAMP_SERIES, TimestampSeriesFunction};
 use system::{acl, advisory, info, notify, objects, privileges, sequences, sleep, statistics_reset, system_values};
-pub(crate) use tdengine::dialect::{as_decimal, as_double};
+pub use tdengine::dialect::{as_decimal, as_double};
 use tdengine::{dialect, finalizers};
-pub(crate) use time::infinity::difference;
-pub(crate) use time::zone_function;
+pub use time::infinity::difference;
+pub use time::zone_function;
 use time::{infinity, precision};
 
 /// Registers all functions of this module, replacing DataFusion's functions of the same names.

@@ -21,9 +21,9 @@ use syntax::pgvalue::numeric::{self, NumericShape};
 
 /// An arithmetic operator on exact numbers, at least one of which is a decimal.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct NumericOperator {
+pub struct NumericOperator {
     /// The operator that this function implements.
-    pub(crate) operator: Operator,
+    pub operator: Operator,
     signature: Signature,
 }
 
@@ -35,7 +35,7 @@ macro_rules! operators {
         });)+
 
         /// Returns the function that implements the operator `of`, or `None` if it is not an arithmetic operator.
-        pub(crate) fn operator(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
+        pub fn operator(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
             match of {
                 $(Operator::$operator => Some(&$name),)+
                 _ => None,
@@ -84,7 +84,7 @@ pub(crate) fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
 
 /// Builds an array of the decimal type `to` from integers that hold the digits without the decimal point: at scale 2,
 /// 150 means 1.50. Fails if a number does not fit.
-pub(crate) fn from_unscaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRef> {
+pub fn from_unscaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRef> {
     match to {
         DataType::Decimal128(..) => {
             let narrow = |value: i256| value.to_i128().ok_or_else(overflow);
@@ -134,7 +134,7 @@ impl NumericOperator {
 
 /// Divides two numerics, rounds the quotient to as many digits as PostgreSQL would, and returns it at the scale of
 /// `to`.
-pub(crate) fn quotient(left: (i256, NumericShape), right: (i256, NumericShape), to: NumericShape) -> Result<i256> {
+pub fn quotient(left: (i256, NumericShape), right: (i256, NumericShape), to: NumericShape) -> Result<i256> {
     let shown = quotient_scale(left, right).min(to.scale.into()) as u8;
     // a / 10^s / (b / 10^t) at scale r is a * 10^(r + t - s) / b.
     let shift = i32::from(shown) + i32::from(right.1.scale) - i32::from(left.1.scale);
@@ -167,7 +167,7 @@ fn quotient_scale(left: (i256, NumericShape), right: (i256, NumericShape)) -> us
 /// # Errors
 ///
 /// 22012 on division by zero. 22003 if the result is too large.
-pub(crate) fn literal_quotient(left: &ScalarValue, right: &ScalarValue) -> Result<Option<ScalarValue>> {
+pub fn literal_quotient(left: &ScalarValue, right: &ScalarValue) -> Result<Option<ScalarValue>> {
     let side = |value: &ScalarValue| -> Result<Option<(i256, NumericShape)>> {
         let shape = shape(&value.data_type())?;
         let array = to_unscaled(&value.to_array()?)?;
@@ -286,7 +286,7 @@ fn combine<T: ArrowPrimitiveType>(
 
 /// Parses decimal text as a numeric with exactly the digits given. Returns `None` if the text is not a number or is too
 /// long.
-pub(crate) fn parse_literal(text: &str) -> Option<ScalarValue> {
+pub fn parse_literal(text: &str) -> Option<ScalarValue> {
     let (value, scale) = numeric::parse(text.trim())?;
     let whole = numeric::count_digits(value).saturating_sub(scale).max(1);
     let array = from_unscaled(vec![Some(value)], &NumericShape::fixed(whole, scale).arrow()).ok()?;

@@ -107,7 +107,7 @@ fn batch_functions() -> Vec<ScalarUDF> {
 }
 
 /// Returns the function `regexp_like(text, pattern[, flags])`, which also implements the `~` operator.
-pub(crate) fn regexp_like_function() -> &'static Arc<ScalarUDF> {
+pub fn regexp_like_function() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf(
             "regexp_like",

@@ -46,7 +46,7 @@ const VALUE_BYTES: usize = 64;
 static VALUES_MAX: AtomicUsize = AtomicUsize::new(VALUES_MAX_RANGE.1);
 
 /// Limits the size of a generated list to about half of `memory_bytes`, the memory available to queries.
-pub(crate) fn set_memory_limit(memory_bytes: usize) {
+pub fn set_memory_limit(memory_bytes: usize) {
     VALUES_MAX.store((memory_bytes / 2 / VALUE_BYTES).clamp(VALUES_MAX_RANGE.0, VALUES_MAX_RANGE.1), Ordering::Relaxed);
 }
 

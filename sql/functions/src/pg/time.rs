@@ -6,10 +6,10 @@
 
 mod buckets;
 mod constructors;
-pub(crate) mod datetime_ops;
+pub mod datetime_ops;
 pub(crate) mod extract;
 pub(crate) mod infinity;
-pub(crate) mod interval_compare;
+pub mod interval_compare;
 pub(crate) mod precision;
 mod truncate;
 
@@ -97,7 +97,7 @@ fn parse_literal(call: &Call<'_>, args: &[Cell], of: PgType) -> Result<Cell> {
 }
 
 /// Returns the function `timezone(zone, x)`.
-pub(crate) fn zone_function() -> &'static Arc<ScalarUDF> {
+pub fn zone_function() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(BatchFunction::udf("timezone", timezone_type, timezone)));
     &FUNCTION

@@ -26,7 +26,7 @@ use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 /// The state of one streaming window function while it processes one partition.
-pub(crate) trait StreamingEvaluator: Send {
+pub trait StreamingEvaluator: Send {
     /// Processes the next batch of the partition, given as one array per function argument. Returns one result per row,
     /// oldest first. Trailing rows whose result depends on later rows are left out, and returned by a later call or by
     /// `finish`.
@@ -46,7 +46,7 @@ impl<F: FnMut(&[ArrayRef]) -> Result<ArrayRef> + Send> StreamingEvaluator for F 
 
 /// Creates the evaluator for a new partition. It receives the argument columns of the first batch, from which it reads
 /// the types and constant arguments.
-pub(crate) type EvaluatorFactory = fn(&[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>>;
+pub type EvaluatorFactory = fn(&[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>>;
 
 /// Computes the result type of a function such as `__csum(timestamp, value)` from the type of `value`. Returns `None`
 /// if the function does not accept that type.
@@ -55,12 +55,13 @@ type ReturnTypeFn = fn(&DataType) -> Option<DataType>;
 /// A function such as DIFF or CSUM that can be computed in one pass over rows in time order. DataFusion sees it as an
 /// ordinary window function.
 #[derive(Clone, Debug)]
-pub(crate) struct StreamingFunction {
+pub struct StreamingFunction {
     name: &'static str,
     /// The minimum number of arguments.
     arguments_min: usize,
     returns: ReturnTypeFn,
-    pub(crate) new_evaluator: EvaluatorFactory,
+    /// Creates the evaluator for one window partition.
+    pub new_evaluator: EvaluatorFactory,
     signature: Signature,
 }
 
@@ -77,7 +78,7 @@ impl StreamingFunction {
 }
 
 /// Returns all streaming window functions.
-pub(crate) fn all() -> impl Iterator<Item = WindowUDF> {
+pub fn all() -> impl Iterator<Item = WindowUDF> {
     windows::all().into_iter().chain(values::all()).map(WindowUDF::from)
 }
 

@@ -29,8 +29,8 @@ pub(crate) use json::populated_table;
 use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 
 use syntax::visit::{VisitMut as _, VisitorMut};
-pub(crate) use tables::contains_set_returning;
-pub(crate) use ties::tied_count;
+pub use tables::contains_set_returning;
+pub use ties::tied_count;
 
 /// Applies all PostgreSQL compatibility rewrites to a query, in place. Syntax that is not recognized is left for
 /// DataFusion to reject.

@@ -206,7 +206,7 @@ fn is_set_returning(function: &str, argument_count: usize) -> bool {
 }
 
 /// Returns whether an expression calls a set-returning function outside of its subqueries.
-pub(crate) fn contains_set_returning(expr: &Expr) -> bool {
+pub fn contains_set_returning(expr: &Expr) -> bool {
     /// A visitor that stops at the first such call.
     struct CallFinder {
         query_depth: usize,

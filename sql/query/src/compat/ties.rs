@@ -42,7 +42,7 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
 }
 
 /// Returns `n` if a LIMIT stands for `FETCH FIRST n ROWS WITH TIES`.
-pub(crate) fn tied_count(limit: &Expr) -> Option<&Expr> {
+pub fn tied_count(limit: &Expr) -> Option<&Expr> {
     let Expr::Function(call) = limit else { return None };
     build::arguments(call)?.pop().filter(|_| system_name(&call.name).as_deref() == Some(WITH_TIES))
 }

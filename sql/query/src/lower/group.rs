@@ -28,7 +28,6 @@ use super::window::{
 };
 use super::{Lowering, has_group_by};
 use sql_functions::pg::AS_NULLABLE;
-use subtotals;
 use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::WindowClauses;

@@ -24,7 +24,7 @@ mod scope;
 mod select;
 pub(crate) mod sets;
 mod subquery_order;
-pub(crate) mod view_text;
+pub mod view_text;
 mod window;
 
 use std::collections::HashMap;

@@ -13,7 +13,7 @@ mod dependencies;
 mod depth;
 mod error_position;
 mod explain;
-pub(crate) mod fast_path;
+pub mod fast_path;
 pub mod fill;
 mod join_order;
 mod latest;
@@ -23,7 +23,7 @@ mod parameters;
 mod planned_query;
 mod provider;
 mod range_delete;
-mod rules;
+pub mod rules;
 mod runtime;
 mod scans;
 pub(crate) mod semantics;
@@ -170,10 +170,7 @@ impl Planner {
     /// # Errors
     ///
     /// Returns the error of `work`.
-    pub(crate) async fn run_on_pool<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> Result<T> + Send + 'static,
-    ) -> Result<T> {
+    pub async fn run_on_pool<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
         self.pool.run(work).await
     }
 
@@ -218,7 +215,7 @@ impl Planner {
         query: &ast::Query,
     ) -> Result<LogicalPlan> {
         let mut provider = provider::StatementProvider::new(state, &lowered.tables, context);
-        provider.expr_planners.insert(0, Arc::new(rules::duplicates::DistinctNames::default()));
+        provider.expr_planners.insert(0, Arc::new(workarounds::duplicates::DistinctNames::default()));
         let options = ParserOptions {
             parse_float_as_decimal: true,
             enable_ident_normalization: true,
@@ -233,7 +230,7 @@ impl Planner {
             },
         };
         let planner = SqlToRel::new_with_options(&provider, options);
-        let plan = rules::duplicates::plan_with_distinct_keys(&lowered.query, |query| {
+        let plan = workarounds::duplicates::plan_with_distinct_keys(&lowered.query, |query| {
             let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters.clone());
             planner.sql_statement_to_plan_with_context(ast::Statement::Query(Box::new(query)), &mut planning)
         });
@@ -392,7 +389,7 @@ impl Planner {
     }
 
     /// Returns the logical plan with `values` substituted for its parameters.
-    pub(crate) fn bind_parameters(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<LogicalPlan> {
+    pub fn bind_parameters(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<LogicalPlan> {
         let (given, wanted) = (values.len(), planned.parameters.len());
         if given != wanted {
             fail!(ProtocolViolation, "bind message supplies {given} parameters, but the statement requires {wanted}");

@@ -26,7 +26,7 @@ pub struct PlannedQuery {
     /// The state that the query's system tables and session functions read.
     pub catalogs: Arc<CatalogContext>,
     /// Whether the query is so large that it is planned on a separate thread pool, to avoid blocking other clients.
-    pub(crate) large: bool,
+    pub large: bool,
     /// The table names that were looked up in vgroups, with the results.
     pub(crate) lookups: Arc<[TableLookup]>,
     pub(crate) dependencies: Arc<PlanDependencies>,
@@ -43,7 +43,7 @@ impl PlannedQuery {
     }
 
     /// Returns whether the plan is cacheable, or would be if it did not contain the current time.
-    pub(crate) fn is_cacheable_except_for_time(&self) -> bool {
+    pub fn is_cacheable_except_for_time(&self) -> bool {
         let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog) && self.unbound_frames.is_none();
         known && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
     }
@@ -54,7 +54,7 @@ impl PlannedQuery {
     }
 
     /// Returns whether planning the query in `context` would change nothing but the current time.
-    pub(crate) async fn is_current(&self, plane: &dyn DataPlane, context: &PlanContext) -> Result<bool> {
+    pub async fn is_current(&self, plane: &dyn DataPlane, context: &PlanContext) -> Result<bool> {
         Ok(self.is_valid_for(context) && self.is_cacheable_except_for_time() && self.revalidate_lookups(plane).await?)
     }
 

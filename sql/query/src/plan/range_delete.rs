@@ -22,7 +22,7 @@ use sql_context::error::from_datafusion;
 impl Planner {
     /// Converts the condition of a DELETE, planned as a query, into the tables and the time range to delete, so that no
     /// rows need to be read. Returns `None` if the condition involves more than a time range, tags and table names.
-    pub(crate) async fn plan_range_delete(
+    pub async fn plan_range_delete(
         &self,
         planned: &PlannedQuery,
         values: Vec<ScalarValue>,

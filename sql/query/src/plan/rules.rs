@@ -19,7 +19,6 @@ use super::workarounds::{
     duplicates, dynamic_filters, equal_literals, false_orders, filters, in_lists, lost_orders, merge_joins, merges,
     offsets, per_row, pinned_filters, top_k,
 };
-use pushdown;
 use rule_wrapper::{PhysicalRule, Rule};
 
 /// Logical rules that have no effect on a single-table query without subqueries.

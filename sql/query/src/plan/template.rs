@@ -11,7 +11,7 @@
 //!
 //! Start reading at [`Planner::build_template`].
 
-pub(crate) mod literal_type;
+pub mod literal_type;
 mod physical;
 pub(crate) mod relative_time;
 
@@ -46,7 +46,6 @@ use crate::tables::PlanContext;
 use crate::tables::filter::{ScanPredicate, has_parameter};
 use crate::tables::table::RelationTable;
 use physical::{CachedPhysicalPlan, PlanInstance, TemplateTargets, is_optimized_away};
-use relative_time;
 use sql_functions::pg::is_conversion;
 use syntax::pgtype::{OutputColumn, PgType};
 
@@ -120,12 +119,12 @@ impl PlanTemplate {
     }
 
     /// Returns whether the plan reads one table, without subqueries or window functions.
-    pub(crate) fn is_simple(&self) -> bool {
+    pub fn is_simple(&self) -> bool {
         self.is_simple
     }
 
     /// Returns the super table of `child`, if the template reads only that table and could read any of its siblings instead.
-    pub(crate) fn parent_of(&self, child: &str) -> Option<model::Suid> {
+    pub fn parent_of(&self, child: &str) -> Option<model::Suid> {
         let [TemplateScan { table, .. }] = &self.scans[..] else { return None };
         (self.is_simple && table.single_table() == Some(child) && !table.has_condition()).then(|| table.suid())
     }
@@ -178,7 +177,7 @@ impl PlanTemplate {
 impl Planner {
     /// Builds a template from `query`, whose parameters have the types in `fields`. Its relative times become further
     /// parameters. With `values`, it must mean the same as `original`.
-    pub(crate) async fn generalize(
+    pub async fn generalize(
         &self,
         mut query: ast::Query,
         mut fields: Vec<FieldRef>,
@@ -198,7 +197,7 @@ impl Planner {
     }
 
     /// Applies [`Self::generalize`] to a prepared query.
-    pub(crate) async fn generalize_prepared(
+    pub async fn generalize_prepared(
         &self,
         query: &ast::Query,
         values: &[ScalarValue],
@@ -242,7 +241,7 @@ impl Planner {
     ///
     /// `original` is the plan of the same query written with literals, and `values` are those literals. As a check, the
     /// template must give an equivalent plan when it is bound to `values`.
-    pub(crate) fn build_template(
+    pub fn build_template(
         &self,
         planned: &PlannedQuery,
         values: &[ScalarValue],
@@ -298,7 +297,7 @@ impl Planner {
     /// # Errors
     ///
     /// Fails as [`Planner::execute`] does.
-    pub(crate) async fn run_template(
+    pub async fn run_template(
         &self,
         template: &PlanTemplate,
         values: &[ScalarValue],
@@ -407,7 +406,7 @@ pub(crate) fn only_scan(plan: &LogicalPlan) -> Option<(Arc<dyn TableProvider>, V
 }
 
 /// Returns the schemas of the tables that a plan reads, if all are stored tables.
-pub(crate) fn scanned_schemas(plan: &LogicalPlan) -> Option<Vec<SchemaRef>> {
+pub fn scanned_schemas(plan: &LogicalPlan) -> Option<Vec<SchemaRef>> {
     Some(list_scans(plan)?.iter().map(|(table, _)| table.schema()).collect())
 }
 

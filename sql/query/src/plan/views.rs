@@ -95,7 +95,7 @@ impl Planner {
 
     /// Adapts a view to a change that `context` does not see yet. Returns `None` if the view does not name the changed
     /// table, or already has an unknown or ambiguous name.
-    pub(crate) async fn adapt_view(
+    pub async fn adapt_view(
         &self,
         view: &View,
         change: &ColumnChange,

@@ -14,29 +14,31 @@ use syntax::literal::to_query_array;
 
 /// The name of the hidden column that numbers the changed rows. RETURNING sorts by it. It also links each changed row
 /// to the matching rows of the tables in FROM or USING.
-pub(crate) const ROW_NUMBER: &str = "\u{1}row";
+pub const ROW_NUMBER: &str = "\u{1}row";
 
 /// An in-memory table that RETURNING reads, with one row for each changed row. It stands for either the written table
 /// or a table in FROM or USING.
 #[derive(Clone, Debug)]
-pub(crate) struct ChangedRowsTable {
+pub struct ChangedRowsTable {
     /// The name or alias that the table has in the statement.
-    pub(crate) qualifier: String,
+    pub qualifier: String,
     /// The database name and the definition of the written table. `None` for the tables of FROM or USING.
-    pub(crate) target: Option<(String, Arc<Relation>)>,
+    pub target: Option<(String, Arc<Relation>)>,
     /// The number of leading columns that `*` expands to.
-    pub(crate) star_columns: usize,
+    pub star_columns: usize,
     /// The table's columns, followed by [`ROW_NUMBER`].
-    pub(crate) schema: SchemaRef,
-    pub(crate) batches: Vec<RecordBatch>,
-    pub(crate) rows: usize,
+    pub schema: SchemaRef,
+    /// The rows.
+    pub batches: Vec<RecordBatch>,
+    /// The number of rows in all batches.
+    pub rows: usize,
     /// The column names, if this is the result of an earlier step. Queries then read it like a view called `qualifier`.
-    pub(crate) result_names: Option<Vec<String>>,
+    pub result_names: Option<Vec<String>>,
 }
 
 impl ChangedRowsTable {
     /// Creates a table without rows. Its columns are nullable, because constraints are checked only later.
-    pub(crate) fn new(qualifier: &str, fields: impl Iterator<Item = Field>) -> Self {
+    pub fn new(qualifier: &str, fields: impl Iterator<Item = Field>) -> Self {
         let mut fields: Vec<Field> = fields.map(|field| field.with_nullable(true)).collect();
         let star_columns = fields.len();
         fields.push(Field::new(ROW_NUMBER, DataType::Int64, false));
@@ -54,12 +56,12 @@ impl ChangedRowsTable {
 
     /// Returns the internal table name under which RETURNING reads these rows. It differs from the stored table's name,
     /// so that subqueries can still read the stored table.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         format!("\u{1}{}{}", self.qualifier, if self.result_names.is_some() { "\u{1}" } else { "" })
     }
 
     /// Builds the query that returns the result of an earlier step, with its names and in its order.
-    pub(crate) fn result_query(&self) -> ast::Query {
+    pub fn result_query(&self) -> ast::Query {
         let mut select = build::select_star(vec![build::ident(&self.name())]);
         let columns = self.schema.fields().iter().zip(self.result_names.iter().flatten());
         select.projection =
@@ -68,19 +70,19 @@ impl ChangedRowsTable {
     }
 
     /// Returns the ORDER BY clause that keeps the order of the rows, if one is needed.
-    pub(crate) fn order_by(&self) -> Option<ast::OrderBy> {
+    pub fn order_by(&self) -> Option<ast::OrderBy> {
         let row_number = build::ordered(build::qualified(&self.qualifier, ROW_NUMBER), true);
         (self.rows > 1)
             .then(|| ast::OrderBy { kind: ast::OrderByKind::Expressions(vec![row_number]), interpolate: None })
     }
 
     /// Returns the number of columns, not counting [`ROW_NUMBER`].
-    pub(crate) fn width(&self) -> usize {
+    pub fn width(&self) -> usize {
         self.schema.fields().len() - 1
     }
 
     /// Appends `rows` rows, given as one array for each column. Returns their size in bytes.
-    pub(crate) fn push(&mut self, columns: &[ArrayRef], rows: usize) -> Result<usize> {
+    pub fn push(&mut self, columns: &[ArrayRef], rows: usize) -> Result<usize> {
         let typed =
             columns.iter().zip(self.schema.fields()).map(|(values, field)| to_query_array(values, field.data_type()));
         let mut columns = typed.collect::<Result<Vec<_>>>()?;

@@ -24,16 +24,16 @@ use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 
 /// The timestamp precision of the tables that a statement reads.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct TablePrecision {
+pub struct TablePrecision {
     /// The precision of their databases, if all have the same one.
-    pub(crate) common: Option<Precision>,
+    pub common: Option<Precision>,
     /// Whether a plain table has a timestamp column that is finer than the precision of its database.
-    pub(crate) has_finer_columns: bool,
+    pub has_finer_columns: bool,
 }
 
 impl TablePrecision {
     /// Describes one table, whose database has the given precision.
-    pub(crate) fn new(relation: &Relation, precision: Precision) -> Self {
+    pub fn new(relation: &Relation, precision: Precision) -> Self {
         let has_finer_columns =
             relation.columns.iter().any(|column| column.data_type.precision(precision) != precision);
         Self { common: Some(precision), has_finer_columns }
@@ -72,7 +72,7 @@ impl std::fmt::Debug for FollowerRead {
 
 /// A data plane whose catalog includes the uncommitted DDL of the session's transaction.
 #[derive(Clone)]
-pub(crate) struct DdlOverlay(pub(crate) Arc<dyn DataPlane>);
+pub struct DdlOverlay(pub Arc<dyn DataPlane>);
 
 impl std::fmt::Debug for DdlOverlay {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -82,7 +82,7 @@ impl std::fmt::Debug for DdlOverlay {
 
 /// The privileges that a query needs on the tables that it reads.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum ReadAccess {
+pub enum ReadAccess {
     /// SELECT on each.
     Checked,
     /// The same, except for the reference to this table that [`mark_write_target`] has marked. The session has
@@ -98,7 +98,7 @@ pub(crate) enum ReadAccess {
 const WRITE_TARGET_LINE: u64 = u64::MAX;
 
 /// Marks the table in FROM that an UPDATE or DELETE changes.
-pub(crate) fn mark_write_target(table: &mut TableFactor) {
+pub fn mark_write_target(table: &mut TableFactor) {
     if let TableFactor::Table { name, .. } = table
         && let Some(ObjectNamePart::Identifier(last)) = name.0.last_mut()
     {
@@ -138,7 +138,8 @@ pub struct PlanContext {
     pub(crate) embeds_now: Arc<AtomicBool>,
     /// The name of the user who runs the statement.
     pub user: String,
-    pub(crate) read_access: ReadAccess,
+    /// How the privileges on the tables are checked.
+    pub read_access: ReadAccess,
     /// The backend process id that is reported to the client.
     pub backend: i32,
     /// Whether `division = 'double'` is set, so that `7 / 2` is 3.5.
@@ -153,11 +154,11 @@ pub struct PlanContext {
     /// The follower read settings, or `None` to read from the leaders.
     pub follower_read: Option<FollowerRead>,
     /// The data plane that resolves names while the transaction has uncommitted DDL.
-    pub(crate) ddl_overlay: Option<DdlOverlay>,
+    pub ddl_overlay: Option<DdlOverlay>,
     /// The transaction's uncommitted writes, which its own reads must see.
     pub overlay: HashMap<Suid, Overlay>,
     /// The rows that the statement changes, if this context plans its RETURNING clause.
-    pub(crate) changed_rows: Vec<ChangedRowsTable>,
+    pub changed_rows: Vec<ChangedRowsTable>,
     /// The session state that system tables and session functions read, such as settings and the client address. The
     /// planner copies it and sets the copy's catalog version to the statement's. If this is `None`, the planner builds
     /// the state from the other fields.
@@ -209,13 +210,13 @@ impl PlanContext {
     }
 
     /// Looks up the result of an earlier step of the statement, by its name in the WITH clause.
-    pub(crate) fn find_step_result(&self, name: &[String]) -> Option<&ChangedRowsTable> {
+    pub fn find_step_result(&self, name: &[String]) -> Option<&ChangedRowsTable> {
         self.changed_rows.iter().find(|table| table.result_names.is_some() && name == [table.qualifier.as_str()])
     }
 
     /// Returns the handle through which table names are looked up in vgroups: one that may read from followers if the
     /// session allows that, and `plane` otherwise.
-    pub(crate) fn lookup_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
+    pub fn lookup_plane<'a>(&'a self, plane: &'a dyn DataPlane) -> &'a dyn DataPlane {
         self.follower_read.as_ref().map_or(self.catalog_plane(plane), |near| near.plane.as_ref())
     }
 
@@ -279,7 +280,7 @@ impl PlanContext {
 
     /// Returns this context with `precision`, the timestamp precision of the statement's tables, overriding that of the
     /// current database.
-    pub(crate) fn with_precision(mut self: Arc<Self>, precision: TablePrecision) -> Arc<Self> {
+    pub fn with_precision(mut self: Arc<Self>, precision: TablePrecision) -> Arc<Self> {
         if precision.has_finer_columns || precision.common.is_some_and(|precision| precision != self.precision()) {
             Arc::make_mut(&mut self).table_precision = precision;
         }
@@ -288,7 +289,7 @@ impl PlanContext {
 
     /// Returns this context for a query whose results are written to the table columns `columns`. Records which of them
     /// are integers, so that averages stored there round as in PostgreSQL.
-    pub(crate) fn with_target_columns<'c>(
+    pub fn with_target_columns<'c>(
         mut self: Arc<Self>,
         columns: impl Iterator<Item = Option<&'c Column>>,
     ) -> Arc<Self> {
@@ -299,7 +300,7 @@ impl PlanContext {
     }
 
     /// Returns this context with another rule for the privileges on tables.
-    pub(crate) fn with_read_access(mut self: Arc<Self>, access: ReadAccess) -> Arc<Self> {
+    pub fn with_read_access(mut self: Arc<Self>, access: ReadAccess) -> Arc<Self> {
         Arc::make_mut(&mut self).read_access = access;
         self
     }
@@ -315,7 +316,7 @@ impl PlanContext {
     }
 
     /// Returns whether a plan built in this context has the current time embedded in it.
-    pub(crate) fn embeds_now(&self) -> bool {
+    pub fn embeds_now(&self) -> bool {
         self.embeds_now.load(Ordering::Relaxed)
     }
 

@@ -26,14 +26,14 @@ const VALUE_BYTES_MAX: usize = 1024;
 type KeyPattern = Vec<Option<Value>>;
 
 /// Columns by which rows of a plain table can be looked up.
-pub(crate) struct LookupKey<'a> {
+pub struct LookupKey<'a> {
     columns: Vec<&'a Column>,
     precision: Precision,
 }
 
 impl<'a> LookupKey<'a> {
     /// Returns `None` if `relation` lacks one of the columns.
-    pub(crate) fn new(relation: &'a Relation, columns: &[ColumnId], precision: Precision) -> Option<Self> {
+    pub fn new(relation: &'a Relation, columns: &[ColumnId], precision: Precision) -> Option<Self> {
         Some(Self { columns: columns.iter().map(|id| relation.column_by_id(*id)).collect::<Option<_>>()?, precision })
     }
 
@@ -64,7 +64,7 @@ impl<'a> LookupKey<'a> {
     }
 
     /// Converts one value per key column to a key. Returns `None` if a value cannot be looked up.
-    pub(crate) fn convert_key(&self, values: &[ScalarValue]) -> Option<Vec<Value>> {
+    pub fn convert_key(&self, values: &[ScalarValue]) -> Option<Vec<Value>> {
         (0..self.columns.len()).map(|position| self.convert_value(position, values.get(position)?)).collect()
     }
 

@@ -25,8 +25,8 @@ const COLUMNS_MAX: usize = 16_384;
 
 /// The columns that a scan of a relation can return: its data columns, its tags, and the hidden `tbname` or `_rowid`.
 #[derive(Debug)]
-pub(crate) struct TableLayout {
-    pub(crate) schema: SchemaRef,
+pub struct TableLayout {
+    pub schema: SchemaRef,
     /// For each field of the schema, what a vgroup must read for it: a data column, a tag or the table name.
     pub(crate) outputs: Vec<Output>,
 }
@@ -74,7 +74,7 @@ struct CachedLayout {
 impl LayoutCache {
     /// Returns the layout of a relation, from the cache if possible. `precision` is that of its database, which never
     /// changes.
-    pub(crate) fn get_or_build(&self, relation: &Arc<Relation>, precision: Precision) -> Arc<TableLayout> {
+    pub fn get_or_build(&self, relation: &Arc<Relation>, precision: Precision) -> Arc<TableLayout> {
         if let Some(known) = self.entries.read().get(&relation.suid)
             && std::ptr::eq(known.relation.as_ptr(), Arc::as_ptr(relation))
         {

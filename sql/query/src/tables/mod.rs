@@ -2,10 +2,10 @@
 //!
 //! Start reading at [`names::resolve`], and then at [`table::RelationTable`], which presents a table to DataFusion.
 
-pub(crate) mod changed_rows;
-pub(crate) mod context;
+pub mod changed_rows;
+pub mod context;
 pub mod filter;
-pub(crate) mod keys;
+pub mod keys;
 pub(crate) mod layout;
 pub mod names;
 pub(crate) mod query_size;

@@ -41,7 +41,7 @@ pub enum ResolvedTable {
 
 impl ResolvedTable {
     /// Returns the names of the object's database and schema. The database of a system table is empty.
-    pub(crate) fn location(&self) -> (String, String) {
+    pub fn location(&self) -> (String, String) {
         let (database, stored) = match self {
             Self::Relation(database, relation) => (database, relation.name.as_str()),
             Self::Child(database, child) => (database, child.parent.name.as_str()),
@@ -53,7 +53,7 @@ impl ResolvedTable {
 }
 
 /// The scope of the names in the statement itself, which are resolved with the session's database and search path.
-pub(crate) const SESSION_SCOPE: &str = "";
+pub const SESSION_SCOPE: &str = "";
 
 /// A table name with the context needed to resolve it: `(scope, dot-separated parts of the name)`. Inside a view's
 /// definition, the scope is the name of the view's database. Elsewhere it is [`SESSION_SCOPE`].
@@ -137,9 +137,11 @@ impl ResolvedNames {
     }
 
     /// Returns the plain tables that the statement reads, also through views.
-    pub(crate) fn plain_tables(&self) -> impl Iterator<Item = sql_context::locks::PlainTable> {
+    pub fn plain_tables(&self) -> impl Iterator<Item = sql_context::plain_table::PlainTable> {
         self.tables.values().filter_map(|found| match found {
-            ResolvedTable::Relation(database, relation) => sql_context::locks::PlainTable::new(database, relation),
+            ResolvedTable::Relation(database, relation) => {
+                sql_context::plain_table::PlainTable::new(database, relation)
+            }
             _ => None,
         })
     }
@@ -310,15 +312,19 @@ async fn resolve_child_tables(
 }
 
 /// The result of looking up a table name in the catalog alone, without asking a vgroup.
-pub(crate) enum CatalogMatch {
+pub enum CatalogMatch {
+    /// A table that the catalog defines.
     Table(ResolvedTable),
+    /// A view, with its database.
     View(Arc<Database>, Arc<View>),
+    /// The database and the name under which a vgroup may have a child table.
     MayBeChild(String, String),
+    /// A name that cannot belong to a child table either.
     NotFound,
 }
 
 /// Looks up a table name in the catalog alone. Child tables are not listed there.
-pub(crate) fn lookup_in_catalog(
+pub fn lookup_in_catalog(
     catalog: &Catalog,
     current: &str,
     parts: &[String],
@@ -374,7 +380,7 @@ fn sequence_view(database: &Database, sequence: &Sequence) -> Arc<View> {
 }
 
 /// Parses the stored SQL text of a view.
-pub(crate) fn parse_view(view: &View) -> Result<Query> {
+pub fn parse_view(view: &View) -> Result<Query> {
     let mut parsed = syntax::message::parse(&view.query, &syntax::statement::ParserOptions::default())?;
     match parsed.pop().map(|parsed| parsed.statement) {
         Some(syntax::statement::Statement::Query(query)) if parsed.is_empty() => Ok(*query),

@@ -19,12 +19,7 @@ const DEPTH_MAX: usize = 16;
 /// # Errors
 ///
 /// For anything but tests of tags against constants, for a constant that its tag cannot hold, or past a limit.
-pub(crate) fn bind(
-    expr: &Expr,
-    stable: &Relation,
-    precision: Precision,
-    literals: &LiteralContext,
-) -> Result<TagCondition> {
+pub fn bind(expr: &Expr, stable: &Relation, precision: Precision, literals: &LiteralContext) -> Result<TagCondition> {
     if stable.tags.is_empty() {
         fail!(WrongObjectType, "a condition on tags needs a super table, but \"{}\" is not one", stable.name);
     }

@@ -21,7 +21,7 @@ use syntax::pgvalue::ValueSettings;
 /// # Errors
 ///
 /// If the vgroup cannot be read.
-pub(crate) async fn select_series(
+pub async fn select_series(
     plane: &dyn DataPlane,
     vgroup: VgroupId,
     relation: &Arc<Relation>,
@@ -44,7 +44,7 @@ pub(crate) async fn select_series(
 }
 
 /// Returns whether a child table satisfies `condition`. `tags` has one value for each tag of `stable`, in order.
-pub(crate) fn matches(condition: &TagCondition, stable: &Relation, tags: &[Value]) -> bool {
+pub fn matches(condition: &TagCondition, stable: &Relation, tags: &[Value]) -> bool {
     matches!(find_mismatch(condition, stable, &[tags], |tags, id| tags.get(find_tag(stable, id)?.0)), Ok(None))
 }
 

@@ -8,7 +8,7 @@ mod evaluation;
 mod formatting;
 mod writes;
 
-pub(crate) use binding::bind;
-pub(crate) use evaluation::{matches, select_series};
+pub use binding::bind;
+pub use evaluation::{matches, select_series};
 pub(crate) use formatting::format;
-pub(crate) use writes::{check_returned_rows, check_write};
+pub use writes::{check_returned_rows, check_write};

@@ -21,7 +21,7 @@ const LOOKUP_TABLES_MAX: usize = 1024;
 /// # Errors
 ///
 /// `InsufficientPrivilege` if a table is outside the user's conditions.
-pub(crate) async fn check_write(plane: &dyn DataPlane, user: &str, batch: &WriteBatch) -> Result<()> {
+pub async fn check_write(plane: &dyn DataPlane, user: &str, batch: &WriteBatch) -> Result<()> {
     check_tables(plane, user, batch, &[Privileges::INSERT]).await
 }
 
@@ -30,7 +30,7 @@ pub(crate) async fn check_write(plane: &dyn DataPlane, user: &str, batch: &Write
 /// # Errors
 ///
 /// As [`check_write`].
-pub(crate) async fn check_returned_rows(plane: &dyn DataPlane, user: &str, batch: &WriteBatch) -> Result<()> {
+pub async fn check_returned_rows(plane: &dyn DataPlane, user: &str, batch: &WriteBatch) -> Result<()> {
     check_tables(plane, user, batch, &[Privileges::INSERT, Privileges::SELECT]).await
 }
 

@@ -15,9 +15,10 @@ use crate::catalogs::rows::{Cell, RowsBuilder};
 use crate::catalogs::{CatalogContext, names};
 
 /// The privileges that PostgreSQL has for one kind of object, with their letters in an `aclitem`.
-pub(crate) type PrivilegeLetters = &'static [(Privileges, char)];
+pub type PrivilegeLetters = &'static [(Privileges, char)];
 
-pub(crate) const TABLE: PrivilegeLetters = &[
+/// The privileges on a table.
+pub const TABLE: PrivilegeLetters = &[
     (Privileges::INSERT, 'a'),
     (Privileges::SELECT, 'r'),
     (Privileges::UPDATE, 'w'),
@@ -26,16 +27,20 @@ pub(crate) const TABLE: PrivilegeLetters = &[
     (Privileges::REFERENCES, 'x'),
     (Privileges::TRIGGER, 't'),
 ];
-pub(crate) const COLUMN: PrivilegeLetters =
+/// The privileges on a column.
+pub const COLUMN: PrivilegeLetters =
     &[(Privileges::INSERT, 'a'), (Privileges::SELECT, 'r'), (Privileges::UPDATE, 'w'), (Privileges::REFERENCES, 'x')];
-pub(crate) const SEQUENCE: PrivilegeLetters =
+/// The privileges on a sequence.
+pub const SEQUENCE: PrivilegeLetters =
     &[(Privileges::SELECT, 'r'), (Privileges::UPDATE, 'w'), (Privileges::USAGE, 'U')];
-pub(crate) const SCHEMA: PrivilegeLetters = &[(Privileges::USAGE, 'U'), (Privileges::CREATE, 'C')];
-pub(crate) const DATABASE: PrivilegeLetters =
+/// The privileges on a schema.
+pub const SCHEMA: PrivilegeLetters = &[(Privileges::USAGE, 'U'), (Privileges::CREATE, 'C')];
+/// The privileges on a database.
+pub const DATABASE: PrivilegeLetters =
     &[(Privileges::CREATE, 'C'), (Privileges::TEMPORARY, 'T'), (Privileges::CONNECT, 'c')];
 
 /// Returns all privileges of a kind of object.
-pub(crate) fn all_privileges(letters: PrivilegeLetters) -> Privileges {
+pub fn all_privileges(letters: PrivilegeLetters) -> Privileges {
     letters.iter().fold(Privileges::NONE, |all, (privilege, _)| all.with(*privilege))
 }
 
@@ -145,7 +150,7 @@ impl<'a> ListedAcl<'a> {
 }
 
 /// Formats an `aclitem`.
-pub(crate) fn format_item(grantee: &str, letters: &str, grantor: &str) -> String {
+pub fn format_item(grantee: &str, letters: &str, grantor: &str) -> String {
     let quote = |name: &str| match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         true => name.to_owned(),
         false => format!("\"{}\"", name.replace('"', "\"\"")),
@@ -154,7 +159,7 @@ pub(crate) fn format_item(grantee: &str, letters: &str, grantor: &str) -> String
 }
 
 /// Splits an `aclitem` into its grantee, letters and grantor.
-pub(crate) fn parse_item(item: &str) -> Option<(String, &str, String)> {
+pub fn parse_item(item: &str) -> Option<(String, &str, String)> {
     let unquote = |name: &str| {
         name.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(name).replace("\"\"", "\"")
     };

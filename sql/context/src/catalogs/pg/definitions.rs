@@ -24,7 +24,7 @@ pub(crate) const fn describe_action(action: ReferentialAction) -> (&'static str,
 }
 
 /// Formats a constraint as in ADD CONSTRAINT, without its name. Fails for a time series that cannot be dumped.
-pub(crate) fn format_constraint(context: &CatalogContext, constraint: &Constraint, pretty: bool) -> Result<String> {
+pub fn format_constraint(context: &CatalogContext, constraint: &Constraint, pretty: bool) -> Result<String> {
     let table = &constraint.table;
     let columns = || format_columns(table, &constraint.columns());
     let body = match &constraint.kind {
@@ -59,7 +59,7 @@ pub(crate) fn format_constraint(context: &CatalogContext, constraint: &Constrain
 }
 
 /// Formats the CREATE INDEX statement of an index.
-pub(crate) fn format_index(context: &CatalogContext, table: &Relation, index: &Index, pretty: bool) -> String {
+pub fn format_index(context: &CatalogContext, table: &Relation, index: &Index, pretty: bool) -> String {
     let mut keys = format_index_columns(table, index, pretty);
     keys.truncate(index.keys.len());
     for (key, options) in keys.iter_mut().zip(&index.key_options).filter(|(_, options)| !options.is_empty()) {
@@ -78,7 +78,7 @@ pub(crate) fn format_index(context: &CatalogContext, table: &Relation, index: &I
 }
 
 /// Formats each key of an index without its options, and then each included column.
-pub(crate) fn format_index_columns(table: &Relation, index: &Index, pretty: bool) -> Vec<String> {
+pub fn format_index_columns(table: &Relation, index: &Index, pretty: bool) -> Vec<String> {
     let format = |key| match key {
         IndexKey::Column(id) => format_columns(table, &[id]),
         IndexKey::Expression(text) => format_index_key(&text, pretty),
@@ -92,7 +92,7 @@ pub(crate) fn index_columns(index: &Index) -> impl Iterator<Item = IndexKey> {
 }
 
 /// Formats the query of a view. It ends with a semicolon, because pg_dump removes the last character.
-pub(crate) fn format_view(context: &CatalogContext, view: &View) -> String {
+pub fn format_view(context: &CatalogContext, view: &View) -> String {
     let query = to_standard_quotes(&display_view(context, view));
     let comment_end = if query.lines().last().is_some_and(|line| line.contains("--")) { "\n" } else { "" };
     format!(" {query}{comment_end};")

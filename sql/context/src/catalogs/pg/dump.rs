@@ -29,7 +29,7 @@ const DEFINITION_BYTES_MAX: usize = 32 << 20;
 const CHILDREN_PER_STATEMENT: usize = 1000;
 
 /// Returns whether the client is pg_dump. Users can override its application name, but not these two settings.
-pub(crate) fn is_dumping(context: &CatalogContext) -> bool {
+pub fn is_dumping(context: &CatalogContext) -> bool {
     context.setting("synchronize_seqscans").as_deref() == Some("off") && has_empty_search_path(context)
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn has_empty_search_path(context: &CatalogContext) -> bool {
 }
 
 /// Returns the condition of the constraint for each time series. An error is raised only if its table is dumped.
-pub(crate) async fn fetch_conditions(context: &CatalogContext) -> HashMap<Suid, Result<String>> {
+pub async fn fetch_conditions(context: &CatalogContext) -> HashMap<Suid, Result<String>> {
     let mut conditions = HashMap::new();
     let Some(database) = context.current_database() else { return conditions };
     for table in database.relations.values() {

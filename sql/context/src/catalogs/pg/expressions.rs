@@ -26,7 +26,7 @@ enum Precedence {
 }
 
 /// Formats a stored expression. Every operation gets parentheses, unless `pretty` asks for only the necessary ones.
-pub(crate) fn format_expression(stored: &str, pretty: bool) -> String {
+pub fn format_expression(stored: &str, pretty: bool) -> String {
     let formatted = parse_expression(stored).ok().and_then(|expr| format_operand(&expr, Precedence::Lowest, pretty));
     formatted.unwrap_or_else(|| to_standard_quotes(stored))
 }

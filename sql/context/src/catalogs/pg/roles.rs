@@ -18,12 +18,12 @@ pub(crate) fn list_built_in(context: &CatalogContext) -> impl Iterator<Item = &s
 }
 
 /// Returns the names of all users and roles.
-pub(crate) fn list_roles(context: &CatalogContext) -> impl Iterator<Item = &str> {
+pub fn list_roles(context: &CatalogContext) -> impl Iterator<Item = &str> {
     context.catalog.users.keys().map(String::as_str).chain(list_built_in(context))
 }
 
 /// Returns whether `user` has the privileges of `role`.
-pub(crate) fn has_role(context: &CatalogContext, user: &str, role: &str) -> bool {
+pub fn has_role(context: &CatalogContext, user: &str, role: &str) -> bool {
     let principal = context.catalog.principal(user);
     let is_implied = match role {
         DATABASE_OWNER => {

@@ -27,7 +27,7 @@ async fn list_backups(plane: &dyn DataPlane, url: &str) -> Result<Vec<BackupStat
 }
 
 /// Returns the result of SHOW BACKUPS: one row for each backup in the object store at `url`.
-pub(crate) async fn show_backups(plane: &dyn DataPlane, url: &str) -> Result<RecordBatch> {
+pub async fn show_backups(plane: &dyn DataPlane, url: &str) -> Result<RecordBatch> {
     let all = list_backups(plane, url).await?;
     build_batch([
         ("id", text_column(&all, |of| of.id.clone())),
@@ -58,7 +58,7 @@ struct ArchiveRow<'a> {
 /// Returns the result of SHOW WAL ARCHIVE. For each archived database, it has one row per gap, a period that cannot be
 /// restored. Another row shows the restorable period since the last gap. On a standby, the result has one row for each
 /// database that the standby follows.
-pub(crate) async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
+pub async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
     let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
     let deadline = Instant::now() + OBJECT_STORE_TIMEOUT;
     for (name, database) in &catalog.databases {

@@ -46,7 +46,7 @@ pub fn describe(table: &Table) -> Result<RecordBatch> {
 
 /// Returns the result of DESCRIBE for a query: one row of `field, type, length, note` for each output column. Types
 /// that cannot be stored in a table are shown with their PostgreSQL names.
-pub(crate) fn describe_outputs(columns: &[(&OutputColumn, Option<DataType>)], note: &str) -> Result<RecordBatch> {
+pub fn describe_outputs(columns: &[(&OutputColumn, Option<DataType>)], note: &str) -> Result<RecordBatch> {
     let types =
         columns.iter().map(|(column, data_type)| data_type.map_or(column.pg_type.name, DataType::name).to_uppercase());
     let lengths = columns.iter().map(|(_, data_type)| i32::try_from(data_type.map_or(0, DataType::length)).ok());

@@ -10,7 +10,7 @@ use model::{Catalog, DataPlane, Error, Result};
 use super::backups::{bigint_column, build_batch, text_column, timestamp_column};
 
 /// Returns the result of SHOW ARCHIVED DDL, which is read from the object stores.
-pub(crate) async fn show_archived_ddl(plane: &dyn DataPlane, filter: DdlFilter) -> Result<RecordBatch> {
+pub async fn show_archived_ddl(plane: &dyn DataPlane, filter: DdlFilter) -> Result<RecordBatch> {
     match plane.admin(Command::Recovery(BackupCommand::ListDdl(filter))).await? {
         Reply::ArchivedDdl(rows) => ddl_batch(&rows),
         other => Err(Error::internal(format!("unexpected reply to SHOW ARCHIVED DDL: {other:?}"))),
@@ -18,7 +18,7 @@ pub(crate) async fn show_archived_ddl(plane: &dyn DataPlane, filter: DdlFilter) 
 }
 
 /// Builds a batch with one row for each archived DDL statement.
-pub(crate) fn ddl_batch(rows: &[ArchivedDdl]) -> Result<RecordBatch> {
+pub fn ddl_batch(rows: &[ArchivedDdl]) -> Result<RecordBatch> {
     build_batch([
         ("time", timestamp_column(rows, |of| Some(of.time_ms))),
         ("restore_to", timestamp_column(rows, |of| of.restore_to_ms)),
@@ -29,7 +29,7 @@ pub(crate) fn ddl_batch(rows: &[ArchivedDdl]) -> Result<RecordBatch> {
 }
 
 /// Returns the result of SHOW BACKUP SCHEDULES: one row for each schedule.
-pub(crate) fn show_schedules(catalog: &Catalog, now_ms: i64) -> Result<RecordBatch> {
+pub fn show_schedules(catalog: &Catalog, now_ms: i64) -> Result<RecordBatch> {
     let (names, all): (Vec<&String>, Vec<&Schedule>) = catalog.backup_schedules.iter().unzip();
     let state = |schedule: &Schedule| match (&schedule.status.failure, schedule.status.transaction) {
         (Some(_), _) => "failing",

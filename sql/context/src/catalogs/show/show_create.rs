@@ -22,22 +22,17 @@ use syntax::statement::ParserOptions;
 
 /// Generates CREATE statements in the dialect of one session.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct DefinitionWriter {
+pub struct DefinitionWriter {
     /// The session's rules for quotes and backslashes.
-    pub(crate) parser_options: ParserOptions,
+    pub parser_options: ParserOptions,
     /// Whether names, tags and durations are formatted as TDengine prints them.
-    pub(crate) tdengine_results: bool,
+    pub tdengine_results: bool,
 }
 
 impl DefinitionWriter {
     /// Returns the result of SHOW CREATE TABLE: one row with the columns `Table` and `Create Table`. `lifetime` is the
     /// TTL or KEEP option to print. It is ignored for a child table, which carries its own TTL.
-    pub(crate) fn show_table(
-        self,
-        database: &Database,
-        table: &Table,
-        lifetime: Option<Lifetime>,
-    ) -> Result<RecordBatch> {
+    pub fn show_table(self, database: &Database, table: &Table, lifetime: Option<Lifetime>) -> Result<RecordBatch> {
         let (name, text) = match table {
             Table::Relation(relation) => (&relation.name, self.create_relation(database, relation)?),
             Table::Child(child) => {
@@ -67,12 +62,7 @@ impl DefinitionWriter {
     }
 
     /// Returns the result of SHOW CREATE DATABASE: one row with the columns `Database` and `Create Database`.
-    pub(crate) fn show_database(
-        self,
-        database: &Database,
-        catalog: &model::Catalog,
-        shows_urls: bool,
-    ) -> Result<RecordBatch> {
+    pub fn show_database(self, database: &Database, catalog: &model::Catalog, shows_urls: bool) -> Result<RecordBatch> {
         let of = &database.options;
         let keep = of.keep_minutes.map(|minutes| format_minutes(minutes, self.tdengine_results)).join(",");
         let mut text = format!(
@@ -115,12 +105,12 @@ impl DefinitionWriter {
     }
 
     /// Returns the result of SHOW CREATE DATABASE for a system database, which has no options.
-    pub(crate) fn show_system_database(self, name: &str) -> Result<RecordBatch> {
+    pub fn show_system_database(self, name: &str) -> Result<RecordBatch> {
         definition_batch("Database", "Create Database", name, format!("CREATE DATABASE {}", self.quote_name(name)))
     }
 
     /// Returns the result of SHOW CREATE VIEW: one row with the columns `View` and `Create View`.
-    pub(crate) fn show_view(self, view: &View) -> Result<RecordBatch> {
+    pub fn show_view(self, view: &View) -> Result<RecordBatch> {
         definition_batch(
             "View",
             "Create View",

@@ -16,20 +16,30 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a stream. `docs/streams.md` explains each state.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StreamState {
+pub enum StreamState {
+    /// The stream keeps up with its source.
     Running,
+    /// A vgroup has not begun the current epoch yet.
     Starting,
+    /// A change has waited too long.
     Lagging,
+    /// The runner has reported an error, and has not recovered.
     Failing,
+    /// A user has paused the stream.
     Paused,
+    /// The stream runs only on REFRESH.
     Manual,
+    /// The cluster is a standby, which runs no streams.
     Standby,
+    /// The source cannot be used.
     Suspended,
+    /// A vgroup does not report its progress.
     Unavailable,
 }
 
 impl StreamState {
-    pub(crate) const fn name(self) -> &'static str {
+    /// Returns the state as the system tables print it.
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Running => "running",
             Self::Starting => "starting",
@@ -43,23 +53,26 @@ impl StreamState {
         }
     }
 
-    pub(crate) const fn needs_attention(self) -> bool {
+    /// Returns whether the state raises an alert.
+    pub const fn needs_attention(self) -> bool {
         matches!(self, Self::Lagging | Self::Failing | Self::Suspended | Self::Unavailable)
     }
 }
 
 /// The progress of a stream.
-pub(crate) struct StreamStatus {
-    pub(crate) state: StreamState,
+pub struct StreamStatus {
+    /// The summary for operators.
+    pub state: StreamState,
     /// The age of the oldest change that is due.
-    pub(crate) lag_ms: Option<i64>,
+    pub lag_ms: Option<i64>,
     /// The oldest time with an unprocessed change, in ticks.
     pub(crate) oldest_pending: Option<i64>,
     pub(crate) failure: Option<RunnerFailure>,
 }
 
 impl StreamStatus {
-    pub(crate) async fn fetch_all(plane: &Arc<dyn DataPlane>, streams: &[Stream], now_ms: i64) -> Vec<Self> {
+    /// Asks the vnodes for the status of each stream, concurrently.
+    pub async fn fetch_all(plane: &Arc<dyn DataPlane>, streams: &[Stream], now_ms: i64) -> Vec<Self> {
         let mut fetches = Vec::new();
         for stream in streams {
             fetches.push(Self::fetch(plane, stream, now_ms));
@@ -117,12 +130,12 @@ impl StreamStatus {
 }
 
 /// Returns how long the oldest due change of a watcher has waited in one vgroup.
-pub(crate) fn lag_ms(watcher: &WatcherSummary, now_ms: i64) -> i64 {
+pub fn lag_ms(watcher: &WatcherSummary, now_ms: i64) -> i64 {
     watcher.due_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).max(0))
 }
 
 /// Returns the state of a topic's consumer groups in each vgroup.
-pub(crate) async fn list_groups(plane: &Arc<dyn DataPlane>, topic: &Topic) -> Result<Vec<(VgroupId, WatcherSummary)>> {
+pub async fn list_groups(plane: &Arc<dyn DataPlane>, topic: &Topic) -> Result<Vec<(VgroupId, WatcherSummary)>> {
     // The groups have ended with the source.
     let Ok(client) = topic.group_client(plane, "") else { return Ok(Vec::new()) };
     let all = client

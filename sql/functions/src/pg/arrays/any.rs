@@ -101,7 +101,7 @@ struct InSet {
 
 /// Builds an expression that tests whether `expr`, of type `of`, is in the list `values`. Returns `None` if the types
 /// cannot be compared directly.
-pub(crate) fn in_set_expr(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Option<Expr>> {
+pub fn in_set_expr(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Option<Expr>> {
     let values = match values.data_type() {
         same if same == of && !of.is_floating() && !of.is_nested() => Arc::clone(values),
         other if of.is_integer() && other.is_integer() => {
@@ -118,13 +118,13 @@ pub(crate) fn in_set_expr(expr: &Expr, of: &DataType, values: &ArrayRef) -> Resu
 }
 
 /// If `call` is a test `x IN (list)` built by [`in_set_expr`], returns `x` and the values of the list.
-pub(crate) fn in_set_values(call: &ScalarFunction) -> Option<(&Expr, &ArrayRef)> {
+pub fn in_set_values(call: &ScalarFunction) -> Option<(&Expr, &ArrayRef)> {
     Some((call.args.first()?, &call.func.inner().downcast_ref::<InSet>()?.set.values))
 }
 
 /// If `call` is a test `x IN (list)` built by [`in_set_expr`], returns `x` and the smallest and largest value of the
 /// list.
-pub(crate) fn in_set_bounds(call: &ScalarFunction) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
+pub fn in_set_bounds(call: &ScalarFunction) -> Option<(&Expr, &ScalarValue, &ScalarValue)> {
     let (least, greatest) = call.func.inner().downcast_ref::<InSet>()?.set.bounds.as_ref()?;
     Some((call.args.first()?, least, greatest))
 }

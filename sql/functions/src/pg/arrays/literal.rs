@@ -11,11 +11,11 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::{ValueSettings, decode};
 
 /// The contents of an array literal.
-pub(crate) struct ArrayLiteral {
+pub struct ArrayLiteral {
     /// The length of each dimension, outermost first.
-    pub(crate) dimensions: Vec<usize>,
+    pub dimensions: Vec<usize>,
     /// The elements in the order in which they were written.
-    pub(crate) elements: Vec<Option<String>>,
+    pub elements: Vec<Option<String>>,
 }
 
 impl ArrayLiteral {
@@ -24,7 +24,7 @@ impl ArrayLiteral {
     /// # Errors
     ///
     /// 22P02 if the text is not a rectangular array. 0A000 for a lower bound other than 1.
-    pub(crate) fn parse(text: &str) -> model::Result<Self> {
+    pub fn parse(text: &str) -> model::Result<Self> {
         let texts = PgType::TEXT.array_type().unwrap_or(PgType::TEXT);
         let value = decode(texts, false, text.as_bytes(), &ValueSettings::default())?;
         let (mut values, mut dimensions) = (value.to_array().map_err(Error::internal)?, Vec::new());
@@ -43,6 +43,6 @@ impl ArrayLiteral {
 }
 
 /// Returns the elements of an array literal.
-pub(crate) fn parse_array(text: &str) -> Result<Vec<Option<String>>> {
+pub fn parse_array(text: &str) -> Result<Vec<Option<String>>> {
     Ok(ArrayLiteral::parse(text).map_err(to_datafusion)?.elements)
 }

@@ -36,13 +36,13 @@ pub(crate) struct Conversion {
 }
 
 /// Returns an expression that casts `expr` to the PostgreSQL type `to`, represented by the Arrow type `arrow`.
-pub(crate) fn conversion(expr: Expr, to: PgType, arrow: DataType) -> Expr {
+pub fn conversion(expr: Expr, to: PgType, arrow: DataType) -> Expr {
     let function = ScalarUDF::from(Conversion::new(to, arrow));
     Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr]))
 }
 
 /// Returns whether `function` is a cast built by [`conversion`].
-pub(crate) fn is_conversion(function: &ScalarUDF) -> bool {
+pub fn is_conversion(function: &ScalarUDF) -> bool {
     (function.inner().as_ref() as &dyn std::any::Any).is::<Conversion>()
 }
 

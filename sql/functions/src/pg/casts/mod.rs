@@ -3,4 +3,4 @@
 pub(crate) mod convert;
 pub(crate) mod text;
 pub(crate) mod text_casts;
-pub(crate) mod type_label;
+pub mod type_label;

@@ -24,23 +24,30 @@ const PG_FIELDS: &str = "pg.fields";
 /// Records a value's PostgreSQL type where the Arrow type is ambiguous, as for `jsonb` stored as a string. For an
 /// array, the label describes the elements.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum TypeLabel {
+pub enum TypeLabel {
     /// The PostgreSQL type, such as json or jsonb, of a value that Arrow stores as a plain string.
     Scalar(PgType),
-    /// A composite value, with the type label of each field that has one. `is_anonymous` is set if the fields have no
-    /// names, as in `ROW(1, 2)`; PostgreSQL then calls them f1, f2, and so on.
-    Row { fields: Vec<Option<TypeLabel>>, is_anonymous: bool },
+    /// A composite value.
+    Row {
+        /// The type label of each field that has one.
+        fields: Vec<Option<TypeLabel>>,
+        /// Whether the fields have no names, as in `ROW(1, 2)`. PostgreSQL then calls them f1, f2, and so on.
+        is_anonymous: bool,
+    },
 }
 
 impl TypeLabel {
     pub(crate) const JSON: Self = Self::Scalar(PgType::JSON);
-    pub(crate) const JSONB: Self = Self::Scalar(PgType::JSONB);
-    pub(crate) const UUID: Self = Self::Scalar(PgType::UUID);
-    pub(crate) const TEXT: Self = Self::Scalar(PgType::TEXT);
+    /// The label of `jsonb`.
+    pub const JSONB: Self = Self::Scalar(PgType::JSONB);
+    /// The label of `uuid`.
+    pub const UUID: Self = Self::Scalar(PgType::UUID);
+    /// The label of `text`.
+    pub const TEXT: Self = Self::Scalar(PgType::TEXT);
 
     /// Reads the PostgreSQL type recorded in the metadata of an Arrow field. Returns `None` unless the field holds
     /// json, jsonb, uuid or a composite value with recorded field types.
-    pub(crate) fn from_field(field: &Field) -> Option<Self> {
+    pub fn from_field(field: &Field) -> Option<Self> {
         if let Some(fields) = field.metadata().get(PG_FIELDS) {
             return Self::decode(&serde_json::from_str(fields).ok()?);
         }
@@ -52,18 +59,18 @@ impl TypeLabel {
     }
 
     /// Returns the label that `expr` assigns, if it is a call built by [`attach_label`].
-    pub(crate) fn from_expr(expr: &Expr) -> Option<&Self> {
+    pub fn from_expr(expr: &Expr) -> Option<&Self> {
         let Expr::ScalarFunction(call) = expr else { return None };
         (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref::<LabelFunction>().map(|of| &of.label)
     }
 
     /// Returns whether this label is `json` or `jsonb`.
-    pub(crate) fn is_json(&self) -> bool {
+    pub fn is_json(&self) -> bool {
         *self == Self::JSON || *self == Self::JSONB
     }
 
     /// Returns whether this label is `jsonb`, or a row with a `jsonb` field at any depth.
-    pub(crate) fn contains_jsonb(&self) -> bool {
+    pub fn contains_jsonb(&self) -> bool {
         match self {
             Self::Scalar(pg) => *pg == PgType::JSONB,
             Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_jsonb),
@@ -72,7 +79,7 @@ impl TypeLabel {
 
     /// Returns the type label of the field at index `at` of a composite value. Returns `None` if that field has none,
     /// or if the value is not composite.
-    pub(crate) fn field(&self, at: usize) -> Option<&Self> {
+    pub fn field(&self, at: usize) -> Option<&Self> {
         match self {
             Self::Scalar(_) => None,
             Self::Row { fields, .. } => fields.get(at)?.as_ref(),
@@ -108,7 +115,7 @@ struct LabelFunction {
 
 /// Wraps `expr` in a call that leaves its value unchanged and declares its PostgreSQL type to be `label`, such as
 /// jsonb. Replaces an earlier such wrapper.
-pub(crate) fn attach_label(expr: Expr, label: TypeLabel) -> Expr {
+pub fn attach_label(expr: Expr, label: TypeLabel) -> Expr {
     let is_labelled = TypeLabel::from_expr(&expr).is_some();
     let args = match expr {
         Expr::ScalarFunction(call) if is_labelled => call.args,

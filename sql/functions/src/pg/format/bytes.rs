@@ -45,7 +45,7 @@ pub(super) fn functions() -> [ScalarUDF; 3] {
 }
 
 /// Returns the function that counts the bytes of a text or a bytea.
-pub(crate) fn octet_length() -> ScalarUDF {
+pub fn octet_length() -> ScalarUDF {
     BatchFunction::udf(
         "octet_length",
         |fields| {
@@ -126,7 +126,7 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
 }
 
 /// Decodes base64. White space is ignored, and the final padding is optional.
-pub(crate) fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
+pub fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
     let symbols = text.trim_end_matches(|c: char| c == '=' || c.is_ascii_whitespace());
     let (mut bytes, mut bits, mut count) = (Vec::new(), 0_usize, 0);
     for symbol in symbols.chars().filter(|c| !c.is_ascii_whitespace()) {

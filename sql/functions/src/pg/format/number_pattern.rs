@@ -7,7 +7,7 @@ use model::{Result, fail};
 
 use super::take_literal;
 pub(super) use print::Number;
-pub(crate) use read::parse_number;
+pub use read::parse_number;
 
 /// The keywords of a numeric pattern. A keyword is listed before any keyword that is a prefix of it.
 const KEYWORDS: [&str; 20] =

@@ -10,11 +10,11 @@ use syntax::pgvalue::DateTimeFields;
 const DAYS_MIN: i64 = -683_003;
 
 /// A date and time pattern that must match the whole text.
-pub(crate) struct StrictPattern(Vec<Element>);
+pub struct StrictPattern(Vec<Element>);
 
 impl StrictPattern {
     /// Parses a pattern. Returns `None` if it has no year. Fractions of a second are read with up to nine digits.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let mut elements = pattern::parse(text, true);
         for element in &mut elements {
             if let Element::Keyword(keyword) = element
@@ -28,7 +28,7 @@ impl StrictPattern {
     }
 
     /// Reads a date and time. The text may end early if only its time of day, or the end of that, is missing.
-    pub(crate) fn read(&self, text: &str) -> Result<DateTimeFields> {
+    pub fn read(&self, text: &str) -> Result<DateTimeFields> {
         let (fields, rest, unread) = read_prefix(text, &self.0)?;
         if !rest.is_empty() {
             fail!(InvalidDatetimeFormat, "unexpected \"{}\" at the end", syntax::parser::excerpt(rest));

@@ -15,7 +15,7 @@ use syntax::pgvalue::json::Json;
 
 /// Returns the functions that the planner substitutes for `jsonb || jsonb`, `jsonb - …` and `jsonb @> jsonb`, in that
 /// order.
-pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
+pub fn operators() -> &'static [Arc<ScalarUDF>; 3] {
     static OPERATORS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
         let all = [
             RowFunction::new("pg_jsonb_concat", "tt", PgType::JSONB, |_, args| {
@@ -48,7 +48,7 @@ pub(crate) fn operators() -> &'static [Arc<ScalarUDF>; 3] {
 
 /// Returns the function `pg_jsonb_scalar(value, kind, type)`, used in a cast from jsonb to `type`. It yields the value
 /// as text, and fails unless the value's JSON type is `kind`.
-pub(crate) fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
+pub fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
     static SCALAR: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let function = RowFunction::new("pg_jsonb_scalar", "ttt", PgType::TEXT, |_, args| {
             let (json, to) = (parse_jsonb(&args[0])?, text(&args[2])?);

@@ -19,7 +19,7 @@ use syntax::pgvalue::json::Json;
 /// Returns the function that converts jsonb to a sort key: a text whose bytes sort as PostgreSQL sorts the jsonb. It
 /// also converts jsonb inside arrays and records. A text argument is assumed to be jsonb even if its field metadata
 /// does not say so.
-pub(crate) fn ordering_key() -> &'static Arc<ScalarUDF> {
+pub fn ordering_key() -> &'static Arc<ScalarUDF> {
     static KEY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf("pg_jsonb_key", key_type, |call, args, _, _| {
             ordering_keys(&args[0], &label_of(call))
@@ -29,7 +29,7 @@ pub(crate) fn ordering_key() -> &'static Arc<ScalarUDF> {
 }
 
 /// Returns the function `greatest` or `least` for jsonb.
-pub(crate) fn jsonb_extreme(greatest: bool) -> ScalarUDF {
+pub fn jsonb_extreme(greatest: bool) -> ScalarUDF {
     match greatest {
         true => {
             BatchFunction::udf("pg_jsonb_greatest", same_type, |_, args, count, _| choose_extreme(args, count, true))
@@ -112,7 +112,8 @@ fn choose_extreme(args: &[ArrayRef], count: usize, greatest: bool) -> Result<Arr
     Ok(Arc::new((0..count).map(choose).collect::<Result<StringArray>>()?))
 }
 
-pub(crate) fn encode_key(text: &str) -> Result<String> {
+/// Converts a jsonb value to a text that sorts as the value does.
+pub fn encode_key(text: &str) -> Result<String> {
     let mut key = String::with_capacity(text.len());
     match Json::parse(text).map_err(to_datafusion)? {
         // An empty array at the top sorts before everything, even null.

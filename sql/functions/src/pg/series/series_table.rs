@@ -23,7 +23,7 @@ use syntax::pgvalue::TimeZone;
 
 /// The name of the internal table function that streams `generate_series` over timestamps. It takes four strings: the
 /// type (`timestamp` or `timestamptz`), the start, the end and the step.
-pub(crate) const TIMESTAMP_SERIES: &str = "pg_times";
+pub const TIMESTAMP_SERIES: &str = "pg_times";
 
 /// A table that generates a series of timestamps in batches.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ struct TimestampSeries {
 
 /// The table function that creates a [`TimestampSeries`] table from the arguments of a call.
 #[derive(Debug)]
-pub(crate) struct TimestampSeriesFunction;
+pub struct TimestampSeriesFunction;
 
 impl TableFunctionImpl for TimestampSeriesFunction {
     fn call_with_args(&self, args: TableFunctionArgs<'_, '_>) -> Result<Arc<dyn TableProvider>> {

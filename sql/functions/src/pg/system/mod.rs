@@ -6,7 +6,7 @@ pub(crate) mod info;
 pub(crate) mod notify;
 pub(crate) mod objects;
 pub(crate) mod privileges;
-pub(crate) mod sequences;
+pub mod sequences;
 pub(crate) mod sleep;
 pub(crate) mod statistics_reset;
 pub(crate) mod system_values;

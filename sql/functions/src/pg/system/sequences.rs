@@ -61,12 +61,12 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
 }
 
 /// Returns a function that is always true, but whose arguments the optimizer cannot remove.
-pub(crate) fn evaluation_marker() -> ScalarUDF {
+pub fn evaluation_marker() -> ScalarUDF {
     RowFunction::new("pg_evaluate", "ib*", PgType::BOOL, |_, _| Ok(true.into())).volatile().udf()
 }
 
 /// Returns a function without arguments that is always true, but that the optimizer cannot take for a constant.
-pub(crate) fn row_marker() -> ScalarUDF {
+pub fn row_marker() -> ScalarUDF {
     RowFunction::new("pg_each_row", "", PgType::BOOL, |_, _| Ok(true.into())).volatile().udf()
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
 
 /// Returns the function that converts a value to a double leniently, as TDengine does. A string is never rejected:
 /// `'12abc'` gives 12, and `'abc'` gives 0.
-pub(crate) fn as_double() -> ScalarUDF {
+pub fn as_double() -> ScalarUDF {
     BatchFunction::udf(
         "__double",
         |args| cast_result_field(args, 1, DataType::Float64),
@@ -78,7 +78,7 @@ pub(crate) fn as_double() -> ScalarUDF {
 
 /// Returns the function that converts a string to a decimal leniently, as TDengine does: `'12abc'` gives 12. Unlike
 /// [`as_double`], it keeps every digit of a 64-bit integer.
-pub(crate) fn as_decimal() -> ScalarUDF {
+pub fn as_decimal() -> ScalarUDF {
     const TYPE: DataType = DataType::Decimal128(38, 17);
     const ONE: i128 = 10_i128.pow(17);
     BatchFunction::udf(

@@ -85,9 +85,9 @@ fn resolve_operation(left: &DataType, operator: Operator, right: &DataType) -> O
 
 /// An arithmetic operator with at least one date, time or interval operand.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct DatetimeOperator {
+pub struct DatetimeOperator {
     /// The operator that this function implements.
-    pub(crate) operator: Operator,
+    pub operator: Operator,
     signature: Signature,
 }
 
@@ -100,7 +100,7 @@ macro_rules! operators {
 
         /// Returns the function that implements the operator `of` for these types, or `None` if this module does not
         /// handle them.
-        pub(crate) fn operator(left: &DataType, of: Operator, right: &DataType) -> Option<&'static Arc<ScalarUDF>> {
+        pub fn operator(left: &DataType, of: Operator, right: &DataType) -> Option<&'static Arc<ScalarUDF>> {
             resolve_operation(left, of, right)?;
             match of {
                 $(Operator::$operator => Some(&$name),)+
@@ -389,7 +389,7 @@ static NEGATION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 });
 
 /// Returns the function that negates an interval.
-pub(crate) fn negation() -> &'static Arc<ScalarUDF> {
+pub fn negation() -> &'static Arc<ScalarUDF> {
     &NEGATION
 }
 

@@ -86,7 +86,7 @@ pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
 }
 
 /// Returns the function that subtracts two timestamps of the same type and rejects infinite operands.
-pub(crate) fn difference() -> &'static Arc<ScalarUDF> {
+pub fn difference() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(BatchFunction::udf("pg_time_between", difference_type, subtract_timestamps)));
     &FUNCTION

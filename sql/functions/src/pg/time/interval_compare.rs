@@ -26,7 +26,7 @@ static LENGTH: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 });
 
 /// Returns the function that computes an interval's sort key, so that intervals are ordered as in PostgreSQL.
-pub(crate) fn length_function() -> &'static Arc<ScalarUDF> {
+pub fn length_function() -> &'static Arc<ScalarUDF> {
     &LENGTH
 }
 
@@ -61,7 +61,7 @@ struct IntervalExtreme {
 
 /// Returns the function that selects the longest or shortest of its non-NULL interval arguments. On a tie it selects
 /// the first.
-pub(crate) fn extreme_function(greatest: bool) -> Arc<ScalarUDF> {
+pub fn extreme_function(greatest: bool) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::from(IntervalExtreme { greatest, signature: Signature::variadic_any(Volatility::Immutable) }))
 }
 

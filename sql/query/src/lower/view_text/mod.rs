@@ -31,7 +31,7 @@ use syntax::visit::visit_expressions_mut;
 
 /// The columns and tags of a table before and after an ALTER TABLE.
 #[derive(Clone)]
-pub(crate) struct ColumnChange {
+pub struct ColumnChange {
     pub(crate) table: Suid,
     old: Vec<String>,
     /// The name of each column afterwards, with its index in `old` unless it was added.
@@ -40,7 +40,7 @@ pub(crate) struct ColumnChange {
 
 impl ColumnChange {
     /// Compares two definitions of a table. Returns `None` if they have the same column names in the same order.
-    pub(crate) fn between(before: &Relation, after: &Relation) -> Option<Self> {
+    pub fn between(before: &Relation, after: &Relation) -> Option<Self> {
         let mut new = Vec::new();
         let groups = [(&before.columns, &after.columns, 0), (&before.tags, &after.tags, before.columns.len())];
         for (old, columns, offset) in groups {
@@ -67,10 +67,11 @@ impl ColumnChange {
 }
 
 /// The query of a view after a [`ColumnChange`].
-pub(crate) struct RewrittenView {
-    pub(crate) query: String,
+pub struct RewrittenView {
+    /// The new text of the query.
+    pub query: String,
     /// The dropped columns that the view reads.
-    pub(crate) lost_columns: BTreeSet<String>,
+    pub lost_columns: BTreeSet<String>,
 }
 
 /// Adapts the `text` of a view to `change`. `query` is the parsed text, and `names` are from before the change.

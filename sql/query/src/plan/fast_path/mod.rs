@@ -52,11 +52,11 @@ use syntax::pgvalue::TimeZone;
 type Plan = Arc<dyn ExecutionPlan>;
 
 /// A physical plan from the fast path that is ready to run.
-pub(crate) struct FastPathPlan {
+pub struct FastPathPlan {
     plan: Plan,
     tasks: Arc<TaskContext>,
     /// The columns of the result.
-    pub(crate) columns: Arc<[OutputColumn]>,
+    pub columns: Arc<[OutputColumn]>,
 }
 
 impl std::fmt::Debug for FastPathPlan {
@@ -72,11 +72,7 @@ impl Planner {
     ///
     /// Returns errors from table lookups in the vgroups, and 57014 on timeout. These do not mean that the query is
     /// invalid.
-    pub(crate) async fn plan_fast_path(
-        &self,
-        query: &ast::Query,
-        context: &PlanContext,
-    ) -> Result<Option<FastPathPlan>> {
+    pub async fn plan_fast_path(&self, query: &ast::Query, context: &PlanContext) -> Result<Option<FastPathPlan>> {
         // The fast path can neither read a transaction's uncommitted rows nor restart a query during a vgroup split.
         let plain = !context.tdengine_results
             && context.overlay.is_empty()
@@ -109,7 +105,7 @@ impl Planner {
     /// # Errors
     ///
     /// Fails as [`Planner::execute`] does.
-    pub(crate) fn run_fast_path(&self, direct: FastPathPlan) -> Result<(SchemaRef, RowStream)> {
+    pub fn run_fast_path(&self, direct: FastPathPlan) -> Result<(SchemaRef, RowStream)> {
         let schema = direct.plan.schema();
         Ok((schema, self.run_plan(direct.plan, direct.tasks)?))
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{SchemaRef, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::config::{ConfigExtension, ConfigOptions, ExtensionOptions};
+use datafusion::config::ConfigOptions;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, split_conjunction};
@@ -33,32 +33,6 @@ use crate::exec::scan::VgroupScanExec;
 use crate::tables::filter::inclusive_bounds;
 use sql_context::settings::Pushdown;
 use sql_functions::{grid, window};
-
-impl ConfigExtension for Pushdown {
-    const PREFIX: &'static str = "marigraph_pushdown";
-}
-
-impl ExtensionOptions for Pushdown {
-    fn as_any(&self) -> &dyn std::any::Any {
-        self
-    }
-
-    fn as_any_mut(&mut self) -> &mut dyn std::any::Any {
-        self
-    }
-
-    fn cloned(&self) -> Box<dyn ExtensionOptions> {
-        Box::new(*self)
-    }
-
-    fn set(&mut self, key: &str, _: &str) -> Result<()> {
-        datafusion::common::config_err!("pushdown option {key} can be changed only as a session setting")
-    }
-
-    fn entries(&self) -> Vec<datafusion::config::ConfigEntry> {
-        Vec::new()
-    }
-}
 
 /// The physical rule that pushes aggregations, limits and time bounds down into the scans of vgroups.
 #[derive(Debug)]

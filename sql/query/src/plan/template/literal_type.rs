@@ -12,7 +12,7 @@ use syntax::pgvalue::{ValueSettings, decode, timestamp_scalar, unit_nanos};
 
 /// The type in which a literal is interpreted.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum LiteralType {
+pub enum LiteralType {
     /// A value for a text column.
     Text,
     /// A value for a `uuid` column.
@@ -28,7 +28,7 @@ pub(crate) enum LiteralType {
 impl LiteralType {
     /// Returns the type of a literal that is compared with `column`. Returns `None` if only full planning can determine
     /// it.
-    pub(crate) fn for_column(column: &Field, quoted: bool) -> Option<Self> {
+    pub fn for_column(column: &Field, quoted: bool) -> Option<Self> {
         Some(match column.data_type() {
             of if !quoted && of.is_numeric() => Self::Number(of.clone()),
             of if of.is_signed_integer()
@@ -47,7 +47,7 @@ impl LiteralType {
 
     /// Parses the text of a literal, given without its quotes. Returns `None` if the type cannot represent the value
     /// exactly, because the comparison would then need a different plan.
-    pub(crate) fn parse(&self, text: &str, context: &PlanContext) -> Option<ScalarValue> {
+    pub fn parse(&self, text: &str, context: &PlanContext) -> Option<ScalarValue> {
         match self {
             Self::Text => Some(ScalarValue::from(text)),
             Self::Uuid => decode(PgType::UUID, false, text.as_bytes(), &ValueSettings::default()).ok(),

@@ -9,7 +9,7 @@ use model::{Result, fail};
 use super::{Element, NumberPattern, SignStyle};
 
 /// Returns `to_number(text, pattern)` as decimal text, or `None` if the pattern is empty.
-pub(crate) fn parse_number(text: &str, pattern: &str) -> Result<Option<String>> {
+pub fn parse_number(text: &str, pattern: &str) -> Result<Option<String>> {
     NumberPattern::parse(pattern)?.read(text)
 }
 
