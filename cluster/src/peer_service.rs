@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::lock::LeaseId;
 use model::scan::{RowStream, ScanRequest};
@@ -53,9 +52,33 @@ pub(crate) struct PeerService {
     pub(crate) context: Arc<DnodeContext>,
 }
 
-#[async_trait]
 impl Service for PeerService {
-    async fn handle_request(&self, caller: &Caller, request: Request) -> Response {
+    fn handle_request<'a>(&'a self, caller: &'a Caller, request: Request) -> BoxFuture<'a, Response> {
+        Box::pin(self.dispatch_request(caller, request))
+    }
+
+    fn scan<'a>(
+        &'a self,
+        caller: &'a Caller,
+        vgroup: VgroupId,
+        reached: Option<FollowerReadTarget>,
+        request: ScanRequest,
+    ) -> BoxFuture<'a, Result<RowStream>> {
+        Box::pin(async move {
+            self.peers.check_version(caller)?;
+            self.membership.authorize_peer(caller)?;
+            let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
+            let rows = async { self.vnodes.readable_replica(vgroup, reached).await?.scan_applied(request).await };
+            rows.await.map_err(|error| match error {
+                ReplicaError::Rejected(error) => error,
+                ReplicaError::Unavailable(_) => not_here(),
+            })
+        })
+    }
+}
+
+impl PeerService {
+    async fn dispatch_request(&self, caller: &Caller, request: Request) -> Response {
         // Raft traffic is still served during shutdown, so that leader transfers can finish.
         let of_groups = matches!(request, Request::Raft { .. } | Request::Heartbeats(_));
         if self.context.stopping.load(Ordering::Acquire) && !of_groups {
@@ -121,25 +144,6 @@ impl Service for PeerService {
         }
     }
 
-    async fn scan(
-        &self,
-        caller: &Caller,
-        vgroup: VgroupId,
-        reached: Option<FollowerReadTarget>,
-        request: ScanRequest,
-    ) -> Result<RowStream> {
-        self.peers.check_version(caller)?;
-        self.membership.authorize_peer(caller)?;
-        let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
-        let rows = async { self.vnodes.readable_replica(vgroup, reached).await?.scan_applied(request).await };
-        rows.await.map_err(|error| match error {
-            ReplicaError::Rejected(error) => error,
-            ReplicaError::Unavailable(_) => not_here(),
-        })
-    }
-}
-
-impl PeerService {
     /// Adds a new dnode to the cluster, if this dnode leads the mnode group. A repeated request gets the same response.
     async fn handle_join(&self, endpoint: String, support_vnodes: u32, uuid: u128) -> Response {
         let cluster_id = self.context.identity().cluster_id;

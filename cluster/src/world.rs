@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::replication::Url;
 use storage::Halt;
 use storage::files::{DiskSpace, LogFiles, RealFiles};
@@ -133,7 +133,6 @@ impl Disk for RealDisk {
 }
 
 /// Connects to the source clusters of replication links.
-#[async_trait]
 pub trait SourceConnector: Send + Sync {
     /// Returns the hosts of a URL for display, without the password.
     ///
@@ -152,18 +151,17 @@ pub trait SourceConnector: Send + Sync {
     /// # Errors
     ///
     /// 57P03 if no host responds, or the error with which the server rejects the login.
-    async fn connect(&self, url: &Url) -> model::Result<Box<dyn SourceConnection>>;
+    fn connect<'a>(&'a self, url: &'a Url) -> BoxFuture<'a, model::Result<Box<dyn SourceConnection>>>;
 }
 
 /// A session on the source cluster of a replication link.
-#[async_trait]
 pub trait SourceConnection: Send + Sync {
     /// Sends an encoded request with `SUBSCRIBE` and returns the encoded response.
     ///
     /// # Errors
     ///
     /// See [`SourceConnector::connect`].
-    async fn request(&self, question: Vec<u8>) -> model::Result<Vec<u8>>;
+    fn request(&self, question: Vec<u8>) -> BoxFuture<'_, model::Result<Vec<u8>>>;
 }
 
 /// The external dependencies of a dnode, which tests can replace.

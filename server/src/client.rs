@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use cluster::world::{SourceConnection, SourceConnector};
+use futures::future::BoxFuture;
 use model::replication::Url;
 use model::{Error, Result, SqlState, error};
 use parking_lot::Mutex;
@@ -260,7 +260,6 @@ fn source_error(hosts: &str, fault: ClientError) -> Error {
     }
 }
 
-#[async_trait]
 impl SourceConnector for PgSourceConnector {
     fn hosts(&self, url: &Url) -> Result<String> {
         parse_config(&url.0).map(|config| format_hosts(&config))
@@ -270,25 +269,29 @@ impl SourceConnector for PgSourceConnector {
         ClientConfig::parse(&url.0).is_ok_and(|config| config.login.get_password().is_some())
     }
 
-    async fn connect(&self, url: &Url) -> Result<Box<dyn SourceConnection>> {
-        let mut config = self.source_config(url)?;
-        config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_TIMEOUT);
-        config.login.keepalives_idle(PROBE_TIMEOUT).keepalives_interval(Duration::from_secs(1));
-        let (hosts, notices) = (format_hosts(&config), channel().0);
-        let session = log_in(&config, &notices, &self.failed).await.map_err(|fault| source_error(&hosts, fault))?;
-        Ok(Box::new(SourceSession { session, hosts, failed: self.failed.clone() }))
+    fn connect<'a>(&'a self, url: &'a Url) -> BoxFuture<'a, Result<Box<dyn SourceConnection>>> {
+        Box::pin(async move {
+            let mut config = self.source_config(url)?;
+            config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_TIMEOUT);
+            config.login.keepalives_idle(PROBE_TIMEOUT).keepalives_interval(Duration::from_secs(1));
+            let (hosts, notices) = (format_hosts(&config), channel().0);
+            let session = log_in(&config, &notices, &self.failed).await.map_err(|fault| source_error(&hosts, fault))?;
+            Ok(Box::new(SourceSession { session, hosts, failed: self.failed.clone() }) as _)
+        })
     }
 }
 
-#[async_trait]
 impl SourceConnection for SourceSession {
-    async fn request(&self, question: Vec<u8>) -> Result<Vec<u8>> {
-        let Session { client, address, .. } = &self.session;
-        let answer = async { client.query_typed_one("SUBSCRIBE $1", &[(&question, Type::BYTEA)]).await?.try_get(0) };
-        let answer = await_while_alive(address, RESPONSE_TIMEOUT, PROBE_TIMEOUT, answer).await;
-        answer.and_then(|answer| answer.map_err(|fault| ClientError::from(&fault))).map_err(|fault| {
-            self.failed.record(address);
-            source_error(&self.hosts, fault)
+    fn request(&self, question: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        Box::pin(async move {
+            let Session { client, address, .. } = &self.session;
+            let answer =
+                async { client.query_typed_one("SUBSCRIBE $1", &[(&question, Type::BYTEA)]).await?.try_get(0) };
+            let answer = await_while_alive(address, RESPONSE_TIMEOUT, PROBE_TIMEOUT, answer).await;
+            answer.and_then(|answer| answer.map_err(|fault| ClientError::from(&fault))).map_err(|fault| {
+                self.failed.record(address);
+                source_error(&self.hosts, fault)
+            })
         })
     }
 }

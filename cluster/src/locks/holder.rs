@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use model::catalog::CatalogChange;
@@ -107,22 +106,25 @@ impl Drop for LeasedLocks {
     }
 }
 
-#[async_trait]
 impl LockHolder for LeasedLocks {
-    async fn acquire(&self, address: LockAddress, lock: Lock, policy: WaitPolicy) -> Result<Option<Grant>> {
-        let _turn = self.client.acquiring.lock().await;
-        let request = PendingRequest { holder: self, number: self.next_number() };
-        self.client.state.lock().next_number += 1;
-        self.client.acquire(request.number, address, lock, policy).await
+    fn acquire(&self, address: LockAddress, lock: Lock, policy: WaitPolicy) -> BoxFuture<'_, Result<Option<Grant>>> {
+        Box::pin(async move {
+            let _turn = self.client.acquiring.lock().await;
+            let request = PendingRequest { holder: self, number: self.next_number() };
+            self.client.state.lock().next_number += 1;
+            self.client.acquire(request.number, address, lock, policy).await
+        })
     }
 
-    async fn read_clock(&self, address: LockAddress) -> Result<u64> {
-        loop {
-            let vgroup = self.client.open_lease(address)?;
-            if let Some(reply) = self.client.call(vgroup, LockAction::Renew).await? {
-                return Ok(reply.clock);
+    fn read_clock(&self, address: LockAddress) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            loop {
+                let vgroup = self.client.open_lease(address)?;
+                if let Some(reply) = self.client.call(vgroup, LockAction::Renew).await? {
+                    return Ok(reply.clock);
+                }
             }
-        }
+        })
     }
 
     fn next_number(&self) -> u64 {
@@ -147,8 +149,8 @@ impl LockHolder for LeasedLocks {
         self.client.close()
     }
 
-    async fn verify(&self) -> Result<()> {
-        self.client.renew_all().await
+    fn verify(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.client.renew_all())
     }
 
     fn guards(&self) -> Result<Vec<WriteGuard>> {

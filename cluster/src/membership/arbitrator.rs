@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::Catalog;
 use model::scan::{RowStream, ScanRequest};
 use model::{Result, VgroupId, error};
@@ -29,24 +29,25 @@ struct InvitationListener {
     invited: watch::Sender<Option<String>>,
 }
 
-#[async_trait]
 impl Service for InvitationListener {
-    async fn handle_request(&self, _caller: &Caller, request: Request) -> Response {
-        if let Request::Invite { first_ep } = request {
-            self.invited.send_replace(Some(first_ep));
-            return Response::Maintained;
-        }
-        Response::Failed(error!(CannotConnectNow, "this arbitrator has not joined a cluster yet").into())
+    fn handle_request<'a>(&'a self, _caller: &'a Caller, request: Request) -> BoxFuture<'a, Response> {
+        Box::pin(async move {
+            if let Request::Invite { first_ep } = request {
+                self.invited.send_replace(Some(first_ep));
+                return Response::Maintained;
+            }
+            Response::Failed(error!(CannotConnectNow, "this arbitrator has not joined a cluster yet").into())
+        })
     }
 
-    async fn scan(
-        &self,
-        _caller: &Caller,
+    fn scan<'a>(
+        &'a self,
+        _caller: &'a Caller,
         _vgroup: VgroupId,
         _reached: Option<FollowerReadTarget>,
         _request: ScanRequest,
-    ) -> Result<RowStream> {
-        Err(error!(CannotConnectNow, "cannot scan an arbitrator: it stores no rows"))
+    ) -> BoxFuture<'a, Result<RowStream>> {
+        Box::pin(async move { Err(error!(CannotConnectNow, "cannot scan an arbitrator: it stores no rows")) })
     }
 }
 

@@ -4,8 +4,8 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use model::Catalog;
 use model::catalog::CatalogChange;
 use parking_lot::Mutex;
@@ -161,7 +161,6 @@ fn decode_state(bytes: Bytes) -> Result<(State, Catalog), Halt> {
     Ok((State { applied, membership, stored: Some((meta, bytes)) }, file.catalog))
 }
 
-#[async_trait]
 impl StateMachine for CatalogMachine {
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let state = self.0.state.lock();
@@ -200,26 +199,30 @@ impl StateMachine for CatalogMachine {
         Ok(stored.map(|(meta, bytes)| SnapshotWithMeta { meta, snapshot: Snapshot::Catalog(bytes) }))
     }
 
-    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta> {
-        let machine = self.clone();
-        run_blocking(move || machine.store()).await.map_err(io::Error::other)?
+    fn make_snapshot(&self) -> BoxFuture<'_, io::Result<SnapshotWithMeta>> {
+        Box::pin(async move {
+            let machine = self.clone();
+            run_blocking(move || machine.store()).await.map_err(io::Error::other)?
+        })
     }
 
-    async fn install(&self, _meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
-        let bytes = match snapshot {
-            Snapshot::Catalog(bytes) => bytes,
-            Snapshot::Received(received) => {
-                let directory = received.sync_and_take_directory().await?;
-                let bytes = std::fs::read(directory.join(CatalogFile::NAME))?;
-                std::fs::remove_dir_all(directory)?;
-                Bytes::from(bytes)
-            }
-            Snapshot::Vnode(_) | Snapshot::MetadataOnly => {
-                return Err(io::Error::other("the mnode group received a vnode snapshot instead of a catalog"));
-            }
-        };
-        let machine = self.clone();
-        run_blocking(move || machine.replace_from_snapshot(bytes)).await.map_err(io::Error::other)?
+    fn install<'a>(&'a self, _meta: &'a SnapshotMeta, snapshot: Snapshot) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let bytes = match snapshot {
+                Snapshot::Catalog(bytes) => bytes,
+                Snapshot::Received(received) => {
+                    let directory = received.sync_and_take_directory().await?;
+                    let bytes = std::fs::read(directory.join(CatalogFile::NAME))?;
+                    std::fs::remove_dir_all(directory)?;
+                    Bytes::from(bytes)
+                }
+                Snapshot::Vnode(_) | Snapshot::MetadataOnly => {
+                    return Err(io::Error::other("the mnode group received a vnode snapshot instead of a catalog"));
+                }
+            };
+            let machine = self.clone();
+            run_blocking(move || machine.replace_from_snapshot(bytes)).await.map_err(io::Error::other)?
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -54,10 +54,14 @@ pub(crate) enum Lane {
 }
 
 /// Delivers requests to other dnodes and returns their responses. A transport applies no timeouts.
-#[async_trait]
 pub(crate) trait Transport: Send + Sync {
     /// Sends a request on `lane` to the dnode at `endpoint` and waits for the response.
-    async fn send_request(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable>;
+    fn send_request<'a>(
+        &'a self,
+        endpoint: &'a str,
+        lane: Lane,
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response, Unreachable>>;
 
     /// Discards the connections to an unresponsive dnode, so that requests do not wait on them when it returns.
     fn disconnect(&self, _endpoint: &str) {

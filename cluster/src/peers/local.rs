@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::scan::{RowStream, ScanRequest};
 use model::{Result, VgroupId};
 use parking_lot::RwLock;
@@ -110,34 +110,41 @@ impl LocalInterface {
     }
 }
 
-#[async_trait]
 impl Network for LocalInterface {
-    async fn call(&self, endpoint: &str, request: Request) -> std::result::Result<Response, Unreachable> {
-        let failed =
-            |why: std::io::Error| Unreachable { endpoint: endpoint.to_owned(), why: why.to_string(), sent: true };
-        self.wait_while_hanging(endpoint).await;
-        let service = self.find_service(endpoint)?;
-        if self.network.0.read().starved.contains(endpoint) && contains_entries(&request) {
-            return Err(failed(std::io::ErrorKind::TimedOut.into()));
-        }
-        let request: Request = decode(&encode(&request)).map_err(failed)?;
-        let caller = *self.caller.read();
-        let response = service.handle_request(&caller, request).await;
-        // A partition may have started while the peer was handling the request.
-        self.find_service(endpoint).map_err(|lost| Unreachable { sent: true, ..lost })?;
-        decode(&encode(&response)).map_err(failed)
+    fn call<'a>(
+        &'a self,
+        endpoint: &'a str,
+        request: Request,
+    ) -> BoxFuture<'a, std::result::Result<Response, Unreachable>> {
+        Box::pin(async move {
+            let failed =
+                |why: std::io::Error| Unreachable { endpoint: endpoint.to_owned(), why: why.to_string(), sent: true };
+            self.wait_while_hanging(endpoint).await;
+            let service = self.find_service(endpoint)?;
+            if self.network.0.read().starved.contains(endpoint) && contains_entries(&request) {
+                return Err(failed(std::io::ErrorKind::TimedOut.into()));
+            }
+            let request: Request = decode(&encode(&request)).map_err(failed)?;
+            let caller = *self.caller.read();
+            let response = service.handle_request(&caller, request).await;
+            // A partition may have started while the peer was handling the request.
+            self.find_service(endpoint).map_err(|lost| Unreachable { sent: true, ..lost })?;
+            decode(&encode(&response)).map_err(failed)
+        })
     }
 
-    async fn scan(
-        &self,
-        endpoint: &str,
+    fn scan<'a>(
+        &'a self,
+        endpoint: &'a str,
         vgroup: VgroupId,
         reached: Option<FollowerReadTarget>,
         request: ScanRequest,
-    ) -> std::result::Result<Result<RowStream>, Unreachable> {
-        let caller = *self.caller.read();
-        self.wait_while_hanging(endpoint).await;
-        Ok(self.find_service(endpoint)?.scan(&caller, vgroup, reached, request).await)
+    ) -> BoxFuture<'a, std::result::Result<Result<RowStream>, Unreachable>> {
+        Box::pin(async move {
+            let caller = *self.caller.read();
+            self.wait_while_hanging(endpoint).await;
+            Ok(self.find_service(endpoint)?.scan(&caller, vgroup, reached, request).await)
+        })
     }
 
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>) {

@@ -15,7 +15,7 @@ pub mod wire;
 
 use std::sync::Weak;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::command::ApplyOutcome;
 use model::connection::{CancelScope, Connection};
@@ -410,27 +410,34 @@ pub struct Unreachable {
 }
 
 /// Sends requests to other dnodes.
-#[async_trait]
 pub trait Network: Send + Sync {
     /// Sends a request to the dnode at `endpoint` and waits for the response.
-    async fn call(&self, endpoint: &str, request: Request) -> std::result::Result<Response, Unreachable>;
+    fn call<'a>(
+        &'a self,
+        endpoint: &'a str,
+        request: Request,
+    ) -> BoxFuture<'a, std::result::Result<Response, Unreachable>>;
 
     /// Sends a heartbeat like [`Network::call`], but may delay it a few milliseconds to batch it with others for the
     /// same dnode.
-    async fn send_heartbeat(&self, endpoint: &str, heartbeat: Heartbeat) -> std::result::Result<Response, Unreachable> {
-        self.call(endpoint, heartbeat.into()).await
+    fn send_heartbeat<'a>(
+        &'a self,
+        endpoint: &'a str,
+        heartbeat: Heartbeat,
+    ) -> BoxFuture<'a, std::result::Result<Response, Unreachable>> {
+        Box::pin(async move { self.call(endpoint, heartbeat.into()).await })
     }
 
     /// Scans a vgroup on the dnode at `endpoint`. If `reached` is `None`, that dnode must be the leader. Otherwise
     /// `reached` names the replica to read and the log index that it must have applied. Dropping the stream cancels the
     /// remote scan.
-    async fn scan(
-        &self,
-        endpoint: &str,
+    fn scan<'a>(
+        &'a self,
+        endpoint: &'a str,
         vgroup: VgroupId,
         reached: Option<FollowerReadTarget>,
         request: ScanRequest,
-    ) -> std::result::Result<Result<RowStream>, Unreachable>;
+    ) -> BoxFuture<'a, std::result::Result<Result<RowStream>, Unreachable>>;
 
     /// Routes incoming requests for `endpoint` to `service`, until the service is dropped.
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>);
@@ -440,20 +447,19 @@ pub trait Network: Send + Sync {
 }
 
 /// Handles requests from other dnodes.
-#[async_trait]
 pub trait Service: Send + Sync {
     /// Handles a request from `caller`. Rejects a caller that does not belong to this cluster.
-    async fn handle_request(&self, caller: &Caller, request: Request) -> Response;
+    fn handle_request<'a>(&'a self, caller: &'a Caller, request: Request) -> BoxFuture<'a, Response>;
 
     /// Scans a vgroup for `caller`. If `reached` is `None`, this dnode must be the leader. Otherwise `reached` names
     /// the replica to read and the log index that it must have applied.
-    async fn scan(
-        &self,
-        caller: &Caller,
+    fn scan<'a>(
+        &'a self,
+        caller: &'a Caller,
         vgroup: VgroupId,
         reached: Option<FollowerReadTarget>,
         request: ScanRequest,
-    ) -> Result<RowStream>;
+    ) -> BoxFuture<'a, Result<RowStream>>;
 }
 
 /// The maximum size of one snapshot part, in bytes.

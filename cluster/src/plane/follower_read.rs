@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica as Place};
 use model::plane::{Command, Reply};
 use model::scan::{RowStream, ScanRequest};
@@ -62,35 +62,38 @@ impl FollowerReadPlane {
     }
 }
 
-#[async_trait]
 impl DataPlane for FollowerReadPlane {
-    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        self.plane.context.check_running()?;
-        let found = self
-            .plane
-            .router
-            .resolve_tables(database, names, |vgroup, names| self.look_up_in_vgroup(vgroup, names))
-            .await?;
-        // A missing table causes an error, so only the leader may decide that it does not exist.
-        if found.iter().all(Option::is_some) { Ok(found) } else { self.plane.lookup(database, names).await }
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        Box::pin(async move {
+            self.plane.context.check_running()?;
+            let found = self
+                .plane
+                .router
+                .resolve_tables(database, names, |vgroup, names| self.look_up_in_vgroup(vgroup, names))
+                .await?;
+            // A missing table causes an error, so only the leader may decide that it does not exist.
+            if found.iter().all(Option::is_some) { Ok(found) } else { self.plane.lookup(database, names).await }
+        })
     }
 
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        self.plane.context.check_running()?;
-        for (place, reached) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
-            let Some(endpoint) = self.endpoint(place) else { continue };
-            // Ignore errors. If the request itself is invalid, the leader reports that too.
-            if let Ok(Ok(rows)) =
-                self.plane.context.world.network.scan(&endpoint, vgroup, Some(reached), request.clone()).await
-            {
-                self.plane.read_indexes.count_follower_scan();
-                self.served_by.lock().insert(vgroup, place.dnode);
-                return Ok(rows);
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        Box::pin(async move {
+            self.plane.context.check_running()?;
+            for (place, reached) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
+                let Some(endpoint) = self.endpoint(place) else { continue };
+                // Ignore errors. If the request itself is invalid, the leader reports that too.
+                if let Ok(Ok(rows)) =
+                    self.plane.context.world.network.scan(&endpoint, vgroup, Some(reached), request.clone()).await
+                {
+                    self.plane.read_indexes.count_follower_scan();
+                    self.served_by.lock().insert(vgroup, place.dnode);
+                    return Ok(rows);
+                }
+                self.plane.read_indexes.exclude_replica(vgroup, place);
             }
-            self.plane.read_indexes.exclude_replica(vgroup, place);
-        }
-        self.served_by.lock().remove(&vgroup);
-        self.plane.scan(vgroup, request).await
+            self.served_by.lock().remove(&vgroup);
+            self.plane.scan(vgroup, request).await
+        })
     }
 
     fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
@@ -105,23 +108,23 @@ impl DataPlane for FollowerReadPlane {
         self.plane.no_leader_error()
     }
 
-    async fn refresh(&self) -> Result<Arc<Catalog>> {
-        self.plane.refresh().await
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        self.plane.refresh()
     }
 
-    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        self.plane.change_catalog(change).await
+    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        self.plane.change_catalog(change)
     }
 
-    async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
-        self.plane.write(batch).await
+    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        self.plane.write(batch)
     }
 
     fn clock_lead_ms(&self) -> i64 {
         self.plane.clock_lead_ms()
     }
 
-    async fn admin(&self, command: Command) -> Result<Reply> {
-        self.plane.admin(command).await
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        self.plane.admin(command)
     }
 }

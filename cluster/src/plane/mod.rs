@@ -6,7 +6,7 @@ mod follower_read;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::lock::{LockHolder, LockScope, WriteGuard};
 use model::notification::NotificationBus;
@@ -58,7 +58,6 @@ pub(crate) struct Plane {
     pub(crate) context: Arc<DnodeContext>,
 }
 
-#[async_trait]
 impl DataPlane for Plane {
     fn catalog(&self) -> Arc<Catalog> {
         self.context.catalog()
@@ -68,37 +67,39 @@ impl DataPlane for Plane {
         self.router.mnode_leader_error()
     }
 
-    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        self.router.lookup(database, names).await
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        Box::pin(self.router.lookup(database, names))
     }
 
-    async fn refresh(&self) -> Result<Arc<Catalog>> {
-        self.router.refresh().await
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        Box::pin(self.router.refresh())
     }
 
-    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        self.changes.define(change).await
+    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        Box::pin(self.changes.define(change))
     }
 
-    async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
-        if matches!(batch.changes.last(), Some(model::write::Change::Watch(_))) {
-            // Lost progress is only done again, so it need not wait for a remote WAL or for the other site.
-            self.changes.writable_catalog()?;
-            return Box::pin(self.router.execute_write(batch)).await;
-        }
-        self.links.write(batch).await
+    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(async move {
+            if matches!(batch.changes.last(), Some(model::write::Change::Watch(_))) {
+                // Lost progress is only done again, so it need not wait for a remote WAL or for the other site.
+                self.changes.writable_catalog()?;
+                return Box::pin(self.router.execute_write(batch)).await;
+            }
+            self.links.write(batch).await
+        })
     }
 
-    async fn write_guarded(&self, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
-        self.links.write_guarded(batch, guards).await
+    fn write_guarded<'a>(&'a self, batch: WriteBatch, guards: &'a [WriteGuard]) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(self.links.write_guarded(batch, guards))
     }
 
     fn lock_holder(&self, session: i32, scope: LockScope) -> Option<Arc<dyn LockHolder>> {
         Some(self.locks.create_holder(session, scope))
     }
 
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        self.router.scan(vgroup, request).await
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        Box::pin(self.router.scan(vgroup, request))
     }
 
     fn with_follower_reads(&self, staleness: Duration) -> Option<Arc<dyn DataPlane>> {
@@ -117,40 +118,42 @@ impl DataPlane for Plane {
         self.clock.ahead_ms()
     }
 
-    async fn admin(&self, command: Command) -> Result<Reply> {
-        self.context.check_running()?;
-        match command {
-            Command::Flush(database) => self.maintenance.maintain_database(database, Maintenance::Flush).await,
-            Command::Compact { database, range } => self.maintenance.compact_database(database, range).await,
-            Command::KillCompact(id) => self.maintenance.kill_compaction(id).await,
-            Command::Trim(database) => {
-                self.retention.drop_expired_relations(database).await?;
-                self.maintenance.maintain_database(database, Maintenance::Trim).await
-            }
-            Command::BalanceLeaders(database) => self.membership.balance_leaders(database).await,
-            Command::Status => Ok(Reply::Status(self.status.cluster_status().await)),
-            Command::Versions => Ok(Reply::Versions(self.peers.versions())),
-            Command::Alerts => Ok(Reply::Alerts(self.status.alerts())),
-            Command::Recovery(order) => self.jobs.execute_backup_command(order).await,
-            Command::Replication(order) => {
-                Box::pin(self.replication.execute_replication_command(order)).await.map(Reply::Notices)
-            }
-            Command::ReplicationProgress => self.sink.replication_progress().await.map(Reply::ReplicationProgress),
-            Command::Subscribe { request: question, is_superuser } => {
-                if !is_superuser {
-                    crate::replication::check_role_request(&question)?;
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        Box::pin(async move {
+            self.context.check_running()?;
+            match command {
+                Command::Flush(database) => self.maintenance.maintain_database(database, Maintenance::Flush).await,
+                Command::Compact { database, range } => self.maintenance.compact_database(database, range).await,
+                Command::KillCompact(id) => self.maintenance.kill_compaction(id).await,
+                Command::Trim(database) => {
+                    self.retention.drop_expired_relations(database).await?;
+                    self.maintenance.maintain_database(database, Maintenance::Trim).await
                 }
-                self.replication.handle_sink_request(&question).await.map(Reply::Subscribed)
+                Command::BalanceLeaders(database) => self.membership.balance_leaders(database).await,
+                Command::Status => Ok(Reply::Status(self.status.cluster_status().await)),
+                Command::Versions => Ok(Reply::Versions(self.peers.versions())),
+                Command::Alerts => Ok(Reply::Alerts(self.status.alerts())),
+                Command::Recovery(order) => self.jobs.execute_backup_command(order).await,
+                Command::Replication(order) => {
+                    Box::pin(self.replication.execute_replication_command(order)).await.map(Reply::Notices)
+                }
+                Command::ReplicationProgress => self.sink.replication_progress().await.map(Reply::ReplicationProgress),
+                Command::Subscribe { request: question, is_superuser } => {
+                    if !is_superuser {
+                        crate::replication::check_role_request(&question)?;
+                    }
+                    self.replication.handle_sink_request(&question).await.map(Reply::Subscribed)
+                }
+                Command::VerifyReplica(request) => {
+                    Box::pin(self.replication.verify_replica(request)).await.map(Reply::Findings)
+                }
+                Command::IdentifySession(backend) => Ok(Reply::Owner(self.sessions.owner(backend))),
+                Command::Statistics(request) => Ok(Reply::Statistics(self.sessions.cluster_statistics(request).await)),
+                Command::Connections => Ok(Reply::Connections(self.sessions.cluster_connections().await)),
+                Command::Stop { dnode, backend, what } => {
+                    self.sessions.stop_session(dnode, backend, what).await.map(|()| Reply::Done)
+                }
             }
-            Command::VerifyReplica(request) => {
-                Box::pin(self.replication.verify_replica(request)).await.map(Reply::Findings)
-            }
-            Command::IdentifySession(backend) => Ok(Reply::Owner(self.sessions.owner(backend))),
-            Command::Statistics(request) => Ok(Reply::Statistics(self.sessions.cluster_statistics(request).await)),
-            Command::Connections => Ok(Reply::Connections(self.sessions.cluster_connections().await)),
-            Command::Stop { dnode, backend, what } => {
-                self.sessions.stop_session(dnode, backend, what).await.map(|()| Reply::Done)
-            }
-        }
+        })
     }
 }

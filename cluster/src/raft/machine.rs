@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
@@ -22,7 +22,6 @@ pub(crate) type SnapshotWithMeta = openraft::type_config::alias::SnapshotOf<Type
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state of one replica, which results from applying its group's log.
-#[async_trait]
 pub(crate) trait StateMachine: Send + Sync {
     /// Returns the last applied log id and the membership as of that entry.
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)>;
@@ -40,10 +39,10 @@ pub(crate) trait StateMachine: Send + Sync {
     fn snapshot(&self) -> io::Result<Option<SnapshotWithMeta>>;
 
     /// Returns a snapshot of the applied state, and creates one if necessary.
-    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta>;
+    fn make_snapshot(&self) -> BoxFuture<'_, io::Result<SnapshotWithMeta>>;
 
     /// Replaces the state with a snapshot from another replica.
-    async fn install(&self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()>;
+    fn install<'a>(&'a self, meta: &'a SnapshotMeta, snapshot: Snapshot) -> BoxFuture<'a, io::Result<()>>;
 }
 
 /// Adapts a [`StateMachine`] to openraft's traits.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
@@ -38,30 +38,30 @@ impl Clock for Machine {
 
 struct Connection(Arc<Machine>);
 
-#[async_trait]
 impl SourceConnector for Connection {
     fn hosts(&self, url: &Url) -> Result<String> {
         Ok(url.0.clone())
     }
 
-    async fn connect(&self, _url: &Url) -> Result<Box<dyn SourceConnection>> {
-        Ok(Box::new(Self(Arc::clone(&self.0))))
+    fn connect<'a>(&'a self, _url: &'a Url) -> BoxFuture<'a, Result<Box<dyn SourceConnection>>> {
+        Box::pin(async move { Ok(Box::new(Self(Arc::clone(&self.0))) as _) })
     }
 }
 
-#[async_trait]
 impl SourceConnection for Connection {
-    async fn request(&self, question: Vec<u8>) -> Result<Vec<u8>> {
-        let reach = || {
-            let node = self.0.node.lock().upgrade().filter(|_| !self.0.is_partitioned.load(Ordering::Relaxed));
-            node.ok_or_else(|| error!(CannotConnectNow, "the link is cut"))
-        };
-        let Reply::Subscribed(answer) =
-            reach()?.plane().admin(Command::Subscribe { request: question, is_superuser: true }).await?
-        else {
-            panic!("SUBSCRIBE gives an answer")
-        };
-        reach().map(|_| answer)
+    fn request(&self, question: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        Box::pin(async move {
+            let reach = || {
+                let node = self.0.node.lock().upgrade().filter(|_| !self.0.is_partitioned.load(Ordering::Relaxed));
+                node.ok_or_else(|| error!(CannotConnectNow, "the link is cut"))
+            };
+            let Reply::Subscribed(answer) =
+                reach()?.plane().admin(Command::Subscribe { request: question, is_superuser: true }).await?
+            else {
+                panic!("SUBSCRIBE gives an answer")
+            };
+            reach().map(|_| answer)
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arrow::array::{AsArray, Float64Array, RecordBatch};
 use arrow::datatypes::{Float64Type, TimestampMillisecondType, UInt32Type};
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::CatalogChange;
 use model::command::{ApplyOutcome, Chunk, Operation, Stamp, TableCreation, Target};
 use model::options::FsyncPolicy;
@@ -67,29 +67,30 @@ fn members() -> BTreeMap<u64, Member> {
     (1..=3).map(|n| (n, Member { dnode: DnodeId(n as u32), endpoint: endpoint(n) })).collect()
 }
 
-#[async_trait]
 impl Service for Voter {
-    async fn handle_request(&self, _caller: &Caller, request: Request) -> Response {
-        let Request::Raft { group, replica, call } = request else { return Response::NotLeader(None) };
-        assert_eq!(replica, self.number);
-        if group == VGROUP && matches!(call, RaftCall::Vote(_) | RaftCall::PreVote(_)) {
-            self.vote_requests.fetch_add(1, Ordering::Relaxed);
-        }
-        let answered = match group {
-            VgroupId::MNODE => self.mnode.handle_call(call).await,
-            _ => self.replica.group.handle_call(call).await,
-        };
-        answered.map_or_else(|error| Response::Failed(model::Error::internal(error).into()), Response::Raft)
+    fn handle_request<'a>(&'a self, _caller: &'a Caller, request: Request) -> BoxFuture<'a, Response> {
+        Box::pin(async move {
+            let Request::Raft { group, replica, call } = request else { return Response::NotLeader(None) };
+            assert_eq!(replica, self.number);
+            if group == VGROUP && matches!(call, RaftCall::Vote(_) | RaftCall::PreVote(_)) {
+                self.vote_requests.fetch_add(1, Ordering::Relaxed);
+            }
+            let answered = match group {
+                VgroupId::MNODE => self.mnode.handle_call(call).await,
+                _ => self.replica.group.handle_call(call).await,
+            };
+            answered.map_or_else(|error| Response::Failed(model::Error::internal(error).into()), Response::Raft)
+        })
     }
 
-    async fn scan(
-        &self,
-        _caller: &Caller,
+    fn scan<'a>(
+        &'a self,
+        _caller: &'a Caller,
         _vgroup: VgroupId,
         _reached: Option<FollowerReadTarget>,
         _request: ScanRequest,
-    ) -> model::Result<RowStream> {
-        Err(model::Error::internal("not here"))
+    ) -> BoxFuture<'a, model::Result<RowStream>> {
+        Box::pin(async move { Err(model::Error::internal("not here")) })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::command::Operation;
 
 use super::Shard;
@@ -25,7 +25,6 @@ impl VnodeMachine {
     }
 }
 
-#[async_trait]
 impl StateMachine for VnodeMachine {
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let vnode = self.shard.vnode()?;
@@ -66,21 +65,25 @@ impl StateMachine for VnodeMachine {
         Ok(meta.last_log_id.is_some().then(|| SnapshotWithMeta { meta, snapshot: Snapshot::Vnode(self.shard.clone()) }))
     }
 
-    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta> {
-        if let Some(snapshot) = self.snapshot()? {
-            return Ok(snapshot);
-        }
-        // openraft needs a snapshot, but nothing has been flushed yet.
-        let flushing = self.clone();
-        run_blocking(move || flushing.shard.vnode()?.flush()).await.map_err(io::Error::other)??;
-        self.snapshot()?.ok_or_else(|| io::Error::other("cannot create a snapshot: no log entry has been applied"))
+    fn make_snapshot(&self) -> BoxFuture<'_, io::Result<SnapshotWithMeta>> {
+        Box::pin(async move {
+            if let Some(snapshot) = self.snapshot()? {
+                return Ok(snapshot);
+            }
+            // openraft needs a snapshot, but nothing has been flushed yet.
+            let flushing = self.clone();
+            run_blocking(move || flushing.shard.vnode()?.flush()).await.map_err(io::Error::other)??;
+            self.snapshot()?.ok_or_else(|| io::Error::other("cannot create a snapshot: no log entry has been applied"))
+        })
     }
 
-    async fn install(&self, _meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
-        let Snapshot::Received(received) = snapshot else {
-            return Err(io::Error::other("a vnode can only install a snapshot that consists of received files"));
-        };
-        let directory = received.sync_and_take_directory().await?;
-        Arc::clone(&self.shard).install(directory).await
+    fn install<'a>(&'a self, _meta: &'a SnapshotMeta, snapshot: Snapshot) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let Snapshot::Received(received) = snapshot else {
+                return Err(io::Error::other("a vnode can only install a snapshot that consists of received files"));
+            };
+            let directory = received.sync_and_take_directory().await?;
+            Arc::clone(&self.shard).install(directory).await
+        })
     }
 }

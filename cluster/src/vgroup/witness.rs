@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use storage::Halt;
 use storage::files::{LogFiles, read_small, write_durably};
@@ -79,7 +79,6 @@ impl WitnessMachine {
     }
 }
 
-#[async_trait]
 impl StateMachine for WitnessMachine {
     fn applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = self.0.applied.lock();
@@ -100,18 +99,22 @@ impl StateMachine for WitnessMachine {
         Ok(stored.map(|meta| SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly }))
     }
 
-    async fn make_snapshot(&self) -> io::Result<SnapshotWithMeta> {
-        let applied = self.0.applied.lock().clone();
-        self.store(applied).await
+    fn make_snapshot(&self) -> BoxFuture<'_, io::Result<SnapshotWithMeta>> {
+        Box::pin(async move {
+            let applied = self.0.applied.lock().clone();
+            self.store(applied).await
+        })
     }
 
     /// Installs a snapshot by saving its metadata. Syncs the log first, because any truncation for this snapshot must
     /// be durable before the snapshot is.
-    async fn install(&self, meta: &SnapshotMeta, _snapshot: Snapshot) -> io::Result<()> {
-        self.0.log.sync().await?;
-        self.store(meta.clone()).await?;
-        *self.0.applied.lock() = meta.clone();
-        Ok(())
+    fn install<'a>(&'a self, meta: &'a SnapshotMeta, _snapshot: Snapshot) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            self.0.log.sync().await?;
+            self.store(meta.clone()).await?;
+            *self.0.applied.lock() = meta.clone();
+            Ok(())
+        })
     }
 }
 

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array, new_null_array};
-use async_trait::async_trait;
 use datafusion::arrow::array::RecordBatchOptions;
 use datafusion::common::ScalarValue;
+use futures::future::BoxFuture;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Database, Vgroup};
 use model::hash::hash_ranges;
 use model::options::DatabaseOptions;
@@ -426,93 +426,100 @@ fn count_rows(inner: &FakeState, vgroup: VgroupId, request: &StatisticsRequest) 
 
 mod aggregation;
 
-#[async_trait]
 impl DataPlane for FakePlane {
     fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.inner.lock().catalog)
     }
 
-    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        if self.inner.lock().leaderless {
-            std::future::pending::<()>().await;
-        }
-        let inner = self.inner.lock();
-        let Some(database) = inner.catalog.database_by_id(database) else {
-            fail!(InvalidCatalogName, "the database is gone");
-        };
-        let find = |name: &String| {
-            if let Some(relation) = database.relations.get(name) {
-                return Some(Table::Relation(Arc::clone(relation)));
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        Box::pin(async move {
+            if self.inner.lock().leaderless {
+                std::future::pending::<()>().await;
             }
-            database.relations.values().find_map(|parent| {
-                let series = inner.series.get(&(parent.suid, name.clone()))?;
-                let tags = parent.tags.iter().map(|tag| series.tags.get(&tag.id).cloned().unwrap_or(Value::Null));
-                Some(Table::Child(ChildTable {
-                    ttl: None,
-                    comment: None,
-                    parent: Arc::clone(parent),
-                    name: name.clone(),
-                    uid: series.sid.into(),
-                    vgroup: inner.vgroup_of(parent.suid, name),
-                    tags: tags.collect(),
-                    created_ms: 0,
-                }))
-            })
-        };
-        Ok(names.iter().map(find).collect())
-    }
-
-    async fn refresh(&self) -> Result<Arc<Catalog>> {
-        Ok(self.catalog())
-    }
-
-    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        self.apply_catalog_change(change)
-    }
-
-    async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
-        let mut inner = self.inner.lock();
-        let mut total = Effect::default();
-        for change in &batch.changes {
-            let effect = inner.apply(change);
-            total.written += effect.written;
-            total.deleted += effect.deleted;
-            total.created += effect.created;
-            total.dropped += effect.dropped;
-        }
-        Ok(Outcome { shards: vec![ShardOutcome { vgroup: VgroupId(2), result: Ok(total) }] })
-    }
-
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        let mut inner = self.inner.lock();
-        let batch = match &request {
-            ScanRequest::Rows(rows) => {
-                let overlay = rows.overlay.clone();
-                let kept = inner.series.clone();
-                for change in &overlay {
-                    inner.apply(change);
+            let inner = self.inner.lock();
+            let Some(database) = inner.catalog.database_by_id(database) else {
+                fail!(InvalidCatalogName, "the database is gone");
+            };
+            let find = |name: &String| {
+                if let Some(relation) = database.relations.get(name) {
+                    return Some(Table::Relation(Arc::clone(relation)));
                 }
-                let batch = scan_rows(&inner, vgroup, rows);
-                inner.series = kept;
-                batch
-            }
-            ScanRequest::Tags(tags) | ScanRequest::TagLookup(tags, _) => scan_tags(&inner, vgroup, tags),
-            ScanRequest::Aggregate(request) => {
-                let kept = inner.series.clone();
-                for change in &request.rows.overlay {
-                    inner.apply(change);
-                }
-                let batch = aggregation::aggregate_groups(&inner, vgroup, request);
-                inner.series = kept;
-                batch
-            }
-            ScanRequest::Statistics(request) => count_rows(&inner, vgroup, request),
-            other => fail!(FeatureNotSupported, "the fake plane does not do {other:?}"),
-        };
-        Ok(Box::pin(futures::stream::iter([Ok(batch)])))
+                database.relations.values().find_map(|parent| {
+                    let series = inner.series.get(&(parent.suid, name.clone()))?;
+                    let tags = parent.tags.iter().map(|tag| series.tags.get(&tag.id).cloned().unwrap_or(Value::Null));
+                    Some(Table::Child(ChildTable {
+                        ttl: None,
+                        comment: None,
+                        parent: Arc::clone(parent),
+                        name: name.clone(),
+                        uid: series.sid.into(),
+                        vgroup: inner.vgroup_of(parent.suid, name),
+                        tags: tags.collect(),
+                        created_ms: 0,
+                    }))
+                })
+            };
+            Ok(names.iter().map(find).collect())
+        })
     }
 
-    async fn admin(&self, command: Command) -> Result<Reply> {
-        Ok(if command == Command::Status { Reply::Status(Status::default()) } else { Reply::Done })
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        Box::pin(async move { Ok(self.catalog()) })
+    }
+
+    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        Box::pin(async move { self.apply_catalog_change(change) })
+    }
+
+    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(async move {
+            let mut inner = self.inner.lock();
+            let mut total = Effect::default();
+            for change in &batch.changes {
+                let effect = inner.apply(change);
+                total.written += effect.written;
+                total.deleted += effect.deleted;
+                total.created += effect.created;
+                total.dropped += effect.dropped;
+            }
+            Ok(Outcome { shards: vec![ShardOutcome { vgroup: VgroupId(2), result: Ok(total) }] })
+        })
+    }
+
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        Box::pin(async move {
+            let mut inner = self.inner.lock();
+            let batch = match &request {
+                ScanRequest::Rows(rows) => {
+                    let overlay = rows.overlay.clone();
+                    let kept = inner.series.clone();
+                    for change in &overlay {
+                        inner.apply(change);
+                    }
+                    let batch = scan_rows(&inner, vgroup, rows);
+                    inner.series = kept;
+                    batch
+                }
+                ScanRequest::Tags(tags) | ScanRequest::TagLookup(tags, _) => scan_tags(&inner, vgroup, tags),
+                ScanRequest::Aggregate(request) => {
+                    let kept = inner.series.clone();
+                    for change in &request.rows.overlay {
+                        inner.apply(change);
+                    }
+                    let batch = aggregation::aggregate_groups(&inner, vgroup, request);
+                    inner.series = kept;
+                    batch
+                }
+                ScanRequest::Statistics(request) => count_rows(&inner, vgroup, request),
+                other => fail!(FeatureNotSupported, "the fake plane does not do {other:?}"),
+            };
+            Ok(Box::pin(futures::stream::iter([Ok(batch)])) as RowStream)
+        })
+    }
+
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        Box::pin(
+            async move { Ok(if command == Command::Status { Reply::Status(Status::default()) } else { Reply::Done }) },
+        )
     }
 }

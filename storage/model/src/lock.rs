@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
@@ -128,7 +127,6 @@ pub enum LockScope {
 }
 
 /// The locks of one transaction or session. Dropping the holder releases them.
-#[async_trait]
 pub trait LockHolder: Send + Sync {
     /// Takes a lock. Returns `None` if it is not available within the time that `policy` allows. After a table lock,
     /// this dnode's catalog has the changes of those who held the table exclusively.
@@ -136,14 +134,14 @@ pub trait LockHolder: Send + Sync {
     /// # Errors
     ///
     /// `DeadlockDetected`, or as [`LockHolder::verify`].
-    async fn acquire(&self, address: LockAddress, lock: Lock, policy: WaitPolicy) -> Result<Option<Grant>>;
+    fn acquire(&self, address: LockAddress, lock: Lock, policy: WaitPolicy) -> BoxFuture<'_, Result<Option<Grant>>>;
 
     /// Returns the current clock of the vnode at `address`, for [`Lock::read_at`].
     ///
     /// # Errors
     ///
     /// As [`LockHolder::verify`].
-    async fn read_clock(&self, address: LockAddress) -> Result<u64>;
+    fn read_clock(&self, address: LockAddress) -> BoxFuture<'_, Result<u64>>;
 
     /// Returns the number that the next lock will get.
     fn next_number(&self) -> u64;
@@ -160,7 +158,7 @@ pub trait LockHolder: Send + Sync {
     ///
     /// `SerializationFailure` if another owner has taken a lost lock or changed its row, and `CannotConnectNow` while a
     /// vgroup has no leader.
-    async fn verify(&self) -> Result<()>;
+    fn verify(&self) -> BoxFuture<'_, Result<()>>;
 
     /// Returns the guards for a write that relies on these locks.
     ///

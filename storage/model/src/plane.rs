@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::{BackupCommand, BackupProgress, BackupStatus};
@@ -23,7 +23,6 @@ use crate::verification::{Finding, Verification};
 use crate::write::{Outcome, WriteBatch};
 
 /// Access to the metadata, the rows and the administrative commands of a cluster, through one dnode.
-#[async_trait]
 pub trait DataPlane: Send + Sync {
     /// Returns the newest catalog that this dnode has applied. The call is cheap, because it only copies a pointer.
     fn catalog(&self) -> Arc<Catalog>;
@@ -41,7 +40,7 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// `CannotConnectNow` while a vgroup has no leader.
-    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>>;
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>>;
 
     /// Waits until this dnode has applied everything that the mnode group had committed before the call, and returns
     /// that catalog. Callers refresh once before they report an object as unknown.
@@ -49,21 +48,21 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// `CannotConnectNow` while the mnode group has no leader.
-    async fn refresh(&self) -> Result<Arc<Catalog>>;
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>>;
 
     /// Replicates one catalog change, and returns once this dnode's own catalog has applied it.
     ///
     /// # Errors
     ///
     /// The catalog's error if it rejects the change, or `StatementCompletionUnknown` if the outcome is unknown.
-    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome>;
+    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>>;
 
     /// Writes a batch, and returns the outcome for each vgroup that it affects.
     ///
     /// # Errors
     ///
     /// Only if nothing was proposed to any vgroup.
-    async fn write(&self, batch: WriteBatch) -> Result<Outcome>;
+    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>>;
 
     /// Writes a batch only if the locks of `guards` are still held. If they are not, nothing is written, and the
     /// outcome is a `SerializationFailure`.
@@ -71,8 +70,8 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// As [`DataPlane::write`].
-    async fn write_guarded(&self, batch: WriteBatch, _guards: &[WriteGuard]) -> Result<Outcome> {
-        self.write(batch).await
+    fn write_guarded<'a>(&'a self, batch: WriteBatch, _guards: &'a [WriteGuard]) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(self.write(batch))
     }
 
     /// Creates a holder for locks of the session with the backend id `session`. Returns `None` if this data plane has
@@ -86,7 +85,7 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// `CannotConnectNow` while the vgroup has no leader.
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream>;
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>>;
 
     /// Returns a data plane that uses follower reads: nearby replicas answer [`DataPlane::scan`] and
     /// [`DataPlane::lookup`], and may miss writes that were acknowledged up to `staleness` before the call. Returns
@@ -122,7 +121,7 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// The errors depend on the command.
-    async fn admin(&self, command: Command) -> Result<Reply>;
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>>;
 }
 
 /// An administrative command, run by [`DataPlane::admin`].

@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use hyper_util::rt::TokioIo;
 use model::scan::{RowStream, ScanRequest};
@@ -15,9 +15,9 @@ use model::{Error, Result, VgroupId, error};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tonic::client::Grpc;
+use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status};
 
@@ -53,7 +53,7 @@ struct PeerConnector {
 impl Service<Uri> for PeerConnector {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = io::Error;
-    type Future = BoxFuture<Self::Response, io::Error>;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -65,19 +65,21 @@ impl Service<Uri> for PeerConnector {
     }
 }
 
-#[async_trait]
 impl Transport for WireNetwork {
-    async fn send_request(
-        &self,
-        endpoint: &str,
+    fn send_request<'a>(
+        &'a self,
+        endpoint: &'a str,
         lane: Lane,
         request: Request,
-    ) -> std::result::Result<Response, Unreachable> {
-        let message = encode(&self.envelope(request));
-        let mut grpc = self.client(endpoint, lane).await?;
-        let answer = grpc.unary(tonic::Request::new(message), PathAndQuery::from_static(CALL_PATH), BytesCodec).await;
-        let answer = answer.map_err(|status| status_to_unreachable(endpoint, &status))?.into_inner();
-        decode(&answer).map_err(|error| unreachable_error(endpoint, error, true))
+    ) -> BoxFuture<'a, std::result::Result<Response, Unreachable>> {
+        Box::pin(async move {
+            let message = encode(&self.envelope(request));
+            let mut grpc = self.client(endpoint, lane).await?;
+            let answer =
+                grpc.unary(tonic::Request::new(message), PathAndQuery::from_static(CALL_PATH), BytesCodec).await;
+            let answer = answer.map_err(|status| status_to_unreachable(endpoint, &status))?.into_inner();
+            decode(&answer).map_err(|error| unreachable_error(endpoint, error, true))
+        })
     }
 
     fn disconnect(&self, endpoint: &str) {

@@ -15,8 +15,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytes::{Buf, BufMut, Bytes};
+use futures::future::BoxFuture;
 use model::VgroupId;
 use model::scan::{RowStream, ScanRequest};
 use parking_lot::{Mutex, RwLock};
@@ -135,40 +135,47 @@ impl WireNetwork {
     }
 }
 
-#[async_trait]
 impl Network for WireNetwork {
-    async fn call(&self, endpoint: &str, request: Request) -> Result<Response, Unreachable> {
-        if endpoint == self.own_endpoint {
-            let caller = *self.caller.read();
-            return match self.service() {
-                Some(service) => Ok(service.handle_request(&caller, request).await),
-                None => Err(unreachable_error(endpoint, "this dnode is not running", false)),
-            };
-        }
-        let answer = self.lanes.send(self, endpoint, request).await;
-        self.record_outcome(endpoint, answer.as_ref().map(|_| ()));
-        answer
+    fn call<'a>(&'a self, endpoint: &'a str, request: Request) -> BoxFuture<'a, Result<Response, Unreachable>> {
+        Box::pin(async move {
+            if endpoint == self.own_endpoint {
+                let caller = *self.caller.read();
+                return match self.service() {
+                    Some(service) => Ok(service.handle_request(&caller, request).await),
+                    None => Err(unreachable_error(endpoint, "this dnode is not running", false)),
+                };
+            }
+            let answer = self.lanes.send(self, endpoint, request).await;
+            self.record_outcome(endpoint, answer.as_ref().map(|_| ()));
+            answer
+        })
     }
 
-    async fn send_heartbeat(&self, endpoint: &str, heartbeat: Heartbeat) -> Result<Response, Unreachable> {
-        self.enqueue_heartbeat(endpoint, heartbeat).await
+    fn send_heartbeat<'a>(
+        &'a self,
+        endpoint: &'a str,
+        heartbeat: Heartbeat,
+    ) -> BoxFuture<'a, Result<Response, Unreachable>> {
+        Box::pin(self.enqueue_heartbeat(endpoint, heartbeat))
     }
 
-    async fn scan(
-        &self,
-        endpoint: &str,
+    fn scan<'a>(
+        &'a self,
+        endpoint: &'a str,
         vgroup: VgroupId,
         reached: Option<FollowerReadTarget>,
         request: ScanRequest,
-    ) -> Result<model::Result<RowStream>, Unreachable> {
-        if endpoint == self.own_endpoint {
-            let caller = *self.caller.read();
-            return match self.service() {
-                Some(service) => Ok(service.scan(&caller, vgroup, reached, request).await),
-                None => Err(unreachable_error(endpoint, "this dnode is not running", false)),
-            };
-        }
-        self.start_scan(endpoint, vgroup, reached, request).await
+    ) -> BoxFuture<'a, Result<model::Result<RowStream>, Unreachable>> {
+        Box::pin(async move {
+            if endpoint == self.own_endpoint {
+                let caller = *self.caller.read();
+                return match self.service() {
+                    Some(service) => Ok(service.scan(&caller, vgroup, reached, request).await),
+                    None => Err(unreachable_error(endpoint, "this dnode is not running", false)),
+                };
+            }
+            self.start_scan(endpoint, vgroup, reached, request).await
+        })
     }
 
     fn serve(&self, _endpoint: &str, service: Weak<dyn Service>) {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use model::plane::{Command, Reply};
 use model::replication::Url;
 use model::{Error, Result, error};
@@ -38,38 +38,40 @@ fn no_response_error(host: &str) -> Error {
     error!(CannotConnectNow, "{host} does not answer")
 }
 
-#[async_trait]
 impl SourceConnector for Dialer {
     fn hosts(&self, url: &Url) -> Result<String> {
         Ok(url.0.clone())
     }
 
-    async fn connect(&self, url: &Url) -> Result<Box<dyn SourceConnection>> {
-        for host in url.0.split(',') {
-            let listeners = self.listeners.clone();
-            let server = dnode_number(host);
-            let accept = move |_| async move { (listeners.lock().get(&server).cloned(), 0) }.boxed();
-            if let Ok(Some(node)) = self.network.call(self.own, host, (Lane::Calls, 0), accept).await {
-                return Ok(Box::new(Connection { dialer: self.clone(), host: host.to_owned(), node }));
+    fn connect<'a>(&'a self, url: &'a Url) -> BoxFuture<'a, Result<Box<dyn SourceConnection>>> {
+        Box::pin(async move {
+            for host in url.0.split(',') {
+                let listeners = self.listeners.clone();
+                let server = dnode_number(host);
+                let accept = move |_| async move { (listeners.lock().get(&server).cloned(), 0) }.boxed();
+                if let Ok(Some(node)) = self.network.call(self.own, host, (Lane::Calls, 0), accept).await {
+                    return Ok(Box::new(Connection { dialer: self.clone(), host: host.to_owned(), node }) as _);
+                }
             }
-        }
-        Err(no_response_error(&url.0))
+            Err(no_response_error(&url.0))
+        })
     }
 }
 
-#[async_trait]
 impl SourceConnection for Connection {
-    async fn request(&self, question: Vec<u8>) -> Result<Vec<u8>> {
-        let (node, host) = (self.node.clone(), self.host.clone());
-        let subscribe = async move {
-            let node = node.upgrade().ok_or_else(|| no_response_error(&host))?;
-            match node.plane().admin(Command::Subscribe { request: question, is_superuser: true }).await? {
-                Reply::Subscribed(answer) => Ok(answer),
-                other => Err(Error::internal(format!("SUBSCRIBE gave {other:?}"))),
-            }
-        };
-        let work = move |_| subscribe.map(|answer| (answer, 0)).boxed();
-        let answer = self.dialer.network.call(self.dialer.own, &self.host, (Lane::Calls, 0), work).await;
-        answer.map_err(|_| no_response_error(&self.host))?
+    fn request(&self, question: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+        Box::pin(async move {
+            let (node, host) = (self.node.clone(), self.host.clone());
+            let subscribe = async move {
+                let node = node.upgrade().ok_or_else(|| no_response_error(&host))?;
+                match node.plane().admin(Command::Subscribe { request: question, is_superuser: true }).await? {
+                    Reply::Subscribed(answer) => Ok(answer),
+                    other => Err(Error::internal(format!("SUBSCRIBE gave {other:?}"))),
+                }
+            };
+            let work = move |_| subscribe.map(|answer| (answer, 0)).boxed();
+            let answer = self.dialer.network.call(self.dialer.own, &self.host, (Lane::Calls, 0), work).await;
+            answer.map_err(|_| no_response_error(&self.host))?
+        })
     }
 }

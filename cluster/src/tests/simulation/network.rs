@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt, stream};
 use model::VgroupId;
@@ -226,58 +225,65 @@ struct SimulatedInterface {
     ledger: Ledger,
 }
 
-#[async_trait]
 impl Transport for SimulatedInterface {
-    async fn send_request(&self, endpoint: &str, lane: Lane, request: Request) -> Result<Response, Unreachable> {
-        // Skip messages to witnesses, whose entries have no contents.
-        if let Request::Raft { group, replica, call: RaftCall::Append(message) } = &request
-            && !is_witness(*replica)
-        {
-            self.ledger.check_log_matching(*group, message);
-        }
-        let caller = *self.caller.read();
-        let request = encode(&request);
-        self.trace.add_to_checksum(&request);
-        let answer = self.network.call(self.own, endpoint, (lane, request.len()), move |service| {
-            async move {
-                let request = decode(&request).expect("what was encoded can be decoded");
-                let answer = encode(&service.handle_request(&caller, request).await);
-                let bytes = answer.len();
-                (answer, bytes)
+    fn send_request<'a>(
+        &'a self,
+        endpoint: &'a str,
+        lane: Lane,
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response, Unreachable>> {
+        Box::pin(async move {
+            // Skip messages to witnesses, whose entries have no contents.
+            if let Request::Raft { group, replica, call: RaftCall::Append(message) } = &request
+                && !is_witness(*replica)
+            {
+                self.ledger.check_log_matching(*group, message);
             }
-            .boxed()
-        });
-        let answer = answer.await?;
-        self.trace.add_to_checksum(&answer);
-        Ok(decode(&answer).expect("what was encoded can be decoded"))
+            let caller = *self.caller.read();
+            let request = encode(&request);
+            self.trace.add_to_checksum(&request);
+            let answer = self.network.call(self.own, endpoint, (lane, request.len()), move |service| {
+                async move {
+                    let request = decode(&request).expect("what was encoded can be decoded");
+                    let answer = encode(&service.handle_request(&caller, request).await);
+                    let bytes = answer.len();
+                    (answer, bytes)
+                }
+                .boxed()
+            });
+            let answer = answer.await?;
+            self.trace.add_to_checksum(&answer);
+            Ok(decode(&answer).expect("what was encoded can be decoded"))
+        })
     }
 }
 
-#[async_trait]
 impl Network for SimulatedInterface {
-    async fn call(&self, endpoint: &str, request: Request) -> Result<Response, Unreachable> {
-        self.lanes.send(self, endpoint, request).await
+    fn call<'a>(&'a self, endpoint: &'a str, request: Request) -> BoxFuture<'a, Result<Response, Unreachable>> {
+        Box::pin(self.lanes.send(self, endpoint, request))
     }
 
-    async fn scan(
-        &self,
-        endpoint: &str,
+    fn scan<'a>(
+        &'a self,
+        endpoint: &'a str,
         vgroup: VgroupId,
         reached: Option<FollowerReadTarget>,
         request: ScanRequest,
-    ) -> Result<model::Result<RowStream>, Unreachable> {
-        let caller = *self.caller.read();
-        // Scans count as zero bytes, because no scenario reads over a narrow link.
-        let scanned = self.network.call(self.own, endpoint, (Lane::Scans, 0), move |service| {
-            async move {
-                let rows =
-                    async { service.scan(&caller, vgroup, reached, request).await?.try_collect::<Vec<_>>().await };
-                (rows.await, 0)
-            }
-            .boxed()
-        });
-        let stream = |batches: Vec<_>| -> RowStream { Box::pin(stream::iter(batches.into_iter().map(Ok))) };
-        Ok(scanned.await?.map(stream))
+    ) -> BoxFuture<'a, Result<model::Result<RowStream>, Unreachable>> {
+        Box::pin(async move {
+            let caller = *self.caller.read();
+            // Scans count as zero bytes, because no scenario reads over a narrow link.
+            let scanned = self.network.call(self.own, endpoint, (Lane::Scans, 0), move |service| {
+                async move {
+                    let rows =
+                        async { service.scan(&caller, vgroup, reached, request).await?.try_collect::<Vec<_>>().await };
+                    (rows.await, 0)
+                }
+                .boxed()
+            });
+            let stream = |batches: Vec<_>| -> RowStream { Box::pin(stream::iter(batches.into_iter().map(Ok))) };
+            Ok(scanned.await?.map(stream))
+        })
     }
 
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>) {

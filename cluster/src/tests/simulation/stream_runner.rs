@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arrow::array::Float64Array;
-use async_trait::async_trait;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::plane::{Command, Reply};
 use model::scan::{Output, RowStream, ScanRequest};
@@ -103,47 +103,48 @@ struct UnreliablePlane {
     is_unreliable: Arc<AtomicBool>,
 }
 
-#[async_trait]
 impl DataPlane for UnreliablePlane {
-    async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
-        let has_results = !matches!(batch.changes.last(), Some(Change::Watch(_)));
-        if !self.is_unreliable.load(Ordering::Relaxed) || !rand::random_bool(if has_results { 0.6 } else { 0.04 }) {
-            return self.inner.write(batch).await;
-        }
-        let inner = Arc::clone(&self.inner);
-        let delayed = tokio::spawn(async move {
-            pause(DELAY_MS_MAX).await;
-            inner.write(batch).await
-        });
-        match rand::random_range(0..5) {
-            0 => delayed.abort(),
-            1 | 2 => {}
-            _ => return delayed.await.map_err(model::Error::internal)?,
-        }
-        Err(error!(StatementCompletionUnknown, "the answer was lost"))
+    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(async move {
+            let has_results = !matches!(batch.changes.last(), Some(Change::Watch(_)));
+            if !self.is_unreliable.load(Ordering::Relaxed) || !rand::random_bool(if has_results { 0.6 } else { 0.04 }) {
+                return self.inner.write(batch).await;
+            }
+            let inner = Arc::clone(&self.inner);
+            let delayed = tokio::spawn(async move {
+                pause(DELAY_MS_MAX).await;
+                inner.write(batch).await
+            });
+            match rand::random_range(0..5) {
+                0 => delayed.abort(),
+                1 | 2 => {}
+                _ => return delayed.await.map_err(model::Error::internal)?,
+            }
+            Err(error!(StatementCompletionUnknown, "the answer was lost"))
+        })
     }
 
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        self.inner.scan(vgroup, request).await
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        self.inner.scan(vgroup, request)
     }
 
-    async fn admin(&self, command: Command) -> Result<Reply> {
-        self.inner.admin(command).await
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        self.inner.admin(command)
     }
 
-    async fn refresh(&self) -> Result<Arc<Catalog>> {
-        self.inner.refresh().await
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        self.inner.refresh()
     }
 
     fn catalog(&self) -> Arc<Catalog> {
         self.inner.catalog()
     }
 
-    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        self.inner.change_catalog(change).await
+    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        self.inner.change_catalog(change)
     }
 
-    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        self.inner.lookup(database, names).await
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        self.inner.lookup(database, names)
     }
 }

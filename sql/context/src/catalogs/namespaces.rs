@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::catalog::{Database, View};
 use model::counter::Counter;
 use model::namespace::{PUBLIC, split_name};
@@ -15,13 +15,12 @@ use super::{CatalogContext, is_system_schema, relations};
 use syntax::parser::{map_sequence_names, qualify_tables};
 
 /// Gives SQL functions and system tables access to the values of sequences, on behalf of one session.
-#[async_trait]
 pub trait SequenceValues: Send + Sync {
     /// Takes the next value, like `nextval`.
-    async fn next_value(&self, context: &CatalogContext, sequence: &Sequence) -> Result<i64>;
+    fn next_value<'a>(&'a self, context: &'a CatalogContext, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>>;
 
     /// Sets the counter, like `setval`.
-    async fn set_value(&self, sequence: &Sequence, value: i64, is_called: bool) -> Result<()>;
+    fn set_value<'a>(&'a self, sequence: &'a Sequence, value: i64, is_called: bool) -> BoxFuture<'a, Result<()>>;
 
     /// Returns the state of a sequence. If another dnode has reserved values last, they all count as taken.
     fn state(&self, sequence: &Sequence) -> Counter;

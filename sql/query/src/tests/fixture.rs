@@ -11,6 +11,7 @@ use datafusion::datasource::empty::EmptyTable;
 use datafusion::execution::{FunctionRegistry, SessionStateBuilder};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement as DfStatement;
+use futures::future::BoxFuture;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, Dnode, Mnode, Replica, User, Vgroup, View};
 use model::options::DatabaseOptions;
 use model::plane::{Command, DnodeStatus, Reply, Status, VnodeStatus};
@@ -154,83 +155,86 @@ pub(crate) fn catalog() -> Catalog {
 /// hashes to.
 struct FixturePlane(Arc<Catalog>);
 
-#[async_trait]
 impl DataPlane for FixturePlane {
     fn catalog(&self) -> Arc<Catalog> {
         self.0.clone()
     }
 
-    async fn lookup(&self, _: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        Ok(names.iter().map(|_| None).collect())
+    fn lookup<'a>(&'a self, _: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        Box::pin(async move { Ok(names.iter().map(|_| None).collect()) })
     }
 
-    async fn refresh(&self) -> Result<Arc<Catalog>> {
-        Ok(self.0.clone())
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        Box::pin(async move { Ok(self.0.clone()) })
     }
 
-    async fn change_catalog(&self, _: CatalogChange) -> Result<CatalogOutcome> {
-        model::fail!(FeatureNotSupported, "tests define nothing")
+    fn change_catalog(&self, _: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        Box::pin(async move { model::fail!(FeatureNotSupported, "tests define nothing") })
     }
 
-    async fn write(&self, _: WriteBatch) -> Result<Outcome> {
-        model::fail!(FeatureNotSupported, "tests write nothing")
+    fn write(&self, _: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(async move { model::fail!(FeatureNotSupported, "tests write nothing") })
     }
 
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        let ScanRequest::Tags(request) = request else { model::fail!(FeatureNotSupported, "only tags are here") };
-        let database = self.0.database("power").expect("the fixture has it");
-        let children = [("d1001", "Berlin", 1), ("d1002", "Bonn", 2)];
-        let here = children.into_iter().filter(|(name, ..)| {
-            let asked = match &request.series {
-                Series::Named(names) => names.iter().any(|of| of == name),
-                _ => true,
-            };
-            asked && self.0.vgroup_of(database, name).id == vgroup
-        });
-        let here: Vec<_> = here.collect();
-        let int =
-            |of: fn(usize) -> i64| Arc::new((0..here.len()).map(of).map(Some).collect::<Int64Array>()) as ArrayRef;
-        let mut arrays: Vec<ArrayRef> = vec![
-            Arc::new((0..here.len() as u32).collect::<UInt32Array>()),
-            Arc::new(StringArray::from_iter_values(here.iter().map(|(name, ..)| name))),
-            int(|n| 100 + n as i64),
-            int(|_| 1_500_000_000_000),
-        ];
-        let schema = request.schema();
-        for field in &schema.fields()[4..] {
-            arrays.push(match field.name().as_str() {
-                "location" => Arc::new(StringArray::from_iter_values(here.iter().map(|(_, place, _)| place))),
-                _ => new_null_array(field.data_type(), here.len()),
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        Box::pin(async move {
+            let ScanRequest::Tags(request) = request else { model::fail!(FeatureNotSupported, "only tags are here") };
+            let database = self.0.database("power").expect("the fixture has it");
+            let children = [("d1001", "Berlin", 1), ("d1002", "Bonn", 2)];
+            let here = children.into_iter().filter(|(name, ..)| {
+                let asked = match &request.series {
+                    Series::Named(names) => names.iter().any(|of| of == name),
+                    _ => true,
+                };
+                asked && self.0.vgroup_of(database, name).id == vgroup
             });
-        }
-        let batch = RecordBatch::try_new(schema, arrays).map_err(model::Error::internal)?;
-        Ok(Box::pin(futures::stream::iter([Ok(batch)])))
+            let here: Vec<_> = here.collect();
+            let int =
+                |of: fn(usize) -> i64| Arc::new((0..here.len()).map(of).map(Some).collect::<Int64Array>()) as ArrayRef;
+            let mut arrays: Vec<ArrayRef> = vec![
+                Arc::new((0..here.len() as u32).collect::<UInt32Array>()),
+                Arc::new(StringArray::from_iter_values(here.iter().map(|(name, ..)| name))),
+                int(|n| 100 + n as i64),
+                int(|_| 1_500_000_000_000),
+            ];
+            let schema = request.schema();
+            for field in &schema.fields()[4..] {
+                arrays.push(match field.name().as_str() {
+                    "location" => Arc::new(StringArray::from_iter_values(here.iter().map(|(_, place, _)| place))),
+                    _ => new_null_array(field.data_type(), here.len()),
+                });
+            }
+            let batch = RecordBatch::try_new(schema, arrays).map_err(model::Error::internal)?;
+            Ok(Box::pin(futures::stream::iter([Ok(batch)])) as RowStream)
+        })
     }
 
-    async fn admin(&self, _: Command) -> Result<Reply> {
-        let vnode = |id| VnodeStatus {
-            dnode: DnodeId(1),
-            vgroup: VgroupId(id),
-            role: "leader".into(),
-            role_ms: 0,
-            start_ms: 0,
-            restored: true,
-            tables: 1,
-            memtable_rows: 0,
-            disk_bytes: 4096,
-            applied: 1,
-            fault: None,
-        };
-        let dnode = DnodeStatus { dnode: DnodeId(1), status: "ready".into(), reboot_ms: 0, note: String::new() };
-        let vnodes = vec![vnode(2), vnode(3)];
-        Ok(Reply::Status(Status {
-            dnode: DnodeId(1),
-            vnodes,
-            mnodes: Vec::new(),
-            dnodes: vec![dnode],
-            compacts: Vec::new(),
-            moves: Vec::new(),
-        }))
+    fn admin(&self, _: Command) -> BoxFuture<'_, Result<Reply>> {
+        Box::pin(async move {
+            let vnode = |id| VnodeStatus {
+                dnode: DnodeId(1),
+                vgroup: VgroupId(id),
+                role: "leader".into(),
+                role_ms: 0,
+                start_ms: 0,
+                restored: true,
+                tables: 1,
+                memtable_rows: 0,
+                disk_bytes: 4096,
+                applied: 1,
+                fault: None,
+            };
+            let dnode = DnodeStatus { dnode: DnodeId(1), status: "ready".into(), reboot_ms: 0, note: String::new() };
+            let vnodes = vec![vnode(2), vnode(3)];
+            Ok(Reply::Status(Status {
+                dnode: DnodeId(1),
+                vnodes,
+                mnodes: Vec::new(),
+                dnodes: vec![dnode],
+                compacts: Vec::new(),
+                moves: Vec::new(),
+            }))
+        })
     }
 }
 

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::pair::HashRange;
 use model::plane::{Command, Reply};
@@ -41,23 +41,27 @@ pub(super) struct TakenRowsPlane {
     pub(super) batch: BatchId,
 }
 
-#[async_trait]
 impl DataPlane for TakenRowsPlane {
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        // Hashes decide, because both halves of a split vgroup have the round.
-        let is_outside =
-            self.catalog().vgroups.get(&vgroup).is_some_and(|own| own.hashes().intersect(self.batch.hashes).is_none());
-        let request = match request {
-            _ if is_outside => return Ok(futures::stream::empty().boxed()),
-            ScanRequest::Rows(rows) => ScanRequest::Taken(TakenRowsRequest {
-                rows,
-                watcher: self.group.watcher.clone(),
-                round: self.batch.round,
-            }),
-            ScanRequest::Tags(_) | ScanRequest::TagLookup(..) | ScanRequest::Statistics(_) => request,
-            _ => fail!(InternalError, "the query of a topic must read plain rows"),
-        };
-        self.group.plane.scan(vgroup, request).await
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        Box::pin(async move {
+            // Hashes decide, because both halves of a split vgroup have the round.
+            let is_outside = self
+                .catalog()
+                .vgroups
+                .get(&vgroup)
+                .is_some_and(|own| own.hashes().intersect(self.batch.hashes).is_none());
+            let request = match request {
+                _ if is_outside => return Ok(futures::stream::empty().boxed()),
+                ScanRequest::Rows(rows) => ScanRequest::Taken(TakenRowsRequest {
+                    rows,
+                    watcher: self.group.watcher.clone(),
+                    round: self.batch.round,
+                }),
+                ScanRequest::Tags(_) | ScanRequest::TagLookup(..) | ScanRequest::Statistics(_) => request,
+                _ => fail!(InternalError, "the query of a topic must read plain rows"),
+            };
+            self.group.plane.scan(vgroup, request).await
+        })
     }
 
     fn catalog(&self) -> Arc<Catalog> {
@@ -68,23 +72,23 @@ impl DataPlane for TakenRowsPlane {
         self.group.plane.clock_lead_ms()
     }
 
-    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        self.group.plane.lookup(database, names).await
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        Box::pin(self.group.plane.lookup(database, names))
     }
 
-    async fn refresh(&self) -> Result<Arc<Catalog>> {
-        self.group.plane.refresh().await
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        Box::pin(self.group.plane.refresh())
     }
 
-    async fn change_catalog(&self, _: CatalogChange) -> Result<CatalogOutcome> {
-        fail!(InternalError, "the query of a topic cannot change the catalog")
+    fn change_catalog(&self, _: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        Box::pin(async move { fail!(InternalError, "the query of a topic cannot change the catalog") })
     }
 
-    async fn write(&self, _: WriteBatch) -> Result<Outcome> {
-        fail!(InternalError, "the query of a topic cannot write")
+    fn write(&self, _: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(async move { fail!(InternalError, "the query of a topic cannot write") })
     }
 
-    async fn admin(&self, command: Command) -> Result<Reply> {
-        self.group.plane.admin(command).await
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        Box::pin(self.group.plane.admin(command))
     }
 }

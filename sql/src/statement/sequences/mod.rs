@@ -8,7 +8,7 @@ mod allocator;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::counter::{Counter, CounterKey};
 use model::namespace::split_name;
 use model::sequence::{Sequence, SequenceOptions};
@@ -108,35 +108,38 @@ impl SessionSequences {
     }
 }
 
-#[async_trait]
 impl SequenceValues for SessionSequences {
-    async fn next_value(&self, context: &CatalogContext, sequence: &Sequence) -> Result<i64> {
-        let plan_context = || {
-            let mut planning = PlanContext::new(Arc::clone(&context.catalog), &context.database, context.now_us);
-            planning.search_path = context.search_path.clone();
-            planning.catalogs = Some(Arc::new(context.clone()));
-            Arc::new(planning)
-        };
-        Ok(self.take(sequence, 1, &plan_context).await?[0])
+    fn next_value<'a>(&'a self, context: &'a CatalogContext, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>> {
+        Box::pin(async move {
+            let plan_context = || {
+                let mut planning = PlanContext::new(Arc::clone(&context.catalog), &context.database, context.now_us);
+                planning.search_path = context.search_path.clone();
+                planning.catalogs = Some(Arc::new(context.clone()));
+                Arc::new(planning)
+            };
+            Ok(self.take(sequence, 1, &plan_context).await?[0])
+        })
     }
 
-    async fn set_value(&self, sequence: &Sequence, value: i64, is_called: bool) -> Result<()> {
-        let (SequenceOptions { min, max, .. }, name) = (sequence.options, split_name(&sequence.name).1);
-        if !(min..=max).contains(&value) {
-            fail!(
-                NumericValueOutOfRange,
-                "setval: value {value} is out of bounds for sequence \"{name}\" ({min}..{max})"
-            );
-        }
-        let counter = Counter { is_called, ..Counter::starting_at(value, &sequence.options) };
-        let is_private = self.state.lock().private_counter(sequence).map(|own| *own = counter).is_some();
-        if !is_private {
-            self.allocator.set(sequence, counter).await?;
-        }
-        if is_called {
-            self.state.lock().current.insert(sequence.key(), value);
-        }
-        Ok(())
+    fn set_value<'a>(&'a self, sequence: &'a Sequence, value: i64, is_called: bool) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (SequenceOptions { min, max, .. }, name) = (sequence.options, split_name(&sequence.name).1);
+            if !(min..=max).contains(&value) {
+                fail!(
+                    NumericValueOutOfRange,
+                    "setval: value {value} is out of bounds for sequence \"{name}\" ({min}..{max})"
+                );
+            }
+            let counter = Counter { is_called, ..Counter::starting_at(value, &sequence.options) };
+            let is_private = self.state.lock().private_counter(sequence).map(|own| *own = counter).is_some();
+            if !is_private {
+                self.allocator.set(sequence, counter).await?;
+            }
+            if is_called {
+                self.state.lock().current.insert(sequence.key(), value);
+            }
+            Ok(())
+        })
     }
 
     fn state(&self, sequence: &Sequence) -> Counter {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use model::access::AccessChange;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
 use model::lock::{LockHolder, LockScope, WriteGuard};
@@ -286,7 +286,6 @@ pub(crate) fn find_unchanged<'a>(stored: &'a Catalog, table: &Relation) -> Resul
     found.ok_or_else(|| error!(SerializationFailure, "table \"{}\" was altered by another session", table.name))
 }
 
-#[async_trait]
 impl DataPlane for SchemaOverlay {
     fn catalog(&self) -> Arc<Catalog> {
         let (stored, mut state) = (self.plane.catalog(), self.state.lock());
@@ -299,52 +298,54 @@ impl DataPlane for SchemaOverlay {
         Arc::clone(&state.cached.insert((stored, Arc::new(overlaid))).1)
     }
 
-    async fn lookup(&self, database: DatabaseId, names: &[String]) -> Result<Vec<Option<Table>>> {
-        let stored = self.plane.lookup(database, names).await?;
-        let catalog = self.catalog();
-        let relation =
-            |name| catalog.database_by_id(database)?.relations.get::<String>(name).cloned().map(Table::Relation);
-        let children = stored.into_iter().map(|table| table.filter(|table| matches!(table, Table::Child(_))));
-        Ok(names
-            .iter()
-            .zip(children)
-            .map(|(name, child)| relation(name).filter(|_| !name.contains('.')).or(child))
-            .collect())
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        Box::pin(async move {
+            let stored = self.plane.lookup(database, names).await?;
+            let catalog = self.catalog();
+            let relation =
+                |name| catalog.database_by_id(database)?.relations.get::<String>(name).cloned().map(Table::Relation);
+            let children = stored.into_iter().map(|table| table.filter(|table| matches!(table, Table::Child(_))));
+            Ok(names
+                .iter()
+                .zip(children)
+                .map(|(name, child)| relation(name).filter(|_| !name.contains('.')).or(child))
+                .collect())
+        })
     }
 
-    async fn refresh(&self) -> Result<Arc<Catalog>> {
-        self.plane.refresh().await.map(|_| self.catalog())
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        Box::pin(async move { self.plane.refresh().await.map(|_| self.catalog()) })
     }
 
     fn no_leader_error(&self) -> Option<Error> {
         self.plane.no_leader_error()
     }
 
-    async fn change_catalog(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        self.plane.change_catalog(change).await
+    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        self.plane.change_catalog(change)
     }
 
-    async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
-        self.plane.write(batch).await
+    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        self.plane.write(batch)
     }
 
-    async fn write_guarded(&self, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
-        self.plane.write_guarded(batch, guards).await
+    fn write_guarded<'a>(&'a self, batch: WriteBatch, guards: &'a [WriteGuard]) -> BoxFuture<'a, Result<Outcome>> {
+        self.plane.write_guarded(batch, guards)
     }
 
     fn lock_holder(&self, session: i32, scope: LockScope) -> Option<Arc<dyn LockHolder>> {
         self.plane.lock_holder(session, scope)
     }
 
-    async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
-        self.plane.scan(vgroup, request).await
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        self.plane.scan(vgroup, request)
     }
 
     fn clock_lead_ms(&self) -> i64 {
         self.plane.clock_lead_ms()
     }
 
-    async fn admin(&self, command: Command) -> Result<Reply> {
-        self.plane.admin(command).await
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        self.plane.admin(command)
     }
 }
