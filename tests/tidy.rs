@@ -104,7 +104,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
         ],
     ),
     ("sql/context/src", &["asynchronous", "error", "settings", "memory", "locks", "notifier", "access", "catalogs"]),
-    ("sql/query/src", &["exec", "compat", "tables", "lower", "plan"]),
+    ("sql/query/src", &["tree", "exec", "compat", "tables", "lower", "plan"]),
     ("sql/src", &["staging", "copy", "values", "statement", "commands", "session", "background"]),
 ];
 

@@ -14,3 +14,4 @@ pub mod tables;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod tree;

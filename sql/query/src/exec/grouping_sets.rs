@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::EquivalenceProperties;
@@ -19,6 +19,7 @@ use datafusion::physical_plan::{
 };
 
 use crate::exec::boilerplate::plan_methods;
+use crate::tree::Tree;
 
 /// Passes its input through, but hides all of its orderings, equivalences and partitioning keys from the optimizer.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use datafusion::arrow::array::{Array, BooleanArray, RecordBatch, UInt32Array};
 use datafusion::arrow::compute::filter_record_batch;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::cast::{as_boolean_array, as_uint32_array};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, Column, DynamicFilterPhysicalExpr, Literal};
@@ -24,6 +24,7 @@ use futures::TryStreamExt;
 use model::scan::{ColumnFilter, Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::{ColumnId, DataPlane, Sid, TimeRange, Value, VgroupId};
 
+use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 
 /// Returns `filter` if it is a dynamic filter, which a hash join fills in at run time after reading its build side.

@@ -10,7 +10,7 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::Session;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::datasource::{TableProvider, TableType, provider_as_source};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -28,6 +28,7 @@ use model::scan::cell_bytes;
 use tokio::sync::OnceCell;
 
 use crate::exec::boilerplate::plan_methods;
+use crate::tree::{PlanTree, Tree};
 use sql_context::asynchronous;
 
 /// Wraps a plan in a table that executes it once and returns the same rows to every scan.
@@ -45,14 +46,14 @@ pub(crate) const MATERIALIZE_MARKER: &str = "\u{1}once";
 /// Subqueries with side effects are materialized too, so that the optimizer cannot remove their unread columns.
 pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -> Result<bool>) -> Result<LogicalPlan> {
     // Searching a plan is much cheaper than rewriting it.
-    let found = plan.apply_with_subqueries(|node| {
+    let found = plan.visit_nodes(|node| {
         Ok(if as_marked_cte(node).is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     if found != TreeNodeRecursion::Stop {
         return Ok(plan);
     }
     let mut known: HashMap<String, LogicalPlan> = HashMap::new();
-    let shared = plan.transform_down_with_subqueries(|node| {
+    let shared = plan.rewrite_nodes_down(|node| {
         let of = match as_marked_cte(&node) {
             Some(of) if runs_alone(&node)? => of,
             _ => return Ok(Transformed::no(node)),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
@@ -18,6 +18,7 @@ use futures::StreamExt;
 use model::scan::cell_bytes;
 
 use super::pipe::wrap_in_pipe;
+use crate::tree::Tree;
 
 /// The number of copies of its input that a window operator holds: the original batches, and their concatenation.
 const INPUT_COPIES: usize = 2;

@@ -30,6 +30,7 @@ use super::origin::{replace_scan, trace_to_scan};
 use super::rules::rule_wrapper::{Rule, wrap_rule};
 use crate::exec::asof_join::{JoinInput, MatchRange, NearestExec};
 use crate::exec::scan::VgroupScanExec;
+use crate::tree::PlanTree;
 use sql_context::asynchronous;
 use sql_context::error::to_datafusion;
 use sql_functions::asof_marker::{ASOF_MARKER, unsupported};
@@ -50,7 +51,7 @@ fn is_asof_join(join: &Join) -> bool {
 
 /// Returns whether a plan contains an ASOF or WINDOW join.
 pub(super) fn has_asof_join(plan: &LogicalPlan) -> Result<bool> {
-    let end = plan.apply_with_subqueries(|node| match node {
+    let end = plan.visit_nodes(|node| match node {
         LogicalPlan::Join(join) if is_asof_join(join) => Ok(TreeNodeRecursion::Stop),
         _ => Ok(TreeNodeRecursion::Continue),
     })?;
@@ -73,7 +74,7 @@ pub(super) fn preserve_outer_joins(rule: Rule) -> Rule {
 
 /// Replaces each ASOF or WINDOW join with our own logical node.
 pub(super) fn insert_nodes(plan: LogicalPlan) -> Result<LogicalPlan> {
-    plan.transform_up_with_subqueries(|node| match node {
+    plan.rewrite_nodes_up(|node| match node {
         LogicalPlan::Join(mut join) if is_asof_join(&join) => {
             let columns = Arc::clone(&join.schema);
             if join.join_type == JoinType::Right {

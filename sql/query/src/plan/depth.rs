@@ -1,10 +1,11 @@
 //! Limits the depth of a plan. Plans are executed and dropped recursively, on threads with a fixed stack size.
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion, TreeNodeVisitor};
+use datafusion::common::tree_node::{TreeNodeRecursion, TreeNodeVisitor};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use model::error;
 
+use crate::tree::PlanTree;
 use sql_context::error::to_datafusion;
 
 /// The maximum number of operators between a scan and the client.
@@ -49,8 +50,11 @@ impl<'n> TreeNodeVisitor<'n> for DepthChecker {
     type Node = LogicalPlan;
 
     fn f_down(&mut self, node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
-        node.apply_expressions(|expr| {
-            expr.visit(&mut ExprDepthChecker(Self { current: 0, max: EXPRESSIONS_MAX, what: "expressions" }))
+        node.visit_exprs(|expr| {
+            datafusion::common::tree_node::TreeNode::visit(
+                expr,
+                &mut ExprDepthChecker(Self { current: 0, max: EXPRESSIONS_MAX, what: "expressions" }),
+            )
         })?;
         self.descend()
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::catalog::Session;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue, internal_err};
 
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
@@ -28,6 +28,7 @@ use model::{TimeRange, error};
 
 use crate::exec::fill::{FillExec, FillGrid, FillSpec};
 use crate::exec::time_bounds::comparison_to_range;
+use crate::tree::{PlanTree, Tree};
 use sql_context::asynchronous;
 use sql_context::error::to_datafusion;
 
@@ -55,7 +56,7 @@ pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Res
     if fills.is_empty() {
         return Ok(plan);
     }
-    let filled = plan.transform_up_with_subqueries(|node| match node {
+    let filled = plan.rewrite_nodes_up(|node| match node {
         LogicalPlan::SubqueryAlias(alias) if fills.contains_key(alias.alias.table()) => {
             let spec = fills[alias.alias.table()].clone();
             let input = Arc::unwrap_or_clone(alias.input);

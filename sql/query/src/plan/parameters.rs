@@ -8,7 +8,7 @@
 use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Case, InList, Placeholder};
 use datafusion::logical_expr::utils::merge_schema;
@@ -16,6 +16,7 @@ use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, Logical
 use sqlparser::ast;
 
 use super::types::ExprType;
+use crate::tree::{PlanTree, Tree};
 use syntax::build::fold_ident;
 use syntax::pgtype::PgType;
 use syntax::visit::{Visit, Visitor};
@@ -206,14 +207,14 @@ fn table_arguments(table: &ast::TableFactor) -> Option<&[ast::FunctionArg]> {
 ///
 /// Never fails.
 pub(super) fn infer_from_plan(plan: &LogicalPlan, types: &mut ParameterTypes) -> Result<()> {
-    plan.apply_with_subqueries(|node| {
+    plan.visit_nodes(|node| {
         let mut schema = merge_schema(&node.inputs());
         if let LogicalPlan::TableScan(scan) = node {
             schema = scan.projected_schema.as_ref().clone();
         }
         let mut beside = PlanInference { schema: &schema, types };
         beside.infer_node(node);
-        node.apply_expressions(|expr| {
+        node.visit_exprs(|expr| {
             expr.apply(|expr| {
                 beside.infer_expr(expr);
                 Ok(TreeNodeRecursion::Continue)

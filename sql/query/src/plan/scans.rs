@@ -8,6 +8,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecu
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 
 use crate::tables::table::RelationTable;
+use crate::tree::PlanTree;
 
 /// Returns the table that a scan reads, if it is a stored table.
 pub(super) fn table_of(scan: &TableScan) -> Option<&RelationTable> {
@@ -23,7 +24,7 @@ pub(super) fn with_table(scan: &TableScan, table: RelationTable) -> TableScan {
 pub(super) fn all_nodes(plan: &LogicalPlan, holds: impl Fn(&LogicalPlan) -> bool) -> bool {
     let visit =
         |node: &LogicalPlan| Ok(if holds(node) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop });
-    plan.apply_with_subqueries(visit).is_ok_and(|end| end != TreeNodeRecursion::Stop)
+    plan.visit_nodes(visit).is_ok_and(|end| end != TreeNodeRecursion::Stop)
 }
 
 /// Returns whether every scan in a plan reads a stored table for which `holds` is true.
@@ -37,7 +38,7 @@ pub(super) fn all_tables(plan: &LogicalPlan, holds: impl Fn(&RelationTable) -> b
 /// Returns the table and the conditions of each scan, or `None` if the plan reads anything but stored tables.
 pub(super) fn list_scans(plan: &LogicalPlan) -> Option<Vec<(RelationTable, Vec<Expr>)>> {
     let mut scans = Vec::new();
-    plan.apply_with_subqueries(|node| {
+    plan.visit_nodes(|node| {
         if let LogicalPlan::TableScan(scan) = node {
             scans.push(table_of(scan).map(|table| (table.clone(), scan.filters.clone())));
         }
@@ -61,7 +62,7 @@ pub(super) fn map_tables(
     plan: LogicalPlan,
     mut replace: impl FnMut(&RelationTable) -> RelationTable,
 ) -> Result<LogicalPlan> {
-    plan.transform_down_with_subqueries(|node| {
+    plan.rewrite_nodes_down(|node| {
         if let LogicalPlan::TableScan(scan) = &node
             && let Some(table) = table_of(scan)
         {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::catalog::default_table_source::source_as_provider;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result as DataFusionResult, ScalarValue};
 
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
@@ -45,6 +45,7 @@ use super::{PlannedQuery, Planner, parameter_field, planning_error, with_deadlin
 use crate::tables::PlanContext;
 use crate::tables::filter::{ScanPredicate, has_parameter};
 use crate::tables::table::RelationTable;
+use crate::tree::{PlanTree, Tree};
 use physical::{CachedPhysicalPlan, PlanInstance, TemplateTargets, is_optimized_away};
 use sql_functions::pg::is_conversion;
 use syntax::pgtype::{OutputColumn, PgType};
@@ -421,9 +422,9 @@ fn has_only_bindable_parameters(plan: &LogicalPlan) -> bool {
 /// Returns the indexes of the parameters in LIMIT and OFFSET.
 fn find_limit_parameters(plan: &LogicalPlan) -> Vec<usize> {
     let mut places = Vec::new();
-    let _ = plan.apply_with_subqueries(|node| {
+    let _ = plan.visit_nodes(|node| {
         if let LogicalPlan::Limit(_) = node {
-            node.apply_expressions(|expr| {
+            node.visit_exprs(|expr| {
                 expr.apply(|expr| {
                     places.extend(parameter_index(expr));
                     Ok(TreeNodeRecursion::Continue)
@@ -464,10 +465,10 @@ fn bind_plan(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> 
         return Ok(plan.clone());
     }
     let mut limited = false;
-    let plan = plan.clone().transform_up_with_subqueries(|node| match node {
+    let plan = plan.clone().rewrite_nodes_up(|node| match node {
         LogicalPlan::TableScan(_) | LogicalPlan::Filter(_) | LogicalPlan::Limit(_) => {
             limited |= matches!(node, LogicalPlan::Limit(_));
-            node.map_expressions(|expr| bind_expr(expr, values))
+            node.rewrite_exprs(|expr| bind_expr(expr, values))
         }
         other => Ok(Transformed::no(other)),
     });
@@ -479,7 +480,7 @@ fn bind_plan(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> 
 }
 
 fn bind_expr(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transformed<Expr>> {
-    expr.transform(|expr| match (&expr, parameter_index(&expr).and_then(|at| values.get(at))) {
+    expr.transform_up(|expr| match (&expr, parameter_index(&expr).and_then(|at| values.get(at))) {
         (_, Some(value)) => Ok(Transformed::yes(Expr::Literal(value.clone(), None))),
         (Expr::Placeholder(parameter), None) => {
             datafusion::common::plan_err!("no value supplied for parameter {}", parameter.id)
@@ -496,7 +497,7 @@ fn are_plans_equivalent(one: &LogicalPlan, other: &LogicalPlan) -> bool {
         table.reads_end_rows() == other.reads_end_rows() && table.reads_same_data(filters, others)
     });
     let outline = |plan: &LogicalPlan| {
-        let bare = plan.clone().transform_up_with_subqueries(|node| match node {
+        let bare = plan.clone().rewrite_nodes_up(|node| match node {
             LogicalPlan::TableScan(mut scan) => {
                 scan.filters.clear();
                 Ok(Transformed::yes(LogicalPlan::TableScan(scan)))

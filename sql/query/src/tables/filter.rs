@@ -12,7 +12,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array, AsArray};
 use datafusion::arrow::datatypes::DataType as Arrow;
 use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 use model::aggregate::supports_exact_filter;
@@ -21,6 +21,7 @@ use model::schema::{Column, Relation, RelationKind};
 use model::{ColumnId, DataType, Precision, TimeRange, Value};
 
 use crate::exec::time_bounds::{EMPTY_RANGE, comparison_to_range};
+use crate::tree::Tree;
 use sql_functions::pg::arrays::any::{in_set_bounds, in_set_values};
 use syntax::pgvalue::unit_nanos;
 
@@ -101,7 +102,7 @@ pub fn has_parameter(expr: &Expr) -> bool {
 /// Replaces each parameter with a sample value of its type. This lets [`classify`] decide how a scan can use the filter
 /// before the real values are known. Returns `None` if a parameter's type has no representative sample.
 pub(super) fn bind_sample_values(filter: &Expr) -> Option<Expr> {
-    let sampled = filter.clone().transform(|expr| {
+    let sampled = filter.clone().transform_up(|expr| {
         let Expr::Placeholder(parameter) = &expr else { return Ok(Transformed::no(expr)) };
         let sample = match parameter.field.as_ref().map(|field| field.data_type()) {
             Some(Arrow::Timestamp(unit, Some(zone))) => syntax::pgvalue::timestamp_scalar(*unit, 0, Arc::clone(zone)),
@@ -524,7 +525,7 @@ fn same_kind(left: &Arrow, right: &Arrow) -> bool {
 ///
 /// Never fails.
 pub fn without_qualifiers(expr: Expr) -> datafusion::common::Result<Expr> {
-    let bare = expr.transform(|expr| {
+    let bare = expr.transform_up(|expr| {
         Ok(match expr {
             Expr::Column(column) => {
                 Transformed::yes(Expr::Column(datafusion::common::Column::new_unqualified(column.name)))

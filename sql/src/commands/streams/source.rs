@@ -5,7 +5,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::LogicalPlan;
 use model::access::{Object, Privileges, ROOT};
 use model::catalog::Database;
@@ -18,6 +17,7 @@ use crate::statement::resolve::{self, TableOrView};
 use crate::statement::{Engine, Login, StatementContext};
 use sql_context::access::Need;
 use sql_query::plan::PlannedQuery;
+use sql_query::tree::Tree;
 use syntax::build::{self, fold_ident, fold_name_parts};
 use syntax::functions::{Function, FunctionKind};
 use syntax::parser::markers::{FillMode, Markers};

@@ -1,12 +1,13 @@
 //! Reads a string such as `'\x6162'` as hexadecimal bytes when it is compared with a `bytea`, as INSERT does.
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Expr, lit};
 
 use super::Coercer;
 use super::operators::is_comparison;
+use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue;

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::utils::base_type;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
 use super::operators::call;
+use crate::tree::Tree;
 use sql_functions::pg::{NORMALIZE_FLOAT, float_normalizer};
 
 /// The functions that compare elements. DataFusion evaluates `x < ALL(array)` with the last two.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit, when};
@@ -13,6 +13,7 @@ use super::Coercer;
 use super::fields::field_of;
 use super::operators::{call, is_comparison};
 use crate::plan::types::ExprType;
+use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::{as_nullable, conversion, json_field, json_operators, jsonb_scalar, ordering_key};

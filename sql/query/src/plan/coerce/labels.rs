@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::utils::base_type;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery, ScalarFunction, SetComparison};
@@ -21,6 +21,7 @@ use super::as_aggregate_call;
 use super::fields::{field_of, type_of};
 use crate::plan::decorrelate::is_lateral;
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
+use crate::tree::{PlanTree, Tree};
 use sql_functions::concatenation::TEXTCAT;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::{AS_NULLABLE, values_marker};
@@ -45,11 +46,11 @@ fn has_labels(plan: &LogicalPlan) -> Result<bool> {
         Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
         _ => false,
     };
-    let search = plan.apply_with_subqueries(|node| match node {
+    let search = plan.visit_nodes(|node| match node {
         LogicalPlan::TableScan(_) => {
             Ok(stop_if(node.schema().fields().iter().any(|of| TypeLabel::from_field(of).is_some())))
         }
-        _ => node.apply_expressions(|expr| expr.apply(|part| Ok(stop_if(is_labelled(part))))),
+        _ => node.visit_exprs(|expr| expr.apply(|part| Ok(stop_if(is_labelled(part))))),
     })?;
     Ok(search == TreeNodeRecursion::Stop)
 }
@@ -120,7 +121,7 @@ impl LabelInference {
                 Ok(expr.update_data(|expr| if is_values { expr } else { name.restore(expr) }))
             };
             let each = |expr| if let Expr::GroupingSet(_) = expr { expr.map_children(&mut label) } else { label(expr) };
-            plan = plan.map_expressions(each)?.data;
+            plan = plan.rewrite_exprs(each)?.data;
         }
         let labels = self.output_labels(&plan, &site)?;
         self.inputs.truncate(first_input);

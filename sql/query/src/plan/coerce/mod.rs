@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::metadata::FieldMetadata;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
 use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -59,6 +59,7 @@ use sqlparser::ast::BinaryOperator;
 use super::runtime::planner_pool::check_planning_cancelled;
 use super::types::ExprType;
 use crate::tables::PlanContext;
+use crate::tree::{PlanTree, Tree};
 use sql_functions::chain;
 use sql_functions::pg::{AS_NULLABLE, COMPARED_ARRAY, as_nullable, is_conversion};
 use syntax::pgtype::{PG_OID, PgType};
@@ -73,14 +74,14 @@ pub use times::parse_instant;
 pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     // The non-recursive term determines the types of a recursive query, so it must be coerced before the recursive
     // term.
-    let plan = labels::infer(plan)?.transform_down_with_subqueries(|node| match node {
+    let plan = labels::infer(plan)?.rewrite_nodes_down(|node| match node {
         LogicalPlan::RecursiveQuery(query) => {
             Ok(Transformed::new(recursion::coerce_recursive_query(query, context)?, true, TreeNodeRecursion::Jump))
         }
         LogicalPlan::Union(union) => Ok(Transformed::yes(LogicalPlan::Union(sets::flatten_union(union)))),
         other => Ok(Transformed::no(other)),
     })?;
-    let rewritten = plan.data.transform_up_with_subqueries(|node| match node {
+    let rewritten = plan.data.rewrite_nodes_up(|node| match node {
         LogicalPlan::Values(values) => sets::coerce_values(values, context).map(Transformed::yes),
         LogicalPlan::Union(union) => sets::coerce_union(union, context).map(Transformed::yes),
         other => coerce_node(other, context),
@@ -104,7 +105,7 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     };
     let rewriter = Coercer { schema: &schema, context };
     let names = NamePreserver::new(&node);
-    let mut node = node.map_expressions(|expr| {
+    let mut node = node.rewrite_exprs(|expr| {
         let name = names.save(&expr);
         let expr = if limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
         let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };

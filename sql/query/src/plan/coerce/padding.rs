@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, FieldRef};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::string::expr_fn::rtrim;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
@@ -15,6 +15,7 @@ use super::fields::field_of;
 use super::operators::is_comparison;
 use crate::plan::types::ExprType;
 use crate::tables::layout::ATTNUM;
+use crate::tree::Tree;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::text_function;
 use syntax::pgtype::PgType;

@@ -15,6 +15,7 @@ use model::error;
 use super::sets::{column_types, convert_columns};
 use crate::plan::types::{ExprType, common_type};
 use crate::tables::PlanContext;
+use crate::tree::PlanTree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::conversion;
 
@@ -25,7 +26,7 @@ pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContex
     let resolved: Vec<ExprType> = column_types(&first).iter().map(unknown_to_text).collect();
     let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved)?;
     let work = work_schema(&first);
-    let second = Arc::unwrap_or_clone(recursive_term).transform_down_with_subqueries(|node| match node {
+    let second = Arc::unwrap_or_clone(recursive_term).rewrite_nodes_down(|node| match node {
         LogicalPlan::TableScan(scan) if is_work_table(&scan, &name) => {
             let table = provider_as_source(Arc::new(CteWorkTable::new(&name, Arc::clone(&work))));
             let scan = LogicalPlanBuilder::scan(scan.table_name, table, None)?.build()?;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, TableReference};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::logical_plan::{EmptyRelation, Projection, Union};
@@ -13,6 +12,7 @@ use super::{Coercer, narrow_literal};
 use crate::lower::sets::SIDE_MARKERS;
 use crate::plan::types::{ExprType, common_type};
 use crate::tables::PlanContext;
+use crate::tree::Tree;
 use sql_context::error::{located_error, with_error_column};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::values_marker;

@@ -1,11 +1,12 @@
 //! Compares UUIDs. They are held as canonical text, so a literal in another spelling must be normalized first.
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Expr, lit};
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
+use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::casts::type_label::TypeLabel;
 use syntax::pgtype::PgType;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::alias::AliasGenerator;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result, TableReference};
 use datafusion::functions::expr_fn::coalesce;
 use datafusion::functions_aggregate::expr_fn::{count, grouping};
@@ -25,6 +25,7 @@ use datafusion::logical_expr::{
 
 use super::{distinct, null_safe_join, outer_columns};
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
+use crate::tree::Tree;
 use sql_context::error::{to_datafusion, unsupported_subquery};
 
 /// The distinct values of the outer columns for which a subquery is computed.

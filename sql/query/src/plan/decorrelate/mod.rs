@@ -16,7 +16,7 @@ mod retype;
 use std::sync::Arc;
 
 use datafusion::common::alias::AliasGenerator;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, JoinConstraint, NullEquality, Result, ScalarValue};
 use datafusion::functions::expr_fn::coalesce;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -29,6 +29,7 @@ use datafusion::logical_expr::{
 
 use crate::exec::end_rows::SeriesEnd;
 use crate::exec::materialized_cte::materialize_ctes;
+use crate::tree::{PlanTree, Tree};
 use domain::OuterDomain;
 pub(crate) use predicates::expand_predicates;
 pub(crate) use retype::{is_lateral, retype_references};
@@ -44,7 +45,7 @@ pub(crate) fn rewrite_as_joins(plan: LogicalPlan, names: &AliasGenerator) -> Res
     if !has_subqueries(&plan)? {
         return Ok(plan);
     }
-    let joined = plan.transform_up_with_subqueries(|node| match node {
+    let joined = plan.rewrite_nodes_up(|node| match node {
         LogicalPlan::Join(join) => match decorrelate_lateral(&join, names)? {
             Some(plan) => Ok(Transformed::yes(plan)),
             None => decorrelate_node(LogicalPlan::Join(join), names),
@@ -62,7 +63,7 @@ pub(super) fn has_subqueries(plan: &LogicalPlan) -> Result<bool> {
 /// Returns whether the expressions of one plan node contain a subquery.
 pub(super) fn node_has_subqueries(node: &LogicalPlan) -> Result<bool> {
     let mut some = false;
-    node.apply_expressions(|expr| {
+    node.visit_exprs(|expr| {
         some = some || expr.exists(|expr| Ok(as_subquery(expr).is_some()))?;
         Ok(if some { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
@@ -89,7 +90,7 @@ pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
         }
     };
     plan.apply(|node| {
-        node.apply_expressions(|expr| {
+        node.visit_exprs(|expr| {
             expr.apply(|expr| {
                 if let Expr::OuterReferenceColumn(_, column) = expr {
                     add(column);
@@ -197,7 +198,7 @@ fn needs_decorrelation(expr: &Expr, node: &LogicalPlan, near: &DFSchema) -> Resu
 fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let near = merge_schema(&node.inputs());
     let mut some = false;
-    node.apply_expressions(|expr| {
+    node.visit_exprs(|expr| {
         expr.apply(|expr| {
             some = some || needs_decorrelation(expr, &node, &near)?;
             Ok(if some { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
@@ -240,7 +241,7 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
         other => {
             let preserver = NamePreserver::new(&other);
             let schema = near;
-            let done = other.clone().map_expressions(|expr| {
+            let done = other.clone().rewrite_exprs(|expr| {
                 let name = preserver.save(&expr);
                 Ok(Transformed::yes(name.restore(work.rewrite_value(expr, &other, &schema)?)))
             })?;

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, Spans};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_aggregate::expr_fn::{count, max, min};
@@ -20,6 +20,7 @@ use datafusion::logical_expr::utils::{conjunction, merge_schema};
 use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, Subquery, lit, when};
 
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
+use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::single_element_function;
 
 /// Expands the IN, ANY, ALL and EXISTS subqueries of `plan` that DataFusion would evaluate incorrectly, at every level.
@@ -31,14 +32,14 @@ pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_subqueries(&plan)? {
         return Ok(plan);
     }
-    let spelled = plan.transform_up_with_subqueries(|node| {
+    let spelled = plan.rewrite_nodes_up(|node| {
         if !node_has_subqueries(&node)? {
             return Ok(Transformed::no(node));
         }
         let speller = SubqueryRewriter { schema: merge_schema(&node.inputs()) };
         let condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
         let names = NamePreserver::new(&node);
-        let node = node.map_expressions(|expr| {
+        let node = node.rewrite_exprs(|expr| {
             let name = names.save(&expr);
             let spelled =
                 if condition { speller.rewrite_condition(expr, true)? } else { speller.rewrite_value(expr)? };

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::{has_subqueries, node_has_subqueries};
+use crate::tree::{PlanTree, Tree};
 
 /// Gives each outer reference the current type of its column. If this changes the plan, it must be coerced again.
 pub(crate) fn retype_references(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -35,11 +36,11 @@ fn retype(plan: LogicalPlan, outer: &[&DFSchema]) -> Result<Transformed<LogicalP
             None => Transformed::no(expr),
         })
     };
-    plan.map_subqueries(|query| retype(query, &[outer, &[&near]].concat()))?
+    plan.rewrite_subqueries(|query| retype(query, &[outer, &[&near]].concat()))?
         .transform_data(|plan| plan.map_children(retype_input))?
         .transform_data(|plan| match plan {
             LogicalPlan::Unnest(_) => Ok(Transformed::no(plan)),
-            _ => plan.map_expressions(|expr| expr.transform_up(retype_reference)),
+            _ => plan.rewrite_exprs(|expr| expr.transform_up(retype_reference)),
         })
 }
 

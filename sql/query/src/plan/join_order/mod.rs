@@ -7,7 +7,7 @@ mod graph;
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{JoinType, Result};
 use datafusion::logical_expr::{Expr, Join, LogicalPlan, Projection};
 use datafusion::optimizer::OptimizerRule;
@@ -15,6 +15,7 @@ use datafusion::optimizer::optimize_projections::OptimizeProjections;
 
 use super::runtime::query_state::QueryState;
 use super::scans::all_nodes;
+use crate::tree::{PlanTree, Tree};
 use estimate::Estimate;
 use graph::JoinGraph;
 
@@ -50,7 +51,7 @@ fn reorder(plan: LogicalPlan, tables: &[f64]) -> Result<LogicalPlan> {
             graph.inputs = graph.inputs.into_iter().map(|input| reorder(input, tables)).collect::<Result<_>>()?;
             graph.build(tables)?
         }
-        None => match plan.map_subqueries(reorder_input)?.data.map_children(reorder_input).data()? {
+        None => match plan.rewrite_subqueries(reorder_input)?.data.map_children(reorder_input).data()? {
             LogicalPlan::Join(join) if should_swap(&join, tables) => swap_sides(join)?,
             other => return Ok(other),
         },

@@ -25,6 +25,7 @@ use datafusion::logical_expr::{Aggregate, Expr, ExprFunctionExt, Filter, Logical
 use super::runtime::shared_states::has_subquery;
 use super::scans::{all_tables, list_scans, number_scans, table_of, with_table};
 use crate::exec::end_rows::EndRows;
+use crate::tree::PlanTree;
 
 /// The maximum number of nodes in a plan that is searched for scans that need only each table's newest or oldest row.
 /// The search takes more than linear time.
@@ -41,7 +42,7 @@ pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<
     }
     let plan = number_scans(plan)?;
     let mut replacements = Replacements::new();
-    plan.apply_with_subqueries(|node| {
+    plan.visit_nodes(|node| {
         for pair in self_join::find_pairs(node) {
             pair.replace_scans(names, &mut replacements)?;
         }
@@ -55,7 +56,7 @@ pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<
     if replacements.is_empty() {
         return Ok(plan);
     }
-    plan.transform_up_with_subqueries(|node| {
+    plan.rewrite_nodes_up(|node| {
         let replacement = match &node {
             LogicalPlan::TableScan(scan) => table_of(scan).and_then(|table| replacements.remove(&table.scan_number())),
             LogicalPlan::Aggregate(aggregate) if all_scans_narrowed(&node) => select_first_rows(aggregate, names)?,
@@ -79,7 +80,7 @@ pub(super) fn all_scans_narrowed(plan: &LogicalPlan) -> bool {
 
 fn is_candidate(plan: &LogicalPlan) -> Result<bool> {
     let (mut nodes, mut chooses_rows) = (0, false);
-    plan.apply_with_subqueries(|node| {
+    plan.visit_nodes(|node| {
         nodes += 1;
         chooses_rows |= match node {
             LogicalPlan::Window(_) | LogicalPlan::Join(_) => true,

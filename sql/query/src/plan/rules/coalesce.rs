@@ -9,7 +9,7 @@ use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::record_batch::RecordBatch;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::error::DataFusionError;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
@@ -20,6 +20,7 @@ use model::Error;
 use model::scan::{RowStream, cell_bytes};
 
 use crate::exec::pipe::{StreamTransform, wrap_in_pipe};
+use crate::tree::Tree;
 
 /// The row count up to which batches are coalesced. A batch of this size is never combined with another.
 const ROWS_MAX: usize = 4096;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::windows::WindowAggExec;
@@ -18,6 +18,7 @@ use crate::exec::asof_join::NearestExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::{InputOrder, WalkExec};
 use crate::plan::origin::{replace_scan, trace_to_scan};
+use crate::tree::Tree;
 
 /// The rule that replaces DataFusion's window operator with [`WalkExec`] for functions that can be computed batch by
 /// batch, without buffering a whole partition. It runs before DataFusion's rules.

@@ -1,7 +1,7 @@
 //! Adapts an optimized plan to the present size of its tables: its parallelism and the order of its joins.
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use crate::plan::join_order;
@@ -9,6 +9,7 @@ use crate::plan::latest::{all_scans_narrowed, has_narrowed_scan};
 use crate::plan::runtime::query_state::QueryState;
 use crate::plan::scans::{all_nodes, all_tables, list_scans, number_scans};
 use crate::tables::table::RelationTable;
+use crate::tree::Tree;
 
 /// The number of rows in the largest table from which joins are reordered.
 const REORDERED_ROWS_MIN: f64 = 5000.0;

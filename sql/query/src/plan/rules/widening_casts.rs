@@ -2,11 +2,12 @@
 //! then use the comparison. DataFusion does this for other types, but not for dates and 256-bit decimals.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr, lit};
 
 use super::rule_wrapper::{Rule, wrap_rule};
+use crate::tree::{PlanTree, Tree};
 
 /// Extends DataFusion's simplification of filters.
 pub(super) fn narrow_literals(rule: Rule) -> Rule {
@@ -15,7 +16,7 @@ pub(super) fn narrow_literals(rule: Rule) -> Rule {
             let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
             let schema = filter.input.schema().clone();
             let rewrite = |expr| Ok(remove_cast(&expr, &schema).map_or(Transformed::no(expr), Transformed::yes));
-            plan.map_expressions(|predicate| predicate.transform_up(rewrite))
+            plan.rewrite_exprs(|predicate| predicate.transform_up(rewrite))
         })
     })
 }

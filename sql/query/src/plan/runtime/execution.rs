@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::execution_plan::reset_plan_states;
@@ -22,6 +22,7 @@ use model::scan::RowStream;
 
 use crate::exec::end_rows::SharedReads;
 use crate::exec::rebatch::limit_batch_size;
+use crate::tree::Tree;
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::{QueryPool, QuerySlot};
 use sql_context::memory::query_context::ScopedStream;

@@ -6,7 +6,6 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
 use datafusion::physical_plan::placeholder_row::PlaceholderRowExec;
@@ -18,6 +17,7 @@ use model::{Error, Result};
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::plan::scans::all_nodes;
+use crate::tree::Tree;
 use sql_context::error::from_datafusion;
 
 /// The most rows that the scan of a light plan returns.

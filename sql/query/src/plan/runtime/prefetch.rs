@@ -3,10 +3,11 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use model::Result;
 
+use crate::tree::{PlanTree, Tree};
 use sql_context::catalogs::pg::dump;
 use sql_context::catalogs::{CatalogContext, names, sizes};
 use sql_context::error::from_datafusion;
@@ -42,8 +43,7 @@ pub(crate) async fn complete_context(plan: &LogicalPlan, context: &Arc<CatalogCo
         needed.add_call(expr, context);
         Ok(TreeNodeRecursion::Continue)
     };
-    plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut inspect)))
-        .map_err(from_datafusion)?;
+    plan.visit_nodes(|node| node.visit_exprs(|expr| expr.apply(&mut inspect))).map_err(from_datafusion)?;
     let mut complete = Arc::clone(context);
     if !needed.table_sizes.is_empty() {
         let is_needed = |oid| needed.table_sizes.contains(&None) || needed.table_sizes.contains(&Some(oid));

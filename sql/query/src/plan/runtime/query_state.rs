@@ -12,7 +12,6 @@ use chrono::{DateTime, Utc};
 use datafusion::catalog::{CatalogProviderList, Session};
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::config::{ConfigOptions, TableOptions};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, Result};
 use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::runtime_env::RuntimeEnv;
@@ -32,6 +31,7 @@ use datafusion::prelude::SessionConfig;
 
 use crate::tables::PlanContext;
 use crate::tables::table::EstimateRows;
+use crate::tree::Tree;
 use sql_context::asynchronous;
 use sql_context::catalogs::CatalogContext;
 use sql_context::settings::Pushdown;

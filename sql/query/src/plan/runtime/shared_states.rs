@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use datafusion::catalog::Session;
 use datafusion::common::config::ConfigNonZeroUsize;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -21,6 +21,7 @@ use super::query_state::QueryState;
 use crate::plan::rules::RuleSet;
 use crate::plan::{asof_join, fill};
 use crate::tables::PlanContext;
+use crate::tree::Tree;
 use sql_context::asynchronous;
 use sql_context::catalogs::CatalogContext;
 use sql_context::error::from_datafusion;

@@ -8,7 +8,8 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use crate::tree::{PlanTree, Tree};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, Result, TableReference};
 use datafusion::logical_expr::{
     Expr, Filter, Join, JoinType, LogicalPlan, Projection, Subquery, SubqueryAlias, Unnest,
@@ -20,7 +21,7 @@ use datafusion::logical_expr::{
 ///
 /// Fails if DataFusion rejects the rewritten plan.
 pub(crate) fn flatten(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let flat = plan.transform_up_with_subqueries(|node| match node {
+    let flat = plan.rewrite_nodes_up(|node| match node {
         LogicalPlan::Join(join) => match inline_join(&join)? {
             Some(plan) => Ok(Transformed::yes(plan)),
             None => Ok(Transformed::no(LogicalPlan::Join(join))),

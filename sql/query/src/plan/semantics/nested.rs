@@ -10,7 +10,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::Session;
 use datafusion::common::alias::AliasGenerator;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
 use datafusion::datasource::{TableProvider, TableType, provider_as_source};
 use datafusion::logical_expr::logical_plan::Subquery;
@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use model::error;
 
+use crate::tree::{PlanTree, Tree};
 use sql_context::asynchronous;
 use sql_context::error::to_datafusion;
 
@@ -37,7 +38,7 @@ pub(crate) fn split_deep_subqueries(plan: LogicalPlan, names: &AliasGenerator) -
     if subquery_depth(&plan) <= LEVELS_PER_PLAN {
         return Ok(plan);
     }
-    let plan = plan.transform_up_with_subqueries(|node| match node {
+    let plan = plan.rewrite_nodes_up(|node| match node {
         LogicalPlan::Subquery(of)
             if subquery_depth(&of.subquery) >= LEVELS_PER_PLAN && !is_correlated(&of.subquery) =>
         {
@@ -61,7 +62,7 @@ pub(crate) fn split_deep_subqueries(plan: LogicalPlan, names: &AliasGenerator) -
 fn subquery_depth(plan: &LogicalPlan) -> usize {
     let mut most = 0;
     let visited = plan.apply(|node| {
-        node.apply_expressions(|expr| {
+        node.visit_exprs(|expr| {
             expr.apply(|expr| {
                 let inner = match expr {
                     Expr::ScalarSubquery(of) => Some(of),
@@ -81,7 +82,7 @@ fn subquery_depth(plan: &LogicalPlan) -> usize {
 /// Returns whether a plan or any of its subqueries has an outer reference.
 fn is_correlated(plan: &LogicalPlan) -> bool {
     let mut found = false;
-    let visited = plan.apply_with_subqueries(|node| {
+    let visited = plan.visit_nodes(|node| {
         found |= node.contains_outer_reference();
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use datafusion::common::alias::AliasGenerator;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, Projection};
 use model::error;
 
 use crate::plan::decorrelate::{as_subquery, has_subqueries, node_has_subqueries, outer_columns};
+use crate::tree::{PlanTree, Tree};
 use sql_context::error::to_datafusion;
 
 /// Moves each aggregate that reads only columns of an enclosing query out of its subquery and into that query, as SQL
@@ -21,12 +22,12 @@ pub(crate) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
         return Ok(plan);
     }
     let names = AliasGenerator::new();
-    let plan = plan.transform_up_with_subqueries(|node| match node_has_subqueries(&node)? {
-        true => node.map_expressions(|expr| expr.transform_up(anchor_array)),
+    let plan = plan.rewrite_nodes_up(|node| match node_has_subqueries(&node)? {
+        true => node.rewrite_exprs(|expr| expr.transform_up(anchor_array)),
         false => Ok(Transformed::no(node)),
     })?;
-    let plan = plan.data.transform_up_with_subqueries(|node| lift_into(node, &names))?.data;
-    plan.apply_with_subqueries(|node| match node {
+    let plan = plan.data.rewrite_nodes_up(|node| lift_into(node, &names))?.data;
+    plan.visit_nodes(|node| match node {
         LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => Err(unsupported_error()),
         _ => Ok(TreeNodeRecursion::Continue),
     })?;
@@ -109,7 +110,7 @@ fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<Lo
     };
     let rows = find_aggregation(&input).map_or(&input, |groups| &groups.input).schema();
     let mut lifter = AggregateLifter { rows, names, calls: Vec::new() };
-    let node = node.map_subqueries(|query| lifter.rewrite_subquery(query))?.data;
+    let node = node.rewrite_subqueries(|query| lifter.rewrite_subquery(query))?.data;
     if lifter.calls.is_empty() {
         return Ok(Transformed::no(node));
     }

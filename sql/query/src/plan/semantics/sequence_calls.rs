@@ -6,16 +6,17 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Sort, Subquery, SubqueryAlias, lit, when};
 
+use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::system::sequences::{evaluation_marker, row_marker};
 
 /// Returns whether a plan calls a function that changes a sequence, at any depth.
 pub(crate) fn changes_sequences(plan: &LogicalPlan) -> bool {
     let visit = |expr: &Expr| Ok(if has_call(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    matches!(plan.apply_with_subqueries(|node| node.apply_expressions(visit)), Ok(TreeNodeRecursion::Stop))
+    matches!(plan.visit_nodes(|node| node.visit_exprs(visit)), Ok(TreeNodeRecursion::Stop))
 }
 
 fn is_call(expr: &Expr) -> bool {
@@ -48,7 +49,7 @@ pub(crate) fn preserve_calls(plan: LogicalPlan) -> Result<LogicalPlan> {
             other => return Ok(Transformed::no(other)),
         }))
     };
-    plan.transform_up_with_subqueries(rewrite).data()
+    plan.rewrite_nodes_up(rewrite).data()
 }
 
 /// Wraps each call in a CASE. DataFusion takes any function of constants for a constant, and would not sort by it.

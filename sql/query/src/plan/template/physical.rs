@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::catalog::Session;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -34,6 +34,7 @@ use crate::plan::runtime::inline;
 use crate::plan::runtime::query_state::QueryState;
 use crate::plan::scans::all_nodes;
 use crate::tables::filter::{has_parameter, without_qualifiers};
+use crate::tree::Tree;
 
 /// The data that one execution of a template reads.
 pub(super) struct TemplateTargets {

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr};
@@ -16,6 +16,7 @@ use sqlparser::ast;
 
 use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
 use crate::plan::runtime::shared_states::has_subquery;
+use crate::tree::{PlanTree, Tree};
 use syntax::build;
 use syntax::visit::visit_expressions_mut;
 
@@ -49,7 +50,7 @@ pub(in crate::plan) fn plan_with_distinct_keys(
 }
 
 fn has_key_name_collision(plan: &LogicalPlan) -> Result<bool> {
-    let search = plan.apply_with_subqueries(|node| {
+    let search = plan.visit_nodes(|node| {
         let collides = matches!(node, LogicalPlan::Aggregate(_)) && {
             let mut names = node.schema().field_names();
             names.sort_unstable();
@@ -115,7 +116,7 @@ pub(crate) fn remove_repeated_keys(rule: Rule) -> Rule {
             Ok(Transformed::no(plan))
         }
         LogicalPlan::Aggregate(_) => {
-            plan.map_expressions(dedup_aggregate_order)?.transform_data(|plan| rule.rewrite(plan, config))
+            plan.rewrite_exprs(dedup_aggregate_order)?.transform_data(|plan| rule.rewrite(plan, config))
         }
         _ => rule.rewrite(plan, config),
     })

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinSide, JoinType, Result};
 use datafusion::config::ConfigOptions;
 use datafusion::physical_expr::PhysicalExprRef;
@@ -26,6 +26,7 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use crate::exec::scan::VgroupScanExec;
 use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::tree::Tree;
 
 /// Corrects DataFusion's rule for dynamic filters. Returns other rules unchanged.
 pub(crate) fn route_by_position(rule: PhysicalRule) -> PhysicalRule {

@@ -2,17 +2,18 @@
 //! together with their metadata, in which a folded cast leaves its type.
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
 use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
+use crate::tree::{PlanTree, Tree};
 
 /// Makes the rule that folds constants also remove the metadata from the literals of equalities in conditions.
 pub(crate) fn remove_metadata(rule: Rule) -> Rule {
     wrap_rule(rule, "simplify_expressions", |rule, plan, config| {
         rule.rewrite(plan, config)?.transform_data(|plan| match plan {
             LogicalPlan::Filter(_) | LogicalPlan::Join(_) => {
-                plan.map_expressions(|expr| expr.transform_up(strip_equality))
+                plan.rewrite_exprs(|expr| expr.transform_up(strip_equality))
             }
             other => Ok(Transformed::no(other)),
         })

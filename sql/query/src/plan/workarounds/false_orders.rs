@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinType, Result};
 use datafusion::logical_expr::SetMonotonicity;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr};
@@ -15,6 +15,7 @@ use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 
 use super::fence::{FenceExec, VisibleOrder};
 use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::tree::Tree;
 
 /// Wraps DataFusion's rule that inserts sorts, hiding the sort orders that joins and window operators wrongly claim to
 /// have. The rule would otherwise omit sorts that are needed. Returns other rules unchanged.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::{EquivalenceProperties, LexOrdering};
@@ -12,6 +12,7 @@ use datafusion::physical_plan::{
 };
 
 use crate::exec::boilerplate::plan_methods;
+use crate::tree::Tree;
 
 /// Removes the optimization barriers ([`FenceExec`]) that were inserted only for the duration of one optimizer rule.
 pub(crate) fn remove_fences(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {

@@ -11,12 +11,13 @@
 
 use std::collections::HashMap;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion, TreeNodeRewriter};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion, TreeNodeRewriter};
 use datafusion::common::{Column, Result, internal_err};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
 use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
+use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::{AS_NULLABLE, as_nullable};
 
 /// Wraps DataFusion's expression simplifier so that it merges IN lists only where that is safe. Returns other rules
@@ -30,7 +31,10 @@ pub(crate) fn prevent_unsafe_merges(rule: Rule) -> Rule {
 fn hide_unsafe_lists(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let filters = matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::TableScan(_));
     rewrite_expressions(plan, is_connective, |expr| {
-        expr.rewrite(&mut InListHider { path: vec![VisitFrame { null_is_false: filters, children: Vec::new() }] })
+        datafusion::common::tree_node::TreeNode::rewrite(
+            expr,
+            &mut InListHider { path: vec![VisitFrame { null_is_false: filters, children: Vec::new() }] },
+        )
     })
 }
 
@@ -49,7 +53,7 @@ pub(crate) fn rewrite_expressions(
         let name = names.save(&expr);
         Ok(rewrite(expr)?.update_data(|expr| name.restore(expr)))
     };
-    plan.map_expressions(|expr| match expr {
+    plan.rewrite_exprs(|expr| match expr {
         Expr::GroupingSet(_) => expr.map_children(checked),
         _ => checked(expr),
     })

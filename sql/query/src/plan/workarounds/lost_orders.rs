@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::OrderingRequirements;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
 use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::tree::Tree;
 
 /// Wraps DataFusion's plan sanity check so that a rejected plan is repaired with sorts and checked again. Returns other
 /// rules unchanged.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, Schema};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinSide, Result};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::SortMergeJoinExec;
@@ -14,6 +14,7 @@ use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
 use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::tree::Tree;
 
 /// Wraps DataFusion's join selection and projection pushdown rules so that they preserve the filters of sort-merge
 /// joins. Returns other rules unchanged.

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::limit::GlobalLimitExec;
@@ -19,6 +19,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
 use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::tree::Tree;
 
 /// Wraps DataFusion's rule that inserts sorts, so that it cannot push a sort below an OFFSET. The rule would give that
 /// sort a row limit that does not count the skipped rows. Returns other rules unchanged.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr::Placeholder;
@@ -16,6 +15,7 @@ use super::{binary, call, undefined_operator};
 use crate::plan::coerce::times::{self, INFINITY_NANOS, out_of_range};
 use crate::plan::coerce::{Coercer, as_integer_literal, cast_to, parse_instant};
 use crate::plan::types::ExprType;
+use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::time::datetime_ops::DatetimeOperator;
 use sql_functions::pg::zone_function;

@@ -14,7 +14,7 @@ mod wide;
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -25,6 +25,7 @@ use super::as_aggregate_call;
 use crate::plan::decorrelate::is_lateral;
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use crate::tables::PlanContext;
+use crate::tree::{PlanTree, Tree};
 use class::{Classifier, NumberClass};
 
 /// Converts sums and averages of integers to numerics wherever a plan divides, rounds or casts them, or stores them as
@@ -50,7 +51,7 @@ pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext
 
 fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool> {
     let visit = |part: &Expr| Ok(if matches(part) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(visit)))? == TreeNodeRecursion::Stop)
+    Ok(plan.visit_nodes(|node| node.visit_exprs(|expr| expr.apply(visit)))? == TreeNodeRecursion::Stop)
 }
 
 /// The schema of one input of a plan node, with each column's [`NumberClass`], which tells whether it holds a sum or
@@ -99,7 +100,7 @@ impl ClassInference<'_> {
             };
             let each =
                 |expr| if let Expr::GroupingSet(_) = expr { expr.map_children(&mut rewrite) } else { rewrite(expr) };
-            plan = plan.map_expressions(each)?.data;
+            plan = plan.rewrite_exprs(each)?.data;
         }
         let classes = classify_columns(&plan, &self.scopes[first..], computed)?;
         let plan = wide::widen_aggregates(plan, |column| find_class(&self.scopes[first..], column))?;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
 
@@ -14,6 +14,7 @@ use super::class::{NumberClass, is_rounding};
 use super::exact::{INTEGER, NAME};
 use crate::plan::coerce::cast_to;
 use crate::plan::semantics::outer_aggregates::{add_calls, find_aggregation};
+use crate::tree::Tree;
 
 /// Makes sums and averages of bigints accumulate in `numeric`, if the select list converts their results to that type.
 /// This avoids overflow and lost digits. `class_of` returns the [`NumberClass`] of an input column.

@@ -1,0 +1,99 @@
+//! Walks over plans and expressions, compiled once for each kind of tree.
+//!
+//! DataFusion's walks are generic over their closure, so every call compiles its own copy of the code for all kinds of
+//! nodes. These traits pass the closure as a trait object instead. `clippy.toml` forbids the originals elsewhere.
+
+#![expect(clippy::disallowed_methods)]
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::logical_expr::{Expr, LogicalPlan};
+
+type Visitor<'f, 'n, T> = &'f mut dyn FnMut(&'n T) -> Result<TreeNodeRecursion>;
+type Rewriter<'f, T> = &'f mut dyn FnMut(T) -> Result<Transformed<T>>;
+
+/// The methods of [`TreeNode`], with the same names and meanings. Import this trait in its place.
+pub trait Tree: TreeNode {
+    /// Visits all nodes from the top.
+    fn apply<'n>(&'n self, mut visit: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        TreeNode::apply(self, &mut visit as Visitor<'_, 'n, Self>)
+    }
+
+    /// Visits the children of this node.
+    fn apply_children<'n>(
+        &'n self,
+        mut visit: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        TreeNode::apply_children(self, &mut visit as Visitor<'_, 'n, Self>)
+    }
+
+    /// Returns whether any node matches.
+    fn exists(&self, mut matches: impl FnMut(&Self) -> Result<bool>) -> Result<bool> {
+        TreeNode::exists(self, &mut matches as &mut dyn FnMut(&Self) -> Result<bool>)
+    }
+
+    /// Rewrites the children of this node.
+    fn map_children(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        TreeNode::map_children(self, &mut rewrite as Rewriter<'_, Self>)
+    }
+
+    /// Rewrites all nodes from the top.
+    fn transform_down(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        TreeNode::transform_down(self, &mut rewrite as Rewriter<'_, Self>)
+    }
+
+    /// Rewrites all nodes from the leaves.
+    fn transform_up(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        TreeNode::transform_up(self, &mut rewrite as Rewriter<'_, Self>)
+    }
+}
+
+impl<T: TreeNode> Tree for T {}
+
+/// The walks of a logical plan that also reach its expressions or subqueries.
+pub(crate) trait PlanTree: Sized {
+    /// Visits the expressions of this node, but not their parts.
+    fn visit_exprs(&self, visit: impl FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion>;
+    /// Visits all nodes from the top, including those of subqueries.
+    fn visit_nodes(&self, visit: impl FnMut(&Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion>;
+    /// Rewrites the expressions of this node, but not their parts.
+    fn rewrite_exprs(self, rewrite: impl FnMut(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<Self>>;
+    /// Rewrites the subqueries in the expressions of this node.
+    fn rewrite_subqueries(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>>;
+    /// Rewrites all nodes from the top, including those of subqueries.
+    fn rewrite_nodes_down(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>>;
+    /// Rewrites all nodes from the leaves, including those of subqueries.
+    fn rewrite_nodes_up(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>>;
+}
+
+impl PlanTree for LogicalPlan {
+    fn visit_exprs(&self, mut visit: impl FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        self.apply_expressions(&mut visit as &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>)
+    }
+
+    fn visit_nodes(&self, mut visit: impl FnMut(&Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        self.apply_with_subqueries(&mut visit as &mut dyn FnMut(&Self) -> Result<TreeNodeRecursion>)
+    }
+
+    fn rewrite_exprs(self, mut rewrite: impl FnMut(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<Self>> {
+        self.map_expressions(&mut rewrite as Rewriter<'_, Expr>)
+    }
+
+    fn rewrite_subqueries(
+        self,
+        mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>,
+    ) -> Result<Transformed<Self>> {
+        self.map_subqueries(&mut rewrite as Rewriter<'_, Self>)
+    }
+
+    fn rewrite_nodes_down(
+        self,
+        mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>,
+    ) -> Result<Transformed<Self>> {
+        self.transform_down_with_subqueries(&mut rewrite as Rewriter<'_, Self>)
+    }
+
+    fn rewrite_nodes_up(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        self.transform_up_with_subqueries(&mut rewrite as Rewriter<'_, Self>)
+    }
+}
