@@ -19,6 +19,7 @@ use crate::mnode::Proposal;
 use crate::peers::{Caller, Request, Response};
 use crate::raft::group::{Group, ProposeError};
 use crate::raft::types::{ApplyResult, Member};
+use crate::world::spawn_task;
 use crate::{Settings, World, mnode};
 
 /// A problem to alert on: the affected dnode, the kind of alert and the message.
@@ -155,7 +156,7 @@ impl DnodeContext {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock();
         tasks.retain(|task| !task.is_finished());
-        tasks.push(tokio::spawn(task));
+        tasks.push(spawn_task(task));
     }
 
     /// Sets the identity and the feature levels that this dnode sends with its requests to peers.

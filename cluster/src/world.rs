@@ -200,13 +200,22 @@ impl World {
     }
 }
 
+/// Spawns a task. Boxing the future lets all tasks with the same output type share one copy of tokio's task code.
+pub(crate) fn spawn_task<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(Box::pin(task) as BoxFuture<'static, T>)
+}
+
 /// Runs blocking `work` on the blocking thread pool.
 ///
 /// On a single-threaded runtime, which only the simulation uses, `work` runs as an ordinary task instead. A second
 /// thread would make the order of events nondeterministic.
 pub(crate) fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    run_boxed(Box::new(work))
+}
+
+fn run_boxed<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
     match Handle::current().runtime_flavor() {
-        RuntimeFlavor::CurrentThread => tokio::spawn(async move { work() }),
+        RuntimeFlavor::CurrentThread => spawn_task(async move { work() }),
         _ => tokio::task::spawn_blocking(work),
     }
 }

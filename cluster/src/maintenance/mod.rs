@@ -24,6 +24,7 @@ use crate::status::StatusReporter;
 use crate::vgroup::Replica;
 use crate::vnodes::{PINNED_SEGMENTS_MAX, VnodeManager};
 use crate::wal_archive::log_shipping::LogShipper;
+use crate::world::spawn_task;
 use orphan_cleanup::CleanupProgress;
 
 /// The number of mnode log entries after which the catalog file is rewritten.
@@ -142,7 +143,7 @@ impl MaintenanceService {
             };
             if is_sink {
                 // This waits for the partner cluster, so it must not block flushes.
-                tokio::spawn(async move {
+                spawn_task(async move {
                     tokio::select! {
                         biased;
                         _ = stop.wait_for(|stop| *stop) => {}
@@ -159,7 +160,7 @@ impl MaintenanceService {
             {
                 let retention = Arc::clone(&self.retention);
                 // This waits for other groups, so it must not block flushes.
-                tokio::spawn(async move {
+                spawn_task(async move {
                     log_failure(
                         "drop expired tables",
                         VgroupId::MNODE,

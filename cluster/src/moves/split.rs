@@ -19,7 +19,7 @@ use model::moves::Split;
 use super::{LAG_ENTRIES_MAX, ReplicaMover};
 use crate::catalog::split::{EPOCHS, can_finish};
 use crate::vgroup::Replica;
-use crate::world::run_blocking;
+use crate::world::{run_blocking, spawn_task};
 
 /// The number of memtable rows above which a vnode is flushed before a split pauses writes. This keeps the pause short.
 const UNFLUSHED_ROWS_MAX: u64 = 10_000;
@@ -52,7 +52,7 @@ impl ReplicaMover {
         if !split.ready.contains(&replica.group.replica) {
             // Run in a separate task, so that the work finishes even if this step times out.
             let (vnodes, of, split) = (self.vnodes.clone(), replica.clone(), split.clone());
-            let made = tokio::spawn(async move { vnodes.build_split_vnodes(&of, &split).await });
+            let made = spawn_task(async move { vnodes.build_split_vnodes(&of, &split).await });
             made.await.map_err(io::Error::other)??;
             let ready = CatalogChange::SplitReady { vgroup, transaction, replica: replica.group.replica };
             self.changes.define(ready).await.map_err(io::Error::other)?;

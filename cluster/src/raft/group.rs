@@ -31,6 +31,7 @@ use crate::codec::{decode, encode};
 use crate::peers::{Network, RaftCall};
 use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::unsynced_marker::UnsyncedMarker;
+use crate::world::spawn_task;
 
 /// The percentage of the election timeout for which a leader lease is valid. The rest is a margin for clock drift.
 const LEASE_PERCENT: u64 = 80;
@@ -195,7 +196,7 @@ impl Group {
         }
         self.raft.runtime_config().elect(false);
         let (group, until) = (Arc::downgrade(self), self.votes_from);
-        tokio::spawn(async move {
+        spawn_task(async move {
             tokio::time::sleep_until(until).await;
             if let Some(group) = group.upgrade()
                 && !group.unsynced.is_set()
@@ -227,7 +228,7 @@ impl Group {
             return Ok(());
         }
         let group = Arc::downgrade(self);
-        tokio::spawn(async move {
+        spawn_task(async move {
             tokio::time::sleep(BOOTSTRAP_STAGGER * before).await;
             if let Some(group) = group.upgrade()
                 && group.last_position().is_none()
@@ -265,7 +266,7 @@ impl Group {
     /// replica that can win. It retries because the other replicas may not be open yet.
     pub(crate) fn campaign_first(self: &Arc<Self>) {
         let group = Arc::downgrade(self);
-        tokio::spawn(async move {
+        spawn_task(async move {
             let mut pause = CAMPAIGN_PAUSE_MIN;
             loop {
                 let Some(group) = group.upgrade() else { return };
@@ -585,7 +586,7 @@ impl Group {
         Fut: Future<Output = ()> + Send + 'static,
     {
         let mut watch = self.raft.server_metrics();
-        tokio::spawn(async move {
+        spawn_task(async move {
             let mut state = watch.borrow_watched().state;
             while watch.changed().await.is_ok() {
                 let now = watch.borrow_watched().state;

@@ -9,6 +9,7 @@ use openraft::raft::VoteRequest;
 
 use super::group::Group;
 use super::types::{Types, Vote, log_id};
+use crate::world::spawn_task;
 
 /// The maximum lag, in entries, of a voter that may receive the leadership.
 const LAG_ENTRIES_MAX: u64 = 64;
@@ -45,7 +46,7 @@ impl Group {
     pub(crate) async fn transfer_leadership(self: &Arc<Self>, heir: u64) -> io::Result<()> {
         let Some(term) = self.leading_term() else { return Err(io::Error::other("this replica is not the leader")) };
         let group = Arc::clone(self);
-        let handing_over = tokio::spawn(async move {
+        let handing_over = spawn_task(async move {
             group.start_transfer(heir).await?;
             let leads = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader == Some(heir);
             if group.raft.wait(Some(group.lease)).metrics(leads, "leader transfer").await.is_ok() {

@@ -24,6 +24,7 @@ use super::types::{Member, Types, position};
 use crate::Settings;
 #[cfg(doc)]
 use crate::peers::QuiescentHeartbeat;
+use crate::world::spawn_task;
 
 /// A group stops its Raft timers (becomes quiescent) after it has been idle for this multiple of `election_max_ms`.
 const IDLE_ELECTION_TIMEOUTS: u32 = 3;
@@ -128,7 +129,7 @@ impl Quiescence {
             }
             TimerMode::Following { last, heard, timeout } if settled == Some(last) => {
                 if heard + timeout < now + self.heartbeat {
-                    tokio::spawn(Arc::clone(self).wake_on_timeout(heard + timeout));
+                    spawn_task(Arc::clone(self).wake_on_timeout(heard + timeout));
                 }
             }
             _ => self.set_mode(state, TimerMode::Awake),

@@ -27,6 +27,7 @@ use crate::vnodes::files::{INITIAL_POSITION, run_disk_io};
 use crate::vnodes::replica_config::vnode_options;
 use crate::vnodes::scratch::ScratchDir;
 use crate::wal_archive::log_shipping::decode_log_blob;
+use crate::world::spawn_task;
 
 impl RestoreService {
     /// Returns the replicas of a restore that this dnode still has to build.
@@ -104,7 +105,7 @@ impl VnodeRestorer<'_> {
         let _turn = self.service.rebuilding.acquire().await;
         let (draft, damaged) = self.restore_vnode(vgroup).await?;
         // Run in a separate task, so that it finishes even if the caller is cancelled.
-        let installed = tokio::spawn(install_restored_vnode(
+        let installed = spawn_task(install_restored_vnode(
             Arc::clone(self.service),
             draft,
             Arc::clone(self.restore),

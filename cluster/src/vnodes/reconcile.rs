@@ -25,7 +25,7 @@ use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::raft::types::Member;
 use crate::unsynced_marker::UnsyncedMarker;
 use crate::vgroup::{Replica, Shard, VnodeMachine};
-use crate::world::run_blocking;
+use crate::world::{run_blocking, spawn_task};
 
 /// The time for which scans may keep a closed vnode in use before a warning is logged.
 const SCAN_WARNING_DELAY: Duration = Duration::from_secs(60);
@@ -393,7 +393,7 @@ impl VnodeManager {
                 }
             }
         });
-        tokio::spawn(forward_flushes(Arc::downgrade(replica)));
+        spawn_task(forward_flushes(Arc::downgrade(replica)));
     }
 }
 

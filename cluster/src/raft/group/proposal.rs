@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{Group, PendingProposal, ProposeError};
 use crate::raft::types::{ApplyResult, Command};
+use crate::world::spawn_task;
 
 impl Group {
     /// Proposes a log entry. The proposals of one caller keep their order. An error means that nothing was proposed.
@@ -37,7 +38,7 @@ impl Group {
         let leader = LeaderId { term, node_id: self.replica };
         let request = self.raft.write(Command(command)).responder(responder).with_leader(leader);
         let answer = PendingProposal(answer);
-        tokio::spawn(async move {
+        spawn_task(async move {
             let answer = answer.0.await;
             drop(guard);
             if let Ok(answer) = answer {
