@@ -13,7 +13,7 @@ use std::io::Read;
 use std::path::Path;
 
 use bytes::Bytes;
-use model::stores::KeyId;
+use model::recovery::stores::KeyId;
 use model::{Result, error};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
 use ring::{digest, hkdf, hmac};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
 use model::catalog::Database;
-use model::ddl_log::{ArchivedDdl, DdlFilter, quote_name};
+use model::recovery::ddl_log::{ArchivedDdl, DdlFilter, quote_name};
 use model::recovery::{DdlEdit, TimelinePosition};
 use model::schema::{Column, Relation};
 use model::{Result, SqlState};

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt, stream};
 use model::access::transfer::SavedAccess;
 use model::catalog::User;
-use model::presets::SavedPresets;
+use model::catalog::presets::SavedPresets;
 use model::recovery::{DatabaseMetadata, TimelinePosition};
 use model::{DatabaseId, DnodeId, Precision, Result, SqlState, TimeRange, VgroupId, error, fail};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use model::stores::KeyId;
+use model::recovery::stores::KeyId;
 use model::{Error, Result, SqlState, error};
 
 use crate::Archive;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
 use model::access::transfer::SavedAccess;
+use model::catalog::counter::{Counter, CounterKey};
+use model::catalog::presets::SavedPresets;
 use model::catalog::{User, Vgroup};
-use model::counter::{Counter, CounterKey};
-use model::presets::SavedPresets;
 use model::recovery::{DatabaseMetadata, ReplayState, RestorePoint, TimelinePosition};
 use model::{Error, Result, SqlState, error};
 

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use model::Catalog;
-use model::backup::BackupStatus;
 use model::recovery::TimelinePosition;
+use model::recovery::backup::BackupStatus;
 
 use crate::manifest::{DatabaseKey, sort_newest_first};
 use crate::timeline::TimelineEnd;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
 use model::access::transfer::SavedAccess;
+use model::catalog::presets::SavedPresets;
 use model::catalog::{User, Vgroup};
 use model::command::Position;
-use model::ddl_log::DestructiveDdl;
-use model::presets::SavedPresets;
+use model::recovery::ddl_log::DestructiveDdl;
 use model::recovery::{DdlEdit, IdCounters, TimelinePosition};
 use model::{Result, SqlState, VgroupId, error};
 use serde::{Deserialize, Serialize};

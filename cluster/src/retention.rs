@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use model::catalog::presets::Lifetime;
 use model::catalog::{CatalogChange, Database};
-use model::presets::Lifetime;
 use model::schema::Relation;
 use model::{Catalog, DatabaseId, Result, SqlState, Suid};
 

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
-use model::property::Owner;
-use model::relations::RelationEdit;
 use model::schema::Relation;
+use model::schema::property::Owner;
 use model::{Catalog, Suid};
 
 use crate::changes::ChangeExecutor;

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::join_all;
 use model::connection::{CancelScope, Connection, Connections};
-use model::property::Owner;
+use model::schema::property::Owner;
 use model::statements::{StatementStatistics, StatisticsRequest};
 use model::{DnodeId, Error, Result, error, feature_level};
 

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use model::SqlState;
-use model::sqlstate::Retry;
+use model::error::sqlstate::Retry;
 use sql_context::settings::SETTINGS;
 
 use crate::{config, http, prometheus};

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use archive::backup_id;
-use model::backup::BackupOptions;
+use model::recovery::backup::BackupOptions;
 use model::recovery::{Backup, DatabaseMetadata, RecoveryChange};
 use model::{Catalog, DatabaseId, Result, error};
 use parking_lot::Mutex;

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::backup::BackupProgress;
 use model::recovery::RecoveryChange;
+use model::recovery::backup::BackupProgress;
 use model::{Catalog, Error, Result, SqlState, error};
 use parking_lot::Mutex;
 use tokio::time::Instant;

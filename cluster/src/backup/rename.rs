@@ -2,9 +2,9 @@
 //! archive.
 
 use archive::backup_id;
-use model::backup::DatabaseRename;
 use model::catalog::CatalogOutcome;
 use model::recovery::RecoveryChange;
+use model::recovery::backup::DatabaseRename;
 use model::{Catalog, Result, error, feature_level};
 
 use super::BackupService;

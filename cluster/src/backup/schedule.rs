@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use archive::{DeleteScope, RetentionPolicy, backup_id};
 use model::catalog::CatalogOutcome;
+use model::recovery::schedule::{Retention, Schedule, ScheduleChange, ScheduleStatus};
 use model::recovery::{Backup, RecoveryChange};
-use model::schedule::{Retention, Schedule, ScheduleChange, ScheduleStatus};
 use model::{Catalog, Error, Result, SqlState, error, feature_level};
 use tokio::time::Instant;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use model::access::{AccessChange, DatabaseAccess, EVERYONE, Object, ROOT, RoleAccess};
 use model::catalog::CatalogChange;
-use model::partner::PartnerChange;
 use model::recovery::RecoveryChange;
 use model::replication::ReplicationChange;
+use model::replication::partner::PartnerChange;
 use model::{Catalog, feature_level};
 
 use super::recovery::restores;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use model::catalog::moves::{DroppedDnode, TransactionKind};
 use model::catalog::{CatalogOutcome, Dnode, Mnode, Vgroup};
-use model::moves::{DroppedDnode, TransactionKind};
 use model::{Catalog, DatabaseId, DnodeId, Error, Result, error, fail};
 
 use super::quorum_recovery::format_dnode;

@@ -1,7 +1,7 @@
 //! Records announced schema changes, and decides which plain tables need their rows validated.
 
+use model::catalog::integrity::IntegrityChange;
 use model::catalog::{CatalogChange, CatalogOutcome};
-use model::integrity::IntegrityChange;
 use model::{Catalog, Suid, feature_level};
 
 pub(super) fn apply(catalog: &mut Catalog, change: &IntegrityChange) -> CatalogOutcome {

@@ -4,8 +4,8 @@
 //! The catalog only records the target replicas of a move. The vgroup's leader carries the move out (`moves/mod.rs`)
 //! and [`finish_move`] then completes it. Until then, every replica that was ever part of the move is kept.
 
+use model::catalog::moves::{ALERTS_MAX, Alert, Move, Transaction, TransactionKind};
 use model::catalog::{CatalogOutcome, Replica};
-use model::moves::{ALERTS_MAX, Alert, Move, Transaction, TransactionKind};
 use model::{Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
 
 use super::{placement, vgroup};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use model::catalog::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
 use model::catalog::{CatalogChange, CatalogOutcome};
-use model::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
 use model::recovery::RecoveryChange;
 use model::{Catalog, Result, error, fail, feature_level};
 

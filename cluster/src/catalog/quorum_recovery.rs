@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use model::catalog::moves::TransactionKind;
 use model::catalog::{CatalogOutcome, Replica, Vgroup};
-use model::moves::TransactionKind;
 use model::{Catalog, DnodeId, Result, VgroupId, error};
 
 use super::{moves, placement, split};

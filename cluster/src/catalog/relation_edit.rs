@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
-use model::namespace::split_name;
-use model::property::Property;
 use model::recovery::RecoveryChange;
-use model::relations::RelationEdit;
 use model::schema::Relation;
+use model::schema::namespace::split_name;
+use model::schema::property::Property;
 use model::{Catalog, DatabaseId, Result, Suid, fail, feature_level};
 
 use super::relation::{check_definition, check_name_available, table_dropped_error};

@@ -1,7 +1,7 @@
 //! Allocates the values of sequences. The mnode group allocates them, so that two dnodes never use the same value.
 
+use model::catalog::counter::{Counter, CounterChange, CounterKey, entry_column};
 use model::catalog::{CatalogChange, CatalogOutcome};
-use model::counter::{Counter, CounterChange, CounterKey, entry_column};
 use model::schema::Column;
 use model::{Catalog, ColumnId, Result, Suid, error, fail};
 

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use model::catalog::moves::{Move, Split, TransactionKind};
 use model::catalog::{CatalogOutcome, Replica, Vgroup};
-use model::moves::{Move, Split, TransactionKind};
 use model::{Catalog, Result, VgroupId, error, fail};
 
 use super::{limits, moves, placement};

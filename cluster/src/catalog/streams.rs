@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use model::catalog::integrity::IntegrityChange;
 use model::catalog::{CatalogChange, Database, RelationChange};
-use model::integrity::IntegrityChange;
 use model::options::FsyncPolicy;
 use model::stream::{Stream, StreamDefinition, WATCHERS_PER_TABLE_MAX};
 use model::{Catalog, Result, Suid, error, fail};
@@ -95,7 +95,7 @@ fn update(catalog: &mut Catalog, stream: &Stream, must_restart: bool, last_epoch
 fn check_new_stream(catalog: &Catalog, new: &Stream) -> Result<()> {
     let (all, definition) = (catalog.streams(), &new.definition);
     let (_, source) = new.source(catalog)?;
-    super::check_table_name(model::namespace::split_name(&definition.name).1)?;
+    super::check_table_name(model::schema::namespace::split_name(&definition.name).1)?;
     if let Some((prefix, suffix)) = &definition.naming.affixes {
         super::check_table_name(&format!("{prefix}t{suffix}"))?;
     }

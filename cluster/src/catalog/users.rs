@@ -1,7 +1,7 @@
 //! Creates, alters and drops users.
 
+use model::catalog::user::UserFields;
 use model::catalog::{Catalog, CatalogOutcome, User};
-use model::user::UserFields;
 use model::{Result, error, fail};
 
 use super::{ROOT, limits};

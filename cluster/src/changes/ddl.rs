@@ -1,7 +1,7 @@
 //! Executes DDL: applies a change to the catalog, and then does the related work in the vgroups.
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, CatalogOutcome, User};
-use model::relations::RelationEdit;
 use model::schema::{RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
 use model::{DatabaseId, Result, Suid, fail};

@@ -3,8 +3,8 @@
 //! A statement that cannot succeed is rejected at once. Any other is recorded in the catalog, and continues even if the
 //! client or this dnode goes away.
 
-use model::backup::BackupCommand;
 use model::plane::Reply;
+use model::recovery::backup::BackupCommand;
 use model::{Result, feature_level};
 
 use super::JobRunner;

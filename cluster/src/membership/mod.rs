@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::catalog::moves::TransactionKind;
 use model::catalog::{Catalog, CatalogChange, Dnode, Vgroup};
-use model::moves::TransactionKind;
 use model::plane::VnodeStatus;
 use model::{DnodeId, Result, VgroupId, feature_level};
 use tokio::time::Instant;

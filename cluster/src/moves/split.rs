@@ -13,8 +13,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::catalog::moves::Split;
 use model::catalog::{Catalog, CatalogChange, Vgroup};
-use model::moves::Split;
 
 use super::{LAG_ENTRIES_MAX, ReplicaMover};
 use crate::catalog::split::{EPOCHS, can_finish};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use archive::{Archive, BackupCriteria, OwnerRecord, RestorePlan, choose_base_backups, format_time_ms};
 use futures::future::try_join_all;
-use model::backup::RestoreOptions;
 use model::catalog::CatalogChange;
 use model::recovery::RecoveryChange;
+use model::recovery::backup::RestoreOptions;
 use model::{Error, Result, SqlState, error, fail};
 use storage::files::{LogFiles, read_small, write_durably};
 

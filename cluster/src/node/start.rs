@@ -118,7 +118,7 @@ impl Node {
         if !self.storage.boot.may_have_lost_entries() || self.context.catalog().streams().is_empty() {
             return;
         }
-        let change = CatalogChange::Integrity(model::integrity::IntegrityChange::UnsyncedRestart);
+        let change = CatalogChange::Integrity(model::catalog::integrity::IntegrityChange::UnsyncedRestart);
         while let Err(error) = self.router.commit_change(change.clone()).await {
             tracing::warn!(%error, "waiting to restart the streams after a machine crash");
             tokio::time::sleep(Duration::from_secs(1)).await;

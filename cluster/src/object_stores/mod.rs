@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use archive::{Archive, BLOB_BYTES, Lease, OwnerRecord, Throttle};
 use model::recovery::RecoveryChange;
-use model::stores::MarkedStore;
+use model::recovery::stores::MarkedStore;
 use model::{Catalog, Error, Result, error, feature_level};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use archive::{Archive, BackupCriteria, DatabaseBackup, ListedBackup, Manifest, choose_base_backups, format_time_ms};
-use model::backup::RestoreCommand;
-use model::ddl_log::quote_name;
+use model::recovery::backup::RestoreCommand;
+use model::recovery::ddl_log::quote_name;
 use model::{Result, error};
 
 use super::ObjectStores;

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::catalog::{CatalogChange, CatalogOutcome, RelationChange};
 use model::command::{ApplyOutcome, Rejection};
 use model::connection::{CancelScope, Connection, State};
 use model::lock::{LeaseId, Lock, LockMode, LockScope, LockTarget, WaitPolicy};
 use model::options::DatabaseOptions;
-use model::presets::{Lifetime, PresetChange, Ttl};
 use model::scan::{KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series};
 use model::schema::{Column, Relation, RelationKind};
 use model::write::Effect;

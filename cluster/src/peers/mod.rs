@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use storage::wal::Position;
 
 use crate::identity::Identity;
-pub use model::remote_error::RemoteError;
+pub use model::error::remote_error::RemoteError;
 
 /// A request from one dnode to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -2,9 +2,9 @@
 //! is safe to retry.
 
 use archive::{Blob, RunBackup, VgroupBackup};
-use model::backup::BackupProgress;
 use model::command::{Position, ReaderAck};
-use model::pair::{HashRange, ReplicationPosition};
+use model::recovery::backup::BackupProgress;
+use model::replication::pair::{HashRange, ReplicationPosition};
 use model::{DatabaseId, VgroupId};
 use serde::{Deserialize, Serialize};
 use storage::vnode::{Cursor, PullRequest, ReplicationState};

@@ -4,8 +4,8 @@
 //! therefore abandoned, as PostgreSQL invalidates a replication slot, and both clusters report that. A large delete on
 //! a working link does not cause this.
 
-use model::pair::Direction;
 use model::replication::ReplicationChange;
+use model::replication::pair::Direction;
 use model::{Catalog, Result, VgroupId, feature_level};
 use storage::vnode::Cursor;
 

@@ -2,7 +2,7 @@
 //! clock has left behind.
 
 use model::command::{COUNTER_BITS, Operation};
-use model::pair::ReplicationOp;
+use model::replication::pair::ReplicationOp;
 use model::{Result, VgroupId, error};
 use storage::entry::Item;
 use storage::vnode::ReplicationState;

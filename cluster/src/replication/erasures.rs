@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use model::command::COUNTER_BITS;
-use model::pair::Page;
+use model::replication::pair::Page;
 use model::write::{Change, Tables};
 use model::{Name, Suid, TimeRange};
 use storage::vnode::{ReplicationState, Vnode};

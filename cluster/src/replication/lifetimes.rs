@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use model::pair::Direction;
-use model::presets::DatedLifetime;
+use model::catalog::presets::DatedLifetime;
 use model::replication::ReplicationChange;
+use model::replication::pair::Direction;
 use model::{Catalog, DatabaseId, Result, Suid, VgroupId, fail, feature_level};
 
 use super::link_requests::{CATCH_UP_POLL_INTERVAL, DatabaseRequest};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use model::pair::{Direction, HashRange};
+use model::replication::pair::{Direction, HashRange};
 use model::{DatabaseId, Error, Result, SqlState, VgroupId, error, feature_level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::catalog::Database;
-use model::partner::{LinkStart, Ownership, OwnershipTransfer, PartnerChange, TableRole};
+use model::replication::partner::{LinkStart, Ownership, OwnershipTransfer, PartnerChange, TableRole};
 use model::replication::{Alteration, Outbound, RemoteDatabase, Replica, ReplicationChange, SourceSchemaChange, Url};
 use model::{Catalog, DatabaseId, Result, error};
 use serde::{Deserialize, Serialize};

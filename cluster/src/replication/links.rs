@@ -7,7 +7,7 @@ use futures::future::{join_all, try_join_all};
 use model::catalog::Vgroup;
 use model::command::Operation;
 use model::lock::WriteGuard;
-use model::pair::{Direction, ReplicationOp};
+use model::replication::pair::{Direction, ReplicationOp};
 use model::replication::{Mode, ReplicationChange};
 use model::write::{Outcome, WriteBatch};
 use model::{Catalog, DatabaseId, Error, Result, VgroupId, error};

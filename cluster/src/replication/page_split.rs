@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use model::command::{Chunk, Target};
-use model::pair::{Page, TableState, VERSIONS};
+use model::replication::pair::{Page, TableState, VERSIONS};
 use model::scan::column_bytes;
 use model::write::{Keys, WriteColumn};
 use storage::wal::RECORD_PAYLOAD_BYTES_MAX;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use model::access::transfer::SourceAccess;
-use model::partner::{PartnerChange, UserRecord};
+use model::replication::partner::{PartnerChange, UserRecord};
 use model::replication::{Mode, RemoteDatabase};
 use model::{Catalog, DatabaseId, Error, Result, Suid, error, feature_level};
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use model::access::transfer::SourceAccess;
-use model::pair::HashRange;
+use model::replication::pair::HashRange;
 use model::replication::{Mode, Outbound, RemoteDatabase, Replica, Url, UserState};
 use model::{Error, Result, SqlState, VgroupId, error, fail, feature_level};
 use serde::de::DeserializeOwned;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use arrow::array::UInt64Array;
 use model::command::{COUNTER_BITS, Chunk, Operation};
-use model::pair::{
+use model::replication::pair::{
     Delete, Direction, HashRange, LiveTable, Page, ReplicationOp, ReplicationPosition, TableState, VERSIONS,
 };
-use model::partner::{Ownership, TableRole};
+use model::replication::partner::{Ownership, TableRole};
 use model::schema::Relation;
 use model::write::{Keys, WriteColumn};
 use model::{DataType, DatabaseId, Result, Suid, TimeRange, error, fail};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::catalog::CatalogChange;
-use model::partner::PartnerChange;
+use model::replication::partner::PartnerChange;
 use model::replication::{Mode, ReplicationChange};
 use model::{Catalog, DatabaseId, Result, SqlState};
 

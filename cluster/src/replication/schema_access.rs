@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use model::access::Object;
 use model::access::transfer::SchemaWithAccess;
-use model::partner::{PartnerChange, SchemaChanges};
 use model::replication::SourceSchemaChange;
+use model::replication::partner::{PartnerChange, SchemaChanges};
 use model::{Catalog, DatabaseId, Result, Suid, feature_level};
 
 use super::partner::PartnerRequest;

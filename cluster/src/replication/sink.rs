@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use model::command::{Chunk, Operation, Target};
-use model::pair::{Direction, HashRange, Page, ReplicationOp, ReplicationPosition};
-use model::partner::PartnerChange;
 use model::replication::Mode;
+use model::replication::pair::{Direction, HashRange, Page, ReplicationOp, ReplicationPosition};
+use model::replication::partner::PartnerChange;
 use model::write::Keys;
 use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId, feature_level};
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use model::catalog::Database;
 use model::command::{COUNTER_BITS, Entry, Operation, Stamp};
-use model::pair::{Direction, ReplicationOp, SITE_BITS};
+use model::replication::pair::{Direction, ReplicationOp, SITE_BITS};
 use model::replication::{Mode, ReplicationChange};
 use model::{Catalog, DatabaseId, Result, VgroupId, error, fail};
 use parking_lot::Mutex;

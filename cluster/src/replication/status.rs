@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use model::catalog::Vgroup;
 use model::command::COUNTER_BITS;
-use model::pair::{Direction, HashRange};
-use model::partner::TableRole;
 use model::replication::LinkProgress;
+use model::replication::pair::{Direction, HashRange};
+use model::replication::partner::TableRole;
 use model::{Catalog, DatabaseId, Result, VgroupId};
 
 use super::ReplicationService;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
 use model::catalog::Database;
-use model::namespace::is_temporary_schema;
-use model::partner::{Ownership, OwnershipTransfer, PartnerChange, TableRole};
+use model::replication::partner::{Ownership, OwnershipTransfer, PartnerChange, TableRole};
+use model::schema::namespace::is_temporary_schema;
 use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, error, fail, feature_level};
 use tokio::time::{Instant, timeout, timeout_at};
 

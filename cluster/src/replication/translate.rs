@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::catalog::Database;
 use model::command::{Chunk, Operation};
-use model::pair::{Delete, LiveTable, Page, ReplicationOp, TableState, VERSIONS};
 use model::replication::RelationMapping;
+use model::replication::pair::{Delete, LiveTable, Page, ReplicationOp, TableState, VERSIONS};
 use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::write::WriteColumn;
 use model::{Catalog, ColumnId, DatabaseId, Result, Suid, error, fail};

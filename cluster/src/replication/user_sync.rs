@@ -1,9 +1,9 @@
 //! Merges the users of a source into this cluster, and reports those that are overwritten when user replication starts.
 
 use model::access::transfer::SourceAccess;
-use model::pair::Site;
-use model::partner::{PartnerChange, UserRecord};
 use model::replication::ReplicationChange;
+use model::replication::pair::Site;
+use model::replication::partner::{PartnerChange, UserRecord};
 use model::{Catalog, Result};
 
 use super::partner::SourceDescription;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use model::partner::{Ownership, TableRole};
 use model::replication::Mode;
+use model::replication::partner::{Ownership, TableRole};
 use model::write::{Change, WriteBatch};
 use model::{Catalog, DatabaseId, Result, Suid, error};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use model::access::transfer::ClusterAccess;
 use model::access::{Access, AccessChange, Acl, DatabaseAccess, EVERYONE, Object, Permission, Privileges};
-use model::backup::RestoreCommand;
 use model::catalog::User;
 use model::recovery::RecoveryChange;
+use model::recovery::backup::RestoreCommand;
 use model::schema::Relation;
 use model::{Catalog, ColumnId, DatabaseId};
 

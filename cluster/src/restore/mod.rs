@@ -13,9 +13,9 @@ use archive::{Archive, DatabaseBackup, Lease, ListedBackup, Manifest, RestorePla
 use futures::future::join_all;
 use model::access::DatabaseAccess;
 use model::access::transfer::ClusterAccess;
-use model::backup::{RestoreCommand, RestoreOptions, ViewRewriter};
 use model::catalog::User;
-use model::presets::{DatabasePresets, Lifetime, SettingValues};
+use model::catalog::presets::{DatabasePresets, Lifetime, SettingValues};
+use model::recovery::backup::{RestoreCommand, RestoreOptions, ViewRewriter};
 use model::recovery::{DatabaseMetadata, RecoveryChange, Restore};
 use model::{Catalog, Result, VgroupId, error};
 use tokio::sync::Semaphore;

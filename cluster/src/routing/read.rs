@@ -193,7 +193,7 @@ fn to_table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTa
     };
     Table::Child(ChildTable {
         tags: parent.tags.iter().map(value).collect(),
-        ttl: model::presets::Ttl::from_tags(&found.tags),
+        ttl: model::catalog::presets::Ttl::from_tags(&found.tags),
         comment: found.tags.iter().find_map(|tag| match tag {
             (ChildTable::COMMENT_TAG, Value::Text(text)) => Some(text.clone()),
             _ => None,

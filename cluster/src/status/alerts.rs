@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::moves::Alert;
+use model::catalog::moves::Alert;
 use model::{Catalog, DnodeId};
 use parking_lot::Mutex;
 

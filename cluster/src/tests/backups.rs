@@ -2,8 +2,8 @@
 //! is rejected.
 
 use archive::Manifest;
-use model::backup::{BackupCommand, BackupOptions, RestoreCommand};
 use model::options::DatabaseOptions;
+use model::recovery::backup::{BackupCommand, BackupOptions, RestoreCommand};
 use model::schema::RelationKind;
 use model::{DatabaseId, SqlState};
 

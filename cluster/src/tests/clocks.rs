@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
-use model::backup::{BackupCommand, RestoreCommand};
 use model::catalog::CatalogChange;
+use model::catalog::presets::{Lifetime, PresetChange, PresetOwner, Ttl};
 use model::options::DatabaseOptions;
 use model::plane::Command;
-use model::presets::{Lifetime, PresetChange, PresetOwner, Ttl};
+use model::recovery::backup::{BackupCommand, RestoreCommand};
 use model::schema::{Relation, RelationKind};
 use model::write::{Change, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, SqlState};

@@ -1,11 +1,11 @@
 //! Tests that the lock of DROP DATABASE blocks writers and never outlives its statement.
 
 use model::SqlState;
-use model::archival::{ArchivalChange, DropLock};
-use model::backup::BackupCommand;
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::recovery::RecoveryChange;
+use model::recovery::archival::{ArchivalChange, DropLock};
+use model::recovery::backup::BackupCommand;
 use model::schema::RelationKind;
 
 use super::cluster::Cluster;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::access::AccessChange;
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, User};
 use model::options::DatabaseOptions;
-use model::relations::RelationEdit;
 use model::schema::{Relation, RelationKind};
 use model::stream::StreamDefinition;
 use model::{SqlState, feature_level};
@@ -81,11 +81,14 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     let message = held_up.await;
     assert!(message.starts_with("dnode 2 at d2:6030 runs marigraph"), "{message}");
     assert_eq!(one.catalog().level, 0);
-    let reset = model::presets::PresetChange::Reset(model::presets::PresetOwner::User("root".to_owned()), None);
+    let reset = model::catalog::presets::PresetChange::Reset(
+        model::catalog::presets::PresetOwner::User("root".to_owned()),
+        None,
+    );
     let refused =
         one.plane().change_catalog(model::catalog::CatalogChange::Preset(reset)).await.expect_err("dnode 2 would halt");
     assert_eq!(refused.state().code(), "55000");
-    let backup = model::backup::BackupCommand::BackUp { databases: Vec::new(), options: Default::default() };
+    let backup = model::recovery::backup::BackupCommand::BackUp { databases: Vec::new(), options: Default::default() };
     assert!(
         one.jobs
             .execute_backup_command(backup)

@@ -1,10 +1,10 @@
 //! Tests that a schema change cannot commit after another session has got the table's lock.
 
 use model::catalog::CatalogChange;
-use model::integrity::IntegrityChange;
+use model::catalog::integrity::IntegrityChange;
+use model::catalog::relations::RelationEdit;
 use model::lock::{Lock, LockAddress, LockMode, LockScope, LockTarget, WaitPolicy};
 use model::options::DatabaseOptions;
-use model::relations::RelationEdit;
 use model::{SqlState, feature_level};
 
 use super::dnode::{create_database, create_not_null_table, settings, start, stop, wait_until};

@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
 use model::catalog::CatalogChange;
+use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
-use model::presets::{Lifetime, PresetChange, Ttl};
 use model::replication::{Action, ReplicationCommand, Url};
 use model::schema::{Relation, RelationKind};
 use model::write::{Change, Tables};

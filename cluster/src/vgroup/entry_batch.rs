@@ -333,7 +333,8 @@ pub(crate) mod tests {
     #[test]
     fn every_entry_of_a_fenced_write_is_fenced() {
         let watcher = model::watch::WatcherId { source: Suid(2), owner: Suid(1), group: None };
-        let fence = WatchOp { watcher, hashes: model::pair::HashRange::ALL, action: WatchAction::Fence(1) };
+        let fence =
+            WatchOp { watcher, hashes: model::replication::pair::HashRange::ALL, action: WatchAction::Fence(1) };
         let parts = split_into_entries(vec![BatchStep::new(Operation::Watch(fence), Vec::new()), step(1000, 3)], 5000);
         assert!(parts.len() > 2 && parts.iter().all(|part| part[0].is_fence()));
     }

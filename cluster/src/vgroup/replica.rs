@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use model::catalog::Vgroup;
+use model::catalog::presets::Ttl;
 use model::command::{ApplyOutcome, COUNTER_BITS, Operation, ReaderAck, Rejection, Stamp};
 use model::lock::LeaseId;
-use model::presets::Ttl;
 use model::scan::{RowStream, ScanRequest};
 use model::{DatabaseId, Suid, VgroupId};
 use storage::Halt;

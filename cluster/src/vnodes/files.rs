@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use model::catalog::moves::Split;
 use model::catalog::{Catalog, Database, Vgroup};
-use model::moves::Split;
 use model::{Error, Result, VgroupId};
 use storage::Halt;
 use storage::vnode::Vnode;

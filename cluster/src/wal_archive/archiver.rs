@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use archive::{Archive, ArchiveSegment, LogRange, backup_id};
 use futures::future::{join_all, try_join_all};
-use model::backup::BackupOptions;
 use model::catalog::{User, Vgroup};
 use model::command::{LogConsumer, Position, ReaderAck};
+use model::recovery::backup::BackupOptions;
 use model::recovery::{ArchiveEvent, ArchiveHealth, ArchiveState, Backup, RecoveryChange};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId};
 use tokio::time::{Instant, timeout};

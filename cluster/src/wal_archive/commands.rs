@@ -6,7 +6,7 @@
 
 use archive::ArchiveSegment;
 use futures::future::join_all;
-use model::archival::ArchivalChange;
+use model::recovery::archival::ArchivalChange;
 use model::recovery::{ArchiveState, RecoveryChange};
 use model::{Catalog, DatabaseId, Result, error, feature_level};
 use tokio::time::timeout;

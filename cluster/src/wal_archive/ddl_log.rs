@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use model::Result;
-use model::ddl_log::{ArchivedDdl, DdlFilter};
+use model::recovery::ddl_log::{ArchivedDdl, DdlFilter};
 
 use super::WalArchiver;
 

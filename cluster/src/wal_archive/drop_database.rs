@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use model::archival::{ArchivalChange, DropLock};
 use model::catalog::CatalogOutcome;
 use model::recovery::ArchiveState;
+use model::recovery::archival::{ArchivalChange, DropLock};
 use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail, feature_level};
 use parking_lot::Mutex;
 use tokio::time::timeout;

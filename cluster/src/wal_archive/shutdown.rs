@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use archive::{Archive, ArchiveSegment, ConsistentPoint, LogRange};
 use futures::future::join_all;
-use model::archival::ArchivalChange;
 use model::catalog::Vgroup;
+use model::recovery::archival::ArchivalChange;
 use model::recovery::{ArchiveHealth, ArchiveState, TimelinePosition};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, fail, feature_level};
 use tokio::time::{Instant, timeout, timeout_at};

@@ -3,7 +3,7 @@
 use archive::format_time_ms;
 use clap::Args;
 use cluster::world::{Clock, SystemClock};
-use model::ddl_log::DdlFilter;
+use model::recovery::ddl_log::DdlFilter;
 use model::{Precision, Result};
 use syntax::literal::{LiteralContext, parse_timestamp};
 use syntax::pgvalue::TimeZone;

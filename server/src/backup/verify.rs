@@ -2,7 +2,7 @@
 //! code.
 
 use clap::Args;
-use model::verification::FindingStatus;
+use model::replication::verification::FindingStatus;
 use model::{Result, error};
 use tokio_postgres::SimpleQueryMessage;
 

@@ -181,7 +181,7 @@ fn error_fields(severity: &str, error: &Error) -> Vec<(u8, String)> {
     optional(b'P', parts.position.map(|position| position.to_string()));
     optional(b'W', parts.context.clone());
     let subject = &parts.subject;
-    let (schema, table) = subject.table.as_deref().map(model::namespace::split_name).unzip();
+    let (schema, table) = subject.table.as_deref().map(model::schema::namespace::split_name).unzip();
     optional(b's', schema.map(str::to_owned));
     optional(b't', table.map(str::to_owned));
     optional(b'c', subject.column.clone());

@@ -157,7 +157,7 @@ impl Settings {
 
     /// Returns the parsed `search_path`, without the temporary schema.
     #[must_use]
-    pub fn search_path(&self) -> &model::namespace::SearchPath {
+    pub fn search_path(&self) -> &model::schema::namespace::SearchPath {
         &self.derived.search_path
     }
 

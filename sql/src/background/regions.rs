@@ -92,7 +92,7 @@ pub(crate) struct Region {
     /// The inclusive lower and the exclusive upper bound of the key. They are set if one window has too many results.
     key_bounds: [Option<KeyValue>; 2],
     /// The hashes of the target's children. Dividing them is the last resort, because each part runs the whole query.
-    pub(crate) hashes: model::pair::HashRange,
+    pub(crate) hashes: model::replication::pair::HashRange,
 }
 
 impl Region {
@@ -171,7 +171,7 @@ pub(crate) fn plan_regions(
                 starts,
                 keys: value.map(|value| [value].into()),
                 key_bounds: [None, None],
-                hashes: model::pair::HashRange::ALL,
+                hashes: model::replication::pair::HashRange::ALL,
             }),
         }
         last_size = size;

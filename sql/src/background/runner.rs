@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use model::pair::HashRange;
+use model::replication::pair::HashRange;
 use model::stream::{Stream, Trigger};
 use model::watch::{Backlog, SliceLimits, StreamClaim, WatchAction};
 use model::{Error, Result, SqlState, TimeRange};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use model::access::{Object, ROOT};
 use model::catalog::CatalogChange;
-use model::integrity::IntegrityChange;
+use model::catalog::integrity::IntegrityChange;
 use model::lock::LockMode;
 use model::plane::{Command, Reply};
 use model::{Catalog, DnodeId, Error, Result, SqlState};

@@ -15,8 +15,8 @@ pub(crate) mod settings;
 pub(crate) mod show;
 pub(crate) mod streams;
 
-use model::backup::BackupCommand;
 use model::catalog::CatalogChange;
+use model::recovery::backup::BackupCommand;
 use model::{Result, fail};
 
 use crate::statement::{StatementContext, resolve};

@@ -1,8 +1,8 @@
 //! The right that each kind of statement needs. The matches have no wildcard, so a new kind must be listed here.
 
 use model::access::{Object, REPLICATION};
+use model::catalog::presets::PresetOwner;
 use model::plane::{Command, Reply};
-use model::presets::PresetOwner;
 use model::{DatabaseId, Result, error, fail};
 
 use super::admin::{backup, remote_wal};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::Field;
 use model::access::Privileges;
-use model::ddl_log::DdlFilter;
+use model::recovery::ddl_log::DdlFilter;
 use model::{Result, fail};
 use sqlparser::ast;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use StatementClass::{Definition, Read, TransactionEnd, Write};
-use model::presets::PresetOwner;
+use model::catalog::presets::PresetOwner;
+use model::recovery::schedule::ScheduleChange;
 use model::replication::ReplicationCommand;
-use model::schedule::ScheduleChange;
 use sqlparser::ast::{Ident, ObjectName};
 
 use super::Session;

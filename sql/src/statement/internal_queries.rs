@@ -182,7 +182,7 @@ fn sql_type(pg_type: PgType) -> ast::DataType {
 
 /// Formats the stored name of a table as `"db"."schema"."table"`.
 pub(crate) fn quote_table_name(database: &str, stored: &str) -> String {
-    let (schema, table) = model::namespace::split_name(stored);
+    let (schema, table) = model::schema::namespace::split_name(stored);
     [database, schema, table].map(|part| syntax::parser::quote_with(part, "\"")).join(".")
 }
 

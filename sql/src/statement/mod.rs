@@ -24,9 +24,9 @@ use std::sync::{Arc, OnceLock};
 use datafusion::arrow::array::ArrayRef;
 use datafusion::common::ScalarValue;
 use model::catalog::{CatalogChange, CatalogOutcome};
-use model::namespace::SearchPath;
 use model::plane::{Command, Reply};
 use model::schema::Column;
+use model::schema::namespace::SearchPath;
 use model::{DataPlane, Precision, Result, fail};
 
 use crate::values::{BoundParameters, Notice, TransactionStatus};
@@ -175,7 +175,7 @@ impl StatementContext {
     }
 
     /// Returns the identity under which the session owns its temporary and uncommitted tables.
-    pub(crate) async fn owner(&self) -> Result<model::property::Owner> {
+    pub(crate) async fn owner(&self) -> Result<model::schema::property::Owner> {
         match self.engine.plane.admin(Command::IdentifySession(self.login.backend)).await? {
             Reply::Owner(owner) => Ok(owner),
             other => Err(model::Error::internal(format!("unexpected identity of a session: {other:?}"))),

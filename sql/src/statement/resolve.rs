@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::access::TagCondition;
 use model::catalog::{Database, View};
-use model::namespace::{SearchPath, TEMPORARY_ALIAS};
+use model::schema::namespace::{SearchPath, TEMPORARY_ALIAS};
 use model::schema::{Relation, Table};
 use model::{Catalog, DataPlane, Result, SqlState, error, fail};
 
@@ -244,6 +244,6 @@ pub(crate) fn format_table_name(name: &TableName) -> String {
 
 /// Returns the three-part name of the object that `database` has under a stored name.
 pub(crate) fn full_name(database: &Database, stored: &str) -> TableName {
-    let (schema, name) = model::namespace::split_name(stored);
+    let (schema, name) = model::schema::namespace::split_name(stored);
     TableName { qualifier: vec![database.name.clone(), schema.to_owned()], name: name.to_owned(), position: 0 }
 }

@@ -320,7 +320,7 @@ pub enum Statement {
     /// ALTER USER or ALTER DATABASE with SET or RESET, which changes a setting's default for new sessions.
     Preset {
         /// The user or database whose sessions are affected, or `None` for CURRENT_USER.
-        owner: Option<model::presets::PresetOwner>,
+        owner: Option<model::catalog::presets::PresetOwner>,
         /// The setting's name in lower case, or `None` for ALL.
         name: Option<String>,
         /// The new values, or `None` to reset the setting.
@@ -355,7 +355,7 @@ pub enum Statement {
         /// The databases to back up. An empty list means the whole cluster.
         databases: Vec<String>,
         /// The destination and the other backup options.
-        options: model::backup::BackupOptions,
+        options: model::recovery::backup::BackupOptions,
         /// Whether the option NEW_STORE was given. It allows a backup to an object store that the cluster has used
         /// before, but that is now empty or has a different encryption key.
         new_store: bool,
@@ -364,7 +364,7 @@ pub enum Statement {
     BackupSchedule(Box<BackupSchedule>),
     /// RESTORE of a table, a database or the cluster. The second field is the time given with TO TIMESTAMP, which the
     /// session parses.
-    Restore(Box<model::backup::RestoreCommand>, Option<TimeBound>),
+    Restore(Box<model::recovery::backup::RestoreCommand>, Option<TimeBound>),
     /// ALTER CLUSTER with WAL_ARCHIVE or ARCHIVE_INTERVAL, which configures WAL archiving for the whole cluster.
     ArchiveCluster(Vec<DatabaseOption>),
     /// PROMOTE STANDBY, which makes a read-only standby cluster accept writes.
@@ -379,7 +379,7 @@ pub enum Statement {
     /// `SUBSCRIBE $1`, which carries a replication request from another cluster.
     Subscribe,
     /// VERIFY REPLICA, which compares this cluster's data with that of the cluster it replicates from.
-    VerifyReplica(Box<model::verification::Verification>),
+    VerifyReplica(Box<model::replication::verification::Verification>),
     /// A statement that manages streams, materialized views or topics.
     Stream(Box<streams::StreamStatement>),
     /// CONSUME.

@@ -3,23 +3,30 @@
 //! The mnode group replicates [`CatalogChange`]s. Applying one to a [`Catalog`] is a pure function, implemented in
 //! `cluster`. Every statement is planned against one snapshot.
 
+pub mod counter;
+pub mod integrity;
+pub mod moves;
+pub mod presets;
+pub mod relations;
+pub mod user;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::archival::Archival;
-use crate::ddl_log::PendingDestructiveDdl;
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
-use crate::moves::ClusterOperations;
 use crate::options::DatabaseOptions;
-use crate::presets::{PresetChange, Presets};
+use crate::recovery::archival::Archival;
+use crate::recovery::ddl_log::PendingDestructiveDdl;
+use crate::recovery::schedule::Schedule;
+use crate::recovery::stores::Stores;
 use crate::recovery::{Recovery, RecoveryChange};
-use crate::relations::{RelationEdit, Relations};
 use crate::replication::{Replication, ReplicationChange};
-use crate::schedule::Schedule;
 use crate::schema::{Column, Relation, RelationKind};
-use crate::stores::Stores;
+use moves::ClusterOperations;
+use presets::{PresetChange, Presets};
+use relations::{RelationEdit, Relations};
 
 /// An immutable snapshot of the cluster's metadata (databases, tables, users, dnodes), as of one entry of the Raft log
 /// that replicates it.
@@ -46,7 +53,7 @@ pub struct Catalog {
     /// The dnodes that have joined, each with the UUID that its data directory had then. A dnode that returns with a
     /// different UUID has lost its data. The dnode that created the cluster is not listed.
     pub joined: BTreeMap<DnodeId, u128>,
-    /// The counters of the sequences that have been used; see [`crate::counter`].
+    /// The counters of the sequences that have been used; see [`counter`].
     pub serials: BTreeMap<(Suid, ColumnId), i64>,
     /// The cluster operations in progress, and the records of dropped dnodes.
     pub work: ClusterOperations,
@@ -75,7 +82,7 @@ pub struct Catalog {
     pub abandoned_links: BTreeSet<u64>,
     /// This cluster's stored state about the clusters that it replicates with, such as which of the two writes each
     /// plain table. It is kept after a replication link is dropped.
-    pub partners: crate::partner::Partners,
+    pub partners: crate::replication::partner::Partners,
     /// Backup schedules, by name.
     pub backup_schedules: BTreeMap<String, Schedule>,
     /// For each database, the statements that dropped child tables or truncated tables. They are kept here until they
@@ -84,7 +91,7 @@ pub struct Catalog {
     /// The feature levels that the clusters which replicate from this one have reported, by cluster id.
     pub sink_levels: BTreeMap<u64, u32>,
     /// Announced schema changes, and tables that await validation.
-    pub integrity: crate::integrity::Integrity,
+    pub integrity: integrity::Integrity,
     /// Owners, memberships and grants.
     pub access: crate::access::Access,
     /// The times at which they changed, so that the later change wins between two clusters.
@@ -210,8 +217,8 @@ pub const fn is_witness(replica: u64) -> bool {
 impl Vgroup {
     /// Returns the range of table name hashes that the vgroup owns.
     #[must_use]
-    pub const fn hashes(&self) -> crate::pair::HashRange {
-        crate::pair::HashRange { first: self.hash_begin, last: self.hash_end }
+    pub const fn hashes(&self) -> crate::replication::pair::HashRange {
+        crate::replication::pair::HashRange { first: self.hash_begin, last: self.hash_end }
     }
 
     /// Returns the replicas that hold rows, that is, all but witnesses.
@@ -558,7 +565,7 @@ pub enum CatalogChange {
         /// change fails.
         created_ms: i64,
         /// The user attributes that ALTER USER specifies, with their new values.
-        fields: crate::user::UserFields,
+        fields: user::UserFields,
     },
     /// Creates, replaces and drops whole definitions of relations and views. The outcome names the first one created;
     /// the others get the following ids.
@@ -575,10 +582,10 @@ pub enum CatalogChange {
         /// The column in which the sequence counts.
         column: ColumnId,
         /// The change.
-        change: crate::counter::CounterChange,
+        change: counter::CounterChange,
     },
     /// Announces a schema change, or records the result of a validation.
-    Integrity(crate::integrity::IntegrityChange),
+    Integrity(integrity::IntegrityChange),
     /// Changes of privileges, which take effect together or not at all.
     Access(Vec<crate::access::AccessChange>),
     /// A change whose new objects belong to this user. Code that inspects a change calls [`Self::split_creator`] first.
@@ -668,5 +675,5 @@ pub enum CatalogOutcome {
     /// never sent between dnodes.
     NotReady(String),
     /// The first reserved value of a sequence, and its counter after the change.
-    Counter(i64, crate::counter::Counter),
+    Counter(i64, counter::Counter),
 }

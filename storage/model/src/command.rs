@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ColumnId, DatabaseId, Sid, Suid, VgroupId};
-use crate::pair::ReplicationOp;
+use crate::replication::pair::ReplicationOp;
 use crate::time::TimeRange;
 use crate::types::Value;
 use crate::write::{Effect, Keys, WriteColumn};
@@ -41,7 +41,7 @@ pub struct Stamp {
     /// The hybrid logical clock (HLC) timestamp: milliseconds since the epoch << [`COUNTER_BITS`] | counter. It never
     /// decreases within a vgroup.
     pub hlc: u64,
-    /// Unused and always 0. To find out which cluster made a change, see [`crate::pair::SITE_BITS`].
+    /// Unused and always 0. To find out which cluster made a change, see [`crate::replication::pair::SITE_BITS`].
     pub origin: u16,
     /// Identifies the process that submitted the write, on the dnode that the client is connected to. A dnode gets a
     /// new id at every start.

@@ -1,7 +1,10 @@
 //! The error type that clients see. A crate may define small error enums for cases that its callers handle differently,
 //! but at the `DataPlane` interface every failure becomes an [`Error`].
 
-use crate::sqlstate::SqlState;
+pub mod remote_error;
+pub mod sqlstate;
+
+use sqlstate::SqlState;
 
 /// A result whose error can be reported to a client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

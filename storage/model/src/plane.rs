@@ -7,19 +7,19 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BackupCommand, BackupProgress, BackupStatus};
+use crate::catalog::moves::Alert;
 use crate::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use crate::connection::{CancelScope, Connection};
 use crate::error::{Error, Result};
 use crate::id::{DatabaseId, DnodeId, VgroupId};
 use crate::lock::{LockHolder, LockScope, WriteGuard};
-use crate::moves::Alert;
 use crate::notification::NotificationBus;
+use crate::recovery::backup::{BackupCommand, BackupProgress, BackupStatus};
 use crate::replication;
+use crate::replication::verification::{Finding, Verification};
 use crate::scan::{RowStream, ScanRequest};
 use crate::schema::Table;
 use crate::time::TimeRange;
-use crate::verification::{Finding, Verification};
 use crate::write::{Outcome, WriteBatch};
 
 /// Access to the metadata, the rows and the administrative commands of a cluster, through one dnode.
@@ -211,9 +211,9 @@ pub enum Reply {
     /// The result of VERIFY REPLICA: which databases and tables differ between the two clusters.
     Findings(Vec<Finding>),
     /// The reply to [`BackupCommand::ListDdl`], oldest first.
-    ArchivedDdl(Vec<crate::ddl_log::ArchivedDdl>),
+    ArchivedDdl(Vec<crate::recovery::ddl_log::ArchivedDdl>),
     /// The reply to [`Command::IdentifySession`].
-    Owner(crate::property::Owner),
+    Owner(crate::schema::property::Owner),
     /// The reply to [`Command::Statistics`], for the reachable dnodes.
     Statistics(Vec<(DnodeId, crate::statements::StatementStatistics)>),
 }

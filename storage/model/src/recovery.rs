@@ -5,6 +5,12 @@
 //! A *timeline* is a sequence of segments without a gap. A *base backup* is a backup from which a timeline can be
 //! replayed.
 
+pub mod archival;
+pub mod backup;
+pub mod ddl_log;
+pub mod schedule;
+pub mod stores;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -12,15 +18,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::DatabaseAccess;
 use crate::access::transfer::ClusterAccess;
-use crate::backup::{BackupOptions, DatabaseRename, RestoreOptions};
+use crate::catalog::presets::{DatabasePresets, SettingValues};
 use crate::catalog::{Catalog, CatalogChange, Database, User, Vgroup, View};
+use crate::error::remote_error::RemoteError;
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::options::DatabaseOptions;
-use crate::presets::{DatabasePresets, SettingValues};
-use crate::remote_error::RemoteError;
-use crate::schedule::ScheduleChange;
 use crate::schema::Relation;
-use crate::stores::MarkedStore;
+use backup::{BackupOptions, DatabaseRename, RestoreOptions};
+use schedule::ScheduleChange;
+use stores::MarkedStore;
 
 /// The upper limit of the LINGER option, which sets the minimum time between two uploads of a remote WAL.
 pub const LINGER_MS_MAX: u32 = 10_000;
@@ -424,7 +430,7 @@ pub enum RecoveryChange {
         linger_ms: Option<u32>,
     },
     /// Changes state that is common to all WAL archives of the cluster, such as the default archive URL.
-    Archival(crate::archival::ArchivalChange),
+    Archival(archival::ArchivalChange),
     /// Records that the cluster has written its marker object to an object store. If that object is missing later, the
     /// store is known to be unmounted or emptied.
     MarkStore(MarkedStore),

@@ -1,8 +1,12 @@
 //! The commands and the catalog state of replication between two clusters.
 //!
 //! *Replica* has TDengine's meaning here, not Raft's: it is the instruction that this cluster, the *sink*, replicate
-//! databases of another cluster, the *source*. Each of these databases has a link ([`crate::pair`]). A replica in each
+//! databases of another cluster, the *source*. Each of these databases has a link ([`pair`]). A replica in each
 //! of the two clusters makes an active-active pair.
+
+pub mod pair;
+pub mod partner;
+pub mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,9 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Catalog, CatalogChange, User, View};
 use crate::id::{ColumnId, DatabaseId, Suid, VgroupId};
-use crate::pair::Site;
-use crate::partner::PartnerChange;
 use crate::schema::Relation;
+use pair::Site;
+use partner::PartnerChange;
 
 /// The catalog state of replication between clusters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -224,7 +228,7 @@ pub enum ReplicationChange {
     Users(Vec<UserState>, Site),
     /// Copies TTL and KEEP settings from the source cluster where they are newer than the local ones. The relation ids
     /// have already been translated to local ids.
-    Lifetimes(DatabaseId, Vec<crate::presets::DatedLifetime>),
+    Lifetimes(DatabaseId, Vec<crate::catalog::presets::DatedLifetime>),
     /// Gives up the stalled replication link with this id. This cluster stops keeping the deletes that it has not sent
     /// yet. Without them, the link can never resume.
     Abandon(u64),

@@ -1,18 +1,21 @@
 //! The schema of a relation: its kind, its columns and its tags.
 
+pub mod namespace;
+pub mod property;
+pub mod sequence;
 mod stored;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::presets::Ttl;
 use crate::error;
 use crate::error::Result;
 use crate::id::{ColumnId, Suid};
-use crate::presets::Ttl;
-use crate::property::Property;
 use crate::types::{DataType, Value};
 use crate::{binary_types, text_types, timestamp_types};
+use property::Property;
 
 /// The maximum length of a table, super table or view name, in bytes.
 pub const TABLE_NAME_BYTES: usize = 192;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::presets::Lifetime;
 use crate::catalog::{Database, Vgroup};
-use crate::presets::Lifetime;
-use crate::property::Property;
 use crate::schema::Relation;
+use crate::schema::property::Property;
 use crate::watch::WatcherId;
 use crate::{Catalog, Name, Result, Suid, Value, error};
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use model::command::{Operation, ReaderAck, SourcePosition, Stamp, TableCreation, Target};
-use model::pair::ReplicationOp;
+use model::replication::pair::ReplicationOp;
 use model::time::TimeRange;
 use model::write::Keys;
 use model::{ColumnId, DataType, DatabaseId, Precision, Sid, Suid, Value};

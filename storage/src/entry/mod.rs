@@ -22,7 +22,7 @@ mod tests;
 
 use bytes::Bytes;
 use model::command::{Chunk, Entry, Operation, Stamp, Target as Table};
-use model::pair::ReplicationOp;
+use model::replication::pair::ReplicationOp;
 use model::write::{Keys, WriteColumn};
 use model::{DatabaseId, Sid};
 use serde::Deserialize;

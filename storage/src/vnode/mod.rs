@@ -35,8 +35,8 @@ use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
 use bytes::Bytes;
+use model::catalog::presets::Ttl;
 use model::command::{ApplyOutcome, Entry, Operation, Rejection};
-use model::presets::Ttl;
 use model::scan::ScanRequest;
 use model::types::Value;
 use model::{ColumnId, Name, Sid, Suid};

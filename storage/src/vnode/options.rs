@@ -98,8 +98,8 @@ impl VnodeOptions {
 
     /// Returns the range of table name hashes that belong to this vnode.
     #[must_use]
-    pub const fn hashes(&self) -> model::pair::HashRange {
-        model::pair::HashRange { first: self.hash_begin, last: self.hash_end }
+    pub const fn hashes(&self) -> model::replication::pair::HashRange {
+        model::replication::pair::HashRange { first: self.hash_begin, last: self.hash_end }
     }
 
     /// Returns whether a time bucket that no longer receives rows is rewritten with stronger compression (`COMP 2`).

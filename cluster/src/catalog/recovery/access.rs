@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::access::transfer::ClusterAccess;
 use model::access::{DatabaseAccess, Object, Privileges};
+use model::catalog::presets::DatabasePresets;
 use model::catalog::{CatalogOutcome, User};
-use model::presets::DatabasePresets;
 use model::recovery::Restore;
 use model::{Catalog, Result};
 

@@ -1,7 +1,7 @@
 //! Applies [`ArchivalChange`]s, and enables the cluster-wide WAL archive for new databases.
 
-use model::archival::{ArchivalChange, ClusterArchive};
 use model::catalog::{CatalogChange, Database};
+use model::recovery::archival::{ArchivalChange, ClusterArchive};
 use model::{Catalog, DatabaseId, Result, error, fail, feature_level};
 
 use super::archive::{self, DEFAULT_ARCHIVE_INTERVAL_S};

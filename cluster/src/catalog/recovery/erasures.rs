@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::ddl_log::{DestructiveDdl, PendingDestructiveDdl};
+use model::recovery::ddl_log::{DestructiveDdl, PendingDestructiveDdl};
 use model::{Catalog, DatabaseId};
 
 /// The maximum number of DROP TABLE and TRUNCATE statements per database that wait to be listed in the WAL archive.

@@ -14,8 +14,8 @@ mod stores;
 
 use std::sync::Arc;
 
+use model::catalog::moves::TransactionKind;
 use model::catalog::{CatalogOutcome, User};
-use model::moves::TransactionKind;
 use model::recovery::{Backup, RecoveryChange, Restore};
 use model::{Catalog, DatabaseId, Error, Result, error};
 

@@ -1,7 +1,7 @@
 //! The catalog state of WAL_REMOTE. A remote WAL is a WAL archive that writers wait for before they are acknowledged.
 
 use model::catalog::CatalogChange;
-use model::presets::{PresetChange, PresetOwner};
+use model::catalog::presets::{PresetChange, PresetOwner};
 use model::recovery::remote_wal_replica_error;
 use model::{Catalog, DatabaseId, Result, error};
 

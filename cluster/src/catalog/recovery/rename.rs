@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use model::backup::{BackupOptions, DatabaseRename};
 use model::catalog::{CatalogOutcome, Database};
 use model::recovery::Backup;
+use model::recovery::backup::{BackupOptions, DatabaseRename};
 use model::{Catalog, DatabaseId, Result, error, fail};
 
 use super::{backups, begin_backup, standby};

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use model::catalog::moves::TransactionKind;
+use model::catalog::presets::DatabasePresets;
 use model::catalog::{CatalogOutcome, Database, Replica, Vgroup};
-use model::moves::TransactionKind;
-use model::presets::DatabasePresets;
 use model::recovery::{DatabaseMetadata, IdCounters, Restore};
 use model::{Catalog, Error, Result, Suid, error, fail, feature_level};
 
@@ -207,5 +207,5 @@ fn publish_database(catalog: &mut Catalog, restore: &Restore) -> Result<Vec<Stri
 /// Advances the suid and SERIAL counters to at least `numbers`, so that lower values are never allocated again.
 pub(super) fn advance_counters(catalog: &mut Catalog, numbers: &IdCounters) {
     catalog.next.suid = catalog.next.suid.max(numbers.suid);
-    model::counter::Counter::merge_all(&mut catalog.serials, &numbers.serials);
+    model::catalog::counter::Counter::merge_all(&mut catalog.serials, &numbers.serials);
 }

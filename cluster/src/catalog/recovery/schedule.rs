@@ -1,7 +1,7 @@
 //! Backup schedules and the state of their runs. The leader of the mnode group runs them (`backup/schedule.rs`).
 
 use model::catalog::CatalogOutcome;
-use model::schedule::{Schedule, ScheduleChange};
+use model::recovery::schedule::{Schedule, ScheduleChange};
 use model::{Catalog, Result, error, fail};
 
 use super::begin_backup;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use model::backup::RestoreOptions;
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
+use model::recovery::backup::RestoreOptions;
 use model::recovery::{DdlEdit, IdCounters, ReplayState, Standby};
 use model::{Catalog, DatabaseId, Error, Result, error, fail};
 

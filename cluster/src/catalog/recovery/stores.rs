@@ -1,7 +1,7 @@
 //! Records the object stores that this cluster has written to.
 
 use model::recovery::ArchiveHealth;
-use model::stores::MarkedStore;
+use model::recovery::stores::MarkedStore;
 use model::{Catalog, feature_level};
 
 /// The number of object stores that are remembered. A job that backs up to a new prefix every day must not grow the

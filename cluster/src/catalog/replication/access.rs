@@ -9,9 +9,9 @@ use std::sync::Arc;
 use model::access::transfer::{AclEntry, AclKey, DatedRole, SchemaWithAccess, SourceAccess};
 use model::access::{DatabaseAccess, EVERYONE, Grant, Object, Privileges, REPLICATION, RoleAccess};
 use model::catalog::Database;
-use model::pair::Site;
-use model::partner::UserRecord;
 use model::replication::RelationMapping;
+use model::replication::pair::Site;
+use model::replication::partner::UserRecord;
 use model::{Catalog, ColumnId, DatabaseId, Result, Suid};
 
 use super::{access_times, database_of_link, link_ended_error, users};

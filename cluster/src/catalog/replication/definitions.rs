@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use model::catalog::counter::Counter;
 use model::catalog::{CatalogChange, Database};
-use model::counter::Counter;
-use model::partner::{Ownership, OwnershipTransfer, RelationDates, SchemaChanges, TableRole};
+use model::replication::partner::{Ownership, OwnershipTransfer, RelationDates, SchemaChanges, TableRole};
 use model::replication::{RelationMapping, RemoteDatabase, SourceSchemaChange};
 use model::schema::Relation;
 use model::{Catalog, ColumnId, DatabaseId, Error, Suid};

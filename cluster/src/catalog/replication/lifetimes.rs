@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use model::catalog::presets::{DatedLifetime, Lifetime, PresetChange};
 use model::catalog::{CatalogChange, Database};
-use model::presets::{DatedLifetime, Lifetime, PresetChange};
 use model::{Catalog, DatabaseId, Result, Suid, feature_level};
 
 use crate::catalog::database;

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use model::partner::{CatalogPosition, DnodeStart, Partner};
 use model::replication::RemoteDatabase;
+use model::replication::partner::{CatalogPosition, DnodeStart, Partner};
 use model::{Catalog, DatabaseId, Result, error};
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::partner::{Ownership, RelationDates, SchemaChanges, TableRole};
+use model::replication::partner::{Ownership, RelationDates, SchemaChanges, TableRole};
 use model::replication::{RelationMapping, SourceSchemaChange};
 use model::schema::{Relation, RelationKind};
 use model::{Catalog, DatabaseId, Error, Result, Suid};
@@ -58,7 +58,7 @@ pub(crate) fn apply(catalog: &mut Catalog, link: u64, changes: &SchemaChanges, s
     merger.add_views();
     let SchemaMerger { mappings: twins, conflicts, .. } = merger;
     inbound_mut(catalog, link)?.mappings = twins;
-    model::counter::Counter::merge_all(&mut catalog.serials, &changes.serials);
+    model::catalog::counter::Counter::merge_all(&mut catalog.serials, &changes.serials);
     ownership::apply(catalog, database, &changes.transfers)?;
     Ok(conflicts)
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::catalog::CatalogChange;
-use model::partner::{ColumnDates, RelationDates};
+use model::replication::partner::{ColumnDates, RelationDates};
 use model::schema::{Column, Relation};
 use model::{Catalog, ColumnId, Suid};
 

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use model::partner::{Ownership, OwnershipTransfer, TableRole};
+use model::replication::partner::{Ownership, OwnershipTransfer, TableRole};
 use model::{Catalog, DatabaseId, Result, Suid, fail};
 
 use super::partners::partner_mut;

@@ -1,9 +1,9 @@
-//! Maintains the records of [`model::partner`], and creates replication links together with them.
+//! Maintains the records of [`model::replication::partner`], and creates replication links together with them.
 
 use std::sync::Arc;
 
 use model::catalog::CatalogChange;
-use model::partner::{ContentCheck, LinkStart, Ownership, Partner, PartnerChange, TableRole};
+use model::replication::partner::{ContentCheck, LinkStart, Ownership, Partner, PartnerChange, TableRole};
 use model::replication::{Inbound, RemoteDatabase, ReplicationChange};
 use model::{Catalog, DatabaseId, Result};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use model::ColumnId;
-use model::property::Property;
+use model::schema::property::Property;
 use model::schema::{Column, Relation};
 
 /// The two definitions, prepared for the general merge. Hidden columns are ordinary ones here, so that they get a

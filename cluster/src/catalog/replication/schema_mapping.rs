@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::catalog::{CatalogChange, Database, View};
-use model::pair::Site;
+use model::replication::pair::Site;
 use model::replication::{Inbound, RelationMapping, RemoteDatabase, SourceSchemaChange};
 use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, ColumnId, DatabaseId, Error, Result, Suid, error, fail};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use model::Catalog;
 use model::catalog::{CatalogChange, User};
-use model::pair::Site;
-use model::partner::UserRecord;
 use model::replication::UserState;
+use model::replication::pair::Site;
+use model::replication::partner::UserRecord;
 
 use crate::catalog::ROOT;
 use crate::catalog::passwords::convert_user;

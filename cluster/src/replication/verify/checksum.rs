@@ -12,7 +12,7 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::DataType as Arrow;
 use futures::TryStreamExt;
 use model::catalog::Database;
-use model::pair::HashRange;
+use model::replication::pair::HashRange;
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes};
 use model::schema::{ChildTable, Column, Relation};
 use model::{Catalog, ColumnId, DatabaseId, Result, TimeRange, VgroupId, error};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::TimeRange;
-use model::verification::{Finding, FindingStatus};
+use model::replication::verification::{Finding, FindingStatus};
 
 use super::checksum::Checksum;
 use super::compare::BucketDifferences;

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::catalog::Database;
+use model::replication::verification::{Finding, FindingStatus, Verification};
 use model::replication::{ReplicationChange, SourceSchemaChange};
 use model::schema::{Relation, RelationKind};
-use model::verification::{Finding, FindingStatus, Verification};
 use model::{Catalog, Result, Suid, TimeRange, error};
 
 use super::link_requests::{ClusterHandle, DatabaseRequest, LinkState};

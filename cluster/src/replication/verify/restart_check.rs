@@ -3,8 +3,8 @@
 //! Differences are not repaired automatically. Rows that only the sink has may come from its own clients, so an
 //! operator must decide.
 
-use model::partner::{ContentCheck, PartnerChange};
-use model::verification::{Finding, FindingStatus, Verification};
+use model::replication::partner::{ContentCheck, PartnerChange};
+use model::replication::verification::{Finding, FindingStatus, Verification};
 use model::{Catalog, DatabaseId, Result};
 use tokio::time::Instant;
 

@@ -13,10 +13,10 @@
 use std::collections::BTreeSet;
 
 use archive::{ListedBackup, Manifest, RetentionPolicy};
-use model::backup::{BackupCommand, BackupOptions, RestoreCommand, RestoreOptions};
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::plane::Command;
+use model::recovery::backup::{BackupCommand, BackupOptions, RestoreCommand, RestoreOptions};
 use model::{DatabaseId, SqlState};
 use rand::Rng;
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use model::catalog::CatalogChange;
-use model::presets::{Lifetime, PresetChange, Ttl};
+use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Change, Tables};
 use model::{ColumnId, DataType, DatabaseId, Result, TimeRange, Value, error};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arrow::array::AsArray;
 use arrow::datatypes::Float64Type;
 use model::VgroupId;
-use model::sqlstate::Retry;
+use model::error::sqlstate::Retry;
 use model::write::{Change, Keys};
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;

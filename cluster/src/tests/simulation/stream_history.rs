@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use model::catalog::CatalogChange;
+use model::catalog::relations::RelationEdit;
 use model::options::DatabaseOptions;
-use model::relations::RelationEdit;
 use model::replication::Mode;
 use model::schema::{Relation, RelationKind};
 use model::stream::{StreamDefinition, WindowExtent};

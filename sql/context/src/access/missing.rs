@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::access::{Object, Permission, Privileges};
 use model::catalog::Database;
-use model::namespace::{PUBLIC, split_name};
+use model::schema::namespace::{PUBLIC, split_name};
 use model::{Catalog, DatabaseId};
 use parking_lot::Mutex;
 

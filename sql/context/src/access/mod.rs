@@ -8,9 +8,9 @@ pub mod tags;
 
 use model::access::{Object, Permission, Privileges, TagCondition};
 use model::catalog::Database;
-use model::namespace::split_name;
 use model::schema::ChildTable;
-use model::sequence::Sequence;
+use model::schema::namespace::split_name;
+use model::schema::sequence::Sequence;
 use model::{Catalog, DataPlane, Result, SqlState, error};
 
 pub use missing::MissingPrivileges;

@@ -31,7 +31,7 @@ use datafusion::catalog::TableProvider;
 use datafusion::common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
 use model::catalog::Database;
 use model::connection::Connections;
-use model::namespace::SearchPath;
+use model::schema::namespace::SearchPath;
 use model::{Catalog, DataPlane, Suid};
 
 use crate::settings::SharedSettings;

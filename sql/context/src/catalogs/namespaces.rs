@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use model::catalog::counter::Counter;
 use model::catalog::{Database, View};
-use model::counter::Counter;
-use model::namespace::{PUBLIC, split_name};
+use model::schema::namespace::{PUBLIC, split_name};
+use model::schema::sequence::{Sequence, serial_default};
 use model::schema::{Column, Relation};
-use model::sequence::{Sequence, serial_default};
 use model::{Result, error};
 
 use super::names::{parse_ident, quote_ident};
@@ -85,7 +85,7 @@ pub fn current_schemas(context: &CatalogContext, implied: bool) -> Vec<String> {
 pub fn is_visible(context: &CatalogContext, stored: &str) -> bool {
     let (own, name) = split_name(stored);
     let has_name = |schema: &str| {
-        let other = model::namespace::stored_name(schema, name);
+        let other = model::schema::namespace::stored_name(schema, name);
         context.current_database().is_some_and(|of| of.has_object(&other) || of.sequence(&other).is_some())
     };
     context.search_path.visible_schemas().find(|schema| *schema == own || has_name(schema)) == Some(own)

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use model::access::Object;
 use model::catalog::{Database, View};
-use model::namespace::{split_name, stored_name};
-use model::property::{Check, Deferral, ForeignKey, Index};
 use model::schema::Relation;
-use model::sequence::Sequence;
+use model::schema::namespace::{split_name, stored_name};
+use model::schema::property::{Check, Deferral, ForeignKey, Index};
+use model::schema::sequence::Sequence;
 use model::{ColumnId, Suid};
 use syntax::statement::DumpedTimeSeries;
 

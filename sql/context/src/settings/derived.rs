@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::namespace::SearchPath;
+use model::schema::namespace::SearchPath;
 
 use super::{Pushdown, Settings};
 use syntax::pgvalue::{IntervalStyle, TimeZone, ValueSettings, parse_date_style};

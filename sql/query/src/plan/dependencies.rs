@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use model::Catalog;
 use model::access::Object;
 use model::catalog::Database;
-use model::namespace::split_name;
+use model::schema::namespace::split_name;
 use parking_lot::Mutex;
 
 use crate::tables::names::ResolvedNames;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use model::access::TagCondition;
 use model::catalog::Database;
-use model::namespace::SearchPath;
+use model::schema::namespace::SearchPath;
 use model::schema::{Column, Relation};
 use model::write::Overlay;
 use model::{Catalog, DataPlane, Precision, Suid};

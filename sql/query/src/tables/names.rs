@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use model::access::{Object, Privileges};
 use model::catalog::{Catalog, Database, View};
-use model::namespace::{PUBLIC, SearchPath, split_name};
+use model::schema::namespace::{PUBLIC, SearchPath, split_name};
+use model::schema::sequence::Sequence;
 use model::schema::{ChildTable, Relation, Table};
-use model::sequence::Sequence;
 use model::{DataPlane, DatabaseId, Result};
 use sqlparser::ast::{ObjectName, Query};
 
@@ -113,7 +113,7 @@ impl ResolvedNames {
             ResolvedTable::System(_, name) => name,
         });
         let written = self.tables.keys().flat_map(|(_, parts)| parts).cloned();
-        found.map(|name| model::namespace::split_name(name).1.to_owned()).chain(written).collect()
+        found.map(|name| model::schema::namespace::split_name(name).1.to_owned()).chain(written).collect()
     }
 
     /// Returns the timestamp precision of the statement's tables.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use model::access::BACKUP;
-use model::backup::{BackupCommand, BackupOptions, RestoreCommand, ViewRewriter};
 use model::plane::{Command, Reply};
-use model::schedule::ScheduleChange;
+use model::recovery::backup::{BackupCommand, BackupOptions, RestoreCommand, ViewRewriter};
+use model::recovery::schedule::ScheduleChange;
 use model::{Precision, Result, error};
 
 use super::compact::parse_time_bound;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use model::catalog::CatalogChange;
-use model::moves::Alert;
+use model::catalog::moves::Alert;
 use model::plane::{Command, Reply};
 use model::{DnodeId, Error, Result, VgroupId, error};
 

@@ -2,7 +2,7 @@
 
 use model::Result;
 use model::catalog::CatalogChange;
-use model::presets::{PresetChange, PresetOwner};
+use model::catalog::presets::{PresetChange, PresetOwner};
 
 use crate::statement::StatementContext;
 use crate::statement::txn::read_only::preset_tag;

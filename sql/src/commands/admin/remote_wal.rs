@@ -1,8 +1,8 @@
 //! The WAL_REMOTE and LINGER options. Invalid combinations are rejected before anything is changed, and statements that
 //! change nothing still wait for the remote WAL.
 
-use model::backup::BackupCommand;
 use model::options::DatabaseOptions;
+use model::recovery::backup::BackupCommand;
 use model::recovery::remote_wal_replica_error;
 use model::write::WriteBatch;
 use model::{DatabaseId, Result, error};

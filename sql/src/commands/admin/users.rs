@@ -1,8 +1,8 @@
 //! CREATE, ALTER and DROP USER.
 
 use model::access::{AccessChange, BUILT_IN_ROLES};
+use model::catalog::user::UserFields;
 use model::catalog::{CatalogChange, User};
-use model::user::UserFields;
 use model::{Catalog, DataPlane, Result, error, fail, feature_level};
 
 use super::grants;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::plane::{Command, Reply};
-use model::verification::{Finding, Verification};
+use model::replication::verification::{Finding, Verification};
 use model::{Result, fail};
 
 use crate::statement::StatementContext;

@@ -2,7 +2,7 @@
 //! action is a catalog change of its own.
 
 use model::catalog::{CatalogChange, Database, RelationChange};
-use model::property::Property;
+use model::schema::property::Property;
 use model::schema::{ChildTable, Relation, RelationKind, Table};
 use model::write::{Change, WriteBatch};
 use model::{Result, error, fail};

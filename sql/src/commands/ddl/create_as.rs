@@ -6,7 +6,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::DataType as Arrow;
 use model::access::Privileges;
 use model::catalog::CatalogChange;
-use model::property::Property;
+use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::types::{ElementType, IntervalFields};
 use model::{ColumnId, DataType, Result, error};

@@ -1,7 +1,7 @@
 //! Sets the TTL of tables and the KEEP of super tables. The cluster enforces them by dropping tables and deleting rows.
 
+use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::catalog::{CatalogChange, Database};
-use model::presets::{Lifetime, PresetChange, Ttl};
 use model::schema::RelationKind;
 use model::{ColumnId, Result, Suid, Value, feature_level};
 

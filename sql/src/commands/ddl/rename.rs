@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use model::backup::{BackupCommand, DatabaseRename};
 use model::catalog::Database;
 use model::connection::State;
 use model::plane::{Command, Reply};
+use model::recovery::backup::{BackupCommand, DatabaseRename};
 use model::{Catalog, Result, error};
 
 use crate::commands::admin::backup::send_backup_command;

@@ -6,7 +6,7 @@ use datafusion::common::ScalarValue;
 use futures::future::BoxFuture;
 use model::Result;
 use model::lock::LockMode;
-use model::property::ReferentialAction;
+use model::schema::property::ReferentialAction;
 use model::write::WriteColumn;
 
 use super::defaults::evaluate_default;

@@ -1,8 +1,8 @@
 //! The rules for the values that statements give to identity columns.
 
 use model::catalog::Database;
+use model::schema::sequence::Identity;
 use model::schema::{Column, Relation, Table};
-use model::sequence::Identity;
 use model::write::Keys;
 use model::{Catalog, Result, error};
 use sqlparser::ast::{Expr, Ident};

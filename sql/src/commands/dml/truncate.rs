@@ -2,7 +2,7 @@
 
 use model::access::Privileges;
 use model::lock::LockMode;
-use model::namespace::split_name;
+use model::schema::namespace::split_name;
 use model::write::{Change, Tables, WriteBatch};
 use model::{Result, TimeRange, error};
 

@@ -11,8 +11,8 @@ use datafusion::arrow::compute::{concat_batches, interleave_record_batch, take_r
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::future::BoxFuture;
 use model::lock::LockMode;
-use model::property::IndexKey;
 use model::scan::cell_bytes;
+use model::schema::property::IndexKey;
 use model::schema::{Column, Relation, Table};
 use model::{Error, Result, error, fail};
 use sqlparser::ast::Expr;

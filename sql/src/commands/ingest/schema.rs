@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use model::access::{Object, Permission, Privileges};
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, RelationChange};
-use model::namespace::PUBLIC;
-use model::relations::RelationEdit;
+use model::schema::namespace::PUBLIC;
 use model::schema::{Relation, RelationKind, Table};
 use model::write::TableRef;
 use model::{Error, Result, Value, error, fail, feature_level};

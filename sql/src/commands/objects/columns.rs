@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use model::catalog::Database;
-use model::namespace::{is_temporary_schema, stored_name};
+use model::schema::namespace::{is_temporary_schema, stored_name};
+use model::schema::sequence::{Identity, Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::schema::{Column, Relation};
-use model::sequence::{Identity, Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::{Result, SqlState, error, fail};
 
 use super::sequences::{alter_options, resolve_options, restart};

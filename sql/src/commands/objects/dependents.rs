@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, View};
-use model::namespace::{split_name, stored_name};
-use model::property::Property;
-use model::relations::RelationEdit;
+use model::schema::namespace::{split_name, stored_name};
+use model::schema::property::Property;
+use model::schema::sequence::{Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::schema::{Column, Relation};
-use model::sequence::{Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::{DatabaseId, Result, Suid, error};
 
 use super::sequences::resolve_options;

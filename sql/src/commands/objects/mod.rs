@@ -14,11 +14,11 @@ pub(crate) mod views;
 use std::sync::Arc;
 
 use model::access::{Object, Privileges};
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
-use model::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name, stored_name};
-use model::relations::RelationEdit;
+use model::schema::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name, stored_name};
+use model::schema::sequence::{Sequence, SequenceDefinition};
 use model::schema::{Column, Relation, RelationKind};
-use model::sequence::{Sequence, SequenceDefinition};
 use model::{DataType, DatabaseId, Result, SqlState, error, fail, feature_level};
 
 use super::admin::remote_wal::await_remote_wal;

@@ -2,10 +2,10 @@
 
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::Database;
-use model::namespace::{PUBLIC, is_temporary_schema, split_name, stored_name};
-use model::property::Property;
-use model::relations::RelationEdit;
+use model::catalog::relations::RelationEdit;
 use model::schema::Relation;
+use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name, stored_name};
+use model::schema::property::Property;
 use model::{Result, error, fail};
 
 use super::dependents::DropSet;

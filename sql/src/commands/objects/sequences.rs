@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use model::access::{Object, Privileges};
 use model::catalog::Database;
-use model::namespace::split_name;
-use model::relations::RelationEdit;
-use model::sequence::{Sequence, SequenceDefinition, SequenceOptions};
+use model::catalog::relations::RelationEdit;
+use model::schema::namespace::split_name;
+use model::schema::sequence::{Sequence, SequenceDefinition, SequenceOptions};
 use model::{Result, error, fail};
 
 use super::{apply_edit, check_name_free, check_supported, edited, new_record, place_new};

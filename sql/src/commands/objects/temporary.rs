@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use model::Result;
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
-use model::property::Property;
-use model::relations::RelationEdit;
+use model::schema::property::Property;
 
 use super::dependents::DropSet;
 use super::{SchemaObject, check_supported, schemas};

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, RelationChange, View};
-use model::namespace::{is_temporary_schema, split_name};
-use model::relations::RelationEdit;
+use model::schema::namespace::{is_temporary_schema, split_name};
 use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, Error, Result};
 

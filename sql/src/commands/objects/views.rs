@@ -4,9 +4,9 @@
 use std::collections::HashSet;
 
 use model::access::Object;
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, View};
-use model::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name};
-use model::relations::RelationEdit;
+use model::schema::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name};
 use model::{Result, Suid, error, fail};
 
 use super::columns::bind_sequences;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use model::access::{Object, Privileges};
-use model::pair::HashRange;
+use model::replication::pair::HashRange;
 use model::stream::Topic;
 use model::watch::{PollOptions, Round, SliceLimits, WatchAction, WatchClient, WatcherSummary};
 use model::{Result, SqlState, TimeRange, error, fail};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use model::access::Object;
 use model::catalog::CatalogChange;
-use model::pair::HashRange;
-use model::relations::RelationEdit;
+use model::catalog::relations::RelationEdit;
+use model::replication::pair::HashRange;
 use model::schema::Relation;
 use model::stream::{Stream, StreamDefinition, StreamKind, Trigger};
 use model::watch::{PollOptions, WatchAction};

@@ -1,9 +1,9 @@
 //! Runs CREATE STREAM, CREATE TSMA and CREATE MATERIALIZED VIEW.
 
 use model::access::Object;
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, View};
-use model::namespace::{PUBLIC, is_temporary_schema, split_name};
-use model::relations::RelationEdit;
+use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::schema::{Relation, RelationKind};
 use model::stream::{ChildNaming, Stream, StreamDefinition, StreamKind, Trigger};
 use model::{Result, SqlState, Suid, error, fail};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
-use model::relations::RelationEdit;
 use model::stream::Stream;
 use model::{Result, Suid};
 

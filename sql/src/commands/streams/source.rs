@@ -228,7 +228,7 @@ fn list_used_columns(select: &ast::Select, table: &Relation) -> Vec<String> {
 
 /// Returns a FROM clause for a table in the schema `public`.
 pub(crate) fn from_table(database: &str, table: &str, alias: &str) -> Vec<ast::TableWithJoins> {
-    let name = [database, model::namespace::PUBLIC, table].map(build::ident).to_vec();
+    let name = [database, model::schema::namespace::PUBLIC, table].map(build::ident).to_vec();
     build::from(build::table(name.into(), Some(build::alias(alias))))
 }
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use model::access::Object;
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
-use model::namespace::PUBLIC;
-use model::pair::HashRange;
-use model::property::Property;
-use model::relations::RelationEdit;
+use model::replication::pair::HashRange;
 use model::schema::Relation;
+use model::schema::namespace::PUBLIC;
+use model::schema::property::Property;
 use model::stream::{Topic, WATCHERS_PER_TABLE_MAX};
 use model::watch::{PollOptions, WatchAction, WatchClient, WatcherId};
 use model::{DataPlane, Error, Result, error, fail};

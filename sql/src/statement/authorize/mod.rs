@@ -9,7 +9,7 @@ use model::access::{Object, Privileges, TagCondition};
 use model::catalog::Database;
 use model::fast_hash::FastMap;
 use model::schema::Table;
-use model::sequence::Sequence;
+use model::schema::sequence::Sequence;
 use model::{Catalog, DataPlane, Error, Result, Suid};
 
 use super::StatementContext;

@@ -6,8 +6,8 @@ use datafusion::arrow::array::{BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
 use futures::{StreamExt, TryStreamExt};
 use model::lock::{Lock, LockMode, LockTarget};
-use model::property::IndexKey;
 use model::scan::{ColumnFilter, KeyedRequest, Order, Output, RowStream, RowsRequest, ScanRequest, Series};
+use model::schema::property::IndexKey;
 use model::write::{Overlay, UNCOMMITTED_ROW_ID};
 use model::{ColumnId, Error, Result, SqlState, TimeRange, Value, feature_level};
 

@@ -12,7 +12,7 @@ use datafusion::arrow::datatypes::{DataType as Arrow, TimeUnit};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::ScalarValue;
 use datafusion::execution::memory_pool::MemoryReservation;
-use model::property::{Deferral, ForeignKey, Index, IndexKey};
+use model::schema::property::{Deferral, ForeignKey, Index, IndexKey};
 use model::{Catalog, ColumnId, DataType, Error, Result, Suid, Value};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use sqlparser::ast::Expr;

@@ -8,7 +8,7 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::future::BoxFuture;
 use model::lock::LockMode;
-use model::property::ReferentialAction;
+use model::schema::property::ReferentialAction;
 use model::{ColumnId, Result, Suid};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};

@@ -11,7 +11,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use futures::future::BoxFuture;
 use model::lock::LockMode;
 use model::multiset::Multiset;
-use model::property::{Deferral, ReferentialAction};
+use model::schema::property::{Deferral, ReferentialAction};
 use model::write::Overlay;
 use model::{DatabaseId, Result, Suid};
 

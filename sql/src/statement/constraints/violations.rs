@@ -5,8 +5,8 @@ use std::sync::Arc;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::common::ScalarValue;
 use model::error::Subject;
-use model::property::IndexKey;
 use model::schema::Column;
+use model::schema::property::IndexKey;
 use model::{Error, error};
 
 use super::keys::{KeyConstraint, KeySet};
@@ -55,7 +55,7 @@ pub(super) fn remaining_child(foreign: &KeyConstraint, parent: &KeyConstraint, k
 }
 
 fn table_name(table: &PlainTable) -> &str {
-    model::namespace::split_name(&table.relation.name).1
+    model::schema::namespace::split_name(&table.relation.name).1
 }
 
 fn subject(table: &PlainTable, constraint: &str) -> Subject {

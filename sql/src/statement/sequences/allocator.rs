@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use datafusion::arrow::array::RecordBatch;
 use futures::TryStreamExt;
+use model::catalog::counter::{Counter, CounterChange, CounterKey};
 use model::catalog::{CatalogChange, CatalogOutcome};
-use model::counter::{Counter, CounterChange, CounterKey};
-use model::namespace::split_name;
-use model::partner::TableRole;
-use model::sequence::{Sequence, SequenceOptions};
+use model::replication::partner::TableRole;
+use model::schema::namespace::split_name;
+use model::schema::sequence::{Sequence, SequenceOptions};
 use model::{Catalog, DataPlane, Error, Precision, Result, SqlState, error, fail, feature_level};
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -9,9 +9,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use model::counter::{Counter, CounterKey};
-use model::namespace::split_name;
-use model::sequence::{Sequence, SequenceOptions};
+use model::catalog::counter::{Counter, CounterKey};
+use model::schema::namespace::split_name;
+use model::schema::sequence::{Sequence, SequenceOptions};
 use model::{Result, fail};
 use parking_lot::Mutex;
 

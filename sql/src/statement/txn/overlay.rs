@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use model::access::AccessChange;
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
 use model::lock::{LockHolder, LockScope, WriteGuard};
 use model::plane::{Command, Reply};
-use model::property::{Owner, Property};
-use model::relations::RelationEdit;
 use model::scan::{RowStream, ScanRequest};
+use model::schema::property::{Owner, Property};
 use model::schema::{Relation, Table};
 use model::write::{Outcome, WriteBatch};
 use model::{Catalog, DataPlane, DatabaseId, Error, Result, Suid, VgroupId, error, fail};

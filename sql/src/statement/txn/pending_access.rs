@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::access::{AccessChange, Acl, EVERYONE, Object, Privileges, ROOT};
+use model::catalog::relations::RelationEdit;
 use model::catalog::{Database, View};
-use model::relations::RelationEdit;
 use model::schema::Relation;
 use model::{Catalog, DatabaseId, Result, Suid, fail, feature_level};
 

@@ -1,7 +1,7 @@
 //! Decides which statements a read-only transaction rejects, using PostgreSQL's command names, and when a whole session
 //! is read-only.
 
-use model::presets::PresetOwner;
+use model::catalog::presets::PresetOwner;
 use model::replication::{Action, ReplicationCommand};
 use model::{DataPlane, Result, error};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use model::access::AccessChange;
 use model::catalog::CatalogChange;
-use model::integrity::IntegrityChange;
-use model::relations::RelationEdit;
+use model::catalog::integrity::IntegrityChange;
+use model::catalog::relations::RelationEdit;
 use model::write::WriteBatch;
 use model::{DatabaseId, Result, Suid, fail, feature_level};
 

@@ -50,7 +50,7 @@ pub fn qualify_tables(query: &str, mut qualifier: impl FnMut(&[String]) -> Optio
 
 /// Quotes a schema or database name in the way that PostgreSQL also reads.
 fn quote_qualifier(name: &str) -> String {
-    if name == model::namespace::PUBLIC || quote_if_needed(name) == name {
+    if name == model::schema::namespace::PUBLIC || quote_if_needed(name) == name {
         name.to_owned()
     } else {
         quote_with(name, "\"")

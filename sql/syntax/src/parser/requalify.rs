@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use model::ddl_log::quote_name;
+use model::recovery::ddl_log::quote_name;
 use model::{Result, fail};
 use sqlparser::ast::ObjectNamePart;
 use sqlparser::keywords::ALL_KEYWORDS;

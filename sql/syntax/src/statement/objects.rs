@@ -1,7 +1,7 @@
 //! The parsed form of the statements that create, rename and drop schemas, sequences and views.
 
 use model::DataType;
-use model::sequence::Identity;
+use model::schema::sequence::Identity;
 
 use super::{DropBehavior, Statement, TableName};
 
@@ -197,6 +197,6 @@ impl TableName {
     /// Returns whether the name is qualified with `pg_temp`, as the parser does for CREATE TEMPORARY.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
-        self.qualifier.last().is_some_and(|schema| schema == model::namespace::TEMPORARY_ALIAS)
+        self.qualifier.last().is_some_and(|schema| schema == model::schema::namespace::TEMPORARY_ALIAS)
     }
 }

@@ -1,8 +1,8 @@
 //! The parsed form of backup statements that contain a timestamp, which the session later interprets in its own time
 //! zone.
 
-use model::ddl_log::DdlFilter;
-use model::schedule::ScheduleChange;
+use model::recovery::ddl_log::DdlFilter;
+use model::recovery::schedule::ScheduleChange;
 
 use super::TimeBound;
 

@@ -1,8 +1,8 @@
 //! The parsed form of ALTER TABLE, constraints, indexes and comments. Expressions are text in the stored form.
 
 use model::DataType;
-use model::property::{Deferral, ReferentialAction};
 use model::schema::Column;
+use model::schema::property::{Deferral, ReferentialAction};
 use sqlparser::ast;
 
 use super::{ColumnName, ColumnSequence, Expiry, ObjectKind, TableName};

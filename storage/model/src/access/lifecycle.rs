@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::{Access, Acl, DatabaseAccess, EVERYONE, Object};
 use crate::catalog::{Catalog, Database};
 use crate::id::{DatabaseId, Suid};
-use crate::namespace::split_name;
 use crate::schema::Relation;
+use crate::schema::namespace::split_name;
 
 impl Object {
     /// Returns the object under which a table, a schema or a standalone sequence has its owner.
@@ -53,8 +53,9 @@ impl Access {
             for sequence in record.sequences() {
                 let object = Object::Sequence(record.suid, sequence.column);
                 // A change of type gives the column, and so its sequence, a new id.
-                let is_same =
-                    |known: &crate::sequence::Sequence| known.column == sequence.column || known.name == sequence.name;
+                let is_same = |known: &crate::schema::sequence::Sequence| {
+                    known.column == sequence.column || known.name == sequence.name
+                };
                 match before.and_then(|before| before.sequences().find(is_same)) {
                     Some(known) => self.copy_acl(new.id, &Object::Sequence(record.suid, known.column), object),
                     None => self.grant_defaults(new, object, &record.name),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Access, Acl, DatabaseAccess, Grant, Object, RoleAccess};
 use crate::id::{DatabaseId, Suid};
-use crate::partner::{SchemaChanges, UserRecord};
+use crate::replication::partner::{SchemaChanges, UserRecord};
 
 /// The part of [`Access`] that belongs to no database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

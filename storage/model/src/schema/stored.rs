@@ -8,9 +8,9 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::property::Property;
 use super::{Column, Relation, RelationKind};
 use crate::id::{ColumnId, Suid};
-use crate::property::Property;
 
 #[derive(Serialize, Deserialize)]
 enum StoredKind<'a> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{PollOptions, Round, RunnerFailure, SliceLimits, TableChange, WatchAction, WatchClient};
-use crate::pair::HashRange;
+use crate::replication::pair::HashRange;
 use crate::stream::Stream;
 use crate::write::Change;
 use crate::{DataPlane, Error, Result, TimeRange, error};

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::{PollOptions, Round, TableChange, WatchAction, WatchOp, WatchQuery, WatcherId, WatcherSummary};
 use crate::catalog::Vgroup;
-use crate::pair::HashRange;
+use crate::replication::pair::HashRange;
 use crate::scan::ScanRequest;
 use crate::write::{Change, WriteBatch};
 use crate::{DataPlane, DatabaseId, Error, Result, error};

@@ -11,8 +11,8 @@ mod client;
 
 use serde::{Deserialize, Serialize};
 
-use crate::pair::HashRange;
-use crate::remote_error::RemoteError;
+use crate::error::remote_error::RemoteError;
+use crate::replication::pair::HashRange;
 use crate::scan::RowsRequest;
 use crate::stream::WindowExtent;
 use crate::{ColumnId, Suid, TimeRange, Value};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType as Arrow, UInt64Type};
 use model::command::{COUNTER_BITS, Chunk, Operation, Rejection, Target};
-use model::pair::{Delete, LiveTable, Page, ReplicationOp, TableState, VERSIONS};
+use model::replication::pair::{Delete, LiveTable, Page, ReplicationOp, TableState, VERSIONS};
 use model::write::Keys;
 use model::{ColumnId, Suid, Value};
 

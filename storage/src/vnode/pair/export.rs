@@ -11,7 +11,7 @@ use arrow::array::UInt64Array;
 use arrow::buffer::BooleanBuffer;
 use model::catalog::Database;
 use model::command::{Chunk, TableCreation, Target};
-use model::pair::{Delete, HashRange, Page, ReplicationPosition, SITE_BITS, Site, TableState, VERSIONS};
+use model::replication::pair::{Delete, HashRange, Page, ReplicationPosition, SITE_BITS, Site, TableState, VERSIONS};
 use model::write::{Keys, WriteColumn};
 use model::{DataType, Suid, TimeRange};
 use serde::{Deserialize, Serialize};

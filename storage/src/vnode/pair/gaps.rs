@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use model::pair::SITE_BITS;
+use model::replication::pair::SITE_BITS;
 
 /// The maximum number of skipped version ranges to remember. Only the widest are kept. That is enough to detect a
 /// rollback to a machine snapshot, which skips a wide range: all the time from the snapshot to the restart.

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use model::command::COUNTER_BITS;
-use model::pair::{LiveTable, TableState};
+use model::replication::pair::{LiveTable, TableState};
 use model::{ColumnId, Value};
 use serde::{Deserialize, Serialize};
 

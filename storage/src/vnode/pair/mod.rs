@@ -1,5 +1,5 @@
 //! Active-active replication in a vnode. The database is paired with a database in a partner cluster (see
-//! [`model::pair`]), so versions can arrive out of order.
+//! [`model::replication::pair`]), so versions can arrive out of order.
 //!
 //! Start reading at [`ReplicationState::horizon`]. Above the horizon, every version of a cell and every tombstone is
 //! kept separately, because the partner may still send a version in between, or may not have received it yet. The
@@ -14,7 +14,7 @@ mod initial_merge;
 
 use std::collections::BTreeMap;
 
-use model::pair::{Direction, HashRange, ReplicationOp, ReplicationPosition, SITE_BITS, Site};
+use model::replication::pair::{Direction, HashRange, ReplicationOp, ReplicationPosition, SITE_BITS, Site};
 use serde::{Deserialize, Serialize};
 
 use crate::vnode::Vnode;

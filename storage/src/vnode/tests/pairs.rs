@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use model::catalog::Database;
 use model::command::{ApplyOutcome, Entry, LogConsumer, Operation, Rejection, SourcePosition, Stamp, Target};
-use model::pair::{Direction, HashRange, ReplicationOp, Site};
+use model::replication::pair::{Direction, HashRange, ReplicationOp, Site};
 use model::scan::{Order, ScanRequest};
 use model::schema::RelationKind;
 use model::write::Keys;
@@ -340,7 +340,8 @@ impl TestPair {
 }
 
 fn database() -> Database {
-    let relations = model::relations::Relations::from_iter([("st".to_owned(), relation(SUID, RelationKind::Super))]);
+    let relations =
+        model::catalog::relations::Relations::from_iter([("st".to_owned(), relation(SUID, RelationKind::Super))]);
     let (name, options, views, vgroups) = Default::default();
     Database { id: DatabaseId(1), name, options, created_ms: 0, relations, views, vgroups }
 }

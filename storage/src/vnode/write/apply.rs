@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use model::command::{ApplyOutcome, Chunk, Entry, Operation, Rejection, TableCreation, Target};
-use model::pair::ReplicationOp;
+use model::replication::pair::ReplicationOp;
 use model::types::Value;
 use model::write::{Effect, Keys};
 use model::{ColumnId, Sid, Suid, TimeRange};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use archive::ListedBackup;
 use model::SqlState;
-use model::backup::{BackupCommand, BackupOptions, RestoreCommand, RestoreOptions};
 use model::catalog::CatalogChange;
 use model::plane::Command;
+use model::recovery::backup::{BackupCommand, BackupOptions, RestoreCommand, RestoreOptions};
 use rand::Rng;
 use rand::seq::IndexedRandom;
 

@@ -1,8 +1,8 @@
 //! Describes the columns of tables, views, indexes and sequences, and generates `pg_attribute` and `pg_attrdef`.
 
-use model::property::IndexKey;
+use model::schema::property::IndexKey;
+use model::schema::sequence::{Identity, SequenceOptions};
 use model::schema::{Column, Relation, RelationKind};
-use model::sequence::{Identity, SequenceOptions};
 use syntax::pgtype::PgType;
 
 use super::definitions::index_columns;

@@ -1,7 +1,7 @@
 //! Generates `pg_class`, `pg_namespace` and `pg_description`, and the views that list tables and views.
 
 use model::access::ROOT;
-use model::namespace::is_temporary_schema;
+use model::schema::namespace::is_temporary_schema;
 
 use super::acls::ListedAcl;
 use super::attributes::list_attributes;

@@ -1,8 +1,8 @@
 //! Generates the catalogs of indexes and constraints, in `pg_catalog` and `information_schema`.
 
 use model::ColumnId;
-use model::property::{Deferral, IndexKey};
 use model::schema::Relation;
+use model::schema::property::{Deferral, IndexKey};
 
 use super::attributes::{collation, list_attributes};
 use super::definitions::{describe_action, format_index, index_columns};

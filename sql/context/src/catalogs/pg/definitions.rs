@@ -1,8 +1,8 @@
 //! Prints the definitions of constraints, indexes and views, as `pg_get_constraintdef` and its siblings return them.
 
 use model::catalog::View;
-use model::property::{Deferral, Index, IndexKey, ReferentialAction};
 use model::schema::Relation;
+use model::schema::property::{Deferral, Index, IndexKey, ReferentialAction};
 use model::{ColumnId, Result, error};
 use syntax::parser::to_standard_quotes;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::catalog::View;
-use model::namespace::{PUBLIC, SearchPath, stored_name};
+use model::schema::namespace::{PUBLIC, SearchPath, stored_name};
 use model::schema::{Column, Relation, RelationKind};
 use syntax::parser::{map_sequence_names, qualify_tables};
 

@@ -10,7 +10,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::common::ScalarValue;
 use futures::TryStreamExt as _;
 use model::catalog::Database;
-use model::presets::Ttl;
+use model::catalog::presets::Ttl;
 use model::scan::{ScanRequest, Series, TagsRequest};
 use model::schema::{ChildTable, Relation, RelationKind};
 use model::{Result, Suid, error};

@@ -1,8 +1,8 @@
 //! Generates the rows of the SQL standard's `information_schema`, with PostgreSQL's type names.
 
 use model::access::Object;
-use model::namespace::is_temporary_schema;
-use model::sequence::{Identity, SequenceOptions};
+use model::schema::namespace::is_temporary_schema;
+use model::schema::sequence::{Identity, SequenceOptions};
 
 use super::attributes::{Attribute, list_attributes, list_system_attributes};
 use super::definitions::format_view;

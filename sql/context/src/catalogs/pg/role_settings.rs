@@ -1,7 +1,7 @@
 //! Exposes the default settings of users and databases in the catalogs where PostgreSQL has them, which psql's `\drds`
 //! reads.
 
-use model::presets::SettingValues;
+use model::catalog::presets::SettingValues;
 
 use crate::catalogs::rows::{Cell, RowsBuilder};
 use crate::catalogs::{CatalogContext, names};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use datafusion::arrow::array::{
     ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray,
 };
-use model::backup::{BackupCommand, BackupStatus};
 use model::plane::{Command, Reply};
+use model::recovery::backup::{BackupCommand, BackupStatus};
 use model::recovery::{ArchiveHealth, ArchiveState, Standby};
 use model::{DataPlane, DataType, Error, Precision, Result};
 use tokio::time::{Instant, timeout_at};

@@ -1,10 +1,10 @@
 //! SHOW ARCHIVED DDL and SHOW BACKUP SCHEDULES.
 
 use datafusion::arrow::array::RecordBatch;
-use model::backup::BackupCommand;
-use model::ddl_log::{ArchivedDdl, DdlFilter};
 use model::plane::{Command, Reply};
-use model::schedule::Schedule;
+use model::recovery::backup::BackupCommand;
+use model::recovery::ddl_log::{ArchivedDdl, DdlFilter};
+use model::recovery::schedule::Schedule;
 use model::{Catalog, DataPlane, Error, Result};
 
 use super::backups::{bigint_column, build_batch, text_column, timestamp_column};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{DataType as Arrow, Field, Schema};
+use model::catalog::presets::Lifetime;
 use model::catalog::{Database, View};
-use model::presets::Lifetime;
+use model::schema::sequence::{Identity, SequenceOptions};
 use model::schema::{Column, Relation, RelationKind, Table};
-use model::sequence::{Identity, SequenceOptions};
 use model::{DataType, Error, Result, Value};
 
 use super::describe::quote_literal;

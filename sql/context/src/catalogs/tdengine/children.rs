@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use model::access::Permission;
 use model::catalog::Database;
-use model::presets::{Lifetime, Ttl};
+use model::catalog::presets::{Lifetime, Ttl};
 use model::scan::{ScanRequest, Series, TagsRequest};
 use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::{DataType, Error, Result, VgroupId};

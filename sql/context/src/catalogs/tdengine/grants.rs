@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use model::access::{EVERYONE, Grant, Object, Privileges};
 use model::catalog::Database;
-use model::namespace::PUBLIC;
 use model::schema::Relation;
+use model::schema::namespace::PUBLIC;
 use syntax::statement::GrantStatement;
 
 use crate::access::tags;

@@ -2,9 +2,9 @@
 //! `ins_backups` and `ins_versions`.
 
 use model::Result;
-use model::backup::{BackupCommand, BackupProgress};
-use model::moves::{Split, Transaction, TransactionKind};
+use model::catalog::moves::{Split, Transaction, TransactionKind};
 use model::plane::{Command, Reply, Status};
+use model::recovery::backup::{BackupCommand, BackupProgress};
 
 use crate::catalogs::CatalogContext;
 use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};

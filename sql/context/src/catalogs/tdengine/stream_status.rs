@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::pair::HashRange;
+use model::replication::pair::HashRange;
 use model::stream::{Stream, Topic, Trigger};
 use model::watch::{PollOptions, RunnerFailure, WatcherSummary};
 use model::{DataPlane, Error, Result, VgroupId, error};

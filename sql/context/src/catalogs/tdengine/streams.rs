@@ -2,7 +2,7 @@
 
 use model::access::{Object, Privileges};
 use model::catalog::Database;
-use model::namespace::split_name;
+use model::schema::namespace::split_name;
 use model::stream::{StreamKind, Topic, Trigger};
 use model::{Error, Result};
 

@@ -234,7 +234,8 @@ fn find_class(context: &CatalogContext, given: &str) -> Result<Option<Target>> {
 fn find_child(context: &CatalogContext, given: &str) -> Result<Target> {
     let unknown = || to_datafusion(error!(UndefinedTable, "relation \"{given}\" does not exist"));
     let in_public = namespaces::find_named(context, given, |database, stored| {
-        (model::namespace::split_name(stored).0 == model::namespace::PUBLIC).then(|| (database.id, stored.to_owned()))
+        (model::schema::namespace::split_name(stored).0 == model::schema::namespace::PUBLIC)
+            .then(|| (database.id, stored.to_owned()))
     });
     let (database, name) = in_public.ok_or_else(unknown)?;
     let found = wait_for(context.plane.lookup(database, &[name])).map_err(to_datafusion)?.pop().flatten();

@@ -5,8 +5,8 @@ use std::task::{Context, Poll, Waker};
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::access::Privileges;
-use model::namespace::split_name;
-use model::sequence::Sequence;
+use model::schema::namespace::split_name;
+use model::schema::sequence::Sequence;
 use model::{SqlState, error, fail};
 use tokio::runtime::Handle;
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use model::namespace::PUBLIC;
+use model::schema::namespace::PUBLIC;
 use model::schema::{Column, Relation};
 use model::{Result, Suid, fail};
 use sqlparser::ast::{Expr, Ident, Query};

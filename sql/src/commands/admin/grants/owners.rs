@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::Database;
-use model::namespace::{PUBLIC, is_temporary_schema, split_name};
+use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::{Catalog, Result, SqlState, error, fail};
 
 use super::targets::AccessTarget;

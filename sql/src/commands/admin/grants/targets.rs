@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::access::Object;
 use model::catalog::Database;
-use model::namespace::split_name;
 use model::schema::Relation;
+use model::schema::namespace::split_name;
 use model::{Result, error, fail};
 
 use crate::commands::objects::{self, SchemaObject};

@@ -6,8 +6,8 @@
 use std::mem::discriminant;
 
 use model::catalog::CatalogChange;
-use model::property::Property;
-use model::relations::RelationEdit;
+use model::catalog::relations::RelationEdit;
+use model::schema::property::Property;
 use model::schema::{COLUMN_NAME_BYTES, Column, Compression, Relation, RelationKind};
 use model::{ColumnId, DataType, Result, error, fail};
 

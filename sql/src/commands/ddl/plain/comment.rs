@@ -2,7 +2,7 @@
 
 use model::Result;
 use model::catalog::CatalogChange;
-use model::relations::RelationEdit;
+use model::catalog::relations::RelationEdit;
 use model::schema::{Relation, Table};
 
 use super::{TableEditor, check_editable, index};

@@ -2,9 +2,9 @@
 
 use datafusion::arrow::datatypes::DataType as Arrow;
 use model::access::Privileges;
-use model::namespace::is_temporary_schema;
-use model::property::{Check, Deferral, ForeignKey, Generated, Index, IndexKey, Property};
 use model::schema::Relation;
+use model::schema::namespace::is_temporary_schema;
+use model::schema::property::{Check, Deferral, ForeignKey, Generated, Index, IndexKey, Property};
 use model::{ColumnId, Precision, Result, Suid, error, fail};
 
 use super::TableEditor;

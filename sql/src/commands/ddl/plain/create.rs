@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use model::access::Privileges;
 use model::catalog::{CatalogOutcome, Database};
-use model::namespace::{PUBLIC, stored_name};
-use model::property::{Index, Property};
+use model::schema::namespace::{PUBLIC, stored_name};
+use model::schema::property::{Index, Property};
 use model::schema::{Relation, RelationKind};
 use model::{DatabaseId, Result, SqlState};
 

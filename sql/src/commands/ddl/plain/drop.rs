@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::property::{ForeignKey, Property};
-use model::relations::RelationEdit;
+use model::catalog::relations::RelationEdit;
 use model::schema::Relation;
+use model::schema::property::{ForeignKey, Property};
 use model::{DatabaseId, Result, error};
 
 use super::{check_editable, lock_table};

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
-use model::property::Property;
 use model::schema::Column;
+use model::schema::property::Property;
 use model::{Result, error, fail};
 use sqlparser::ast::Expr;
 

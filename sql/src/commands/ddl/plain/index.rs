@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::access::Object;
 use model::catalog::Database;
-use model::property::{Index, IndexKey, Property};
 use model::schema::Relation;
+use model::schema::property::{Index, IndexKey, Property};
 use model::{Result, SqlState, error, fail};
 use sqlparser::ast::Expr;
 

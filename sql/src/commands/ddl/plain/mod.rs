@@ -14,9 +14,9 @@ mod rows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogOutcome, Database};
-use model::property::Property;
-use model::relations::RelationEdit;
+use model::schema::property::Property;
 use model::schema::{Column, Relation};
 use model::{ColumnId, Result, Suid, error, fail, feature_level};
 

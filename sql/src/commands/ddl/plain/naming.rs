@@ -2,7 +2,7 @@
 //! that of their table.
 
 use model::catalog::Database;
-use model::property::Property;
+use model::schema::property::Property;
 use model::schema::{Relation, Table};
 use model::{Result, fail};
 

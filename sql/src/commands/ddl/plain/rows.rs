@@ -8,7 +8,7 @@ use datafusion::arrow::array::{ArrayRef, BooleanArray, new_empty_array};
 use datafusion::arrow::compute::filter;
 use futures::TryStreamExt;
 use model::catalog::Database;
-use model::property::{Check, ForeignKey, Index, IndexKey};
+use model::schema::property::{Check, ForeignKey, Index, IndexKey};
 use model::schema::{Column, Relation};
 use model::write::{Change, Keys, RowBatch, TableRef, UNCOMMITTED_ROW_ID, WriteBatch, WriteColumn};
 use model::{Error, Result, error, fail};

@@ -1,7 +1,7 @@
 //! Parses BACKUP, RESTORE, PROMOTE STANDBY, and the SHOW statements for backups and archives.
 
-use model::backup::{BackupOptions, RestoreCommand, TableRestore};
-use model::ddl_log::DdlFilter;
+use model::recovery::backup::{BackupOptions, RestoreCommand, TableRestore};
+use model::recovery::ddl_log::DdlFilter;
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
@@ -62,7 +62,7 @@ fn qualified_table(cursor: &mut Cursor<'_>) -> Result<(String, String)> {
         [] => "",
         [schema] if schema == "public" => "",
         [database, schema] => {
-            return Ok((database.clone(), model::namespace::stored_name(schema, &table.name).into_owned()));
+            return Ok((database.clone(), model::schema::namespace::stored_name(schema, &table.name).into_owned()));
         }
         [database, ..] => database.as_str(),
     };

@@ -1,6 +1,6 @@
 //! Parses column constraints and table constraints.
 
-use model::property::{Deferral, ReferentialAction};
+use model::schema::property::{Deferral, ReferentialAction};
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 

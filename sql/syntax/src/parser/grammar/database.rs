@@ -129,7 +129,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DATABASE")?;
     let name = cursor.identifier()?;
     if cursor.is_any(&["SET", "RESET"]) {
-        return super::session::preset(cursor, Some(model::presets::PresetOwner::Database(name)));
+        return super::session::preset(cursor, Some(model::catalog::presets::PresetOwner::Database(name)));
     }
     if cursor.eat("RENAME") {
         cursor.expect("TO")?;

@@ -1,8 +1,8 @@
 //! Parses the statements about schemas and sequences, ALTER VIEW and DROP VIEW, and the clauses of identity columns and
 //! temporary objects.
 
-use model::namespace::{TEMPORARY_ALIAS, is_temporary_schema};
-use model::sequence::Identity;
+use model::schema::namespace::{TEMPORARY_ALIAS, is_temporary_schema};
+use model::schema::sequence::Identity;
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 

@@ -75,7 +75,7 @@ pub(super) fn verify(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let replica = replica_name(cursor)?;
     let databases = if cursor.is(0, "DATABASE") { databases(cursor)? } else { Vec::new() };
     Ok(Statement::VerifyReplica(
-        model::verification::Verification { replica, databases, repair: cursor.eat("REPAIR") }.into(),
+        model::replication::verification::Verification { replica, databases, repair: cursor.eat("REPAIR") }.into(),
     ))
 }
 

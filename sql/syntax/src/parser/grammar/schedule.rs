@@ -1,6 +1,6 @@
 //! Parses CREATE BACKUP SCHEDULE and DROP BACKUP SCHEDULE.
 
-use model::schedule::{Retention, Schedule, ScheduleChange};
+use model::recovery::schedule::{Retention, Schedule, ScheduleChange};
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 

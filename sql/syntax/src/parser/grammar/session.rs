@@ -67,7 +67,10 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses the SET or RESET clause of ALTER USER and ALTER DATABASE.
-pub(super) fn preset(cursor: &mut Cursor<'_>, owner: Option<model::presets::PresetOwner>) -> Result<Statement> {
+pub(super) fn preset(
+    cursor: &mut Cursor<'_>,
+    owner: Option<model::catalog::presets::PresetOwner>,
+) -> Result<Statement> {
     let unexpected = cursor.unexpected_at(1);
     match if cursor.is(0, "SET") { set(cursor)? } else { reset(cursor)? } {
         Statement::Set { name, values, local: false } => Ok(Statement::Preset { owner, name: Some(name), values }),

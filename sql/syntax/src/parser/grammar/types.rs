@@ -29,7 +29,7 @@ pub(super) fn column_definition(cursor: &mut Cursor<'_>, table: &str) -> Result<
     if definition.sequence.is_some() {
         let column = &mut definition.column;
         column.nullable = false;
-        column.default = Some(model::sequence::serial_default(&format!("{table}_{}_seq", column.name)));
+        column.default = Some(model::schema::sequence::serial_default(&format!("{table}_{}_seq", column.name)));
     }
     Ok(definition)
 }

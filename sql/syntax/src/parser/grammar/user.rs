@@ -25,7 +25,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let own = cursor.is_any(&["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"]);
     let name = cursor.identifier()?;
     if cursor.is_any(&["SET", "RESET"]) {
-        return super::session::preset(cursor, (!own).then_some(model::presets::PresetOwner::User(name)));
+        return super::session::preset(cursor, (!own).then_some(model::catalog::presets::PresetOwner::User(name)));
     }
     for (words, what, way) in [
         (&["RENAME"][..], "RENAME", "Create a user with the new name, then drop this one"),

@@ -1,8 +1,8 @@
 //! Formats the constraints and indexes of a plain table for SHOW CREATE TABLE.
 
 use model::catalog::Database;
-use model::property::{Deferral, ForeignKey, Index, IndexKey, ReferentialAction};
 use model::schema::Relation;
+use model::schema::property::{Deferral, ForeignKey, Index, IndexKey, ReferentialAction};
 use model::{ColumnId, Result};
 
 use super::DefinitionWriter;

@@ -1,4 +1,4 @@
-//! The definitions of sequences. Their current values are in [`crate::counter`].
+//! The definitions of sequences. Their current values are in [`crate::catalog::counter`].
 //!
 //! CREATE SEQUENCE makes a *standalone* sequence: a plain table without rows that has a [`SequenceDefinition`]. The
 //! sequence of a SERIAL or identity column is part of the column's table instead, so the two are dropped, restored and
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::namespace::{split_name, stored_name};
+use super::property::Property;
 use crate::catalog::Database;
-use crate::counter::CounterKey;
-use crate::namespace::{split_name, stored_name};
-use crate::property::Property;
+use crate::catalog::counter::CounterKey;
 use crate::schema::{Column, Relation};
 use crate::{ColumnId, DataType, Result, fail};
 

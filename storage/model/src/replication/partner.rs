@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::pair::Site;
+use crate::catalog::presets::SettingValues;
 use crate::catalog::{Catalog, CatalogChange};
 use crate::id::{ColumnId, DatabaseId, Suid};
-use crate::pair::Site;
-use crate::presets::SettingValues;
 use crate::replication::{Outbound, RemoteDatabase, ReplicationChange, SourceSchemaChange, UserState};
 use crate::{Result, error};
 

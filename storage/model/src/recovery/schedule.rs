@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::BackupOptions;
+use super::backup::BackupOptions;
 use crate::recovery::Backup;
 
 /// The longest wait before a failed backup is retried.

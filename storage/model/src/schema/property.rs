@@ -33,10 +33,10 @@ pub enum Property {
     HiddenColumn(Column),
     /// The session that the relation belongs to. The relation is dropped when that session has ended.
     Owner(Owner),
-    /// Marks the record of a schema; see [`crate::namespace`].
+    /// Marks the record of a schema; see [`super::namespace`].
     Schema,
     /// A standalone sequence, or the sequence of a SERIAL or identity column.
-    Sequence(crate::sequence::SequenceDefinition),
+    Sequence(super::sequence::SequenceDefinition),
     /// The stream that writes this super table.
     Stream(Arc<crate::stream::StreamDefinition>),
     /// The relation is the record of a topic, and has no rows.

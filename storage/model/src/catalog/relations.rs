@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::View;
 use crate::id::Suid;
-use crate::property::ForeignKey;
 use crate::schema::Relation;
-use crate::sequence::SequenceIndex;
+use crate::schema::property::ForeignKey;
+use crate::schema::sequence::SequenceIndex;
 
 /// A database's relations, which can be looked up by name or by id. Only the map by name is serialized.
 #[derive(Clone, Default, Serialize, Deserialize)]

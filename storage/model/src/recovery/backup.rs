@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ddl_log::DdlFilter;
+use super::ddl_log::DdlFilter;
+use super::schedule::ScheduleChange;
 use crate::id::{DatabaseId, Suid};
-use crate::schedule::ScheduleChange;
 
 /// A command about backups, restores, WAL archives or a standby. An empty URL stands for the server's `backup_dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::sequence::SequenceOptions;
+use crate::schema::sequence::SequenceOptions;
 use crate::{ColumnId, Suid};
 
 /// The relation and the column that identify a counter.
