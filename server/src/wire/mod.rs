@@ -153,7 +153,7 @@ async fn negotiate_and_serve<B: Backend>(
 ) {
     let Some(offered) = &shared.encryption else {
         let (reader, writer) = stream.into_split();
-        return serve_connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
+        return serve_connection(shared, caller, Input::new(Box::new(reader)), Box::new(writer), phase).await;
     };
     // Until the client has sent something, it can still be sent an unencrypted error.
     let begins = tokio::time::timeout(FIRST_PACKET_TIMEOUT, caller.pending.await_client(stream.readable())).await;
@@ -169,12 +169,19 @@ async fn negotiate_and_serve<B: Backend>(
     match asked {
         Ok(Ok(NegotiatedStream::Plain(stream, first))) => {
             let (reader, writer) = stream.into_split();
-            serve_connection(shared, caller, Input::new(reader).with_prefix(&first), Output::new(writer), phase).await;
+            serve_connection(
+                shared,
+                caller,
+                Input::new(Box::new(reader) as _).with_prefix(&first),
+                Box::new(writer),
+                phase,
+            )
+            .await;
         }
         Ok(Ok(NegotiatedStream::Tls(stream, shown))) => {
             let (reader, writer) = tokio::io::split(stream);
             caller.server_chain = Some(shown);
-            serve_connection(shared, caller, Input::new(reader), Output::new(writer), phase).await;
+            serve_connection(shared, caller, Input::new(Box::new(reader)), Box::new(writer), phase).await;
         }
         Ok(Err(fault)) => tracing::info!(peer = %caller.address, %fault, "could not negotiate TLS with a client"),
         Err(_) => {}
@@ -194,17 +201,16 @@ async fn reject_client<W: AsyncWrite + Unpin>(caller: &PendingClient, output: &m
     output.close().await;
 }
 
-/// Serves one connection, from its startup packet until it closes.
-async fn serve_connection<B: Backend, R, W>(
+/// Serves one connection, from its startup packet until it closes. The streams are boxed, so that the protocol is not
+/// compiled a second time for TLS.
+async fn serve_connection<B: Backend>(
     shared: &Arc<WireState<B>>,
     caller: PendingClient,
-    mut input: Input<R>,
-    mut output: Output<W>,
+    mut input: Input<Box<dyn AsyncRead + Unpin + Send>>,
+    writer: Box<dyn AsyncWrite + Unpin + Send>,
     phase: watch::Receiver<ServerPhase>,
-) where
-    R: AsyncRead + Unpin + Send,
-    W: AsyncWrite + Unpin + Send,
-{
+) {
+    let mut output = Output::new(writer);
     let peer = caller.address;
     let mut waiting = phase.clone();
     let auditor = shared.backend.audit_log().map(|log| SessionAuditor::new(log, peer, "postgres"));

@@ -25,7 +25,6 @@ use self::messages::{bind, describe, execute, packet, parse, query, startup, str
 use super::backend::{Backend, StatementDescription, WireSession};
 use super::encryption::PendingClient;
 use super::frame::{Input, SMALL_MESSAGE_BYTES_MAX};
-use super::output::Output;
 use super::{ServerPhase, WireState, serve_connection};
 
 /// A mock session. Its statements are keywords, such as `rows n`, `forever`, `fail`, `panic`, `copy n` and `echo`.
@@ -277,7 +276,7 @@ impl Client {
         let (caller, of) = (caller(&shared, address).await, Arc::clone(&shared));
         tokio::spawn(async move {
             let (reader, writer) = tokio::io::split(server);
-            serve_connection(&of, caller, Input::new(reader), Output::new(writer), watching).await;
+            serve_connection(&of, caller, Input::new(Box::new(reader)), Box::new(writer), watching).await;
         });
         let mut client = Self { stream, shared, phase, pid: 0, secret: 0 };
         let answer = client.ask(hello).await;
@@ -391,8 +390,8 @@ async fn session_starts_after_declined_encryption() {
         serve_connection(
             &shared,
             caller(&shared, "127.0.0.1").await,
-            Input::new(reader),
-            Output::new(writer),
+            Input::new(Box::new(reader)),
+            Box::new(writer),
             watching,
         )
         .await;
