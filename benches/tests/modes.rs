@@ -115,7 +115,7 @@ fn find_processes(of: &str) -> Vec<String> {
 #[tokio::test]
 async fn run_interrupted_by_signal_cleans_up() {
     use std::os::unix::fs::PermissionsExt;
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
     for signal in ["INT", "TERM"] {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let place = folder.path().to_str().expect("it is text").to_owned();
@@ -128,12 +128,11 @@ async fn run_interrupted_by_signal_cleans_up() {
             .stderr(std::process::Stdio::null())
             .spawn()
             .expect("the binary can be run");
-        let begun = Instant::now();
-        let is_loading = || find_processes(&place).iter().any(|line| line.contains("postgres"));
-        while !is_loading() {
-            assert!(begun.elapsed() < Duration::from_secs(120), "no server came up: {:?}", find_processes(&place));
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        tests::wait_until("PostgreSQL starts", async || {
+            find_processes(&place).iter().any(|line| line.contains("postgres"))
+        })
+        .await;
+        // Any moment must do for the signal. This one is likely to fall into the load.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let done = Command::new("kill").args([&format!("-{signal}"), &bench.id().to_string()]).status();
         assert!(done.expect("kill can be run").success());

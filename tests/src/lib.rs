@@ -8,21 +8,17 @@ mod memory_sampler;
 mod ports;
 pub mod postgres;
 pub mod raw;
+mod wait;
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
 pub use memory_sampler::MemorySampler;
 pub use ports::free_port;
 use tokio_postgres::{Client, NoTls};
-
-/// The longest time that a server may take to start before the test fails.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The longest time that [`wait_for`] waits.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub use wait::{ensure, eventually, wait_for, wait_for_statement, wait_timeout, wait_until};
 
 /// A failed test shows this much of the end of each server's log.
 const LOG_SHOWN_BYTES_MAX: usize = 16 << 10;
@@ -141,22 +137,17 @@ impl Server {
     /// If it does not start. The message includes its log.
     pub async fn start(data: &Path, options: &Options) -> Self {
         let mut server = Self::spawn(data, options);
-        let start = Instant::now();
-        loop {
+        eventually(async || {
             if let Some(status) = server.child.try_wait().expect("a child can be waited for") {
                 panic!("the server ended with {status}:\n{}", server.log());
             }
-            let asks_for_password = |error| format!("{error:?}").contains("password missing");
-            if server.try_connect("postgres").await.err().is_none_or(asks_for_password) {
-                return server;
+            match server.try_connect("postgres").await.map_err(|error| format!("{error:?}")) {
+                Err(error) if !error.contains("password missing") => Err(format!("the server is not ready: {error}")),
+                _ => Ok(()),
             }
-            assert!(
-                start.elapsed() < START_TIMEOUT,
-                "the server is not ready after {START_TIMEOUT:?}:\n{}",
-                server.log()
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        })
+        .await;
+        server
     }
 
     /// Starts a server on the directory `data` without waiting for it.
@@ -198,14 +189,15 @@ impl Server {
     ///
     /// If it does not start. The message includes its log.
     pub async fn start_proxy(flags: &[&str]) -> Self {
-        let (port, mut command, start) = (free_port(), Command::new(binary()), Instant::now());
+        let (port, mut command) = (free_port(), Command::new(binary()));
         command.args(["proxy", "--listen", &format!("127.0.0.1:{port}")]).args(flags).env_remove("PGPASSFILE");
         let mut proxy = Self::spawn_command(command, Path::new(""), (port, 0), false);
-        while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
+        wait_until("the proxy listens", async || {
             let ended = proxy.child.try_wait().expect("a child can be waited for");
-            assert!(ended.is_none() && start.elapsed() < START_TIMEOUT, "the proxy does not listen:\n{}", proxy.log());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            assert!(ended.is_none(), "the proxy has exited:\n{}", proxy.log());
+            std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
+        })
+        .await;
         proxy
     }
 
@@ -291,26 +283,28 @@ impl Server {
     ///
     /// # Panics
     ///
-    /// If it does not exit within `longest`.
-    pub async fn wait(&mut self, longest: Duration) -> ExitStatus {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().expect("a child can be waited for") {
-                return status;
-            }
-            assert!(start.elapsed() < longest, "the server still runs after {longest:?}:\n{}", self.log());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    /// If it does not exit within [`wait_timeout`].
+    pub async fn wait(&mut self) -> ExitStatus {
+        eventually(async || {
+            let status = self.child.try_wait().expect("a child can be waited for");
+            status.ok_or_else(|| "the server is still running".to_owned())
+        })
+        .await
+    }
+
+    /// Waits until the server's log contains `text`.
+    pub async fn wait_for_log(&self, text: &str) {
+        wait_until(&format!("the log contains {text:?}"), async || self.log().contains(text)).await;
     }
 
     /// Sends SIGTERM and returns the exit status.
     ///
     /// # Panics
     ///
-    /// If the process does not exit within 15 s.
+    /// If the process does not exit within [`wait_timeout`].
     pub async fn stop(&mut self) -> ExitStatus {
         self.signal("TERM");
-        self.wait(Duration::from_secs(15)).await
+        self.wait().await
     }
 
     /// Returns the resident memory in bytes.
@@ -361,23 +355,6 @@ pub async fn column(client: &Client, sql: &str) -> Vec<String> {
             _ => None,
         })
         .collect()
-}
-
-/// Polls a query until it returns the single value `wanted`.
-///
-/// # Panics
-///
-/// If the query fails, or still returns something else after a minute.
-pub async fn wait_for(client: &Client, sql: &str, wanted: impl ToString) {
-    let (start, wanted) = (Instant::now(), [wanted.to_string()]);
-    loop {
-        let found = column(client, sql).await;
-        if found == wanted {
-            return;
-        }
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{sql} gives {found:?}, not {wanted:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// Runs a statement that must fail, and returns its SQLSTATE.

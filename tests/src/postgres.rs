@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio_postgres::{Client, NoTls};
 
-use crate::free_port;
+use crate::{free_port, wait_until};
 
 /// A running PostgreSQL server, which is stopped and deleted on drop.
 pub struct Postgres {
@@ -75,11 +75,7 @@ impl Postgres {
             .spawn()
             .expect("postgres can be run");
         let postgres = Self { child, port, folder };
-        let start = Instant::now();
-        while postgres.try_connect().await.is_err() {
-            assert!(start.elapsed() < Duration::from_secs(60), "PostgreSQL does not come up");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        wait_until("PostgreSQL accepts connections", async || postgres.try_connect().await.is_ok()).await;
         postgres
     }
 

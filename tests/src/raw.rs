@@ -5,15 +5,13 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+
+use crate::wait_timeout;
 
 /// A connection that sends hand-built protocol messages.
 pub struct RawClient {
     stream: TcpStream,
 }
-
-/// The longest time to wait for a response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builds a protocol message from its type and body.
 #[must_use]
@@ -105,7 +103,7 @@ impl RawClient {
     #[must_use]
     pub fn connect_as(port: u16, user: &str, database: &str) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
-        stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).expect("a time can be set");
+        stream.set_read_timeout(Some(wait_timeout())).expect("a time can be set");
         let mut raw = Self { stream };
         let parameters = ["user", user, "database", database].map(encode_cstring).concat();
         let body = [&196_608_u32.to_be_bytes()[..], &parameters, &[0]].concat();
@@ -168,7 +166,7 @@ impl RawClient {
         match self.stream.read_exact(&mut head) {
             Ok(()) => {}
             Err(fault) if matches!(fault.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => {
-                panic!("no answer after {RESPONSE_TIMEOUT:?}")
+                panic!("no answer after {:?}", wait_timeout())
             }
             Err(_) => return None,
         }

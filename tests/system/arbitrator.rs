@@ -4,10 +4,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, free_port, wait_for};
-
-/// The timeout for every step of these tests.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use tests::{Options, Server, column, eventually, free_port, wait_for};
 
 /// Returns the roles of the database's vnodes, which show whether either of them can take over.
 const IN_SYNC: &str =
@@ -60,11 +57,12 @@ impl ArbitratedCluster {
     async fn insert(&mut self, at: usize) -> Duration {
         let (client, begin) = (self.dnodes[at].connect("d").await, Instant::now());
         let insert = format!("INSERT INTO t VALUES ({}, {})", 1_700_000_000_000 + self.rows, self.rows);
-        while let Err(error) = client.batch_execute(&insert).await {
-            let state = error.code().map(|code| code.code().to_owned());
-            assert!(matches!(state.as_deref(), Some("57P03" | "40003")), "{error:?}");
-            assert!(begin.elapsed() < TIMEOUT, "{error:?}");
-        }
+        eventually(async || {
+            let Err(error) = client.batch_execute(&insert).await else { return Ok(()) };
+            assert!(matches!(error.code().map(|code| code.code()), Some("57P03" | "40003")), "{error:?}");
+            Err(format!("{error:?}"))
+        })
+        .await;
         self.rows += 1;
         begin.elapsed()
     }
@@ -145,12 +143,8 @@ async fn two_replicas_with_arbitrator_survive_any_single_failure() {
     trio.arbitrator.kill();
     std::fs::remove_dir_all(trio.directory("arbitrator")).expect("wiped");
     trio.arbitrator = Server::spawn_arbitrator(&trio.directory("arbitrator"), trio.port);
-    assert_eq!(trio.arbitrator.wait(TIMEOUT).await.code(), Some(2));
+    assert_eq!(trio.arbitrator.wait().await.code(), Some(2));
     // Its last log lines may arrive after it has exited.
-    let begin = Instant::now();
-    while !trio.arbitrator.log().contains("with a different data directory") {
-        assert!(begin.elapsed() < TIMEOUT, "{}", trio.arbitrator.log());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    trio.arbitrator.wait_for_log("with a different data directory").await;
     trio.insert(1).await;
 }

@@ -1,10 +1,8 @@
 //! Tests the audit log: its contents at each level, rotation, and a log that cannot be written.
 
-use std::time::{Duration, Instant};
-
 use serde_json::Value;
 use tests::raw::{self, RawClient};
-use tests::{Options, Server, column, free_port, wait_for};
+use tests::{Options, Server, column, ensure, eventually, free_port, wait_for};
 
 use crate::memory::metric;
 use crate::privileges::{run, run_all};
@@ -23,11 +21,11 @@ fn read_records(server: &Server) -> Vec<String> {
 }
 
 async fn wait_for_record(server: &Server, prefix: &str) {
-    let start = Instant::now();
-    while !read_records(server).iter().any(|record| record.starts_with(prefix)) {
-        assert!(start.elapsed() < Duration::from_secs(60), "no {prefix} in {}", read_log(server));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually(async || {
+        let found = read_records(server).iter().any(|record| record.starts_with(prefix));
+        ensure(found, || format!("no {prefix} in {}", read_log(server)))
+    })
+    .await;
 }
 
 /// Stops the server, and returns the records other than logins. Every secret in these tests contains `hunter2`.

@@ -4,9 +4,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tests::{Options, Server, column, root, sqlstate, wait_for};
+use tests::{Options, Server, column, ensure, eventually, root, sqlstate, wait_for, wait_until};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 const SCHEMA: &str = "
@@ -138,13 +138,11 @@ pub(crate) async fn run(client: &Client, sql: &str) {
 
 /// Waits until a statement returns a row that contains `wanted`.
 pub(crate) async fn wait_for_row(client: &Client, sql: &str, wanted: &str) {
-    let begun = Instant::now();
-    while let rows = query_lines(client, sql).await
-        && !rows.iter().any(|row| row.contains(wanted))
-    {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{sql} gives {rows:?}, without {wanted:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    eventually(async || {
+        let rows = query_lines(client, sql).await;
+        ensure(rows.iter().any(|row| row.contains(wanted)), || format!("{sql} gives {rows:?}, without {wanted:?}"))
+    })
+    .await;
 }
 
 /// Returns a time that is strictly after all earlier statements and before all later ones.
@@ -262,16 +260,11 @@ async fn failed_backup_or_restore_is_reported_and_cleaned_up() {
     assert_cli(&server, &format!("backup list {}", site.url()), 0, "  d\n");
     assert_cli(&server, &format!("backup verify --read {}", site.url()), 1, "is damaged: ");
     assert_cli(&server, "backup restore -d d --as e", 1, "The damage affects ");
-    let begun = Instant::now();
-    while std::fs::read_dir(site.path("one/vnode"))
-        .expect("listed")
-        .filter(|of| !format!("{of:?}").contains("incoming"))
-        .count()
-        > 4
-    {
-        assert!(begun.elapsed() < Duration::from_secs(60), "files of the restore are left");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_until("the files of the failed restore are removed", async || {
+        let entries = std::fs::read_dir(site.path("one/vnode")).expect("listed");
+        entries.filter(|entry| !format!("{entry:?}").contains("incoming")).count() <= 4
+    })
+    .await;
     assert_cli(&server, "backup restore -d d --as e --skip-damaged", 0, "skipped damaged data");
     let (whole, rest) = (dump_database(&client).await.len(), dump_database(&server.connect("e").await).await.len());
     assert!(whole / 3 < rest && rest < whole, "{rest} of {whole}");
@@ -389,11 +382,11 @@ async fn store_outage_fails_no_write_and_at_worst_leaves_gap() {
     let lost = now(&client).await;
     wait_for_row(&client, "SHOW ALERTS", "the WAL archive of \"d\" is failing").await;
     assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
-    let begun = Instant::now();
-    while !server.log().contains("WAL retention limit reached") {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{}", server.log());
-        run(&client, "FLUSH DATABASE d; SELECT pg_sleep(0.1)").await;
-    }
+    wait_until("the WAL reaches its retention limit", async || {
+        run(&client, "FLUSH DATABASE d").await;
+        server.log().contains("WAL retention limit reached")
+    })
+    .await;
     drop(server);
     std::fs::remove_file(site.path("store"))
         .and_then(|()| std::fs::rename(site.path("away"), site.path("store")))

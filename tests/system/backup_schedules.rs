@@ -1,9 +1,7 @@
 //! Tests that a backup schedule makes backups and deletes old ones, whichever dnode is the leader, and reports its
 //! failures.
 
-use std::time::{Duration, Instant};
-
-use tests::{column, sqlstate, wait_for};
+use tests::{column, eventually, sqlstate, wait_for};
 use tokio_postgres::Client;
 
 use crate::backup::{Site, query_lines, wait_for_row};
@@ -12,19 +10,17 @@ use crate::restore::{run, start_three_dnodes};
 
 /// Waits until the object store has exactly `kept` backups of `d`, all newer than the current ones.
 async fn wait_for_rotation(client: &Client, kept: usize) {
-    let (before, begun) = (column(client, "SHOW BACKUPS").await, Instant::now());
-    let of_d = |rows: Vec<String>| rows.into_iter().filter(|row| row.contains("|d|")).collect::<Vec<_>>();
-    while let now = of_d(query_lines(client, "SHOW BACKUPS").await)
-        && !(now.len() == kept
-            && now.iter().all(|row| row.contains("complete") && !before.iter().any(|id| row.contains(id))))
-    {
-        assert!(
-            begun.elapsed() < Duration::from_secs(90),
-            "{now:#?}: {:?}",
-            query_lines(client, "SHOW BACKUP SCHEDULES").await
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let before = column(client, "SHOW BACKUPS").await;
+    let is_new = |row: &String| row.contains("complete") && !before.iter().any(|id| row.contains(id));
+    eventually(async || {
+        let mut backups = query_lines(client, "SHOW BACKUPS").await;
+        backups.retain(|row| row.contains("|d|"));
+        if backups.len() == kept && backups.iter().all(is_new) {
+            return Ok(());
+        }
+        Err(format!("{backups:#?}: {:?}", query_lines(client, "SHOW BACKUP SCHEDULES").await))
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, free_port, sqlstate, wait_for};
+use tests::{Options, Server, column, eventually, free_port, sqlstate, wait_for, wait_until};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, NoTls};
 
@@ -14,8 +14,6 @@ use tokio_postgres::{Client, NoTls};
 const BATCH: u64 = 20;
 /// First timestamp, in milliseconds.
 const START_MS: u64 = 1_700_000_000_000;
-/// The timeout for every step of these tests.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The servers of one cluster, each on its own ports.
 pub(crate) struct Cluster {
@@ -120,32 +118,32 @@ async fn spawn_writers(cluster: &Cluster, client: &Client) -> Writers {
     (stop, ports, writers)
 }
 
+/// Waits until five more batches of each of these writers are acknowledged.
+async fn wait_for_progress(writers: &[(Arc<WriterProgress>, JoinHandle<()>)], indexes: &[usize], when: &str) {
+    for &index in indexes {
+        let rows = || writers[index].0.rows.load(Ordering::Relaxed);
+        let target = rows() + 5 * BATCH;
+        wait_until(&format!("writer {index} makes progress {when}"), async || rows() >= target).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_rows_survive_each_dnode_dying_and_hanging() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.servers[0].connect("postgres").await;
     client.batch_execute("CREATE DATABASE demo REPLICA 3 VGROUPS 2").await.expect("created");
     let (stop, ports, writers) = spawn_writers(&cluster, &client).await;
-    let progress = |at: usize| writers[at].0.rows.load(Ordering::Relaxed);
     for (away, port) in ports.iter().enumerate() {
         let others = [(away + 1) % 3, (away + 2) % 3];
-        let going_on = async |what: &str| {
-            let before = others.map(progress);
-            let start = Instant::now();
-            while others.iter().zip(before).any(|(at, before)| progress(*at) < before + 5 * BATCH) {
-                assert!(start.elapsed() < TIMEOUT, "the others do not go on while dnode {} is {what}", away + 1);
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
         cluster.servers[away].kill();
-        going_on("dead").await;
+        wait_for_progress(&writers, &others, &format!("while dnode {} is dead", away + 1)).await;
         let server = cluster.start_dnode(away).await;
         port.store(u64::from(server.port), Ordering::Relaxed);
         cluster.servers[away] = server;
         let ready = cluster.servers[others[0]].connect("postgres").await;
         wait_for(&ready, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
         cluster.servers[away].signal("STOP");
-        going_on("hanging").await;
+        wait_for_progress(&writers, &others, &format!("while dnode {} hangs", away + 1)).await;
         cluster.servers[away].signal("CONT");
         wait_for(&ready, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
     }
@@ -229,14 +227,11 @@ async fn any_dnode_lists_and_kills_statements_and_sessions() {
     let running = victim.clone();
     let running = tokio::spawn(async move { sqlstate(&running, long).await });
     let shown = format!("SELECT kill_id FROM performance_schema.perf_queries WHERE sql = '{long}'");
-    let start = Instant::now();
-    let query = loop {
-        if let [id] = column(&one, &shown).await.as_slice() {
-            break id.clone();
-        }
-        assert!(start.elapsed() < TIMEOUT, "the query of the other dnode is not shown");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
+    let query = eventually(async || match column(&one, &shown).await.as_slice() {
+        [id] => Ok(id.clone()),
+        ids => Err(format!("{shown} gives {ids:?}")),
+    })
+    .await;
     assert!(query.starts_with("2:"), "{query}");
     one.batch_execute("CREATE USER guest PASS 'Guest_2026'").await.expect("created");
     one.batch_execute(&format!("KILL QUERY '{query}'")).await.expect("ended");
@@ -284,7 +279,7 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     let (stop, ports, writers) = spawn_writers(&cluster, &client).await;
     let stalls = || writers.iter().map(|(written, _)| written.stall_ms.swap(0, Ordering::Relaxed)).max();
 
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    wait_for_progress(&writers, &[0, 1, 2], "at the start").await;
     let start = Instant::now();
     client.batch_execute("ALTER DATABASE demo REPLICA 3").await.expect("begun");
     wait_for(&client, TRANSACTION_COUNT, 0).await;
@@ -299,14 +294,15 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     let server = cluster.start_dnode(3).await;
     cluster.servers.push(server);
     let moving = Instant::now();
-    while column(&client, TRANSACTION_COUNT).await == ["0"] && moving.elapsed() < Duration::from_secs(5) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let carried = "SELECT count(*) FROM information_schema.ins_dnodes WHERE id = 4 AND vnodes >= 2";
+    wait_until("the rebalance has started", async || {
+        column(&client, TRANSACTION_COUNT).await != ["0"] || column(&client, carried).await == ["1"]
+    })
+    .await;
     cluster.servers[2].kill();
     let server = cluster.start_dnode(2).await;
     ports[2].store(u64::from(server.port), Ordering::Relaxed);
     cluster.servers[2] = server;
-    let carried = "SELECT count(*) FROM information_schema.ins_dnodes WHERE id = 4 AND vnodes >= 2";
     wait_for(&client, carried, 1).await;
     wait_for(&client, TRANSACTION_COUNT, 0).await;
     println!(
@@ -322,9 +318,9 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes", 3).await;
     wait_for(&client, TRANSACTION_COUNT, 0).await;
     println!("DROP DNODE: {:?}, longest stall {:?} ms", start.elapsed(), stalls());
-    let ended = cluster.servers[0].wait(TIMEOUT).await;
+    let ended = cluster.servers[0].wait().await;
     assert_eq!(ended.code(), Some(2), "{}", cluster.servers[0].log());
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    wait_for_progress(&writers, &[0, 1, 2], "without the first dnode").await;
     stop.store(true, Ordering::Relaxed);
     let mut acknowledged = Vec::new();
     for (written, task) in writers {

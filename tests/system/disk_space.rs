@@ -2,10 +2,9 @@
 //! tests that a long COMPACT can be monitored and killed.
 
 use std::path::Path;
-use std::time::Duration;
 
 use futures::StreamExt as _;
-use tests::{Options, Server, column, sqlstate};
+use tests::{Options, Server, column, ensure, eventually, sqlstate, wait_until};
 use tokio_postgres::Client;
 
 /// Returns the size of all vnodes' files with rows or metadata. RocksDB's own log and option files are excluded,
@@ -51,13 +50,11 @@ async fn create_database(server: &Server, options: &str) -> Client {
 
 /// Waits until the vnodes' files are smaller than `below` bytes.
 async fn wait_for_size_below(vnodes: &Path, below: u64, why: &str) {
-    for _ in 0..600 {
-        if data_bytes(vnodes) < below {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    panic!("{why}: still {} bytes, not less than {below}", data_bytes(vnodes));
+    eventually(async || {
+        let bytes = data_bytes(vnodes);
+        ensure(bytes < below, || format!("{why}: still {bytes} bytes, not less than {below}"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,17 +108,13 @@ async fn compact_can_be_monitored_and_killed() {
     let client = create_database(&server, "VGROUPS 2 DURATION 5 KEEP 36500").await;
     let compacting = server.connect("space").await;
     let compact = tokio::spawn(async move { compacting.batch_execute("COMPACT DATABASE space").await });
-    let mut seen = Vec::new();
-    for _ in 0..200 {
-        let done = "SELECT compact_id, sum(number_fileset), sum(bytes), sum(bytes_done) \
-                    FROM information_schema.ins_compact_details GROUP BY compact_id HAVING sum(bytes_done) > 0";
-        seen = column(&client, done).await;
-        if !seen.is_empty() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let [id] = seen.as_slice() else { panic!("no COMPACT is under way: {seen:?}") };
+    let done = "SELECT compact_id, sum(number_fileset), sum(bytes), sum(bytes_done) \
+                FROM information_schema.ins_compact_details GROUP BY compact_id HAVING sum(bytes_done) > 0";
+    let id = eventually(async || match column(&client, done).await.as_slice() {
+        [id] => Ok(id.clone()),
+        ids => Err(format!("expected one running COMPACT, found {ids:?}")),
+    })
+    .await;
     assert_eq!(column(&client, "SHOW COMPACTS").await, [id.as_str()]);
     let details = client.simple_query(&format!("SHOW COMPACT {id}")).await.expect("details");
     let rows = details.iter().filter(|message| matches!(message, tokio_postgres::SimpleQueryMessage::Row(_))).count();
@@ -141,19 +134,13 @@ async fn compact_can_be_monitored_and_killed() {
     let cancelled = server.connect("space").await;
     let token = cancelled.cancel_token();
     let compact = tokio::spawn(async move { cancelled.batch_execute("COMPACT DATABASE space").await });
-    while column(&client, "SHOW COMPACTS").await.is_empty() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until("the COMPACT starts", async || !column(&client, "SHOW COMPACTS").await.is_empty()).await;
     token.cancel_query(tokio_postgres::NoTls).await.expect("asked");
     compact.await.expect("the session goes on").expect_err("cancelled");
-    while !column(&client, "SHOW COMPACTS").await.is_empty() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until("the COMPACT ends", async || column(&client, "SHOW COMPACTS").await.is_empty()).await;
     let last = server.connect("space").await;
     let compact = tokio::spawn(async move { last.batch_execute("COMPACT DATABASE space").await });
-    while column(&client, "SHOW COMPACTS").await.is_empty() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until("the COMPACT starts", async || !column(&client, "SHOW COMPACTS").await.is_empty()).await;
     let admin = server.connect("postgres").await;
     run(&admin, "DROP DATABASE space").await;
     compact.await.expect("the session goes on").expect_err("its database is gone");

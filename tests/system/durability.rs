@@ -8,9 +8,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use tests::{Options, Server, column};
+use tests::{Options, Server, column, wait_for};
 use tokio_postgres::Client;
 
 /// The number of concurrent writers.
@@ -109,9 +108,10 @@ async fn run_kill_rounds(policy: &str, rounds: u32) {
     let mut server = Server::start(&data, &small_memtable()).await;
     create_database(&server, policy).await;
     for round in 0..rounds {
-        let pause = Duration::from_millis(300 + 170 * u64::from(round));
+        // Each round ends at another distance from a flush.
+        let target = heard.iter().map(|writer| writer.sent).sum::<u64>() + 2500 + 1700 * u64::from(round);
         run_writers(&mut server, &mut heard, async |server| {
-            tokio::time::sleep(pause).await;
+            wait_for(&server.connect("crash").await, &format!("SELECT count(*) >= {target} FROM writers"), "t").await;
             server.kill();
         })
         .await;
@@ -161,7 +161,7 @@ async fn crash_at_failpoint(failpoint: &str, data: &Path) {
     let dropper = tokio::spawn(drop_and_create(server.connect("crash").await));
     run_writers(&mut server, &mut heard, async |server| {
         // A failpoint that is never hit leaves the server running, and this fails.
-        let status = server.wait(Duration::from_secs(60)).await;
+        let status = server.wait().await;
         assert!(!status.success(), "{failpoint}: the server ended in peace");
     })
     .await;

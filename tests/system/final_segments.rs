@@ -2,24 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tests::{Options, Server, column, free_port, sqlstate, wait_for};
+use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 
 use crate::backup::{Site, query_lines, run, wait_for_row};
 
 pub(crate) const TABLE: &str = "CREATE STABLE d.m (ts TIMESTAMP, v BIGINT) TAGS (n INT)";
-
-/// Waits for a condition that cannot be checked with a query.
-pub(crate) async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "never: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
 
 /// Clients that each insert rows into their own child table of `d.m` until their first error.
 #[derive(Default)]
@@ -47,7 +38,7 @@ impl Writers {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             }));
-            eventually("a writer writes", || self.rows().contains(&(first + 2).to_string())).await;
+            wait_until("a writer writes", async || self.rows().contains(&(first + 2).to_string())).await;
         }
     }
 
@@ -58,7 +49,7 @@ impl Writers {
     /// Waits until more rows are acknowledged.
     async fn wait_for_progress(&self) {
         let before = self.rows().len();
-        eventually("writers go on", || self.rows().len() > before + 10).await;
+        wait_until("writers go on", async || self.rows().len() > before + 10).await;
     }
 
     /// Waits for all writers to finish, and asserts that `table` has every acknowledged row.
@@ -106,7 +97,7 @@ async fn dnodes_that_stop_together_archive_every_row() {
     }
     servers.iter().for_each(|server| server.signal("TERM"));
     for server in &mut servers {
-        assert!(server.wait(Duration::from_secs(60)).await.success());
+        assert!(server.wait().await.success());
     }
     restore_elsewhere(&site, &mut writers).await;
 }
@@ -150,7 +141,7 @@ async fn shutdown_during_store_outage_is_reported_and_restart_catches_up() {
     assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
     run(&client, "INSERT INTO d.t USING d.m TAGS (1) VALUES (now, 7)").await;
     assert!(server.stop().await.success());
-    eventually("the log tells", || server.log().contains("may lack acknowledged writes")).await;
+    wait_until("the log tells", async || server.log().contains("may lack acknowledged writes")).await;
 
     std::fs::remove_file(&store).and_then(|()| std::fs::rename(&aside, &store)).expect("moved back");
     let server = site.start("one", &[]).await;

@@ -1,13 +1,9 @@
 //! Tests `max_staleness` on three dnodes: which statements use follower reads, and which never do.
 
 use std::io::{Read, Write};
-use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, free_port, sqlstate, wait_for};
+use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
-
-/// The timeout for every step of this test.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns how many scans of a server's sessions were served by follower reads.
 fn follower_scans(server: &Server) -> u64 {
@@ -30,13 +26,14 @@ async fn check_max_staleness(server: &Server, client: &Client, what: &str, run: 
         assert_eq!(follower_scans(server), before, "{what}");
         client.batch_execute("SET max_staleness = '1h'").await.expect("set");
         // On a busy machine the leader occasionally serves the read instead.
-        let (begun, mut near) = (Instant::now(), 0);
-        while near < 4 {
-            assert!(begun.elapsed() < TIMEOUT, "no near replica answers {what}");
+        let mut near = 0;
+        wait_until(&format!("a near replica answers {what}"), async || {
             let before = follower_scans(server);
             run().await;
             near += u32::from(follower_scans(server) > before);
-        }
+            near == 4
+        })
+        .await;
     }
 }
 
@@ -75,11 +72,11 @@ async fn follower_reads_serve_queries_but_not_writes() {
     })
     .await;
     assert_eq!(column(&client, "SHOW max_staleness").await, ["1h"]);
-    let begun = Instant::now();
     let is_near = |line: &String| line.starts_with("Near Replicas: vgroup ") && line.ends_with(" on dnode 3");
-    while !column(&client, "EXPLAIN ANALYZE SELECT * FROM m").await.iter().any(is_near) {
-        assert!(begun.elapsed() < TIMEOUT, "EXPLAIN ANALYZE does not say who has answered");
-    }
+    wait_until("EXPLAIN ANALYZE names the near replica", async || {
+        column(&client, "EXPLAIN ANALYZE SELECT * FROM m").await.iter().any(is_near)
+    })
+    .await;
 
     let before = follower_scans(server);
     for statement in [

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use tests::{Options, Server, binary, free_port, wait_for};
+use tests::{Options, Server, binary, eventually, free_port, wait_for};
 
 /// Runs `run_cli` and returns its output, or its error message.
 fn run_cli(words: &[&str]) -> Result<String, String> {
@@ -64,9 +64,12 @@ async fn links_and_commands_skip_a_host_that_hangs() {
 
     source[0].signal("STOP");
     status(&hosts).expect("the second host answers");
-    while let Err(error) = writer.batch_execute("INSERT INTO d.t VALUES (now, 2)").await {
+    eventually(async || {
+        let Err(error) = writer.batch_execute("INSERT INTO d.t VALUES (now, 2)").await else { return Ok(()) };
         assert!(matches!(error.code().map(|code| code.code()), Some("57P03" | "40003")), "{error:?}");
-    }
+        Err(format!("{error:?}"))
+    })
+    .await;
     wait_for(&reader, "SELECT max(v) FROM d.t", 2).await;
 }
 
@@ -81,9 +84,12 @@ async fn sslmode_and_sslrootcert_match_libpq() {
         format!("postgresql://root@{host}:{}/postgres?sslmode={mode}{root}", server.port)
     };
     let sink = Server::start(&folder.path().join("sink"), &Options::default()).await;
-    while let Err(complaint) = status(&url("127.0.0.1", "prefer", "")) {
-        assert!(complaint.contains("refused") || complaint.contains("starting"), "{complaint}");
-    }
+    eventually(async || {
+        status(&url("127.0.0.1", "prefer", "")).inspect_err(|error| {
+            assert!(error.contains("refused") || error.contains("starting"), "{error}");
+        })
+    })
+    .await;
     for (host, mode, authority, complaint) in [
         ("127.0.0.1", "require", "", None),
         ("127.0.0.1", "verify-full", "ca", None),

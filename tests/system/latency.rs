@@ -1,17 +1,29 @@
-//! Tests that bound how long a client waits while others load the server. They depend on the machine's load, so `make
-//! test` runs them one at a time, after all other tests.
+//! Tests that bound how long a client waits. They depend on the machine's load, so `.config/nextest.toml` runs each of
+//! them alone.
 
 use std::time::{Duration, Instant};
 
 use tests::raw::{RawClient, query};
-use tests::{Options, Server, column};
+use tests::{Options, Server, column, sqlstate, wait_for, wait_for_statement};
 use tokio_postgres::{Client, NoTls};
+
+use crate::cluster::Cluster;
 
 /// A join that no index can help and that returns its only row at the end, so it does not yield for a long time.
 const JOIN: &str = "SELECT count(*) FROM generate_series(1, 300000) a (x) JOIN generate_series(1, 300000) b (y)
                     ON a.x * b.y % 1000003 = 7 AND a.x + b.y < 0";
 /// The longest allowed time between a cancel request and the response.
 const CANCEL_MAX: Duration = Duration::from_secs(1);
+/// The longest allowed time between SIGTERM and the exit.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(15);
+
+/// Asserts that `work` takes less than `limit`, and returns its result.
+async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> T {
+    let start = Instant::now();
+    let result = work.await;
+    assert!(start.elapsed() < limit, "took {:?}, the limit is {limit:?}", start.elapsed());
+    result
+}
 
 /// Measures how long `SELECT 1` takes.
 async fn measure_latency(client: &Client) -> Duration {
@@ -32,6 +44,8 @@ async fn cpu_bound_joins_are_cancellable_and_starve_no_client() {
         let running = tokio::spawn(async move { client.simple_query(JOIN).await.map(|_| ()) });
         joins.push((cancel, running));
     }
+    wait_for_statement(&bystander, JOIN, joins.len()).await;
+    // Planning is over by then, and the joins keep every query thread busy.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let mut times = Vec::new();
     for _ in 0..20 {
@@ -79,7 +93,61 @@ async fn stalled_clients_do_not_block_others() {
     let grown = server.resident_bytes().saturating_sub(memory);
     assert!(grown < 200 << 20, "rows that nobody reads take {} MiB", grown >> 20);
     drop(client);
-    let status = server.stop().await;
+    let status = within(SHUTDOWN_MAX, server.stop()).await;
     assert_eq!(status.code(), Some(0), "{}", server.log());
     drop((silent, halfway, deaf));
+}
+
+#[tokio::test]
+async fn cancel_timeout_and_sigterm_stop_a_statement_promptly() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let (client, observer) = (server.connect("postgres").await, server.connect("postgres").await);
+    let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
+    let limit = Duration::from_secs(5);
+    let cancel = async {
+        wait_for_statement(&observer, long, 1).await;
+        client.cancel_token().cancel_query(NoTls).await.expect("the request is sent");
+    };
+    assert_eq!(tokio::join!(within(limit, sqlstate(&client, long)), cancel).0, "57014");
+
+    client.batch_execute("SET statement_timeout = '500ms'").await.expect("a setting");
+    assert_eq!(within(limit, sqlstate(&client, long)).await, "57014");
+
+    client.batch_execute("RESET statement_timeout").await.expect("a setting");
+    let stop = async {
+        wait_for_statement(&observer, long, 1).await;
+        assert!(within(SHUTDOWN_MAX, server.stop()).await.success());
+    };
+    tokio::join!(sqlstate(&client, long), stop);
+}
+
+#[tokio::test]
+async fn oversized_message_is_refused_promptly() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    let responses = within(Duration::from_secs(5), async { client.exchange(b"Q\x7f\xff\xff\xffSELECT") }).await;
+    assert!(responses[0].contains("08P01") && responses[1] == "end", "{responses:?}");
+}
+
+#[tokio::test]
+async fn catalogs_do_not_wait_for_vgroups_without_a_leader() {
+    let mut cluster = Cluster::start(2).await;
+    let client = cluster.servers[0].connect("postgres").await;
+    client.batch_execute("CREATE DATABASE d VGROUPS 1").await.expect("a database");
+    let host = "SELECT dnode_id FROM information_schema.ins_vnodes WHERE db_name = 'd'";
+    wait_for(&client, host, 2).await;
+    for sql in [
+        "USE d",
+        "CREATE STABLE meters (ts TIMESTAMP, v INT) TAGS (k INT)",
+        "CREATE TABLE d1 USING meters TAGS (1)",
+        "CREATE VIEW of_all AS SELECT ts FROM meters",
+        "CREATE VIEW of_one AS SELECT ts FROM d1",
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    cluster.servers[1].kill();
+    let listed = "SELECT table_name FROM information_schema.columns WHERE table_name LIKE 'of%' ORDER BY 1";
+    assert_eq!(within(Duration::from_secs(3), column(&client, listed)).await, ["of_all"]);
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::{SinkExt, StreamExt};
-use tests::{MemorySampler, Options, Server, column};
+use tests::{MemorySampler, Options, Server, column, wait_until};
 use tokio_postgres::Client;
 
 /// The server's `memory` setting.
@@ -228,20 +228,14 @@ async fn aborted_copy_leaves_no_rows_or_files() {
         }
     }
     drop(other);
-    let began = Instant::now();
-    while count_files(&temp) > 0 {
-        assert!(began.elapsed() < Duration::from_secs(10), "files stay behind a client that left");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until("the files of the disconnected client are removed", async || count_files(&temp) == 0).await;
     // The server is killed in the middle of a COPY.
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY s (tbname, ts, v, pad, id) FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);
     for start in (0..20_000).step_by(1000) {
         sink.send(Cursor::new(copy_lines(start..start + 1000))).await.expect("data");
     }
-    while count_files(&temp) == 0 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until("the COPY spills", async || count_files(&temp) > 0).await;
     server.kill();
     assert!(count_files(&temp) > 0, "a killed process leaves its files");
     let server = Server::start(folder.path(), &options).await;

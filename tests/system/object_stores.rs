@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::{Options, Server, column, free_port, sqlstate, wait_for};
+use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
 
 use crate::backup::{Site, assert_cli, now, query_lines, run, wait_for_row};
@@ -202,12 +202,7 @@ async fn missing_archive_tail_is_reported_as_damage() {
     let log = site.path("store/log");
     let idle = std::fs::read_dir(&log).expect("listed").flatten().next().expect("a timeline").path().join("idle");
     let _ = std::fs::remove_file(&idle);
-    let noted = async {
-        while !idle.exists() {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(60), noted).await.expect("the archive becomes idle");
+    wait_until("the archive is idle", async || idle.exists()).await;
     drop(server);
     let server = site.start("two", &[]).await;
     let last = list_files(&log).into_iter().rfind(|path| path.to_string_lossy().contains("/cut/")).expect("a cut");

@@ -2,7 +2,7 @@
 //! between two runs, a statement must return the same as in a session that plans every statement from scratch.
 
 use tests::raw::{RawClient, bind, describe, execute, parse, sync};
-use tests::{Options, Server, column};
+use tests::{Options, Server, column, wait_until};
 
 /// The settings that make every query go through the full planner.
 const FULL_PLANNING: &str = "SET plan_cache = off; SET direct_plans = off";
@@ -386,11 +386,7 @@ async fn cached_plans_respect_retention() {
     for _ in 0..4 {
         assert_eq!(count().await, ["1"]);
     }
-    let start = std::time::Instant::now();
-    while count().await != ["0"] {
-        assert!(start.elapsed() < std::time::Duration::from_secs(60), "KEEP hides nothing");
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    wait_until("KEEP hides the row", async || count().await == ["0"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

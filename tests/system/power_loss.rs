@@ -5,24 +5,18 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, free_port, sqlstate};
-
-/// The timeout for every step of this test.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use tests::{Options, Server, column, ensure, eventually, free_port, sqlstate};
 
 /// Waits until a query returns the single value `wanted`, tolerating errors until then.
 async fn retry_until_value(server: &Server, database: &str, sql: &str, wanted: &str) {
-    let start = Instant::now();
-    loop {
-        if let Ok(client) = server.try_connect(database).await
-            && client.simple_query(sql).await.is_ok()
-            && column(&client, sql).await == [wanted]
-        {
-            return;
-        }
-        assert!(start.elapsed() < TIMEOUT, "{sql} does not give {wanted}:\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually(async || {
+        let describe = |error| format!("{sql}: {error:?}");
+        let client = server.try_connect(database).await.map_err(describe)?;
+        client.simple_query(sql).await.map_err(describe)?;
+        let found = column(&client, sql).await;
+        ensure(found == [wanted], || format!("{sql} gives {found:?}, not {wanted}"))
+    })
+    .await;
 }
 
 /// Writes unsynced markers for the vnodes of a stopped dnode, as if they may have lost acknowledged entries.

@@ -1,9 +1,7 @@
 //! Tests that a restore, a standby, a recovered server and the partner of a pair refuse what the first cluster refused,
 //! and tests the roles for backups and replication.
 
-use std::time::{Duration, Instant};
-
-use tests::{Options, Server, column, sqlstate, wait_for};
+use tests::{Options, Server, column, ensure, eventually, sqlstate, wait_for};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use crate::backup::{Site, now, run};
@@ -53,13 +51,11 @@ async fn answer(server: &Server, user: &str, sql: &str) -> String {
 }
 
 async fn wait_for_answer(server: &Server, user: &str, sql: &str, wanted: &str) {
-    let begun = Instant::now();
-    while let found = answer(server, user, sql).await
-        && found != wanted
-    {
-        assert!(begun.elapsed() < Duration::from_secs(30), "{user}: {sql} gives {found}, not {wanted}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually(async || {
+        let found = answer(server, user, sql).await;
+        ensure(found == wanted, || format!("{user}: {sql} gives {found}, not {wanted}"))
+    })
+    .await;
 }
 
 async fn assert_answers(server: &Server, database: &str) {

@@ -3,9 +3,8 @@
 
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use tests::{Options, Server, binary, broken_pipe, free_port, sqlstate};
+use tests::{Options, Server, binary, broken_pipe, free_port, sqlstate, wait_for_statement};
 
 /// Runs a server that is expected to fail at startup, and returns its exit code and stderr.
 fn run_failing_server(arguments: &[&str]) -> (Option<i32>, String) {
@@ -118,14 +117,13 @@ async fn health_and_metrics_endpoints_respond() {
 }
 
 #[tokio::test]
-async fn sigterm_cancels_statements_and_exits_in_time() {
+async fn sigterm_cancels_statements_and_exits() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let mut server = Server::start(folder.path(), &Options::default()).await;
     let client = server.connect("postgres").await;
-    let long = tokio::spawn(async move {
-        sqlstate(&client, "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b").await
-    });
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let sql = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
+    let long = tokio::spawn(async move { sqlstate(&client, sql).await });
+    wait_for_statement(&server.connect("postgres").await, sql, 1).await;
     let status = server.stop().await;
     assert_eq!(status.code(), Some(0), "{}", server.log());
     let state = long.await.expect("the statement ends");

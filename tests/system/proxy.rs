@@ -6,10 +6,9 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use tests::raw::{RawClient, bind, close, describe, execute, message, parse, query, statement, sync};
-use tests::{Options, Server, column, sqlstate, wait_for};
+use tests::{Options, Server, column, sqlstate, wait_for, wait_until};
 use tokio_postgres::NoTls;
 
 use crate::backup::run;
@@ -58,11 +57,8 @@ impl Sites {
 
 /// Waits until the proxy has logged `count` times that a server is reachable again.
 pub(crate) async fn wait_for_reachable(proxy: &Server, count: usize) {
-    let start = Instant::now();
-    while proxy.log().matches("is reachable again").count() < count {
-        assert!(start.elapsed() < Duration::from_secs(60), "{}", proxy.log());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_until("the proxy reaches the server", async || proxy.log().matches("is reachable again").count() >= count)
+        .await;
 }
 
 /// Joins responses into one line, omitting column descriptions and error messages.

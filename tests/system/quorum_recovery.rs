@@ -4,27 +4,21 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use tests::{Options, Server, binary, column, free_port, wait_for};
+use tests::{Options, Server, binary, column, ensure, eventually, free_port, wait_for};
 use tokio_postgres::NoTls;
-
-/// The timeout for every step of this test.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `/health` returns 503 with all of `says` in its body.
 async fn wait_for_unhealthy(server: &Server, says: &[&str]) {
     let address = format!("http://127.0.0.1:{}/health", server.http_port);
-    let start = Instant::now();
-    loop {
+    eventually(async || {
         let output = Command::new("curl").args(["-sS", "--max-time", "5", "-w", "\n%{http_code}", &address]).output();
         let page = String::from_utf8_lossy(&output.expect("curl can be run").stdout).into_owned();
-        if page.ends_with("503") && says.iter().all(|word| page.contains(word)) {
-            return;
-        }
-        assert!(start.elapsed() < TIMEOUT, "{says:?} in {page}\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        ensure(page.ends_with("503") && says.iter().all(|word| page.contains(word)), || {
+            format!("no {says:?} in {page}")
+        })
+    })
+    .await;
 }
 
 /// Returns the SQLSTATE with which a login is refused, or `None` if it succeeds.

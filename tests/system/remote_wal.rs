@@ -38,13 +38,8 @@ impl Site {
     async fn assert_start_fails(&self, name: &str, settings: &[&str], says: &str) {
         let options = Options::default().set(&format!("backup_dir={}", self.path("store").display()));
         let mut server = Server::spawn(&self.path(name), &settings.iter().fold(options, |all, one| all.set(one)));
-        assert_eq!(server.wait(Duration::from_secs(60)).await.code(), Some(2), "{}", server.log());
-        let said = async {
-            while !server.log().contains(says) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        assert!(tokio::time::timeout(Duration::from_secs(10), said).await.is_ok(), "{says}: {}", server.log());
+        assert_eq!(server.wait().await.code(), Some(2), "{}", server.log());
+        server.wait_for_log(says).await;
     }
 
     /// Recovers a new server from the remote WAL and returns its rows.

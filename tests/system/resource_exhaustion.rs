@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tests::raw::RawClient;
-use tests::{Options, Server, column, sqlstate, wait_for};
+use tests::{Options, Server, column, eventually, sqlstate, wait_for, wait_timeout, wait_until};
 
 /// A small tmpfs file system, which is unmounted on drop.
 struct SmallDisk {
@@ -62,15 +62,6 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Waits until the server's log contains `words`.
-async fn wait_for_log(server: &Server, words: &str) {
-    let began = Instant::now();
-    while !server.log().contains(words) {
-        assert!(began.elapsed() < Duration::from_secs(60), "'{words}' is not in\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
 fn assert_collectors_must_retry(server: &Server) {
     let url = format!("http://127.0.0.1:{}/write?db=full", server.http_port);
     let response = Command::new("curl").args(["-si", "-u", "root:", "-d", "n v=1i", &url]).output().expect("curl runs");
@@ -111,7 +102,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     let began = Instant::now();
     let mut acknowledged = 0;
     let error = loop {
-        assert!(began.elapsed() < Duration::from_secs(120), "the disk is not full after {acknowledged} rows");
+        assert!(began.elapsed() < wait_timeout(), "the disk is not full after {acknowledged} rows");
         match client.batch_execute(&insert("n", acknowledged)).await {
             Ok(()) => acknowledged += 100,
             Err(error) => break error,
@@ -124,11 +115,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     let rows = [acknowledged.to_string()];
     assert_eq!(column(&client, "SELECT count(*) FROM n").await, rows, "reads go on");
     std::fs::remove_file(ballast).expect("there is room again");
-    let began = Instant::now();
-    while !data.join("reserve").exists() {
-        assert!(began.elapsed() < Duration::from_secs(60), "no room is kept aside:\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_until("the disk reserve is restored", async || data.join("reserve").exists()).await;
     // While the server is down, other programs use up the last free byte.
     drop(client);
     server.kill();
@@ -138,12 +125,9 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     assert_eq!(column(&client, "SELECT count(*) FROM n").await, rows, "reads go on");
     assert_eq!(sqlstate(&client, &insert("n", acknowledged)).await, "53100");
     client.batch_execute("DROP TABLE o").await.expect("that makes room");
-    let began = Instant::now();
-    while let Err(error) = client.batch_execute(&insert("n", acknowledged)).await {
-        // Compaction frees that space, and its threads have the lowest priority on the machine.
-        assert!(began.elapsed() < Duration::from_secs(300), "{error:?}\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    // Compaction frees that space.
+    let next = insert("n", acknowledged);
+    eventually(async || client.batch_execute(&next).await.map_err(|error| format!("{error:?}"))).await;
     let found = column(&client, "SELECT v FROM n ORDER BY ts").await;
     assert!((0..acknowledged + 100).map(|v| v.to_string()).eq(found), "the rows are those that were sent");
     assert_eq!(column(&client, "SELECT count(*) FROM k").await, ["12000"]);
@@ -169,13 +153,10 @@ async fn split_on_full_disk_loses_nothing_and_can_be_retried() {
     let split = format!("SPLIT VGROUP {}", column(&client, vgroups).await[0]);
     let ballast = disk.fill(0);
     client.batch_execute(&split).await.expect("the log has room for what is to be done");
-    wait_for_log(&server, "aborting a vgroup split").await;
+    server.wait_for_log("aborting a vgroup split").await;
     std::fs::remove_file(ballast).expect("there is room again");
-    let began = Instant::now();
-    while client.batch_execute("INSERT INTO t0 VALUES (now + 1h, 1)").await.is_err() {
-        assert!(began.elapsed() < Duration::from_secs(60), "writes do not go on:\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_until("writes resume", async || client.batch_execute("INSERT INTO t0 VALUES (now + 1h, 1)").await.is_ok())
+        .await;
     assert_eq!(column(&client, "SELECT count(*) FROM s WHERE ts < now + 30m").await, ["2000"]);
     client.batch_execute(&split).await.expect("there is room now");
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'full'", 2).await;
@@ -201,7 +182,7 @@ async fn full_disk_delays_backup_and_rejects_restore() {
     // The rows take 9 MiB.
     let ballast = store.fill(1 << 10);
     let make_room = async {
-        wait_for_log(&server, "No space left").await;
+        server.wait_for_log("No space left").await;
         std::fs::remove_file(ballast).expect("there is room again");
     };
     tokio::join!(client.batch_execute("BACKUP DATABASE d TO ''"), make_room).0.expect("it goes on");

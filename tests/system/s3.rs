@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use tests::{Options, Server, column, sqlstate};
+use tests::{Options, Server, column, sqlstate, wait_until};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -118,12 +117,8 @@ impl S3Server {
     }
 
     async fn wait_for_held(&self, count: usize) {
-        let held = async {
-            while self.held.load(Ordering::Relaxed) < count {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), held).await.expect("so many requests are in flight at once");
+        wait_until(&format!("{count} requests are in flight"), async || self.held.load(Ordering::Relaxed) >= count)
+            .await;
     }
 
     /// Starts a database server with ten rows in `d`.

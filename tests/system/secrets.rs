@@ -3,11 +3,10 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use tempfile::{NamedTempFile, tempdir};
 use tests::raw::RawClient;
-use tests::{Options, Server, column, free_port, root, sqlstate, wait_for};
+use tests::{Options, Server, column, ensure, eventually, free_port, root, sqlstate, wait_for};
 
 use crate::logins::log_in;
 use crate::released::unpack;
@@ -24,12 +23,11 @@ fn private_file(text: &str) -> NamedTempFile {
 
 /// Waits until `text` returns something that contains `wanted`.
 async fn wait_for_text(wanted: &str, mut text: impl FnMut() -> String) {
-    let found = async {
-        while !text().contains(wanted) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(60), found).await.is_ok(), "no {wanted:?} in {}", text());
+    eventually(async || {
+        let text = text();
+        ensure(text.contains(wanted), || format!("no {wanted:?} in {text}"))
+    })
+    .await;
 }
 
 async fn assert_start_fails(data: &Path, options: &Options, reason: &str) {

@@ -1,10 +1,10 @@
 //! Tests statements and sessions that are ended by an idle timeout or by another session. Other sessions must continue.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tests::postgres::Postgres;
 use tests::raw::RawClient;
-use tests::{Options, Server};
+use tests::{Options, Server, wait_until};
 
 /// Sleeps, for tests that are about elapsed time.
 #[expect(clippy::disallowed_methods, reason = "the raw clients run on threads that may block")]
@@ -14,11 +14,9 @@ fn pause(length: Duration) {
 
 /// Repeats a query until its answer contains `wanted`.
 fn wait_for_response(client: &mut RawClient, sql: &str, wanted: &str) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !client.query(sql).iter().any(|answer| answer == wanted) {
-        assert!(Instant::now() < deadline, "{sql} never gave {wanted}");
-        pause(Duration::from_millis(10));
-    }
+    let what = format!("{sql} gives {wanted}");
+    let answered = wait_until(&what, async || client.query(sql).iter().any(|answer| answer == wanted));
+    tokio::runtime::Handle::current().block_on(answered);
 }
 
 #[tokio::test]

@@ -5,10 +5,10 @@
 //! of MiB, but is file-backed.
 
 use std::io::Cursor;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::TryStreamExt;
-use tests::{MemorySampler, Options, Server, column};
+use tests::{MemorySampler, Options, Server, column, ensure, eventually, wait_until};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::memory::{
@@ -51,15 +51,11 @@ fn expected_order() -> Vec<u64> {
 /// Waits until a server's queries have released all their memory and temporary files.
 async fn wait_for_cleanup(server: &Server, what: &str) {
     let temp = server.data.join("temp");
-    let began = Instant::now();
-    loop {
+    eventually(async || {
         let (left, held) = (count_files(&temp), metric(server, "marigraph_memory_bytes{part=\"queries\"}"));
-        if left == 0 && held == 0.0 {
-            return;
-        }
-        assert!(began.elapsed() < Duration::from_secs(20), "{what} leaves {left} files and {held} bytes behind");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        ensure(left == 0 && held == 0.0, || format!("{what} leaves {left} files and {held} bytes behind"))
+    })
+    .await;
 }
 
 const JOIN: &str = "SELECT count(*) FROM s a JOIN s b ON a.pad = b.pad AND a.v = b.v";
@@ -153,13 +149,7 @@ async fn interrupted_spill_leaves_no_files() {
     let mut server = Server::start(folder.path(), &options).await;
     let client = load_rows(&server).await;
     let temp = folder.path().join("temp");
-    let spilling = async || {
-        let began = Instant::now();
-        while count_files(&temp) == 0 {
-            assert!(began.elapsed() < Duration::from_secs(60), "it spills");
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
+    let spilling = async || wait_until("the query spills", async || count_files(&temp) > 0).await;
     let token = client.cancel_token();
     let cancel = async {
         spilling().await;

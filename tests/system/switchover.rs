@@ -4,11 +4,11 @@
 use std::process::Command;
 
 use tests::raw::RawClient;
-use tests::{Server, column, sqlstate, wait_for};
+use tests::{Server, column, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
 
 use crate::backup::{Site, assert_cli, query_lines, run, wait_for_row};
-use crate::final_segments::{TABLE, Writers, eventually};
+use crate::final_segments::{TABLE, Writers};
 
 const ROW: &str = "INSERT INTO d.t USING d.m TAGS (1) VALUES";
 
@@ -148,7 +148,7 @@ async fn standby_reports_lag_and_stall_reason() {
     let lag = || metric(&server, "marigraph_standby_lag_seconds{database=\"d\"}").expect("it is exported");
     for _ in 0..4 {
         let last = std::cell::Cell::new(lag());
-        eventually("the lag falls", || last.replace(lag()) > last.get()).await;
+        wait_until("the lag falls", async || last.replace(lag()) > last.get()).await;
     }
     assert_eq!(metric(&server, "marigraph_standby_stuck "), Some(0.0));
 
@@ -178,7 +178,7 @@ async fn remote_wal_failure_shows_in_metric() {
     std::fs::rename(site.path("store"), site.path("aside"))
         .and_then(|()| std::fs::write(site.path("store"), ""))
         .expect("moved");
-    eventually("the metric tells", || failing() == Some(1.0)).await;
+    wait_until("the metric tells", async || failing() == Some(1.0)).await;
 }
 
 #[tokio::test]

@@ -3,12 +3,8 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use tests::{Options, Server, binary, column, free_port};
-
-/// The timeout for every step of these tests.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use tests::{Options, Server, binary, column, eventually, free_port};
 
 /// Runs `marigraph cert …` and returns its output, or its error message.
 fn run_cert_command(folder: &Path, words: &str) -> Result<String, String> {
@@ -74,11 +70,7 @@ async fn psql_connects_according_to_sslmode() {
     options = options.set("pg_tls=required");
     // The test's own connections are not encrypted, so poll with psql instead.
     let server = Server::spawn(&top.join("data"), &options);
-    let start = Instant::now();
-    while psql(&server, "host=127.0.0.1 user=root sslmode=require", encrypted).is_err() {
-        assert!(start.elapsed() < TIMEOUT, "{}", server.log());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually(async || psql(&server, "host=127.0.0.1 user=root sslmode=require", encrypted)).await;
     let plain = psql(&server, "host=127.0.0.1 user=root sslmode=disable", encrypted).unwrap_err();
     assert!(plain.contains("this server accepts only encrypted (TLS) connections"), "{plain}");
 }
@@ -107,15 +99,13 @@ async fn dnodes_require_peer_certificates() {
     let stranger = Server::spawn(&top.join("3"), &dnode(3, free_port()));
     let plain = Options::default().dnode(free_port(), Some(first)).set("join_token=t");
     let plain = Server::spawn(&top.join("4"), &plain);
-    let start = Instant::now();
     let told = [
         (&one, "UnknownCA"),
         (&one, "the peer does not use TLS"),
         (&stranger, "the certificate is signed by an untrusted authority"),
         (&plain, "waiting to join"),
     ];
-    while let Some((server, line)) = told.iter().find(|(server, line)| !server.log().contains(line)) {
-        assert!(start.elapsed() < TIMEOUT, "nobody says {line:?}:\n{}", server.log());
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    for (server, line) in told {
+        server.wait_for_log(line).await;
     }
 }

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
-use tests::{Options, Server, column, root};
+use tests::{Options, Server, column, root, wait_timeout};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio_postgres::Client;
@@ -48,10 +47,8 @@ async fn consume_until(language: &str, server: &Server, folder: &Path, seen: &mu
         .spawn()
         .expect("it starts");
     let (mut lines, mut is_killed) = (BufReader::new(consumer.stdout.take().expect("piped")).lines(), false);
-    while let Some(line) = tokio::time::timeout(Duration::from_secs(120), lines.next_line())
-        .await
-        .expect("no row is missing")
-        .expect("text")
+    while let Some(line) =
+        tokio::time::timeout(wait_timeout(), lines.next_line()).await.expect("no row is missing").expect("text")
     {
         // The kill can cut the last line.
         seen.extend(line.strip_suffix(" V").and_then(|line| line.rsplit(' ').next()?.parse::<i32>().ok()));

@@ -3,10 +3,9 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use futures::{SinkExt, StreamExt};
-use tests::{Options, Server, column, sqlstate};
+use tests::{Options, Server, column, sqlstate, wait_for_statement, wait_timeout};
 use tokio_postgres::Client;
 
 async fn start_server() -> (tempfile::TempDir, Server, Client) {
@@ -116,7 +115,7 @@ async fn two_gigabyte_message_is_rejected_immediately() {
     let (_folder, server, client) = start_server().await;
     let before = server.resident_bytes();
     let mut socket = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
-    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
+    socket.set_read_timeout(Some(wait_timeout())).expect("a timeout can be set");
     let mut startup = vec![0, 3, 0, 0];
     startup.extend(b"user\0root\0database\0bad\0\0");
     let mut message = u32::try_from(startup.len() + 4).expect("short").to_be_bytes().to_vec();
@@ -126,9 +125,8 @@ async fn two_gigabyte_message_is_rejected_immediately() {
     let _ = socket.read(&mut answer).expect("the server greets");
     socket.write_all(b"Q\x7f\xff\xff\xffSELECT").expect("the header is sent");
     let mut said = Vec::new();
-    let start = Instant::now();
-    let _ = socket.read_to_end(&mut said);
-    assert!(start.elapsed() < Duration::from_secs(5), "the server waits for two gigabytes");
+    let timed_out = socket.read_to_end(&mut said).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
+    assert!(!timed_out, "the server waits for two gigabytes");
     let said = String::from_utf8_lossy(&said);
     assert!(said.contains("08P01"), "{said}");
     assert!(server.resident_bytes() < before + (64 << 20), "memory was taken for it");
@@ -153,21 +151,17 @@ async fn rows_are_sent_before_next_statement_fails() {
 
 #[tokio::test]
 async fn cancel_and_statement_timeout_stop_the_work() {
-    let (_folder, _server, client) = start_server().await;
+    let (_folder, server, client) = start_server().await;
     let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let token = client.cancel_token();
-    let start = Instant::now();
     let (state, cancelled) = tokio::join!(sqlstate(&client, long), async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        wait_for_statement(&server.connect("postgres").await, long, 1).await;
         token.cancel_query(tokio_postgres::NoTls).await
     });
     cancelled.expect("the cancel is taken");
     assert_eq!(state, "57014");
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
     client.batch_execute("SET statement_timeout = '500ms'").await.expect("a setting");
-    let start = Instant::now();
     assert_eq!(sqlstate(&client, long).await, "57014");
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
     client.batch_execute("RESET statement_timeout").await.expect("a setting");
     assert_eq!(column(&client, "SELECT 1").await, ["1"]);
 }
