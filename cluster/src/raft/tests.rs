@@ -58,9 +58,7 @@ async fn truncation_survives_power_loss() {
     let (writes, _) = files.counts();
     // Install a snapshot from a newer term that ends at entry 100.
     store.truncate_after(Some(log_id(at(50)))).await.expect("truncated");
-    while files.counts().0 == writes {
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-    }
+    ::tests::wait_until("the truncation is written", async || files.counts().0 != writes).await;
     let received = ReceivedSnapshot::new("snapshot".into(), store);
     received.sync_and_take_directory().await.expect("synced");
     files.crash_machine_hard();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
+use ::tests::wait_until;
 use model::catalog::CatalogChange;
 use model::catalog::presets::{Lifetime, PresetChange, PresetOwner, Ttl};
 use model::options::DatabaseOptions;
@@ -15,7 +16,7 @@ use model::schema::{Relation, RelationKind};
 use model::write::{Change, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, SqlState};
 
-use super::dnode::{START, create, create_database, read, read_vnode, rows, settings, stop, wait_until, write};
+use super::dnode::{START, create, create_database, read, read_vnode, rows, settings, stop, write};
 use crate::peers::local::LocalNetwork;
 use crate::peers::{Maintenance, Request};
 use crate::world::Clock;

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
+use ::tests::{eventually, wait_until};
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply, Status};
 use model::schema::{RelationKind, Table};
@@ -14,16 +14,13 @@ use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::dnode::{create, create_database, read, rows, settings, stop, write};
+use super::dnode::{create, create_database, read, rows, settings, start_when_released, stop, write};
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 use crate::peers::wire::{self, WireNetwork};
 use crate::peers::{Network, Request};
 use crate::tls::{PeerTls, authority};
 use crate::{Node, Settings, World};
-
-/// The time to wait for a stopped dnode to release its data directory.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The gRPC server of a dnode that listens on its own port.
 struct RpcServer {
@@ -125,17 +122,7 @@ impl Cluster {
                 World::real(network)
             }
         };
-        // A peer request in progress keeps a stopped dnode and its data directory alive a little longer.
-        let start = Instant::now();
-        let node = loop {
-            match Node::start(world.clone(), settings.clone()).await {
-                Err(StartError::InUse(_)) if start.elapsed() < RELEASE_TIMEOUT => {
-                    tokio::time::sleep(Duration::from_millis(20)).await
-                }
-                started => break started?,
-            }
-        };
-        self.nodes[at] = Some(node);
+        self.nodes[at] = Some(start_when_released(&world, &settings).await?);
         Ok(())
     }
 
@@ -174,18 +161,16 @@ impl Cluster {
 
     /// Returns the index of the dnode that leads a vgroup, as confirmed by a read barrier.
     pub(super) async fn leader(&self, vgroup: VgroupId) -> usize {
-        let look = async {
-            loop {
-                for at in 0..3 {
-                    let Some(replica) = self.node(at).replica(vgroup) else { continue };
-                    if replica.group.read_barrier().await.is_ok() {
-                        return at;
-                    }
+        eventually(async || {
+            for at in 0..3 {
+                let Some(replica) = self.node(at).replica(vgroup) else { continue };
+                if replica.group.read_barrier().await.is_ok() {
+                    return Ok(at);
                 }
-                tokio::time::sleep(Duration::from_millis(20)).await;
             }
-        };
-        tokio::time::timeout(Duration::from_secs(60), look).await.expect("a leader is elected")
+            Err(format!("{vgroup:?} has no leader"))
+        })
+        .await
     }
 
     pub(super) async fn status(&self, at: usize) -> Status {
@@ -197,17 +182,11 @@ impl Cluster {
 
     /// Waits until the mnode group has grown to three voters.
     async fn wait_for_mnodes(&self) {
-        let grown = async {
-            loop {
-                let status = self.status(0).await;
-                let voting = |role: &str| matches!(role, "leader" | "follower");
-                if status.mnodes.iter().filter(|mnode| voting(&mnode.role)).count() == 3 {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), grown).await.expect("three dnodes carry three mnodes");
+        wait_until("three mnodes vote", async || {
+            let voting = |role: &str| matches!(role, "leader" | "follower");
+            self.status(0).await.mnodes.iter().filter(|mnode| voting(&mnode.role)).count() == 3
+        })
+        .await;
     }
 
     pub(super) async fn shutdown(mut self) {

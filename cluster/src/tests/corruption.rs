@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
 use std::sync::Arc;
-use std::time::Duration;
 
+use ::tests::{ensure, eventually, wait_timeout, wait_until};
 use futures::StreamExt;
 use model::options::DatabaseOptions;
 use model::plane::Command;
@@ -13,12 +13,10 @@ use model::schema::{Relation, RelationKind};
 use model::{DataPlane, VgroupId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::cluster::Cluster;
-use super::dnode::{
-    TIMEOUT, create, create_database, read, read_vnode, rows, settings, start, stop, try_read, wait_until, write,
-};
+use super::dnode::{create, create_database, read, read_vnode, rows, settings, start, stop, try_read, write};
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings};
 
@@ -100,7 +98,8 @@ fn random_offset(path: &Path, chance: &mut StdRng) -> Option<u64> {
 async fn start_and_read(directory: &Path, meters: &Arc<Relation>) -> Result<Vec<Row>, String> {
     let settings = fail_fast_settings(directory);
     let world = LocalNetwork::new().world(&settings);
-    let node = match timeout(TIMEOUT, Node::start(world, settings)).await.expect("it starts or refuses in time") {
+    let node = match timeout(wait_timeout(), Node::start(world, settings)).await.expect("it starts or refuses in time")
+    {
         Ok(node) => node,
         Err(refused) => return Err(refused.to_string()),
     };
@@ -215,16 +214,16 @@ fn corruptions() -> [(&'static str, Corruption); 5] {
 
 /// Waits until a dnode's own replica has all rows, and none of its vnodes is broken.
 async fn wait_for_repair(node: &Arc<Node>, vgroup: VgroupId, meters: &Arc<Relation>, all: &[Row], what: &str) {
-    let begun = Instant::now();
     let whole = || {
         let replica = node.replica(vgroup).filter(|own| !own.group.is_unsynced())?;
         let vnode = replica.shard.vnode().ok()?;
         (read_vnode(&vnode, meters).ok()? == all).then_some(())
     };
-    while whole().is_none() || !node.gauges().broken.is_empty() {
-        assert!(begun.elapsed() < TIMEOUT, "without {what}: {:?}", node.gauges().broken);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually(async || {
+        let (is_whole, broken) = (whole().is_some(), node.gauges().broken);
+        ensure(is_whole && broken.is_empty(), || format!("without {what}: {broken:?}"))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::tests::{eventually, wait_until};
 use arrow::array::{Array, AsArray, Float64Array, RecordBatch};
 use arrow::datatypes::{Float64Type, TimestampMillisecondType};
 use futures::TryStreamExt;
@@ -16,22 +17,19 @@ use model::{ColumnId, DataPlane, DataType, DatabaseId, Precision, SqlState, Suid
 use storage::vnode::Vnode;
 
 use crate::peers::local::LocalNetwork;
-use crate::{Node, Settings, World};
+use crate::{Node, Settings, StartError, World};
 
 /// The first timestamp of test rows. It is recent, so that KEEP does not delete them.
 pub(super) const START: i64 = 1_767_225_600_000;
 
-/// The timeout for anything that must happen eventually.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Waits until a condition holds. Panics with `what` on timeout.
-pub(super) async fn wait_until(what: &str, mut has_come: impl AsyncFnMut() -> bool) {
-    let looks = async {
-        while !has_come().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, looks).await.unwrap_or_else(|_| panic!("never: {what}"));
+/// Starts a dnode once its data directory is free. A peer request in progress keeps a stopped dnode alive a little
+/// longer.
+pub(super) async fn start_when_released(world: &World, settings: &Settings) -> Result<Arc<Node>, StartError> {
+    eventually(async || match Node::start(world.clone(), settings.clone()).await {
+        Err(error @ StartError::InUse(_)) => Err(error.to_string()),
+        started => Ok(started),
+    })
+    .await
 }
 
 pub(super) fn settings(directory: &std::path::Path) -> Settings {
@@ -224,14 +222,13 @@ async fn one_dnode_keeps_everything_over_restarts() {
     drop(node);
     let node = start(&settings).await;
     assert_eq!(read(&*node.plane(), &meters).await, more);
-    let status = loop {
+    let status = eventually(async || {
         let Reply::Status(status) = node.plane().admin(Command::Status).await.expect("status") else { panic!() };
         assert_eq!(status.vnodes.len(), 3);
-        if status.vnodes.iter().all(|vnode| vnode.role == "leader" && vnode.restored) {
-            break status;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    };
+        let ready = status.vnodes.iter().all(|vnode| vnode.role == "leader" && vnode.restored);
+        if ready { Ok(status) } else { Err(format!("not all vnodes are ready: {:?}", status.vnodes)) }
+    })
+    .await;
     assert_eq!(status.vnodes.iter().map(|vnode| vnode.tables).sum::<u64>(), 6);
     stop(node).await;
 }

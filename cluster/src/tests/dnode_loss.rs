@@ -2,8 +2,8 @@
 //! and others need an operator.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use ::tests::{eventually, wait_timeout, wait_until};
 use model::catalog::{CatalogChange, CatalogOutcome, is_recovered_from};
 use model::options::DatabaseOptions;
 use model::schema::RelationKind;
@@ -11,7 +11,7 @@ use model::{Catalog, DnodeId, SqlState, VgroupId};
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
-use super::dnode::{TIMEOUT, create, create_database, read, rows, wait_until, write};
+use super::dnode::{create, create_database, read, rows, write};
 use super::moves::no_balancing;
 use crate::node::{StartError, force_metadata_recovery};
 use crate::peers::local::LocalNetwork;
@@ -26,28 +26,17 @@ fn fail_fast(settings: &mut Settings) {
 impl Cluster {
     /// Waits until the catalog of dnode `at` satisfies `holds`.
     async fn wait_for_catalog(&self, at: usize, what: &str, holds: impl Fn(&Catalog) -> bool) -> Arc<Catalog> {
-        let look = async {
-            loop {
-                if let Ok(catalog) = self.plane(at).refresh().await
-                    && holds(&catalog)
-                {
-                    return catalog;
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(TIMEOUT, look).await.unwrap_or_else(|_| panic!("{what}: {:#?}", self.plane(at).catalog().work))
+        eventually(async || match self.plane(at).refresh().await {
+            Ok(catalog) if holds(&catalog) => Ok(catalog),
+            _ => Err(format!("{what}: {:#?}", self.plane(at).catalog().work)),
+        })
+        .await
     }
 
     /// Waits until the replica on dnode `at` has the same last entry as the one on `other`.
     async fn wait_caught_up(&self, at: usize, other: usize, vgroup: VgroupId) {
         let last = |at| self.node(at).replica(vgroup).and_then(|replica| replica.group.last_position());
-        let look = async {
-            while last(at).is_none() || last(at) != last(other) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(TIMEOUT, look).await.expect("it follows");
+        wait_until("the replica has caught up", async || last(at).is_some() && last(at) == last(other)).await;
     }
 
     async fn wait_unreachable(&self, at: usize, dnodes: &[u32]) {
@@ -104,12 +93,7 @@ async fn forced_quorum_recovery_restores_vgroup() {
 
     // One dnode returns. Its old replica is ignored and then removed.
     network.heal(&away[0]);
-    let gone = async {
-        while cluster.node(2).replica(vgroup).is_some() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, gone).await.expect("it hears of the catalog");
+    wait_until("the old replica is removed", async || cluster.node(2).replica(vgroup).is_none()).await;
     assert_eq!(read(&*cluster.plane(2), &meters).await.len(), 40);
     // The other dnode never returns.
     cluster.kill(3).await;
@@ -139,15 +123,7 @@ async fn forced_quorum_recovery_restores_metadata() {
     cluster.wait_caught_up(2, 0, vgroup).await;
     cluster.stop_dnode(0).await;
     cluster.kill(1).await;
-    let noticed = async {
-        loop {
-            if let Some(why) = cluster.node(2).gauges().leaderless {
-                return why;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    let why = timeout(TIMEOUT, noticed).await.expect("noticed");
+    let why = eventually(async || cluster.node(2).gauges().leaderless.ok_or("no lost quorum is reported".into())).await;
     assert!(why.contains("dnode 1 (d1:6030), dnode 2 (d2:6030) are unreachable"), "{why}");
 
     let settings = cluster.settings[2].clone();
@@ -235,16 +211,10 @@ async fn waiting_dnode_reports_missing_peers() {
     let (settings, waiting) = (cluster.settings[0].clone(), StartupStatus::default());
     let world = network.world(&settings);
     let starting = tokio::spawn(Node::start_with_status(world, settings, waiting.clone()));
-    let told = async {
-        while waiting.reason().is_none() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(TIMEOUT, told).await.expect("it says why");
-    let why = waiting.reason().expect("said");
+    let why = eventually(async || waiting.reason().ok_or("the dnode reports no reason".into())).await;
     assert!(why.contains("dnode 2 (d2:6030), dnode 3 (d3:6030) are unreachable"), "{why}");
     cluster.start_dnode(1).await.expect("starts");
-    let node = timeout(TIMEOUT, starting).await.expect("in time").expect("no panic").expect("starts");
+    let node = timeout(wait_timeout(), starting).await.expect("in time").expect("no panic").expect("starts");
     assert_eq!(waiting.reason(), None);
     cluster.nodes[0] = Some(node);
     cluster.shutdown().await;
@@ -260,12 +230,8 @@ async fn two_mnodes_have_one_vote_and_the_first_database_three_replicas() {
     cluster.wait_for_catalog(0, "three replicas", grown).await;
     cluster.define(0, CatalogChange::DropMnode(DnodeId(3))).await.expect("dropped");
     let votes = |cluster: &Cluster| cluster.node(0).mnode().voters().len();
-    let one = async {
-        while votes(&cluster) != 1 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, one).await.expect("two would be lost with either of them");
+    // A group of two would lose its quorum with either of them.
+    wait_until("one mnode is left", async || votes(&cluster) == 1).await;
     let leader = cluster.node(0).mnode().leader().expect("led").dnode.0 as usize - 1;
     let (other, left) = if leader == 0 { (1, 0) } else { (0, leader) };
     cluster.kill(other).await;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::tests::{eventually, wait_until};
 use model::access::AccessChange;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, User};
@@ -12,7 +13,7 @@ use model::schema::{Relation, RelationKind};
 use model::stream::StreamDefinition;
 use model::{SqlState, feature_level};
 
-use super::dnode::{create, create_database, settings, stop, wait_until};
+use super::dnode::{create, create_database, settings, start_when_released, stop};
 use super::quiescence::{create_vgroup, is_quiescent};
 use crate::mnode::CatalogFile;
 use crate::node::StartError;
@@ -40,13 +41,7 @@ impl MixedCluster {
     async fn start(&self, number: u32, level: u32) -> Result<Arc<Node>, StartError> {
         let settings = self.settings(number);
         let world = World { feature_level: level, ..self.network.world(&settings) };
-        loop {
-            match Node::start(world.clone(), settings.clone()).await {
-                // A peer request in progress keeps a stopped dnode alive a little longer.
-                Err(StartError::InUse(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
-                started => return started,
-            }
-        }
+        start_when_released(&world, &settings).await
     }
 }
 
@@ -69,16 +64,12 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     assert_eq!(catalog_format(&versions.settings(1).data_dir), 5, "one may go back to the first release");
 
     let one = versions.start(1, feature_level::NEWEST).await.expect("runs beside an older one");
-    let held_up = async {
-        loop {
-            match &one.status.alerts()[..] {
-                // The other dnode's version is unknown until it has been polled.
-                [alert] if !alert.message.contains("is unreachable") => return alert.message.clone(),
-                _ => tokio::time::sleep(Duration::from_millis(5)).await,
-            }
-        }
-    };
-    let message = held_up.await;
+    let message = eventually(async || match &one.status.alerts()[..] {
+        // The other dnode's version is unknown until it has been polled.
+        [alert] if !alert.message.contains("is unreachable") => Ok(alert.message.clone()),
+        alerts => Err(format!("expected an alert about the version, found {alerts:?}")),
+    })
+    .await;
     assert!(message.starts_with("dnode 2 at d2:6030 runs marigraph"), "{message}");
     assert_eq!(one.catalog().level, 0);
     let reset = model::catalog::presets::PresetChange::Reset(

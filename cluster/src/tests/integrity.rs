@@ -1,5 +1,6 @@
 //! Tests that a schema change cannot commit after another session has got the table's lock.
 
+use ::tests::wait_until;
 use model::catalog::CatalogChange;
 use model::catalog::integrity::IntegrityChange;
 use model::catalog::relations::RelationEdit;
@@ -7,7 +8,7 @@ use model::lock::{Lock, LockAddress, LockMode, LockScope, LockTarget, WaitPolicy
 use model::options::DatabaseOptions;
 use model::{SqlState, feature_level};
 
-use super::dnode::{create_database, create_not_null_table, settings, start, stop, wait_until};
+use super::dnode::{create_database, create_not_null_table, settings, start, stop};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_writer_cancels_an_announced_edit_whose_lock_is_lost() {

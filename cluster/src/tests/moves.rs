@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use ::tests::{eventually, wait_timeout, wait_until};
 use arrow::array::Float64Array;
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::options::DatabaseOptions;
@@ -16,7 +17,7 @@ use model::{DataPlane, DatabaseId, DnodeId, SqlState, VgroupId};
 use tokio::task::JoinHandle;
 
 use super::cluster::Cluster;
-use super::dnode::{TIMEOUT, create, create_database, read, rows, wait_until, write};
+use super::dnode::{create, create_database, read, rows, write};
 use crate::Settings;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
@@ -28,6 +29,8 @@ const TABLES: usize = 6;
 /// Background sessions that each write their own rows through one dnode. No write may fail.
 pub(super) struct Writers {
     stop: Arc<AtomicBool>,
+    /// The number of acknowledged writes of all tasks.
+    acknowledged: Arc<AtomicUsize>,
     /// Each task returns its number of writes and the duration of the slowest.
     tasks: Vec<JoinHandle<(i64, Duration)>>,
 }
@@ -40,8 +43,9 @@ impl Writers {
         from: i64,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::new(AtomicUsize::new(0));
         let write = |(number, plane): (usize, Arc<dyn DataPlane>)| {
-            let (stop, relation) = (stop.clone(), relation.clone());
+            let (stop, acknowledged, relation) = (stop.clone(), acknowledged.clone(), relation.clone());
             tokio::spawn(async move {
                 let names: Vec<String> = (0..TABLES).map(|table| format!("w{number}t{table}")).collect();
                 let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -53,13 +57,20 @@ impl Writers {
                     assert_eq!(effect.written, ROWS as u64 * TABLES as u64);
                     longest = longest.max(begin.elapsed());
                     writes += 1;
+                    acknowledged.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
                 (writes, longest)
             })
         };
         let tasks = planes.into_iter().enumerate().map(write).collect();
-        Self { stop, tasks }
+        Self { stop, acknowledged, tasks }
+    }
+
+    /// Waits for five more acknowledged writes per writer, on average.
+    pub(super) async fn wait_for_progress(&self) {
+        let target = self.acknowledged.load(Ordering::Relaxed) + 5 * self.tasks.len();
+        wait_until("the writers make progress", async || self.acknowledged.load(Ordering::Relaxed) >= target).await;
     }
 
     /// Stops like [`Writers::stop`], but ignores writer `at`, which may have failed because its dnode is gone.
@@ -98,21 +109,16 @@ impl Cluster {
 
     /// Waits until no move is in progress, and every dnode hosts exactly the replicas that the catalog lists.
     pub(super) async fn wait_for_moves(&self, at: usize) {
-        let rests = async {
-            loop {
-                let catalog = self.plane(at).refresh().await.expect("the mnode group has a leader");
-                let wanted: usize = catalog.vgroups.values().map(|vgroup| vgroup.replicas.len()).sum();
-                let open: usize = self.nodes.iter().flatten().map(|node| node.status.local_status().vnodes.len()).sum();
-                if catalog.work.transactions.is_empty() && catalog.work.moves.is_empty() && open == wanted {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
+        eventually(async || {
+            let catalog = self.plane(at).refresh().await.expect("the mnode group has a leader");
+            let wanted: usize = catalog.vgroups.values().map(|vgroup| vgroup.replicas.len()).sum();
+            let open: usize = self.nodes.iter().flatten().map(|node| node.status.local_status().vnodes.len()).sum();
+            if catalog.work.transactions.is_empty() && catalog.work.moves.is_empty() && open == wanted {
+                return Ok(());
             }
-        };
-        if tokio::time::timeout(TIMEOUT, rests).await.is_err() {
-            let catalog = self.plane(at).catalog();
-            panic!("not at rest: {:#?}\n{:#?}\n{:#?}", catalog.work, catalog.vgroups, self.status(at).await);
-        }
+            Err(format!("{open} of {wanted} vnodes are open: {:#?}\n{:#?}", catalog.work, catalog.vgroups))
+        })
+        .await;
     }
 
     /// Counts the replicas of a database on each dnode.
@@ -212,13 +218,11 @@ async fn check_moves_by_snapshot(network: Option<LocalNetwork>) {
         let vgroup = &catalog.vgroups[&catalog.database("d").expect("there").vgroups[0]];
         let from = vgroup.replicas[0];
         let source = cluster.nodes[from.dnode.0 as usize - 1].as_ref().expect("runs").replica(vgroup.id).expect("open");
-        let purged = async {
-            while source.group.last_purged().is_none() {
-                source.group.notify_flushed().await.expect("told");
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, purged).await.expect("the log is purged");
+        wait_until("the log is purged", async || {
+            source.group.notify_flushed().await.expect("told");
+            source.group.last_purged().is_some()
+        })
+        .await;
         drop(source);
         // Add a few rows that are only in the log.
         write(&*cluster.plane(1), database, rows(&meters, &["a"], turn * 1000 + 500, 10)).await.expect("written");
@@ -270,9 +274,10 @@ async fn move_survives_crash_of_any_dnode() {
         let others: Vec<Arc<dyn DataPlane>> = (0..5).filter(|at| *at != victim).map(|at| cluster.plane(at)).collect();
         let gateway = (victim + 1) % 5;
         let writers = Writers::start(others, database, &meters, turn as i64 * 100_000);
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        writers.wait_for_progress().await;
         let redistribute = CatalogChange::Redistribute { vgroup: vgroup.id, dnodes };
         cluster.define(gateway, redistribute).await.expect("begun");
+        // These pauses choose the moment of the crash and the length of the outage.
         tokio::time::sleep(Duration::from_millis(turn as u64 * 60)).await;
         cluster.kill(victim).await;
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -340,7 +345,7 @@ async fn replicas_are_rebalanced_on_join_and_drop() {
     })
     .await;
     println!("drained in {:?}", begin.elapsed());
-    let why = tokio::time::timeout(TIMEOUT, cluster.nodes[0].as_ref().expect("runs").wait_until_failed())
+    let why = tokio::time::timeout(wait_timeout(), cluster.nodes[0].as_ref().expect("runs").wait_until_failed())
         .await
         .expect("told");
     assert!(why.contains("was dropped"), "{why}");
@@ -377,16 +382,11 @@ async fn long_unreachable_dnode_is_dropped_and_replicas_are_rebuilt() {
     let (database, meters) = cluster.create_database(2, 3).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 10)).await.expect("written");
     cluster.kill(2).await;
-    let gone = async {
-        loop {
-            let catalog = cluster.plane(0).refresh().await.expect("led");
-            if !catalog.dnodes.contains_key(&DnodeId(3)) {
-                return catalog;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    let catalog = tokio::time::timeout(TIMEOUT, gone).await.expect("it is dropped");
+    let catalog = eventually(async || {
+        let catalog = cluster.plane(0).refresh().await.expect("led");
+        if catalog.dnodes.contains_key(&DnodeId(3)) { Err("dnode 3 is not dropped".into()) } else { Ok(catalog) }
+    })
+    .await;
     let names: Vec<&str> = catalog.work.alerts.iter().map(|alert| alert.name.as_str()).collect();
     assert_eq!(names, ["offline", "dropped"]);
     cluster.wait_for_moves(0).await;
@@ -451,8 +451,8 @@ async fn leaders_are_balanced_on_request() {
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, uneven).await.expect("one leads all");
-    tokio::time::timeout(TIMEOUT, even).await.expect("two each");
+    tokio::time::timeout(wait_timeout(), uneven).await.expect("one leads all");
+    tokio::time::timeout(wait_timeout(), even).await.expect("two each");
     assert_eq!(read(&*cluster.plane(2), &meters).await.len(), 40);
     cluster.shutdown().await;
 }
@@ -502,14 +502,9 @@ async fn leaders_move_to_leader_zone() {
     cluster.define(0, CatalogChange::LeaderZone { database, zone: "north".to_owned() }).await.expect("done");
     let vgroups = cluster.plane(0).catalog().database("d").expect("there").vgroups.clone();
     for round in 0..2 {
-        let led = async {
-            for vgroup in &vgroups {
-                while cluster.leader(*vgroup).await != 1 {
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-            }
-        };
-        tokio::time::timeout(TIMEOUT, led).await.expect("the dnode in that zone leads all");
+        for vgroup in &vgroups {
+            wait_until("the leader is in that zone", async || cluster.leader(*vgroup).await == 1).await;
+        }
         // Balancing leaders does not move any out of the zone, and the dnode leads again after a restart.
         cluster.plane(0).admin(Command::BalanceLeaders(Some(database))).await.expect("done");
         if round == 0 {

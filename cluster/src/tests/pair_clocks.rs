@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
+use ::tests::wait_until;
 use futures::future::BoxFuture;
 use model::catalog::CatalogChange;
 use model::catalog::presets::{Lifetime, PresetChange, Ttl};
@@ -14,7 +15,7 @@ use model::write::{Change, Tables};
 use model::{DatabaseId, Result, TimeRange, Value, error};
 use parking_lot::Mutex;
 
-use super::dnode::{create, create_database, read, rows, settings, stop, wait_until, write};
+use super::dnode::{create, create_database, read, rows, settings, stop, write};
 use crate::peers::local::LocalNetwork;
 use crate::world::{Clock, SourceConnection, SourceConnector, SystemClock};
 use crate::{Node, Settings, World};

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::tests::wait_until;
 use model::VgroupId;
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::schema::RelationKind;
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, rows, wait_until, write};
+use super::dnode::{create, create_database, read, rows, write};
 use crate::Node;
 use crate::peers::local::LocalNetwork;
 

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::tests::{wait_timeout, wait_until};
 use model::catalog::{Catalog, CatalogChange};
 use model::options::DatabaseOptions;
 use model::schema::{Relation, Table};
 use model::{DataPlane, DnodeId, SqlState, VgroupId, feature_level};
 
 use super::cluster::Cluster;
-use super::dnode::{TIMEOUT, read, rows, try_read, wait_until, write};
+use super::dnode::{read, rows, try_read, write};
 use super::moves::no_balancing;
 use crate::catalog::{apply, mnode_replica, mnodes};
 use crate::peers::local::LocalNetwork;
@@ -236,7 +237,7 @@ async fn dnode_without_replica_finds_successor_of_hung_leader() {
         add_rows(&*plane, &meters, "c").await.expect("written");
         read(&*plane, &meters).await.len()
     };
-    assert_eq!(tokio::time::timeout(TIMEOUT, both).await, Ok(30));
+    assert_eq!(tokio::time::timeout(wait_timeout(), both).await, Ok(30));
     network.heal("d1:6030");
     cluster.shutdown().await;
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ::tests::wait_until;
 use archive::{MemoryObjectStore, ObjectStorage, OwnerRecord};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -16,8 +17,9 @@ use model::{DatabaseId, SqlState, feature_level};
 use tokio::sync::RwLock;
 
 use super::cluster::Cluster;
-use super::dnode::{FailingLog, create, create_database, read, rows, settings, stop, try_read, wait_until, write};
-use crate::node::StartError;
+use super::dnode::{
+    FailingLog, create, create_database, read, rows, settings, start_when_released, stop, try_read, write,
+};
 use crate::peers::local::LocalNetwork;
 use crate::{Node, Settings, World};
 
@@ -91,12 +93,7 @@ impl Site {
 }
 
 async fn start(world: &World, settings: &Settings) -> Arc<Node> {
-    loop {
-        match Node::start(world.clone(), settings.clone()).await {
-            Err(StartError::InUse(_)) => tokio::time::sleep(std::time::Duration::from_millis(5)).await,
-            started => return started.expect("it starts"),
-        }
-    }
+    start_when_released(world, settings).await.expect("it starts")
 }
 
 fn remote_wal_command(database: DatabaseId, url: &str) -> BackupCommand {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ::tests::{wait_timeout, wait_until};
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind, Table};
 use model::{DataPlane, DatabaseId, SqlState, VgroupId};
 
 use super::cluster::Cluster;
-use super::dnode::{TIMEOUT, create, create_database, read, read_vnode, rows, wait_until, write};
+use super::dnode::{create, create_database, read, read_vnode, rows, write};
 use super::moves::{Writers, no_balancing};
 use crate::peers::local::LocalNetwork;
 
@@ -40,7 +41,7 @@ impl Cluster {
             let own = read_vnode(&leader.shard.vnode().expect("open"), meters).expect("reads");
             for node in self.nodes.iter().flatten() {
                 let Some(replica) = node.replica(vgroup) else { continue };
-                assert!(replica.group.wait_applied(last, TIMEOUT).await, "it catches up");
+                assert!(replica.group.wait_applied(last, wait_timeout()).await, "it catches up");
                 let same = read_vnode(&replica.shard.vnode().expect("open"), meters).expect("reads") == own;
                 assert!(same, "{vgroup} on dnode {}", node.dnode());
             }
@@ -87,13 +88,13 @@ async fn check_splits_under_load(replica: u8) {
         .map(|plane| tokio::spawn(check_monotonic_reads(plane, meters.clone(), stop.clone())))
         .collect();
     for round in 0..2 {
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        writers.wait_for_progress().await;
         let first = cluster.vgroups(round)[0];
         cluster.define(round, CatalogChange::Split(first)).await.expect("begun");
         cluster.wait_for_moves(round).await;
         assert_eq!(cluster.vgroups(round).len(), round + 2);
     }
-    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    writers.wait_for_progress().await;
     let (written, longest) = writers.stop().await;
     stop.store(true, Ordering::Release);
     for reader in readers {

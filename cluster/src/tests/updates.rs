@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ::tests::wait_until;
 use arrow::array::{Float64Array, Int32Array};
 use futures::TryStreamExt;
 use futures::future::join_all;
@@ -11,7 +12,7 @@ use model::schema::{Column, Relation};
 use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
 use model::{DataPlane, DataType, TimeRange};
 
-use super::dnode::{create_database, create_not_null_table, scan, settings, start, stop, wait_until, write};
+use super::dnode::{create_database, create_not_null_table, scan, settings, start, stop, write};
 use crate::Node;
 use crate::raft::types::ApplyResult;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use ::tests::{wait_timeout, wait_until};
 use futures::StreamExt;
 use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
@@ -16,7 +17,7 @@ use model::{DataPlane, DatabaseId, DnodeId, SqlState, TimeRange, VgroupId};
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
-use super::dnode::{TIMEOUT, create, create_database, read, rows, scan, settings, start, stop, wait_until, write};
+use super::dnode::{create, create_database, read, rows, scan, settings, start, stop, write};
 use crate::Settings;
 use crate::peers::local::LocalNetwork;
 
@@ -80,11 +81,10 @@ async fn vnode_recovers_from_failed_flush() {
         write(&*plane, database, rows(&relation, &["a", "b"], round * 10, 10)).await.expect("written");
         break_flush(&vnode_directory(&settings, vgroup));
         plane.admin(Command::Flush(database)).await.expect_err("the disk has failed");
-        let begun = Instant::now();
-        while write(&*plane, database, rows(&relation, &["c"], round * 10, 10)).await.is_err() {
-            assert!(begun.elapsed() < TIMEOUT, "round {round}: it stays as it is");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        wait_until(&format!("writes resume in round {round}"), async || {
+            write(&*plane, database, rows(&relation, &["c"], round * 10, 10)).await.is_ok()
+        })
+        .await;
         assert_eq!(read(&*plane, &relation).await.len() as i64, 30 * (round + 1));
         plane.admin(Command::Flush(database)).await.expect("flushed");
     }
@@ -103,12 +103,10 @@ async fn leader_with_failed_flush_transfers_leadership_and_recovers() {
     let broken = cluster.node(leader).replica(vgroup).expect("here");
     broken.flush().await.expect_err("the disk has failed");
     // There are no writes, so Raft does not notice the failure.
-    let sound = async {
-        while cluster.node(leader).replica(vgroup).is_none_or(|now| Arc::ptr_eq(&now, &broken)) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, sound).await.expect("it is opened again");
+    wait_until("the vnode is reopened", async || {
+        cluster.node(leader).replica(vgroup).is_some_and(|now| !Arc::ptr_eq(&now, &broken))
+    })
+    .await;
     drop(broken);
     for at in 0..3 {
         assert_eq!(read(&*cluster.plane(at), &relation).await.len(), 20, "through {at}");
@@ -178,7 +176,7 @@ async fn write_without_quorum_times_out_with_40003() {
     others.iter().for_each(|at| network.heal(&cluster.settings[*at].endpoint));
     let begun = Instant::now();
     while let Err(error) = write(&*plane, database, rows(&relation, &["a"], 20, 10)).await {
-        assert!(begun.elapsed() < TIMEOUT, "{error}");
+        assert!(begun.elapsed() < wait_timeout(), "{error}");
     }
     let found = read(&*plane, &relation).await.len();
     assert!(found == 20 || found == 30, "{found}: a part of a write");
@@ -221,7 +219,7 @@ async fn entries_waiting_for_flush_block_no_thread() {
     // run, however busy the machine is.
     let filled = Instant::now() + Duration::from_secs(1);
     let mut before = 0;
-    while ticks.load(Ordering::Relaxed) < before + 10 && filled.elapsed() < TIMEOUT {
+    while ticks.load(Ordering::Relaxed) < before + 10 && filled.elapsed() < wait_timeout() {
         std::thread::park_timeout(Duration::from_millis(100));
         if Instant::now() < filled {
             before = ticks.load(Ordering::Relaxed);
@@ -230,7 +228,7 @@ async fn entries_waiting_for_flush_block_no_thread() {
     let (ticked, waits) = (ticks.load(Ordering::Relaxed) - before, !writing.is_finished());
     storage::failpoint("flush.start", "off").expect("off");
     assert!(waits, "there was room for everything");
-    assert!(ticked >= 10, "only {ticked} ticks in {TIMEOUT:?}");
+    assert!(ticked >= 10, "only {ticked} ticks in {:?}", wait_timeout());
     writing.await.expect("no panic");
     ticking.abort();
     assert_eq!(read(&*plane, &relation).await.len(), 30 * 50);
@@ -266,7 +264,7 @@ async fn dnodes_writing_to_each_other_do_not_deadlock() {
         }
     }
     for writing in writing {
-        timeout(TIMEOUT, writing).await.expect("none waits for ever").expect("none is refused");
+        timeout(wait_timeout(), writing).await.expect("none waits for ever").expect("none is refused");
     }
     for at in ends {
         assert_eq!(read(&*cluster.plane(at), &tables[&at].1).await.len(), 4 * 6 * 20_000);

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use ::tests::{eventually, wait_timeout, wait_until};
 use arrow::array::{AsArray, Float64Array, RecordBatch};
 use arrow::datatypes::{Float64Type, TimestampMillisecondType, UInt32Type};
 use futures::future::BoxFuture;
@@ -21,10 +22,7 @@ use storage::files::SimulatedFiles;
 use storage::vnode::{EnvOptions, StorageEnv, VnodeOptions};
 use storage::wal::{Wal, WalSettings};
 
-use super::dnode::{TIMEOUT, wait_until};
-use crate::context;
 use crate::hlc::UidGenerator;
-use crate::mnode;
 use crate::peers::local::LocalNetwork;
 use crate::peers::{Caller, FollowerReadTarget, RaftCall, Request, Response, Service};
 use crate::raft::group::{Group, GroupParts, ProposeError};
@@ -35,7 +33,7 @@ use crate::unsynced_marker::UnsyncedMarker;
 use crate::vgroup::entry_batch::{BatchStep, EntryBatch};
 use crate::vgroup::{Replica, Shard, VnodeMachine, replica};
 use crate::world::SystemClock;
-use crate::{Settings, World};
+use crate::{Settings, World, context, mnode};
 
 const VGROUP: VgroupId = VgroupId(2);
 const DATABASE: DatabaseId = DatabaseId(1);
@@ -253,17 +251,15 @@ impl Cluster {
 
     /// Returns the vgroup's leader, as confirmed by a read barrier. Ignores the voters in `without`.
     async fn leader(&self, without: &[u64]) -> Arc<Voter> {
-        let look = async {
-            loop {
-                for voter in self.voters.values().filter(|voter| !without.contains(&voter.number)) {
-                    if voter.replica.group.read_barrier().await.is_ok() {
-                        return voter.clone();
-                    }
+        eventually(async || {
+            for voter in self.voters.values().filter(|voter| !without.contains(&voter.number)) {
+                if voter.replica.group.read_barrier().await.is_ok() {
+                    return Ok(voter.clone());
                 }
-                tokio::time::sleep(Duration::from_millis(10)).await;
             }
-        };
-        tokio::time::timeout(TIMEOUT, look).await.expect("a leader is elected")
+            Err("the vgroup has no leader".into())
+        })
+        .await
     }
 
     /// Writes `count` times three rows through the leader.
@@ -282,7 +278,7 @@ impl Cluster {
                     }
                 }
             };
-            let applied = tokio::time::timeout(TIMEOUT, write).await.expect("a leader applies it");
+            let applied = tokio::time::timeout(wait_timeout(), write).await.expect("a leader applies it");
             assert!(matches!(applied, ApplyOutcome::Done(Effect { written: 3, .. })), "{applied:?}");
         }
     }
@@ -296,38 +292,31 @@ impl Cluster {
         };
         let found = CatalogChange::Found { cluster_id: 1, endpoint: endpoint(1), support_vnodes: 64 };
         let change = if name == "found" { found } else { change };
-        let define = async {
-            loop {
-                for voter in self.voters.values().filter(|voter| !without.contains(&voter.number)) {
-                    let Ok(pending) = voter.mnode.propose(context::encode_proposal(change.clone(), 1)).await else {
-                        continue;
-                    };
-                    if let Ok((_, answer)) = pending.wait().await {
-                        context::catalog_result(answer).expect("defined");
-                        return;
-                    }
+        eventually(async || {
+            for voter in self.voters.values().filter(|voter| !without.contains(&voter.number)) {
+                let Ok(pending) = voter.mnode.propose(context::encode_proposal(change.clone(), 1)).await else {
+                    continue;
+                };
+                if let Ok((_, answer)) = pending.wait().await {
+                    context::catalog_result(answer).expect("defined");
+                    return Ok(());
                 }
-                tokio::time::sleep(Duration::from_millis(10)).await;
             }
-        };
-        tokio::time::timeout(TIMEOUT, define).await.expect("a leader is elected");
+            Err("the mnodes have no leader".into())
+        })
+        .await;
     }
 
     /// Waits until all replicas have applied the same entries, and compares their contents.
     async fn assert_converged(&self) {
         let indexes = |voter: &Arc<Voter>| (voter.replica.group.applied_index(), voter.mnode.applied_index());
-        let settled = async {
-            loop {
-                let all: Vec<(u64, u64)> = self.voters.values().map(indexes).collect();
-                let last = |voter: &Arc<Voter>| voter.replica.group.last_position().map_or(0, |last| last.index);
-                let lasts: Vec<u64> = self.voters.values().map(last).collect();
-                if all.windows(2).all(|pair| pair[0] == pair[1]) && lasts.iter().all(|last| *last == all[0].0) {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, settled).await.expect("the replicas catch up");
+        wait_until("the replicas have caught up", async || {
+            let all: Vec<(u64, u64)> = self.voters.values().map(indexes).collect();
+            let last = |voter: &Arc<Voter>| voter.replica.group.last_position().map_or(0, |last| last.index);
+            let lasts: Vec<u64> = self.voters.values().map(last).collect();
+            all.windows(2).all(|pair| pair[0] == pair[1]) && lasts.iter().all(|last| *last == all[0].0)
+        })
+        .await;
         let first = self.voters[&1].rows();
         assert_eq!(first.len() as u64, self.seq * 3);
         for voter in self.voters.values() {
@@ -381,7 +370,7 @@ async fn a_follower_that_missed_the_log_gets_a_snapshot() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, lead).await.expect("the leadership is handed over");
+    tokio::time::timeout(wait_timeout(), lead).await.expect("the leadership is handed over");
     cluster.write(5, &[]).await;
     cluster.assert_converged().await;
     cluster.stop().await;
@@ -401,7 +390,7 @@ async fn a_lost_leader_is_replaced_and_its_unanswered_write_is_unknown() {
     let lost = old.replica.group.read_barrier().await.expect_err("cut off, it must not read");
     assert!(matches!(lost, ProposeError::NotLeader(_)), "{lost:?}");
     cluster.network.heal(&endpoint(old.number));
-    let answer = tokio::time::timeout(TIMEOUT, unanswered).await.expect("answered").expect("no panic");
+    let answer = tokio::time::timeout(wait_timeout(), unanswered).await.expect("answered").expect("no panic");
     assert!(matches!(answer, Err(ProposeError::Unknown(_))), "discarded, and only the new leader knows");
     drop(old);
 
@@ -449,7 +438,7 @@ async fn unsynced_replica_does_not_vote_until_caught_up() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, cleared).await.expect("the suspect is cleared");
+    tokio::time::timeout(wait_timeout(), cleared).await.expect("the suspect is cleared");
     cluster.network.partition(&endpoint(back));
     cluster.write(5, &[back]).await;
     cluster.network.heal(&endpoint(back));
@@ -488,7 +477,7 @@ async fn recovery_election_waits_for_all_and_elects_longest_log() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, cleared).await.expect("all are sound again");
+    tokio::time::timeout(wait_timeout(), cleared).await.expect("all are sound again");
     cluster.write(5, &[]).await;
     cluster.assert_converged().await;
     cluster.stop().await;
@@ -519,7 +508,7 @@ async fn recovery_election_needs_only_quorum_once_loss_is_accepted() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, restored).await.expect("two of three are sound again");
+    tokio::time::timeout(wait_timeout(), restored).await.expect("two of three are sound again");
     cluster.write(5, &[3]).await;
     cluster.stop().await;
 }

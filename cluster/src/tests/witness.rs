@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::tests::{eventually, wait_timeout, wait_until};
 use model::catalog::{CatalogChange, is_witness};
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind};
@@ -11,7 +12,7 @@ use model::{DatabaseId, DnodeId, SqlState, VgroupId};
 
 use super::cluster::Cluster;
 use super::corruption::flip_bit;
-use super::dnode::{TIMEOUT, create, create_database, read, rows, wait_until, write};
+use super::dnode::{create, create_database, read, rows, write};
 use super::moves::{Writers, no_balancing};
 use crate::Settings;
 use crate::node::StartError;
@@ -73,7 +74,7 @@ impl WitnessCluster {
                     assert!(!known || away.contains(&error.state()), "{error}");
                 }
             }
-            assert!(begin.elapsed() < TIMEOUT, "nobody takes a write");
+            assert!(begin.elapsed() < wait_timeout(), "nobody takes a write");
         }
         self.rows += 10;
         begin.elapsed()
@@ -86,7 +87,7 @@ impl WitnessCluster {
             while plane.lookup(self.database, &["a".to_owned()]).await.is_err() {}
             read(&*plane, &self.meters).await.len() as i64
         };
-        let found = tokio::time::timeout(TIMEOUT, found).await.expect("somebody leads");
+        let found = tokio::time::timeout(wait_timeout(), found).await.expect("somebody leads");
         assert_eq!(found, self.rows, "through dnode {}", at + 1);
     }
 
@@ -101,17 +102,15 @@ impl WitnessCluster {
                 }
             }
         };
-        let look = async {
-            loop {
-                for at in 0..2 {
-                    if leads(at).await {
-                        return (at, 1 - at);
-                    }
+        eventually(async || {
+            for at in 0..2 {
+                if leads(at).await {
+                    return Ok((at, 1 - at));
                 }
-                tokio::time::sleep(Duration::from_millis(20)).await;
             }
-        };
-        tokio::time::timeout(TIMEOUT, look).await.expect("one of them leads")
+            Err("neither replica is the leader".into())
+        })
+        .await
     }
 
     /// Waits until both replicas have the same log, and the witness is not ahead of them.
@@ -249,11 +248,11 @@ async fn kill_leader_of_slow_replica(gate: bool) -> (bool, bool) {
     let (plane, change) = (pair.cluster.plane(leads), rows(&pair.meters, &["a"], pair.rows, 10));
     let database = pair.database;
     let writing = tokio::spawn(async move { write(&*plane, database, change).await.is_ok() });
-    let patience = if gate { Duration::from_millis(500) } else { TIMEOUT };
+    let patience = if gate { Duration::from_millis(500) } else { wait_timeout() };
     let acknowledged = tokio::time::timeout(patience, writing).await.is_ok_and(|written| written.expect("no panic"));
     pair.cluster.kill(leads).await;
     pair.network.set_starved(&slow, false);
-    let patience = if gate { TIMEOUT } else { Duration::from_secs(8) };
+    let patience = if gate { wait_timeout() } else { Duration::from_secs(8) };
     let led = async {
         while pair.role(follows) != Some("leader") {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -286,13 +285,11 @@ async fn returning_witness_catches_up_past_purged_log() {
         pair.cluster.plane(leads).admin(flush).await.expect("flushed");
     }
     let leader = pair.cluster.node(leads).replica(pair.vgroup).expect("open");
-    let purged = async {
-        while leader.group.last_purged().is_none() {
-            leader.group.notify_flushed().await.expect("told");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, purged).await.expect("a witness that is away pins no log");
+    wait_until("the log is purged without the witness", async || {
+        leader.group.notify_flushed().await.expect("told");
+        leader.group.last_purged().is_some()
+    })
+    .await;
     drop(leader);
     pair.cluster.start_dnode(ARBITRATOR).await.expect("starts again");
     pair.wait_for_sync().await;
