@@ -3,6 +3,7 @@
 //! Start reading at [`Server::start`].
 
 pub mod clients;
+pub mod fixtures;
 pub mod grammar;
 mod memory_sampler;
 mod ports;

@@ -1,11 +1,10 @@
 //! Tests the audit log: its contents at each level, rotation, and a log that cannot be written.
 
 use serde_json::Value;
+use tests::fixtures::http::metric;
+use tests::fixtures::statements::{run_all, run_raw};
 use tests::raw::{self, RawClient};
 use tests::{Options, Server, column, ensure, eventually, free_port, wait_for};
-
-use crate::memory::metric;
-use crate::privileges::{run, run_all};
 
 fn read_log(server: &Server) -> String {
     std::fs::read_to_string(server.data.join("audit/audit.jsonl")).unwrap_or_default()
@@ -55,7 +54,7 @@ async fn default_level_records_ddl_and_denials() {
     run_extended(ann, "SELECT 'hunter2' FROM t");
     ann.query("INSERT INTO t VALUES ('hunter2')");
     ann.query("PREPARE p AS UPDATE t SET v = 'hunter2'; EXECUTE p");
-    run(ann, "COPY t FROM STDIN");
+    run_raw(ann, "COPY t FROM STDIN");
     ann.query("GRANT SELECT ON t TO ann; SET ROLE root");
     ann.query("SELECT nextval('q')");
     ann.query("BACKUP DATABASE postgres TO 'file:///hunter2'");

@@ -2,180 +2,13 @@
 //! another cluster, to a point in time, or on a standby. Corruption in the object store is reported, and the rest can
 //! still be restored.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use tests::{Options, Server, column, ensure, eventually, root, sqlstate, wait_for, wait_until};
-use tokio_postgres::{Client, SimpleQueryMessage};
-
-const SCHEMA: &str = "
-    CREATE STABLE m (ts TIMESTAMP, i INT, f DOUBLE, t VARCHAR(20), n NCHAR(5), b BOOL, u BIGINT UNSIGNED, d DECIMAL(20, 3), x VARBINARY(9))
-        TAGS (site VARCHAR(10), kind INT);
-    CREATE TABLE empty USING m TAGS ('here', NULL);
-    CREATE TABLE normal (ts TIMESTAMP, v INT);
-    CREATE TABLE plain (id SERIAL PRIMARY KEY, name TEXT DEFAULT 'nobody', \"Odd One\" NUMERIC, at TIMESTAMP);
-    CREATE VIEW busy AS SELECT tbname, max(i) AS most FROM m GROUP BY tbname;
-    ALTER TABLE m ADD COLUMN late INT;
-    ALTER TABLE m DROP COLUMN b";
-
-/// Queries that return every row, every tag and every table.
-pub(crate) const DUMP_QUERIES: [&str; 7] = [
-    "SELECT tbname, ts, i, f, t, n, u, d, x, late, site, kind FROM m ORDER BY 1, 2",
-    "SELECT ts, v FROM normal ORDER BY 1",
-    "SELECT id, name, \"Odd One\", at FROM plain ORDER BY 1",
-    "SELECT * FROM busy ORDER BY 1",
-    "SELECT table_name, stable_name, type FROM information_schema.ins_tables WHERE db_name = current_database() ORDER BY 1",
-    "SELECT tag_name, tag_value, table_name FROM information_schema.ins_tags WHERE db_name = current_database() ORDER BY 3, 1",
-    "SELECT column_name, data_type, is_nullable, column_default FROM information_schema.columns WHERE table_catalog = current_database() AND table_name IN ('m', 'plain', 'normal') ORDER BY table_name, ordinal_position",
-];
-
-/// Returns the rows of a statement, with `|` between their values.
-pub(crate) async fn query_lines(client: &Client, sql: &str) -> Vec<String> {
-    let line = |message: &SimpleQueryMessage| {
-        let SimpleQueryMessage::Row(row) = message else { return None };
-        Some((0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join("|"))
-    };
-    client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}")).iter().filter_map(line).collect()
-}
-
-/// Returns the results of all queries in [`DUMP_QUERIES`].
-pub(crate) async fn dump_database(client: &Client) -> Vec<String> {
-    query_lines(client, &DUMP_QUERIES.join(";")).await
-}
-
-/// Inserts 300 rows into each time series, starting at row number `from`, and 500 into the plain table.
-pub(crate) async fn insert_rows(client: &Client, from: u32) {
-    for table in 0..8 {
-        let row = |n: u32| {
-            let (i, second) = (if n.is_multiple_of(7) { "NULL".to_owned() } else { n.to_string() }, n % 60);
-            format!(
-                "('2024-03-{:02} 10:{:02}:{second:02}', {i}, {n}.25, 'it''s {n}', 'é{}', {n}, {n}.125, '\\x0{}', {n})",
-                n / 200 % 28 + 1,
-                n / 60 % 60,
-                n % 9,
-                n % 9
-            )
-        };
-        let rows: String = (from..from + 300).map(row).collect();
-        client
-            .batch_execute(&format!("INSERT INTO m{table} USING m TAGS ('s{}', {table}) VALUES {rows}", table % 3))
-            .await
-            .expect("written");
-    }
-    let rows: String =
-        (from..from + 300).map(|n| format!("('2024-03-01 10:00:00'::timestamptz + {n}s, {n})")).collect();
-    client
-        .batch_execute(&format!("INSERT INTO normal (ts, v) VALUES {}", rows.replace(")(", "), (")))
-        .await
-        .expect("written");
-    client
-        .batch_execute(
-            "INSERT INTO plain (\"Odd One\", at) SELECT g / 4.0, '2024-01-01' FROM generate_series(1, 500) g",
-        )
-        .await
-        .expect("written");
-}
-
-/// Creates and fills the database `d`, with flushed and unflushed rows and with deletes. Returns a connection to it.
-pub(crate) async fn create_filled_database(server: &Server) -> Client {
-    server.connect("postgres").await.batch_execute("CREATE DATABASE d VGROUPS 3 KEEP 36500").await.expect("made");
-    let client = server.connect("d").await;
-    client.batch_execute(SCHEMA).await.expect("a schema");
-    insert_rows(&client, 0).await;
-    client.batch_execute("FLUSH DATABASE d").await.expect("flushed");
-    insert_rows(&client, 300).await;
-    for sql in [
-        "DELETE FROM m WHERE ts < '2024-03-01 10:02:00'",
-        "DELETE FROM m3",
-        "INSERT INTO m4 (ts, i) VALUES ('2024-03-02 10:03:20', 4711)",
-        "DROP TABLE m5",
-        "UPDATE plain SET name = 'x' WHERE id % 7 = 0",
-        "DELETE FROM plain WHERE id > 900",
-    ] {
-        client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
-    }
-    client
-}
-
-/// A temporary directory for the data of some servers and their object store.
-pub(crate) struct Site(tempfile::TempDir);
-
-impl Site {
-    pub(crate) fn new() -> Self {
-        Self(tempfile::tempdir().expect("a temporary folder can be made"))
-    }
-
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    pub(crate) fn url(&self) -> String {
-        format!("file://{}", self.path("store").display())
-    }
-
-    /// Writes an encryption key and returns the setting that refers to it.
-    pub(crate) fn write_key(&self) -> String {
-        std::fs::write(self.path("key"), [7; 32]).expect("written");
-        format!("backup_key_file={}", self.path("key").display())
-    }
-
-    pub(crate) async fn start(&self, name: &str, settings: &[&str]) -> Server {
-        let options = Options::default().set(&format!("backup_dir={}", self.path("store").display()));
-        Server::start(&self.path(name), &settings.iter().fold(options, |options, of| options.set(of))).await
-    }
-
-    /// Enables the WAL archive of `d` and waits for its base backup.
-    async fn enable_archive(&self, client: &Client) {
-        run(client, &format!("ALTER DATABASE d WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", self.url())).await;
-        wait_for_row(client, "SHOW WAL ARCHIVE", "|archiving|").await;
-    }
-}
-
-pub(crate) async fn run(client: &Client, sql: &str) {
-    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
-}
-
-/// Waits until a statement returns a row that contains `wanted`.
-pub(crate) async fn wait_for_row(client: &Client, sql: &str, wanted: &str) {
-    eventually(async || {
-        let rows = query_lines(client, sql).await;
-        ensure(rows.iter().any(|row| row.contains(wanted)), || format!("{sql} gives {rows:?}, without {wanted:?}"))
-    })
-    .await;
-}
-
-/// Returns a time that is strictly after all earlier statements and before all later ones.
-pub(crate) async fn now(client: &Client) -> String {
-    tokio::time::sleep(Duration::from_millis(3)).await;
-    let now = column(client, "SELECT now()").await.remove(0);
-    tokio::time::sleep(Duration::from_millis(3)).await;
-    now
-}
-
-/// Runs the command line tool against a server, and asserts its exit code and that its output contains `says`.
-pub(crate) fn assert_cli(server: &Server, words: &str, code: i32, says: &str) {
-    let url = format!("postgresql://root@127.0.0.1:{}", server.port);
-    let output =
-        Command::new(tests::binary()).args(words.split(' ')).env("MARIGRAPH_URL", url).output().expect("it runs");
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(code) && said.contains(says), "{words}: {}: {said}", output.status);
-}
-
-/// Flips one bit in the largest file under a directory.
-pub(crate) fn corrupt_largest_file(folder: &Path) {
-    let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).expect("it is there").flatten() {
-            if entry.path().is_dir() { folders.push(entry.path()) } else { files.push(entry.path()) }
-        }
-    }
-    let largest = files.iter().max_by_key(|path| path.metadata().expect("it is there").len()).expect("there are some");
-    let mut bytes = std::fs::read(largest).expect("read");
-    let at = 99.min(bytes.len() - 1);
-    bytes[at] ^= 1;
-    std::fs::write(largest, bytes).expect("written");
-}
+use tests::fixtures::sample::{create_filled_database, dump_database, insert_rows};
+use tests::fixtures::site::{Site, assert_cli, corrupt_largest_file};
+use tests::fixtures::statements::{now, query_lines, run, wait_for_row};
+use tests::{column, root, sqlstate, wait_for, wait_until};
+use tokio_postgres::Client;
 
 const TRANSACTION_COUNT: &str = "SELECT count(*) FROM information_schema.ins_transactions";
 
@@ -430,7 +263,7 @@ async fn cloned_cluster_is_fenced_from_archive() {
 #[tokio::test]
 async fn format_1_store_is_restored() {
     let site = Site::new();
-    crate::released::unpack(&root().join("tests/data/store-1.tar.zst"), site.0.path());
+    crate::released::unpack(&root().join("tests/data/store-1.tar.zst"), &site.path(""));
     let server = site.start("one", &[&site.write_key()]).await;
     run(&server.connect("postgres").await, "RESTORE CLUSTER FROM ''").await;
     let client = server.connect("d").await;

@@ -1,12 +1,12 @@
 //! Tests clusters of several processes. Acknowledged rows survive the crash or hang of any dnode, and any dnode can
 //! serve any statement.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tests::{Options, Server, column, eventually, free_port, sqlstate, wait_for, wait_until};
+use tests::fixtures::cluster::Cluster;
+use tests::{Options, column, eventually, free_port, sqlstate, wait_for, wait_until};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, NoTls};
 
@@ -14,41 +14,6 @@ use tokio_postgres::{Client, NoTls};
 const BATCH: u64 = 20;
 /// First timestamp, in milliseconds.
 const START_MS: u64 = 1_700_000_000_000;
-
-/// The servers of one cluster, each on its own ports.
-pub(crate) struct Cluster {
-    pub(crate) servers: Vec<Server>,
-    options: Vec<Options>,
-    data: tempfile::TempDir,
-}
-
-impl Cluster {
-    pub(crate) async fn start(dnodes: usize) -> Self {
-        let data = tempfile::tempdir().expect("a directory");
-        let ports: Vec<u16> = (0..dnodes).map(|_| free_port()).collect();
-        let first = |at: usize| (at > 0).then_some(ports[0]);
-        let options: Vec<Options> = (0..dnodes).map(|at| Options::default().dnode(ports[at], first(at))).collect();
-        let mut cluster = Self { servers: Vec::new(), options, data };
-        for at in 0..dnodes {
-            let server = cluster.start_dnode(at).await;
-            cluster.servers.push(server);
-        }
-        let client = cluster.servers[0].connect("postgres").await;
-        let mnodes = if dnodes < 3 { 1 } else { 3 };
-        wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", dnodes).await;
-        let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-        wait_for(&client, voting, mnodes).await;
-        cluster
-    }
-
-    fn directory(&self, at: usize) -> std::path::PathBuf {
-        self.data.path().join(at.to_string())
-    }
-
-    pub(crate) async fn start_dnode(&self, at: usize) -> Server {
-        Server::start(Path::new(&self.directory(at)), &self.options[at]).await
-    }
-}
 
 /// A writer's progress.
 #[derive(Default)]

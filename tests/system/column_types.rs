@@ -2,12 +2,11 @@
 
 use std::process::Command;
 
+use tests::fixtures::pair::{ClusterPair, converged_rows};
+use tests::fixtures::statements::{query_lines, run};
 use tests::postgres::Postgres;
 use tests::raw::RawClient;
 use tests::{Options, Server, column, root};
-
-use crate::backup::query_lines;
-use crate::replication::{ClusterPair, converged_rows, run};
 
 const SCHEMA: &str = "SET postgres_tables = on;
     CREATE TABLE t (id uuid PRIMARY KEY, n int, a time, i interval, l timestamp, z timestamptz, s text[], v varchar(3))";

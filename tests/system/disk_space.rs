@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use futures::StreamExt as _;
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, ensure, eventually, sqlstate, wait_until};
 use tokio_postgres::Client;
 
@@ -22,10 +23,6 @@ fn data_bytes(folder: &Path) -> u64 {
         }
     };
     entries.map(size).sum()
-}
-
-async fn run(client: &Client, sql: &str) {
-    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
 /// Returns statements that create a child table with 60,000 rows of about 16 random bytes each, over 60 days.

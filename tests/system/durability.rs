@@ -4,102 +4,19 @@
 //! The server is killed from outside at arbitrary moments, and by failpoints inside flush, compaction, drop and purge.
 //! A memtable of 1,000 rows makes all of these run constantly.
 
-use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
+use tests::fixtures::crash::{
+    START_MS, WRITERS, WriterProgress, assert_rows, create_database, run_writers, small_memtable,
+};
 use tests::{Options, Server, column, wait_for};
 use tokio_postgres::Client;
-
-/// The number of concurrent writers.
-const WRITERS: u64 = 4;
-/// Rows in one INSERT.
-const BATCH: u64 = 50;
-/// First timestamp, in milliseconds.
-const START_MS: u64 = 1_700_000_000_000;
 
 const POLICIES: [(&str, &str); 3] = [
     ("never", "WAL_LEVEL 1"),
     ("every", "WAL_LEVEL 2 WAL_FSYNC_PERIOD 3000"),
     ("always", "WAL_LEVEL 2 WAL_FSYNC_PERIOD 0"),
 ];
-
-fn small_memtable() -> Options {
-    Options::default().set("flush_rows=1000")
-}
-
-/// A writer's progress: the rows that were acknowledged, and the rows that were sent, including a batch with an unknown
-/// outcome.
-#[derive(Default)]
-struct WriterProgress {
-    acknowledged: u64,
-    sent: u64,
-}
-
-/// Inserts consecutive rows for `writer` until the connection breaks. Each row of a writer has its own timestamp.
-async fn write_until_broken(client: Client, writer: u64, first: u64, stop: Arc<AtomicBool>) -> WriterProgress {
-    let mut heard = WriterProgress { acknowledged: first, sent: first };
-    while !stop.load(Ordering::Relaxed) {
-        let rows: Vec<String> =
-            (heard.acknowledged..heard.acknowledged + BATCH).map(|n| format!("({}, {n})", START_MS + n)).collect();
-        heard.sent = heard.acknowledged + BATCH;
-        let insert = format!("INSERT INTO w{writer} USING writers TAGS ({writer}) VALUES {}", rows.join(" "));
-        match client.batch_execute(&insert).await {
-            Ok(()) => heard.acknowledged = heard.sent,
-            Err(error) => {
-                // Only a broken connection may end a write here: anything else is a defect.
-                assert!(error.code().is_none(), "writer {writer}: {error:?}");
-                break;
-            }
-        }
-    }
-    heard
-}
-
-/// Asserts that every acknowledged row exists, and no row that was never sent.
-async fn assert_rows(server: &Server, writer: u64, heard: &WriterProgress) {
-    let client = server.connect("crash").await;
-    let values = column(&client, &format!("SELECT n FROM writers WHERE id = {writer} ORDER BY ts")).await;
-    let found: BTreeSet<u64> = values.iter().map(|n| n.parse().expect("n is a number")).collect();
-    assert_eq!(found.len(), values.len(), "writer {writer}: a row is there twice");
-    let lost: Vec<u64> = (0..heard.acknowledged).filter(|n| !found.contains(n)).collect();
-    assert!(
-        lost.is_empty(),
-        "writer {writer}: {} acknowledged rows are lost, the first is {:?}",
-        lost.len(),
-        lost.first()
-    );
-    assert!(found.last().is_none_or(|last| *last < heard.sent), "writer {writer}: a row is there that was never sent");
-}
-
-async fn create_database(server: &Server, policy: &str) {
-    let admin = server.connect("postgres").await;
-    let sql = format!("CREATE DATABASE crash {policy} KEEP 36500 VGROUPS 2");
-    admin.batch_execute(&sql).await.expect("the database can be created");
-    let client = server.connect("crash").await;
-    client
-        .batch_execute("CREATE STABLE writers (ts TIMESTAMP, n BIGINT) TAGS (id BIGINT)")
-        .await
-        .expect("the super table can be created");
-}
-
-/// Resumes the writers and runs them until `end` has stopped the server.
-async fn run_writers<F: AsyncFnOnce(&mut Server)>(server: &mut Server, heard: &mut [WriterProgress], end: F) {
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut writers = Vec::new();
-    for (writer, heard) in heard.iter().enumerate() {
-        let client = server.connect("crash").await;
-        writers.push(tokio::spawn(write_until_broken(client, writer as u64, heard.acknowledged, stop.clone())));
-    }
-    end(server).await;
-    stop.store(true, Ordering::Relaxed);
-    for (heard, writer) in heard.iter_mut().zip(writers) {
-        let now = writer.await.expect("a writer does not panic");
-        // A batch whose response was lost may have been stored. Sending it again just updates the same rows.
-        *heard = WriterProgress { acknowledged: now.acknowledged, sent: now.sent.max(heard.sent) };
-    }
-}
 
 async fn run_kill_rounds(policy: &str, rounds: u32) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");

@@ -1,6 +1,6 @@
 //! Tests `marigraph export`, and that `marigraph import` restores every type from its files.
 
-use crate::import_fixture::ImportFixture;
+use tests::fixtures::import::ImportFixture;
 
 const SERIES: &str = r#"
     CREATE DATABASE a PRECISION 'ns' KEEP 36500 VGROUPS 1; CREATE DATABASE b PRECISION 'ns' KEEP 36500 VGROUPS 1; USE a;

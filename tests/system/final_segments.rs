@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::{query_lines, run, wait_for_row};
 use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
-
-use crate::backup::{Site, query_lines, run, wait_for_row};
 
 pub(crate) const TABLE: &str = "CREATE STABLE d.m (ts TIMESTAMP, v BIGINT) TAGS (n INT)";
 

@@ -4,10 +4,9 @@
 //! also uses the simple query protocol.
 
 use serde_json::Value;
+use tests::fixtures::manual::{code_blocks, run_examples};
 use tests::{Options, Server, column, root};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
-
-use crate::manual::{code_blocks, run_examples};
 
 /// The dashboard's default time range, as `$__timeFilter` formats it.
 const TIME_RANGE: [&str; 2] = ["2017-07-01T00:00:00Z", "2017-07-31T23:59:59Z"];

@@ -1,51 +1,11 @@
 //! Tests replication links and the command line as clients: host lists with a hanging host, `sslmode`, and ports that
 //! do not speak PostgreSQL's protocol.
 
-use std::path::Path;
-use std::process::Command;
-
-use tests::{Options, Server, binary, eventually, free_port, wait_for};
-
-/// Runs `run_cli` and returns its output, or its error message.
-fn run_cli(words: &[&str]) -> Result<String, String> {
-    let output = Command::new(binary()).args(words).output().expect("the binary can be run");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-}
+use tests::fixtures::cluster::{host_list, run_cli, start_three_dnodes, with_certificate};
+use tests::{Options, Server, eventually, free_port, wait_for};
 
 fn status(server: &str) -> Result<String, String> {
     run_cli(&["replica", "status", "-t", server])
-}
-
-/// Creates the certificate authorities `ca` and `other` in `folder`, and returns the options of a server with a
-/// certificate from `ca` for 127.0.0.1.
-pub(crate) fn with_certificate(folder: &Path) -> Options {
-    let path = |name: &str| folder.join(name).display().to_string();
-    run_cli(&["cert", "ca", "--out", &path("ca")]).expect("an authority");
-    run_cli(&["cert", "ca", "--out", &path("other")]).expect("an authority");
-    run_cli(&["cert", "dnode", "--ca", &path("ca"), "--host", "127.0.0.1", "--out", &path("own")])
-        .expect("a certificate");
-    let certificate = format!("pg_tls_cert={}", path("own/tls.crt"));
-    Options::default().set(&certificate).set(&format!("pg_tls_key={}", path("own/tls.key")))
-}
-
-/// Starts three dnodes in `folder` and waits until all of them vote.
-pub(crate) async fn start_three_dnodes(folder: &Path) -> Vec<Server> {
-    let (ports, mut dnodes) = ([free_port(), free_port(), free_port()], Vec::new());
-    for (at, port) in ports.into_iter().enumerate() {
-        let options = Options::default().dnode(port, (at > 0).then_some(ports[0]));
-        dnodes.push(Server::start(&folder.join(at.to_string()), &options).await);
-    }
-    let client = dnodes[0].connect("postgres").await;
-    wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
-    wait_for(&client, "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')", 3)
-        .await;
-    dnodes
-}
-
-/// Returns `host:port,host:port…`.
-pub(crate) fn host_list(servers: &[Server]) -> String {
-    servers.iter().map(|server| format!("127.0.0.1:{}", server.port)).collect::<Vec<_>>().join(",")
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tests `marigraph import`: proposals, the check of whole files, error files, resuming and line protocol.
 
-use crate::import_fixture::{ImportFixture, generate_lines};
+use tests::fixtures::import::{ImportFixture, generate_lines};
 
 const START: u64 = 1_772_443_800;
 /// With a field of [`WIDTH`] bytes, this many rows are longer than the sample and than a chunk of 1 MiB.

@@ -1,6 +1,6 @@
 //! Tests the options of COPY FROM for invalid rows, notations and line protocol.
 
-use crate::import_fixture::{ImportFixture, assert_contains, generate_lines};
+use tests::fixtures::import::{ImportFixture, assert_contains, generate_lines};
 
 async fn start() -> ImportFixture {
     let fixture = ImportFixture::start().await;

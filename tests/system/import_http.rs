@@ -1,8 +1,7 @@
 //! Tests the two requests of the console's import.
 
 use serde_json::{Value, json};
-
-use crate::import_fixture::{ImportFixture, assert_contains, generate_lines};
+use tests::fixtures::import::{ImportFixture, assert_contains, generate_lines};
 
 /// Posts `request` as `user`, followed by the output of the shell command `file`.
 fn post(fixture: &ImportFixture, user: &str, path: &str, request: &Value, file: &str) -> Value {

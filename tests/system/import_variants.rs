@@ -1,6 +1,6 @@
 //! Ordinary variants of a CSV file must give the same rows as the clean file, or a message that names the cause.
 
-use crate::import_fixture::ImportFixture;
+use tests::fixtures::import::ImportFixture;
 
 const TIMES: [&str; 2] = ["2026-03-02 09:30:00", "2026-03-14 18:00:00"];
 const CLEAN: &str = "time;station;level;count;ok;note

@@ -1,10 +1,10 @@
 //! Compares seeded joins with PostgreSQL 15, on tables that are large enough to be reordered and filtered in their scans.
 
+use tests::fixtures::statements::run_all;
 use tests::postgres::Postgres;
 use tests::raw::RawClient;
 use tests::{Options, Server};
 
-use crate::privileges::run_all;
 use crate::uncommitted_rows::Random;
 
 /// The name and the size of each table. All have the same columns.

@@ -1,10 +1,9 @@
 //! Compares scans with PostgreSQL 15, on a table that is large enough to be read in parallel and grouped by dictionaries.
 
+use tests::fixtures::statements::run_all;
 use tests::postgres::Postgres;
 use tests::raw::RawClient;
 use tests::{Options, Server};
-
-use crate::privileges::run_all;
 
 const LOAD: &str = "CREATE TABLE sales (id INT, region TEXT, product VARCHAR(12), units INT, price FLOAT8);
     INSERT INTO sales SELECT i, repeat('r', nullif(i % 5, 4)::int), 'p' || i % (i / 100 + 1), nullif(i % 97, 0), i % 8

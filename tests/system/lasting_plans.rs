@@ -1,10 +1,9 @@
 //! Tests that cached plans outlast unrelated changes of the catalog, other child tables and the passing of time.
 
+use tests::fixtures::http::metric;
+use tests::fixtures::statements::run_all;
 use tests::raw::{RawClient, bind, execute, parse, sync};
 use tests::{Options, Server};
-
-use crate::memory::metric;
-use crate::privileges::run_all;
 
 const SETUP: &str =
     "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT); CREATE STABLE n (ts TIMESTAMP, v DOUBLE) TAGS (site INT);

@@ -3,11 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use tests::fixtures::cluster::Cluster;
 use tests::raw::{RawClient, query};
 use tests::{Options, Server, column, sqlstate, wait_for, wait_for_statement};
 use tokio_postgres::{Client, NoTls};
-
-use crate::cluster::Cluster;
 
 /// A join that no index can help and that returns its only row at the end, so it does not yield for a long time.
 const JOIN: &str = "SELECT count(*) FROM generate_series(1, 300000) a (x) JOIN generate_series(1, 300000) b (y)

@@ -1,11 +1,11 @@
 //! Tests locks between sessions on three dnodes, also through a split and a failover.
 
 use futures::future::join_all;
+use tests::fixtures::cluster::Cluster;
+use tests::fixtures::statements::run;
 use tests::raw::RawClient;
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
-
-use crate::cluster::Cluster;
 
 const SCHEMA: &str = "
     CREATE TABLE parent (id int PRIMARY KEY, n int);
@@ -14,10 +14,6 @@ const SCHEMA: &str = "
 
 /// Selects the vgroup that has the plain tables.
 const HOME: &str = "FROM information_schema.ins_vnodes WHERE db_name = 'shop' AND status = 'leader'";
-
-async fn run(client: &Client, sql: &str) {
-    client.batch_execute(sql).await.expect(sql);
-}
 
 /// Starts three dnodes with a session on each. The leader of the tables comes last in both lists.
 async fn start() -> (Cluster, [Client; 3]) {

@@ -6,18 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use tests::fixtures::statements::log_in;
 use tests::raw::RawClient;
 use tests::{Options, Server, column, free_port, sqlstate, wait_for};
-use tokio_postgres::{Client, NoTls};
-
-/// Returns a session, or the SQLSTATE with which the login was refused.
-pub(crate) async fn log_in(server: &Server, user: &str, password: &str) -> Result<Client, String> {
-    let config = format!("host=127.0.0.1 port={} user={user} password='{password}' dbname=postgres", server.port);
-    let connected = tokio_postgres::connect(&config, NoTls).await;
-    let (client, connection) = connected.map_err(|error| error.code().expect("a refusal").code().to_owned())?;
-    tokio::spawn(connection);
-    Ok(client)
-}
 
 const SESSIONS_OF_ANN: &str = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'ann'";
 

@@ -24,7 +24,6 @@ mod grafana;
 mod hosts;
 mod import;
 mod import_copy;
-mod import_fixture;
 mod import_http;
 mod import_variants;
 mod join_order;

@@ -1,49 +1,7 @@
 //! Tests every example in the manual. Each `sql` code block must run, and must print the `text` block that follows it.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
-
+use tests::fixtures::manual::{code_blocks, run_examples, trim_lines};
 use tests::{Options, Server, root};
-
-/// Returns the code blocks of a page, as (language, content).
-pub(crate) fn code_blocks(page: &str) -> Vec<(String, String)> {
-    let mut fences = Vec::new();
-    let mut lines = page.lines();
-    while let Some(line) = lines.next() {
-        if let Some(word) = line.strip_prefix("```") {
-            let inside: Vec<&str> = lines.by_ref().take_while(|line| !line.starts_with("```")).collect();
-            fences.push((word.to_owned(), inside.join("\n")));
-        }
-    }
-    fences
-}
-
-/// Removes trailing spaces from each line, because Markdown does not keep them.
-fn trim_lines(answer: &str) -> String {
-    answer.trim_matches('\n').lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
-}
-
-/// Runs the examples in one psql session and returns the output of each.
-pub(crate) fn run_examples(port: u16, examples: &[&str]) -> Vec<String> {
-    let mut script = "\\set ON_ERROR_STOP on\n".to_owned();
-    for example in examples {
-        script.push_str(&format!("{example}\n\\echo ---next---\n"));
-    }
-    let mut psql = Command::new("psql")
-        .args(["-X", "-q", "-P", "footer=off", "-h", "127.0.0.1", "-U", "root", "-f", "-", "postgres"])
-        .args(["-p", &port.to_string()])
-        .current_dir(root())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("psql can be run");
-    psql.stdin.take().expect("it is piped").write_all(script.as_bytes()).expect("psql reads");
-    let output = psql.wait_with_output().expect("psql ends");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let said = String::from_utf8(output.stdout).expect("it is text");
-    said.split("---next---\n").map(trim_lines).collect()
-}
 
 #[tokio::test]
 async fn examples_print_documented_output() {

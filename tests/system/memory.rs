@@ -3,10 +3,10 @@
 
 use std::io::Cursor;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures::{SinkExt, StreamExt};
+use tests::fixtures::http::metric;
 use tests::{MemorySampler, Options, Server, column, wait_until};
 use tokio_postgres::Client;
 
@@ -83,15 +83,6 @@ pub(crate) fn assert_out_of_memory(error: &tokio_postgres::Error, what: &str) ->
     assert!(db.detail().is_some() && db.hint().is_some_and(|hint| hint.contains("memory")), "{db:?}");
     println!("{what}: {}", db.detail().unwrap_or_default());
     "53200"
-}
-
-/// Returns the value of a metric from /metrics.
-pub(crate) fn metric(server: &Server, name: &str) -> f64 {
-    let address = format!("http://127.0.0.1:{}/metrics", server.http_port);
-    let page = Command::new("curl").args(["-sS", "--max-time", "10", &address]).output().expect("curl can be run");
-    let page = String::from_utf8_lossy(&page.stdout).into_owned();
-    let line = page.lines().find(|line| line.starts_with(name)).unwrap_or_else(|| panic!("{name}: {page}"));
-    line.rsplit(' ').next().and_then(|value| value.parse().ok()).expect("a number")
 }
 
 /// Counts the files under a directory.

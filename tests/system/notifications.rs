@@ -1,10 +1,9 @@
 //! Tests LISTEN and NOTIFY on one server, between dnodes and through the proxy.
 
+use tests::fixtures::cluster::{host_list, start_three_dnodes};
 use tests::postgres::Postgres;
 use tests::raw::{RawClient, statement, sync};
 use tests::{Options, Server};
-
-use crate::hosts::{host_list, start_three_dnodes};
 
 /// Sends 7 MB of notifications, so that the third time overflows a queue.
 const FLOOD: &str = "SELECT pg_notify('a', g || repeat('x', 7000)) FROM generate_series(1, 1000) g";

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tests::fixtures::site::{Site, assert_cli};
+use tests::fixtures::statements::{now, query_lines, run, wait_for_row};
 use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
-
-use crate::backup::{Site, assert_cli, now, query_lines, run, wait_for_row};
 
 const TRANSACTIONS: &str = "SELECT count(*) FROM information_schema.ins_transactions";
 const BACKUP: &str = "BACKUP DATABASE d TO ''";

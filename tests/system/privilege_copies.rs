@@ -1,12 +1,11 @@
 //! Tests that a restore, a standby, a recovered server and the partner of a pair refuse what the first cluster refused,
 //! and tests the roles for backups and replication.
 
+use tests::fixtures::pair::ClusterPair;
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::{notices, now, run};
 use tests::{Options, Server, column, ensure, eventually, sqlstate, wait_for};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
-
-use crate::backup::{Site, now, run};
-use crate::replication::ClusterPair;
-use crate::switchover::notices;
 
 const DENIED: &str = "42501";
 const METERS: &str = "SELECT sum(v) FROM d.m";

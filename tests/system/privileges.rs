@@ -1,6 +1,7 @@
 //! Tests privileges: a matrix of users, grants and statements against PostgreSQL 15, and the moment at which GRANT and
 //! REVOKE take effect.
 
+use tests::fixtures::statements::{run_all, run_raw};
 use tests::postgres::Postgres;
 use tests::raw::{self, RawClient};
 use tests::{Options, Server, free_port};
@@ -17,23 +18,6 @@ fn outcome(responses: Vec<String>) -> Vec<String> {
     responses.into_iter().filter_map(reduce).collect()
 }
 
-/// Runs statements. COPY FROM receives one row with two numbers.
-pub(crate) fn run(client: &mut RawClient, sql: &str) -> Vec<String> {
-    let mut messages = raw::query(sql);
-    if sql.contains("FROM STDIN") {
-        messages.extend([raw::message(b'd', b"70\t7\n"), raw::message(b'c', b"")].concat());
-    }
-    client.exchange(&messages)
-}
-
-/// Runs each of the statements, which are separated by semicolons and must succeed.
-pub(crate) fn run_all(client: &mut RawClient, statements: &str) {
-    for sql in statements.split(';') {
-        let responses = run(client, sql);
-        assert!(!responses.iter().any(|line| line.starts_with("error") || line == "end"), "{sql}: {responses:?}");
-    }
-}
-
 /// Runs `privileges.sql`, and returns the user, the statement and the responses of each combination.
 fn run_matrix(port: u16, script: &str) -> Vec<(&str, &str, Vec<String>)> {
     let (mut clients, mut rolls_back, mut results) = (Vec::new(), false, Vec::new());
@@ -44,7 +28,7 @@ fn run_matrix(port: u16, script: &str) -> Vec<(&str, &str, Vec<String>)> {
         } else if !line.starts_with("--") {
             for (user, client) in &mut clients {
                 run_all(client, if rolls_back { "BEGIN" } else { "" });
-                results.push((*user, line, run(client, line)));
+                results.push((*user, line, run_raw(client, line)));
                 run_all(client, "ROLLBACK");
             }
         }

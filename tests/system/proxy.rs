@@ -7,12 +7,11 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use tests::fixtures::cluster::with_certificate;
+use tests::fixtures::statements::run;
 use tests::raw::{RawClient, bind, close, describe, execute, message, parse, query, statement, sync};
 use tests::{Options, Server, column, sqlstate, wait_for, wait_until};
 use tokio_postgres::NoTls;
-
-use crate::backup::run;
-use crate::hosts::with_certificate;
 
 const SLOW_READ: &str = "SELECT name FROM site WHERE pg_sleep(seconds) IS NULL OR seconds >= 0";
 const SLOW_WRITE: &str = "INSERT INTO t SELECT 7 FROM site WHERE pg_sleep(seconds) IS NULL OR seconds >= 0";

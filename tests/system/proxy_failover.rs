@@ -3,10 +3,11 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use tests::fixtures::cluster::{host_list, start_three_dnodes};
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, root, sqlstate, wait_for};
 
-use crate::backup::{Site, run};
-use crate::hosts::{host_list, start_three_dnodes};
 use crate::proxy::wait_for_reachable;
 
 /// A driver process that writes and reads on one connection until it has been served by the second site for a while. It

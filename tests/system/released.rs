@@ -10,6 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use tests::fixtures::statements::run_each;
 use tests::{Options, Server, root};
 
 /// Runs a query with the psql options that the recorded results were made with.
@@ -121,6 +122,6 @@ async fn released_serial_column_has_a_sequence() {
     let client = server.connect("b").await;
     assert_eq!(tests::column(&client, "SELECT nextval('sites_id_seq') > max(id) FROM sites").await, ["t"]);
     let changes = "CREATE SCHEMA s; ALTER TABLE sites SET SCHEMA s; SELECT setval('s.sites_id_seq', 900000)";
-    crate::restore::run(&client, changes).await;
+    run_each(&client, changes).await;
     assert_eq!(tests::column(&client, "INSERT INTO s.sites DEFAULT VALUES RETURNING id").await, ["900001"]);
 }

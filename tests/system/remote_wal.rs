@@ -5,13 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use tests::fixtures::sample::{create_filled_database, dump_database, insert_rows};
+use tests::fixtures::site::{Site, assert_cli, corrupt_largest_file};
+use tests::fixtures::statements::{query_lines, run, wait_for_row};
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
-
-use crate::backup::{
-    Site, assert_cli, corrupt_largest_file, create_filled_database, dump_database, insert_rows, query_lines, run,
-    wait_for_row,
-};
 
 const DATABASES: &str = "SELECT datname FROM pg_database WHERE length(datname) < 9 ORDER BY 1";
 const VALUES: &str = "SELECT v FROM d.t ORDER BY 1";
@@ -20,33 +18,31 @@ fn insert_sql(value: u32) -> String {
     format!("INSERT INTO d.t VALUES (now + {value}s, {value})")
 }
 
-impl Site {
-    fn recover_from(&self) -> String {
-        format!("recover_from={}", self.url())
-    }
+fn recover_from(site: &Site) -> String {
+    format!("recover_from={}", site.url())
+}
 
-    /// Starts a server with one row in a database that has a remote WAL.
-    async fn start_owner(&self, settings: &[&str]) -> (Server, Client) {
-        let server = self.start("one", settings).await;
-        let client = server.connect("postgres").await;
-        run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{}' LINGER 0", self.url())).await;
-        run(&client, &format!("CREATE TABLE d.t (ts TIMESTAMP, v INT); {}", insert_sql(1))).await;
-        (server, client)
-    }
+/// Starts a server with one row in a database that has a remote WAL.
+async fn start_owner(site: &Site, settings: &[&str]) -> (Server, Client) {
+    let server = site.start("one", settings).await;
+    let client = server.connect("postgres").await;
+    run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{}' LINGER 0", site.url())).await;
+    run(&client, &format!("CREATE TABLE d.t (ts TIMESTAMP, v INT); {}", insert_sql(1))).await;
+    (server, client)
+}
 
-    /// Asserts that a server fails to start, and that its log contains `says`.
-    async fn assert_start_fails(&self, name: &str, settings: &[&str], says: &str) {
-        let options = Options::default().set(&format!("backup_dir={}", self.path("store").display()));
-        let mut server = Server::spawn(&self.path(name), &settings.iter().fold(options, |all, one| all.set(one)));
-        assert_eq!(server.wait().await.code(), Some(2), "{}", server.log());
-        server.wait_for_log(says).await;
-    }
+/// Asserts that a server fails to start, and that its log contains `says`.
+async fn assert_start_fails(site: &Site, name: &str, settings: &[&str], says: &str) {
+    let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
+    let mut server = Server::spawn(&site.path(name), &settings.iter().fold(options, |all, one| all.set(one)));
+    assert_eq!(server.wait().await.code(), Some(2), "{}", server.log());
+    server.wait_for_log(says).await;
+}
 
-    /// Recovers a new server from the remote WAL and returns its rows.
-    async fn recover_rows(&self, name: &str) -> Vec<String> {
-        let server = self.start(name, &[&self.recover_from()]).await;
-        column(&server.connect("d").await, VALUES).await
-    }
+/// Recovers a new server from the remote WAL and returns its rows.
+async fn recover_rows(site: &Site, name: &str) -> Vec<String> {
+    let server = site.start(name, &[&recover_from(site)]).await;
+    column(&server.connect("d").await, VALUES).await
 }
 
 fn copy_directory(from: &Path, to: &Path) {
@@ -56,7 +52,7 @@ fn copy_directory(from: &Path, to: &Path) {
 #[tokio::test]
 async fn acknowledged_writes_survive_two_recoveries() {
     let site = Site::new();
-    let (key, from, url) = (site.write_key(), site.recover_from(), site.url());
+    let (key, from, url) = (site.write_key(), recover_from(&site), site.url());
     let mut server = site.start("one", &[&key]).await;
     let client = create_filled_database(&server).await;
     run(&client, &format!("ALTER DATABASE d WAL_REMOTE '{url}' LINGER 7")).await;
@@ -69,7 +65,7 @@ async fn acknowledged_writes_survive_two_recoveries() {
     let saved = dump_database(&client).await;
     server.kill();
 
-    site.assert_start_fails("two", &[&from], "is encrypted with key").await;
+    assert_start_fails(&site, "two", &[&from], "is encrypted with key").await;
     let mut server = site.start("two", &[&key, &from]).await;
     let client = server.connect("d").await;
     assert_eq!(dump_database(&client).await, saved);
@@ -94,8 +90,8 @@ async fn acknowledged_writes_survive_two_recoveries() {
 #[tokio::test]
 async fn fenced_owner_never_acknowledges_writes() {
     let site = Site::new();
-    let from = site.recover_from();
-    let (mut old, stale) = site.start_owner(&[]).await;
+    let from = recover_from(&site);
+    let (mut old, stale) = start_owner(&site, &[]).await;
     old.signal("STOP");
     let mut heir = site.start("two", &[&from]).await;
     run(&heir.connect("d").await, &insert_sql(2)).await;
@@ -119,13 +115,13 @@ async fn fenced_owner_never_acknowledges_writes() {
     let mut heir = site.start("two", &[&from]).await;
     run(&heir.connect("d").await, &insert_sql(6)).await;
     heir.kill();
-    assert_eq!(site.recover_rows("three").await, ["1", "2", "6"]);
+    assert_eq!(recover_rows(&site, "three").await, ["1", "2", "6"]);
 }
 
 #[tokio::test]
 async fn nothing_is_acknowledged_during_store_outage() {
     let site = Site::new();
-    let (mut server, client) = site.start_owner(&["leader_wait_ms=3000"]).await;
+    let (mut server, client) = start_owner(&site, &["leader_wait_ms=3000"]).await;
     let (store, aside) = (site.path("store"), site.path("aside"));
     let leave = || std::fs::rename(&store, &aside).and_then(|()| std::fs::write(&store, "no folder")).expect("gone");
     let come_back = || std::fs::remove_file(&store).and_then(|()| std::fs::rename(&aside, &store)).expect("back");
@@ -152,7 +148,7 @@ async fn nothing_is_acknowledged_during_store_outage() {
     assert!(!here.contains(&"3".to_owned()), "what is refused changes nothing");
     server.kill();
 
-    let server = site.start("two", &[&site.recover_from()]).await;
+    let server = site.start("two", &[&recover_from(&site)]).await;
     let client = server.connect("d").await;
     assert_eq!(column(&client, VALUES).await, here);
     leave();
@@ -163,27 +159,27 @@ async fn nothing_is_acknowledged_during_store_outage() {
 #[tokio::test]
 async fn interrupted_recovery_serves_nothing_and_resumes() {
     let site = Site::new();
-    let from = site.recover_from();
-    drop(site.start_owner(&[]).await);
+    let from = recover_from(&site);
+    drop(start_owner(&site, &[]).await);
     let (pieces, sound) = (site.path("store/piece"), site.path("sound"));
     copy_directory(&pieces, &sound);
     corrupt_largest_file(&pieces);
-    site.assert_start_fails("two", &[&from], "is damaged").await;
-    site.assert_start_fails("three", &[&from], "is damaged").await;
+    assert_start_fails(&site, "two", &[&from], "is damaged").await;
+    assert_start_fails(&site, "three", &[&from], "is damaged").await;
     std::fs::remove_dir_all(&pieces).and_then(|()| std::fs::rename(&sound, &pieces)).expect("mended");
 
     // The data directory remembers the unfinished recovery.
     let server = site.start("three", &[]).await;
     run(&server.connect("d").await, &insert_sql(2)).await;
-    site.assert_start_fails("two", &[&from], "has taken over").await;
+    assert_start_fails(&site, "two", &[&from], "has taken over").await;
     run(&server.connect("d").await, &insert_sql(3)).await;
-    assert_eq!(site.recover_rows("four").await, ["1", "2", "3"]);
+    assert_eq!(recover_rows(&site, "four").await, ["1", "2", "3"]);
 }
 
 #[tokio::test]
 async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
     let site = Site::new();
-    let (mut server, _) = site.start_owner(&[]).await;
+    let (mut server, _) = start_owner(&site, &[]).await;
     server.stop().await;
     copy_directory(&site.path("one"), &site.path("copy"));
     let mut server = site.start("one", &["remote_base_interval=1"]).await;
@@ -210,16 +206,17 @@ async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
     let stale = copy.connect("d").await;
     wait_for_row(&stale, "SHOW WAL ARCHIVE", "an older copy").await;
     assert_eq!(sqlstate(&stale, &insert_sql(0)).await, "55006");
-    assert_eq!(site.recover_rows("two").await.len(), last as usize + 1);
+    assert_eq!(recover_rows(&site, "two").await.len(), last as usize + 1);
 }
 
 #[tokio::test]
 async fn unsupported_configurations_are_rejected() {
     let site = Site::new();
-    let (from, url) = (site.recover_from(), site.url());
-    site.assert_start_fails("one", &[&from], "has no remote WAL").await;
-    let (_server, client) = site.start_owner(&[]).await;
-    site.assert_start_fails(
+    let (from, url) = (recover_from(&site), site.url());
+    assert_start_fails(&site, "one", &[&from], "has no remote WAL").await;
+    let (_server, client) = start_owner(&site, &[]).await;
+    assert_start_fails(
+        &site,
         "two",
         &[&from, &format!("first_ep=127.0.0.1:{}", tests::free_port())],
         "used with first_ep",

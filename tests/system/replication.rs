@@ -7,97 +7,14 @@ mod takeovers;
 
 use std::process::Command;
 
+use tests::fixtures::pair::{ClusterPair, converged_rows, wait_caught_up};
+use tests::fixtures::sample::{DUMP_QUERIES, create_filled_database};
+use tests::fixtures::statements::{query_lines, run};
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
 
-use crate::backup::{DUMP_QUERIES, create_filled_database, query_lines};
-
 const STATUS: &str =
     "SELECT status FROM information_schema.ins_replicas WHERE db_name = 'd' AND status <> 'subscribed'";
-
-/// Two clusters with one dnode each.
-pub(crate) struct ClusterPair {
-    pub(crate) servers: [Server; 2],
-    folder: tempfile::TempDir,
-}
-
-impl ClusterPair {
-    pub(crate) async fn start(options: &Options) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let options = options.clone().set(&format!("backup_dir={}/backups", folder.path().display()));
-        let data = ["a", "b"].map(|name| folder.path().join(name));
-        Self {
-            servers: tokio::join!(Server::start(&data[0], &options), Server::start(&data[1], &options)).into(),
-            folder,
-        }
-    }
-
-    fn host(&self, at: usize) -> String {
-        format!("127.0.0.1:{}", self.servers[at].port)
-    }
-
-    /// Runs `marigraph replica` against the cluster `sink`, and returns its exit code and output.
-    pub(crate) fn try_cli(&self, sink: usize, words: &str) -> (i32, String) {
-        let mut command = Command::new(tests::binary());
-        let output =
-            command.arg("replica").args(words.split(' ')).args(["-t", &self.host(sink)]).output().expect("it runs");
-        (
-            output.status.code().expect("it ends"),
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
-        )
-    }
-
-    /// Runs `marigraph replica`, asserts that it succeeds, and returns its output.
-    pub(crate) fn run_cli(&self, sink: usize, words: &str) -> String {
-        let (code, said) = self.try_cli(sink, words);
-        assert_eq!(code, 0, "{words}: {said}");
-        said
-    }
-
-    /// Creates a replication link into the cluster `sink` from the other one.
-    pub(crate) fn link(&self, sink: usize, words: &str) -> String {
-        self.run_cli(sink, format!("start -f {} {words}", self.host(1 - sink)).trim_end())
-    }
-
-    /// Creates `d` on both clusters with different numbers of vgroups, applies `schema`, links them in both directions,
-    /// and returns a session on each.
-    pub(crate) async fn link_both_ways(&self, schema: &str) -> [Client; 2] {
-        for (server, vgroups) in self.servers.iter().zip([2, 3]) {
-            run(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS {vgroups} KEEP 36500")).await;
-        }
-        let both = [self.servers[0].connect("d").await, self.servers[1].connect("d").await];
-        run(&both[0], schema).await;
-        self.link(1, "d");
-        self.link(0, "d");
-        wait_caught_up(&both).await;
-        both
-    }
-
-    /// Runs a `marigraph replica` command against both clusters.
-    pub(crate) fn run_on_both(&self, words: &str) {
-        (0..2).for_each(|sink| _ = self.run_cli(sink, words));
-    }
-}
-
-pub(crate) async fn run(client: &Client, sql: &str) {
-    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
-}
-
-/// Waits until each cluster has caught up with its source.
-pub(crate) async fn wait_caught_up(all: &[Client]) {
-    for client in all {
-        wait_for(client, "SELECT bool_and(coalesce(diff, 1) = 0) FROM information_schema.ins_replica_vgroups", "t")
-            .await;
-    }
-}
-
-/// Waits until both clusters have caught up, asserts that they return the same result, and returns it.
-pub(crate) async fn converged_rows(both: &[Client; 2], sql: &str) -> Vec<String> {
-    wait_caught_up(both).await;
-    let answer = query_lines(&both[0], sql).await;
-    assert_eq!(answer, query_lines(&both[1], sql).await, "{sql}");
-    answer
-}
 
 /// Runs statements on alternating sides, each in a later millisecond than the one before.
 async fn run_alternating(both: &[Client; 2], statements: &[&str]) {

@@ -1,11 +1,10 @@
 //! Tests that the clusters of an active-active pair converge to the same contents or report why not, and that
 //! `marigraph replica verify` finds differences.
 
+use tests::fixtures::pair::{ClusterPair, converged_rows, wait_caught_up};
+use tests::fixtures::statements::{query_lines, run};
 use tests::{Options, column, sqlstate, wait_for};
 use tokio_postgres::Client;
-
-use crate::backup::query_lines;
-use crate::replication::{ClusterPair, converged_rows, run, wait_caught_up};
 
 const METERS: &str = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)";
 const COUNTS: &str = "SELECT tbname, count(*) FROM m GROUP BY tbname ORDER BY 1";

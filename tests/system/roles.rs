@@ -1,8 +1,7 @@
 //! Tests SET ROLE for a user who is not a superuser.
 
+use tests::fixtures::statements::log_in;
 use tests::{Options, Server, column, sqlstate};
-
-use crate::logins::log_in;
 
 #[tokio::test]
 async fn a_session_has_a_role_only_while_its_user_is_a_member() {

@@ -6,13 +6,14 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::{now, query_lines, run, wait_for_row};
 use tests::{Options, Server, column, sqlstate, wait_until};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_postgres::Client;
 
-use crate::backup::{Site, now, query_lines, run, wait_for_row};
 use crate::object_stores::write_rows;
 
 const URL: &str = "s3://bucket/a";

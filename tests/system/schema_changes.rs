@@ -1,13 +1,11 @@
 //! Tests that renamed and altered plain tables keep their rows and definitions through restarts, splits, restores,
 //! standbys and pairs.
 
+use tests::fixtures::pair::{ClusterPair, wait_caught_up};
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::{notices, now, query_lines, run_each, wait_for_row};
 use tests::{Options, Server, column, root, sqlstate, wait_for};
 use tokio_postgres::Client;
-
-use crate::backup::{Site, now, query_lines, wait_for_row};
-use crate::replication::{ClusterPair, wait_caught_up};
-use crate::restore::run;
-use crate::switchover::notices;
 
 const SCHEMA: &str = "CREATE TABLE site (id serial PRIMARY KEY, size int NOT NULL CHECK (size > 0), code text UNIQUE);
     CREATE TABLE device (id int PRIMARY KEY, site int REFERENCES site ON DELETE CASCADE);
@@ -41,10 +39,10 @@ async fn assert_places(client: &Client, table: &str) {
 }
 
 async fn create_database(server: &Server, options: &str) -> Client {
-    run(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS 3 {options}")).await;
+    run_each(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS 3 {options}")).await;
     let client = server.connect("d").await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
-    run(&client, SCHEMA).await;
+    run_each(&client, SCHEMA).await;
     client
 }
 
@@ -55,11 +53,11 @@ async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split(
     let mut client = create_database(&server, "").await;
     let mut expected = dump(&client).await;
     for commits in [false, true] {
-        run(&client, MIGRATION).await;
+        run_each(&client, MIGRATION).await;
         assert_eq!(dump(&server.connect("d").await).await, expected);
         if commits {
             expected = dump(&client).await;
-            run(&client, "COMMIT").await;
+            run_each(&client, "COMMIT").await;
         }
         server.kill();
         server = site.start("one", &[]).await;
@@ -67,7 +65,7 @@ async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split(
         assert_eq!(dump(&client).await, expected);
     }
     let home = column(&client, "SHOW VGROUPS").await.remove(0);
-    run(&client, &format!("FLUSH DATABASE d; COMPACT DATABASE d; SPLIT VGROUP {home}")).await;
+    run_each(&client, &format!("FLUSH DATABASE d; COMPACT DATABASE d; SPLIT VGROUP {home}")).await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'd'", 4).await;
     assert_places(&client, "place").await;
     assert!(notices(&server, "BEGIN; CREATE TABLE t (a int)").contains("postgres_tables"));
@@ -82,11 +80,11 @@ async fn restores_and_a_standby_have_the_migration() {
     let site = Site::new();
     let (first, second) = (site.start("one", &[]).await, site.start("two", &[]).await);
     let client = create_database(&first, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
-    run(&second.connect("postgres").await, "RESTORE CLUSTER FROM '' FOLLOW").await;
+    run_each(&second.connect("postgres").await, "RESTORE CLUSTER FROM '' FOLLOW").await;
     let before = dump(&client).await;
-    run(&client, MIGRATION).await;
+    run_each(&client, MIGRATION).await;
     let during = now(&first.connect("d").await).await;
-    run(&client, "COMMIT; INSERT INTO device VALUES (2, 100)").await;
+    run_each(&client, "COMMIT; INSERT INTO device VALUES (2, 100)").await;
     let (after, later) = (dump(&client).await, now(&client).await);
     wait_for_row(&client, "SHOW ARCHIVED DDL", "ALTER TABLE site RENAME TO place").await;
     let standby = second.connect("d").await;
@@ -96,12 +94,12 @@ async fn restores_and_a_standby_have_the_migration() {
     assert_eq!(dump(&standby).await, after);
     assert_eq!(sqlstate(&standby, "ALTER TABLE place ADD UNIQUE (area)").await, "25006");
     for (name, time, expected) in [("early", &during, before), ("late", &later, after)] {
-        run(&client, &format!("RESTORE DATABASE d FROM '' AS {name} TO TIMESTAMP '{time}'")).await;
+        run_each(&client, &format!("RESTORE DATABASE d FROM '' AS {name} TO TIMESTAMP '{time}'")).await;
         assert_eq!(dump(&first.connect(name).await).await, expected, "{name}");
     }
-    run(&client, &format!("RESTORE TABLE place FROM '' AS saved TO TIMESTAMP '{later}'")).await;
+    run_each(&client, &format!("RESTORE TABLE place FROM '' AS saved TO TIMESTAMP '{later}'")).await;
     assert_places(&client, "saved").await;
-    run(&client, "ALTER TABLE saved DROP CONSTRAINT site_size_check, DROP CONSTRAINT site_code_key1").await;
+    run_each(&client, "ALTER TABLE saved DROP CONSTRAINT site_size_check, DROP CONSTRAINT site_code_key1").await;
     let restore = format!("RESTORE TABLE d.device FROM '' AS d.loose TO TIMESTAMP '{later}'");
     assert!(notices(&first, &restore).contains("skipped foreign key"));
 }
@@ -111,25 +109,25 @@ async fn a_copy_in_a_pair_follows_its_original() {
     let pair = ClusterPair::start(&Options::default()).await;
     let [original, copy] = &pair.link_both_ways(SCHEMA).await;
     // Concurrent ALTERs give the same columns different ids in the two clusters.
-    run(copy, "ALTER TABLE site ADD brief int, DROP brief").await;
+    run_each(copy, "ALTER TABLE site ADD brief int, DROP brief").await;
     for sql in
         ["ALTER TABLE site ADD UNIQUE (size)", "ALTER TABLE site DROP code", "CREATE TABLE own (a int REFERENCES site)"]
     {
         assert_eq!(sqlstate(copy, sql).await, "25006", "{sql}");
     }
-    run(copy, "CREATE TABLE marker (a int)").await;
+    run_each(copy, "CREATE TABLE marker (a int)").await;
     wait_for(original, "SELECT count(*) FROM pg_tables WHERE tablename = 'marker'", 1).await;
     let before = dump(copy).await;
-    run(original, MIGRATION).await;
+    run_each(original, MIGRATION).await;
     wait_caught_up(std::slice::from_ref(copy)).await;
     assert_eq!(dump(copy).await, before);
-    run(original, "COMMIT").await;
+    run_each(original, "COMMIT").await;
     wait_for(copy, "SELECT max(id) FROM site", 7).await;
     wait_caught_up(std::slice::from_ref(copy)).await;
     assert_places(copy, "place").await;
     assert_eq!(dump(copy).await, dump(original).await);
     pair.run_on_both("verify");
-    run(copy, "TAKE OVER; ALTER TABLE place ALTER code TYPE varchar(3), ADD UNIQUE (kind, id)").await;
+    run_each(copy, "TAKE OVER; ALTER TABLE place ALTER code TYPE varchar(3), ADD UNIQUE (kind, id)").await;
     wait_for_row(original, "SHOW CREATE TABLE place", "place_kind_id_key").await;
     wait_for(original, "SELECT count(code) FROM place", 3).await;
     assert_eq!(dump(original).await, dump(copy).await);
@@ -142,7 +140,7 @@ async fn a_table_of_a_release_is_renamed_and_altered_in_place() {
     let mut server = Server::start(folder.path(), &Options::default()).await;
     let client = server.connect("postgres").await;
     wait_for(&client, "SELECT bool_and(level = cluster_level) FROM information_schema.ins_versions", "t").await;
-    run(&client, "ALTER TABLE shop RENAME TO store").await;
+    run_each(&client, "ALTER TABLE shop RENAME TO store").await;
     for (sql, state) in [
         ("SELECT * FROM shop", "42P01"),
         ("CREATE TABLE shop (ts TIMESTAMP, v INT)", "42P07"),
@@ -150,9 +148,12 @@ async fn a_table_of_a_release_is_renamed_and_altered_in_place() {
     ] {
         assert_eq!(sqlstate(&client, sql).await, state, "{sql}");
     }
-    run(&client, "CREATE TABLE shop (LIKE store INCLUDING ALL); INSERT INTO shop SELECT * FROM store").await;
-    run(&client, "ALTER TABLE store DROP CONSTRAINT shop_pkey, ALTER id DROP NOT NULL; UPDATE store SET id = NULL")
-        .await;
+    run_each(&client, "CREATE TABLE shop (LIKE store INCLUDING ALL); INSERT INTO shop SELECT * FROM store").await;
+    run_each(
+        &client,
+        "ALTER TABLE store DROP CONSTRAINT shop_pkey, ALTER id DROP NOT NULL; UPDATE store SET id = NULL",
+    )
+    .await;
     server.kill();
     let server = Server::start(folder.path(), &Options::default()).await;
     let same = "SELECT count(*) > 0 AND count(*) = (SELECT count(id) FROM shop) FROM store WHERE id IS NULL";
@@ -165,7 +166,7 @@ async fn plain_tables_are_flushed_into_separate_buckets_that_do_not_expire() {
     let mut server = site.start("one", &[]).await;
     let client = create_database(&server, "DURATION 1d KEEP 3d").await;
     let before = dump(&client).await;
-    run(&client, "FLUSH DATABASE d; TRIM DATABASE d; COMPACT DATABASE d").await;
+    run_each(&client, "FLUSH DATABASE d; TRIM DATABASE d; COMPACT DATABASE d").await;
     assert_eq!(dump(&client).await, before);
     let home = column(&client, "SHOW VGROUPS").await.remove(0);
     server.stop().await;
@@ -184,11 +185,11 @@ async fn concurrent_statements_wait_for_schema_changes() {
         let wider = ["bigint", "int"][round % 2];
         let alter = format!("ALTER TABLE site ALTER size TYPE {wider}, ADD c{round} int NOT NULL DEFAULT 1");
         let writes = "INSERT INTO site (size) VALUES (1); UPDATE site SET size = size + 1 WHERE id = 1";
-        tokio::join!(run(&first, &alter), run(&second, writes));
+        tokio::join!(run_each(&first, &alter), run_each(&second, writes));
         let totals = format!("SELECT sum(size), sum(c{round}) FROM site");
         assert_eq!(query_lines(&first, &totals).await, [format!("{}|{}", 32 + 2 * round, 3 + round)]);
         for sql in ["CREATE TABLE IF NOT EXISTS t (a int PRIMARY KEY)", "DROP TABLE IF EXISTS t"] {
-            tokio::join!(run(&first, sql), run(&second, sql));
+            tokio::join!(run_each(&first, sql), run_each(&second, sql));
         }
     }
 }

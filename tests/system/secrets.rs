@@ -5,12 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use tempfile::{NamedTempFile, tempdir};
+use tests::fixtures::statements::{log_in, run_each};
 use tests::raw::RawClient;
 use tests::{Options, Server, column, ensure, eventually, free_port, root, sqlstate, wait_for};
 
-use crate::logins::log_in;
 use crate::released::unpack;
-use crate::restore::run;
 
 const ENFORCE: &str = "ALTER SYSTEM SET privileges = 'enforced'";
 
@@ -39,7 +38,7 @@ async fn assert_start_fails(data: &Path, options: &Options, reason: &str) {
 async fn psql_changes_a_password_without_sending_it() {
     let (folder, typed) = (tempdir().expect("a folder"), private_file("typed twice\ntyped twice\n"));
     let server = Server::start(folder.path(), &Options::default()).await;
-    run(&server.connect("postgres").await, "CREATE USER ann").await;
+    run_each(&server.connect("postgres").await, "CREATE USER ann").await;
     // Without a controlling terminal, psql reads the password from its standard input.
     let output = Command::new("setsid")
         .args(["-w", "psql", "-X", "-c", "\\password", &format!("postgresql://ann@127.0.0.1:{}/postgres", server.port)])
@@ -57,8 +56,8 @@ async fn no_file_holds_a_value_that_suffices_to_log_in() {
     let (data, store) = (folder.path().join("data"), folder.path().join("store"));
     let mut server = Server::start(&data, &Options::default().set(&format!("backup_dir={}", store.display()))).await;
     let client = server.connect("postgres").await;
-    run(&client, "CREATE USER ann PASSWORD 'a long secret'").await;
-    run(&client, &format!("BACKUP CLUSTER TO 'file://{}/b' WITH (USERS = 'plain')", store.display())).await;
+    run_each(&client, "CREATE USER ann PASSWORD 'a long secret'").await;
+    run_each(&client, &format!("BACKUP CLUSTER TO 'file://{}/b' WITH (USERS = 'plain')", store.display())).await;
     assert!(server.stop().await.success());
     let script = root().join("tests/system/stored_passwords.py");
     let output = Command::new("python3").arg(script).arg(folder.path()).arg("a long secret").output().expect("runs");
@@ -83,7 +82,7 @@ async fn users_of_released_directories_keep_a_password_and_default_access() {
         for statement in
             ["SELECT count(*) FROM a.meters", "DELETE FROM shop", "DROP TABLE many", "ALTER USER ann PASSWORD NULL"]
         {
-            run(&ann, statement).await;
+            run_each(&ann, statement).await;
         }
     }
 }
@@ -99,7 +98,7 @@ async fn settings_protect_a_cluster_from_its_first_start() {
     let mut server = Server::start(&data, &options).await;
     assert_eq!(log_in(&server, "root", "wrong").await.err().as_deref(), Some("28P01"));
     let admin = log_in(&server, "root", "root secret").await.expect("root has the password");
-    run(&admin, "CREATE USER ann PASSWORD 'a'; CREATE TABLE t (n int); ALTER USER root PASSWORD 'changed'").await;
+    run_each(&admin, "CREATE USER ann PASSWORD 'a'; CREATE TABLE t (n int); ALTER USER root PASSWORD 'changed'").await;
 
     let ann = log_in(&server, "ann", "a").await.expect("a superuser may set any password");
     assert_eq!(sqlstate(&ann, "SELECT * FROM t").await, "42501");
@@ -107,7 +106,7 @@ async fn settings_protect_a_cluster_from_its_first_start() {
     for (password, state) in [("NULL", "42501"), ("''", "42501"), ("'äöü456789'", "22023"), (&long, "54000")] {
         assert_eq!(sqlstate(&ann, &format!("ALTER USER ann PASSWORD {password}")).await, state, "{password}");
     }
-    run(&ann, "ALTER USER ann PASSWORD '1234567890'").await;
+    run_each(&ann, "ALTER USER ann PASSWORD '1234567890'").await;
 
     server.stop().await;
     let server = Server::start(&data, &options).await;
@@ -115,7 +114,7 @@ async fn settings_protect_a_cluster_from_its_first_start() {
     let (second_port, second_data) = (free_port(), folder.path().join("2"));
     let second = Options::default().dnode(second_port, Some(port));
     assert_start_fails(&second_data, &second, "is not authorised to join").await;
-    run(&admin, &format!("CREATE DNODE '127.0.0.1:{second_port}'")).await;
+    run_each(&admin, &format!("CREATE DNODE '127.0.0.1:{second_port}'")).await;
     log_in(&Server::start(&second_data, &second).await, "ann", "1234567890").await.expect("the dnode has joined");
 }
 
@@ -136,8 +135,8 @@ async fn enforced_privileges_need_the_same_token_on_all_dnodes() {
 
     let mut second = Server::start(&data, &with_token("right")).await;
     let client = second.connect("postgres").await;
-    run(&client, ENFORCE).await;
-    run(&client, "CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await;
+    run_each(&client, ENFORCE).await;
+    run_each(&client, "CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await;
     assert_eq!(column(&client, "SELECT n FROM t").await, ["1"]);
     second.stop().await;
     assert_start_fails(&data, &with_token("wrong"), "different values of join_token").await;
@@ -148,7 +147,7 @@ async fn a_replica_takes_its_password_from_the_passfile() {
     let (folder, file) = (tempdir().expect("a folder"), private_file("elsewhere:*:*:root:secret\n"));
     let source = Server::start(&folder.path().join("source"), &Options::default()).await;
     let setup = "CREATE DATABASE d VGROUPS 1; CREATE USER ann PASSWORD 'hers'; ALTER USER root PASSWORD 'secret'";
-    run(&source.connect("postgres").await, setup).await;
+    run_each(&source.connect("postgres").await, setup).await;
     let options = Options::default().set(&format!("replica_passfile={}", file.path().display()));
     let sink = Server::start(&folder.path().join("sink"), &options.env("PGPASSWORD", "secret")).await;
     let (mut admin, host) = (RawClient::connect(sink.port, "postgres"), format!("127.0.0.1:{}", source.port));

@@ -8,12 +8,11 @@ use std::io::Cursor;
 use std::time::Instant;
 
 use futures::TryStreamExt;
+use tests::fixtures::http::metric;
 use tests::{MemorySampler, Options, Server, column, ensure, eventually, wait_until};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use crate::memory::{
-    PAD, START_MS, assert_out_of_memory, copy_in, count_files, create_schema, metric, rss_limit, splitmix64,
-};
+use crate::memory::{PAD, START_MS, assert_out_of_memory, copy_in, count_files, create_schema, rss_limit, splitmix64};
 
 /// The number of rows, each over a kilobyte. That is six times the query memory, of which sorts get half.
 const ROWS: u64 = 130_000;

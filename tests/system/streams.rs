@@ -1,13 +1,14 @@
 //! Tests that the targets of random streams equal their queries after random writes and failures. `SEED` chooses
 //! others.
 
+use tests::fixtures::cluster::Cluster;
+use tests::fixtures::http::metric;
+use tests::fixtures::pair::{ClusterPair, converged_rows};
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::run;
 use tests::grammar::random_below;
 use tests::{Options, column, wait_for};
 use tokio_postgres::Client;
-
-use crate::backup::{Site, run};
-use crate::cluster::Cluster;
-use crate::replication::{ClusterPair, converged_rows};
 
 const SCHEMA: &str = "CREATE STABLE m (ts TIMESTAMP, v INT, kind INT) TAGS (site VARCHAR(8), floor INT)";
 /// Two days before the clocks of Berlin went back in 2025.
@@ -208,7 +209,7 @@ async fn a_stream_that_fails_or_loses_its_source_raises_an_alert() {
     }
     wait_for(&client, alerts, 1).await;
     assert_eq!(column(&client, status).await, ["failing"]);
-    assert_eq!(crate::memory::metric(&server, "marigraph_streams_unhealthy"), 1.0);
+    assert_eq!(metric(&server, "marigraph_streams_unhealthy"), 1.0);
     run(&client, "UPDATE t SET v = 2").await;
     wait_for(&client, alerts, 0).await;
     for sql in [

@@ -3,11 +3,11 @@
 
 use std::process::Command;
 
-use tests::raw::RawClient;
+use tests::fixtures::site::{Site, assert_cli};
+use tests::fixtures::statements::{notices, query_lines, run, wait_for_row};
 use tests::{Server, column, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
 
-use crate::backup::{Site, assert_cli, query_lines, run, wait_for_row};
 use crate::final_segments::{TABLE, Writers};
 
 const ROW: &str = "INSERT INTO d.t USING d.m TAGS (1) VALUES";
@@ -16,13 +16,6 @@ fn metric(server: &Server, series: &str) -> Option<f64> {
     let address = format!("http://127.0.0.1:{}/metrics", server.http_port);
     let page = Command::new("curl").args(["-sS", "--max-time", "10", &address]).output().expect("curl can be run");
     String::from_utf8_lossy(&page.stdout).lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
-}
-
-/// Runs a statement that must succeed, and returns its notices.
-pub(crate) fn notices(server: &Server, sql: &str) -> String {
-    let answers = RawClient::connect(server.port, "postgres").query(sql).join("\n");
-    assert!(answers.contains("complete "), "{sql}: {answers}");
-    answers
 }
 
 /// Returns `name|url` of each database that SHOW WAL ARCHIVE lists, with the site's URL left out.

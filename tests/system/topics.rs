@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
 
+use tests::fixtures::manual::code_blocks;
+use tests::fixtures::pair::{ClusterPair, wait_caught_up};
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, root, wait_timeout};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio_postgres::Client;
-
-use crate::backup::{Site, run};
-use crate::manual::code_blocks;
-use crate::replication::{ClusterPair, wait_caught_up};
 
 const SCHEMA: &str = "CREATE STABLE meters (ts TIMESTAMP, voltage INT) TAGS (site INT);
     CREATE TOPIC hot AS SELECT ts, tbname, voltage FROM meters WHERE voltage > 240";

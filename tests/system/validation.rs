@@ -1,11 +1,10 @@
 //! Tests that rows which arrive unchecked are validated, and that an alert names the tables that fail.
 
+use tests::fixtures::pair::ClusterPair;
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::run_each;
 use tests::{Options, column, wait_for};
 use tokio_postgres::Client;
-
-use crate::backup::Site;
-use crate::replication::ClusterPair;
-use crate::restore::run;
 
 /// The row of `broken` satisfies its constraint only in the session that writes it.
 const SCHEMA: &str = "CREATE SCHEMA s; CREATE SEQUENCE q;
@@ -21,7 +20,7 @@ async fn assert_alert_until_corrected(client: &Client) {
     let message = column(client, &format!("SELECT message {ALERTS}")).await.remove(0);
     assert!(message.contains(".broken (check constraint \"own\"") && !message.contains("sound"), "{message}");
     assert_eq!(column(client, "DELETE FROM broken RETURNING 1").await, ["1"]);
-    run(client, "ALTER TABLE broken VALIDATE CONSTRAINT own").await;
+    run_each(client, "ALTER TABLE broken VALIDATE CONSTRAINT own").await;
     wait_for(client, &format!("SELECT count(*) {ALERTS}"), 0).await;
 }
 
@@ -30,10 +29,10 @@ async fn restored_and_promoted_tables_are_validated() {
     let site = Site::new();
     let (first, second) = (site.start("one", &[]).await, site.start("two", &[]).await);
     let (source, standby) = (first.connect("postgres").await, second.connect("postgres").await);
-    run(&source, &format!("CREATE DATABASE d; USE d; {SCHEMA}; BACKUP DATABASE d TO ''")).await;
-    run(&source, "RESTORE DATABASE d FROM '' AS copy; USE copy").await;
+    run_each(&source, &format!("CREATE DATABASE d; USE d; {SCHEMA}; BACKUP DATABASE d TO ''")).await;
+    run_each(&source, "RESTORE DATABASE d FROM '' AS copy; USE copy").await;
     assert_alert_until_corrected(&source).await;
-    run(&standby, "RESTORE CLUSTER FROM '' FOLLOW; PROMOTE STANDBY; USE d").await;
+    run_each(&standby, "RESTORE CLUSTER FROM '' FOLLOW; PROMOTE STANDBY; USE d").await;
     assert_alert_until_corrected(&standby).await;
 }
 
@@ -41,6 +40,6 @@ async fn restored_and_promoted_tables_are_validated() {
 async fn tables_are_validated_after_a_takeover() {
     let pair = ClusterPair::start(&Options::default()).await;
     let [_, copy] = &pair.link_both_ways(SCHEMA).await;
-    run(copy, "TAKE OVER").await;
+    run_each(copy, "TAKE OVER").await;
     assert_alert_until_corrected(copy).await;
 }

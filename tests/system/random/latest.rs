@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 
+use tests::fixtures::http::metric;
 use tests::grammar::Query;
 use tests::postgres::Postgres;
 use tests::{Options, Server, column};
@@ -133,7 +134,7 @@ async fn cached_plans_see_new_rows_tables_and_parameters() {
         let sql = sql.replace("COND", "v < $1 AND site <> $2");
         execute_on(&[&client, &plain], &format!("PREPARE q{at} (int, text) AS {sql}")).await;
     }
-    let count_hits = || crate::memory::metric(&server, "marigraph_plan_cache_hits_total") as u64;
+    let count_hits = || metric(&server, "marigraph_plan_cache_hits_total") as u64;
     // The first table with a NULL in `dev` is created after the plans have been cached.
     for (step, last_table) in [3, 3, 3, 3, 11].into_iter().enumerate() {
         execute_on(&[&client], &insert_rows(last_table, &format!("{0}, {0} + 1", 2 * step))).await;

@@ -5,11 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tests::fixtures::pair::{ClusterPair, converged_rows, wait_caught_up};
+use tests::fixtures::statements::{query_lines, run};
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
 
-use super::{ClusterPair, STATUS, converged_rows, run, run_alternating, wait_caught_up, wait_for_columns};
-use crate::backup::query_lines;
+use super::{STATUS, run_alternating, wait_for_columns};
 
 pub(super) const METERS: &str = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)";
 pub(super) const DEVICES: &str = "CREATE TABLE devices (id SERIAL PRIMARY KEY, name TEXT NOT NULL);
@@ -32,24 +33,6 @@ pub(super) async fn wait_for_note(client: &Client, status: &str, words: &str) {
 
 pub(super) fn copy_directory(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
-}
-
-impl ClusterPair {
-    /// Restarts a server, and gives the other cluster its new port.
-    pub(super) async fn restart(&mut self, at: usize, options: &Options) -> Client {
-        self.servers[at] = Server::start(&self.servers[at].data, options).await;
-        let other = self.servers[1 - at].connect("postgres").await;
-        run(&other, &format!("ALTER REPLICA ALL SET (SOURCE = '{}')", self.host(at))).await;
-        self.servers[at].connect("d").await
-    }
-
-    /// Creates an unlinked database `d` on each cluster and returns a session in each.
-    pub(super) async fn create_unlinked(&self) -> [Client; 2] {
-        for server in &self.servers {
-            run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1 KEEP 36500").await;
-        }
-        [self.servers[0].connect("d").await, self.servers[1].connect("d").await]
-    }
 }
 
 #[tokio::test]

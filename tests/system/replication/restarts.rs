@@ -1,10 +1,12 @@
 //! Tests a one-way link that is re-created. Either both clusters converge, or the link's status reports that they
 //! differ.
 
+use tests::fixtures::pair::{ClusterPair, converged_rows, wait_caught_up};
+use tests::fixtures::statements::run;
 use tests::{Options, column, wait_for};
 
+use super::STATUS;
 use super::lifecycle::{COUNTS, DEVICES, METERS, NAMES, copy_directory, insert_sql, wait_for_note};
-use super::{ClusterPair, STATUS, converged_rows, run, wait_caught_up};
 
 const ROWS: &str = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) gone USING m TAGS (1) VALUES (1, 1)";
 const REMOVE: &str = "ALTER REPLICA a DROP DATABASE d";

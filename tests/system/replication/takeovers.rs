@@ -1,11 +1,12 @@
 //! Tests forced takeovers. Changes to plain tables that the old primary never sent are neither undone nor applied
 //! silently.
 
+use tests::fixtures::pair::{ClusterPair, converged_rows};
+use tests::fixtures::statements::{query_lines, run, wait_for_row};
 use tests::{Options, column, sqlstate, wait_for};
 
+use super::STATUS;
 use super::lifecycle::{DEVICES, METERS, NAMES, insert_sql, wait_for_names, wait_for_note};
-use super::{ClusterPair, STATUS, converged_rows, run};
-use crate::backup::{query_lines, wait_for_row};
 
 #[tokio::test]
 async fn deletes_missed_by_takeover_are_reported_for_all_tables() {
