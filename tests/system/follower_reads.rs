@@ -1,17 +1,12 @@
 //! Tests `max_staleness` on three dnodes: which statements use follower reads, and which never do.
 
-use std::io::{Read, Write};
-
+use tests::fixtures::http::metric;
 use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
 
 /// Returns how many scans of a server's sessions were served by follower reads.
 fn follower_scans(server: &Server) -> u64 {
-    let mut http = std::net::TcpStream::connect(("127.0.0.1", server.http_port)).expect("HTTP is served");
-    http.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").expect("it reads");
-    let mut page = String::new();
-    http.read_to_string(&mut page).expect("it answers");
-    page.lines().find_map(|line| line.strip_prefix("marigraph_near_scans_total ")?.parse().ok()).expect("it counts")
+    metric(server, "marigraph_near_scans_total ") as u64
 }
 
 /// Checks that a query uses follower reads exactly when `max_staleness` is set. Runs it often enough to be cached, and

@@ -4,6 +4,7 @@
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
+use tests::fixtures::http::http_get;
 use tests::{Options, Server, binary, broken_pipe, free_port, sqlstate, wait_for_statement};
 
 /// Runs a server that is expected to fail at startup, and returns its exit code and stderr.
@@ -69,9 +70,7 @@ async fn every_metric_is_described() {
     client.batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT); INSERT INTO t VALUES (now, 1)").await.expect("a row");
     client.batch_execute("SELECT * FROM t; FLUSH DATABASE postgres").await.expect("flushed");
     assert_eq!(sqlstate(&client, "SELECT nosuch").await, "42703");
-    let address = format!("http://127.0.0.1:{}/metrics", server.http_port);
-    let page = Command::new("curl").args(["-sS", "--max-time", "10", &address]).output().expect("curl can be run");
-    let page = String::from_utf8(page.stdout).expect("text");
+    let (_, page) = http_get(&server, "/metrics").expect("the server answers");
     let names: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     let unsaid: Vec<_> = names.iter().filter(|name| !page.contains(&format!("# HELP {name} "))).collect();
     assert!(unsaid.is_empty() && names.len() > 30, "{unsaid:?} of\n{page}");
@@ -103,13 +102,9 @@ fn unknown_settings_are_reported_together() {
 async fn health_and_metrics_endpoints_respond() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
-    let get = |path: &str| {
-        let address = format!("http://127.0.0.1:{}{path}", server.http_port);
-        let output = Command::new("curl").args(["-sS", "--max-time", "10", "-w", "\n%{http_code}", &address]).output();
-        String::from_utf8_lossy(&output.expect("curl can be run").stdout).into_owned()
-    };
-    assert!(get("/health").ends_with("200"), "{}", get("/health"));
-    let metrics = get("/metrics");
+    let (status, health) = http_get(&server, "/health").expect("the server answers");
+    assert_eq!(status, 200, "{health}");
+    let (_, metrics) = http_get(&server, "/metrics").expect("the server answers");
     let told = |line: &str| assert!(metrics.contains(line), "{line} in\n{metrics}");
     told("marigraph_pg_connections ");
     told(r#"marigraph_vnode_role{vgroup="2",database="postgres",role="leader"} 1"#);

@@ -5,18 +5,15 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tests::fixtures::http::http_get;
 use tests::{Options, Server, binary, column, ensure, eventually, free_port, wait_for};
 use tokio_postgres::NoTls;
 
 /// Waits until `/health` returns 503 with all of `says` in its body.
 async fn wait_for_unhealthy(server: &Server, says: &[&str]) {
-    let address = format!("http://127.0.0.1:{}/health", server.http_port);
     eventually(async || {
-        let output = Command::new("curl").args(["-sS", "--max-time", "5", "-w", "\n%{http_code}", &address]).output();
-        let page = String::from_utf8_lossy(&output.expect("curl can be run").stdout).into_owned();
-        ensure(page.ends_with("503") && says.iter().all(|word| page.contains(word)), || {
-            format!("no {says:?} in {page}")
-        })
+        let (status, page) = http_get(server, "/health").map_err(|error| error.to_string())?;
+        ensure(status == 503 && says.iter().all(|word| page.contains(word)), || format!("no {says:?} in {page}"))
     })
     .await;
 }

@@ -1,8 +1,7 @@
 //! Tests that the cluster's archive setting covers every database, that a standby reports when it cannot follow, and
 //! that a planned switchover loses nothing.
 
-use std::process::Command;
-
+use tests::fixtures::http::http_get;
 use tests::fixtures::site::{Site, assert_cli};
 use tests::fixtures::statements::{notices, query_lines, run, wait_for_row};
 use tests::{Server, column, sqlstate, wait_for, wait_until};
@@ -13,9 +12,8 @@ use crate::final_segments::{TABLE, Writers};
 const ROW: &str = "INSERT INTO d.t USING d.m TAGS (1) VALUES";
 
 fn metric(server: &Server, series: &str) -> Option<f64> {
-    let address = format!("http://127.0.0.1:{}/metrics", server.http_port);
-    let page = Command::new("curl").args(["-sS", "--max-time", "10", &address]).output().expect("curl can be run");
-    String::from_utf8_lossy(&page.stdout).lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+    let (_, page) = http_get(server, "/metrics").expect("the server answers");
+    page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
 }
 
 /// Returns `name|url` of each database that SHOW WAL ARCHIVE lists, with the site's URL left out.
