@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use tests::clients::client_file;
-use tests::{Options, Server, free_port, root, wait_for};
+use tests::fixtures::cluster::wait_until_settled;
+use tests::{Options, Server, free_port, root};
 
 fn run_browser_tests(server: &Server, modules: &[&str]) {
     let output = Command::new(root().join("target/clients-venv/bin/python3"))
@@ -38,8 +39,7 @@ async fn cluster_view_shows_failed_dnodes() {
         servers.push(Server::start(&folder.path().join(zone), &options).await);
     }
     let client = servers[0].connect("postgres").await;
-    let voters = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-    wait_for(&client, voters, 3).await;
+    wait_until_settled(&servers).await;
     client.batch_execute("CREATE DATABASE coast REPLICA 3 VGROUPS 3").await.expect("the database can be created");
 
     servers[2].kill();

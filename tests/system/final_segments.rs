@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tests::fixtures::cluster::wait_until_settled;
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::{query_lines, run, wait_for_row};
 use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
@@ -73,8 +74,7 @@ async fn start_three_dnodes(site: &Site, options: &str) -> (Vec<Server>, Vec<Opt
         servers.push(Server::start(&site.path(&at.to_string()), own).await);
     }
     let client = servers[0].connect("postgres").await;
-    wait_for(&client, "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')", 3)
-        .await;
+    wait_until_settled(&servers).await;
     run(&client, &format!("CREATE DATABASE d {options} WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 3600; {TABLE}", site.url()))
         .await;
     wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;

@@ -1,7 +1,8 @@
 //! Tests `max_staleness` on three dnodes: which statements use follower reads, and which never do.
 
+use tests::fixtures::cluster::wait_until_settled;
 use tests::fixtures::http::metric;
-use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
+use tests::{Options, Server, column, free_port, sqlstate, wait_until};
 use tokio_postgres::Client;
 
 /// Returns how many scans of a server's sessions were served by follower reads.
@@ -41,7 +42,7 @@ async fn follower_reads_serve_queries_but_not_writes() {
         servers.push(Server::start(&data.path().join(at.to_string()), &options).await);
     }
     let (server, client) = (&servers[2], servers[2].connect("postgres").await);
-    wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
+    wait_until_settled(&servers).await;
     for statement in [
         "CREATE DATABASE d REPLICA 3 VGROUPS 1",
         "USE d",

@@ -1,5 +1,6 @@
 //! Tests lookups by primary key and by tag through each of three dnodes, two of which must send them to the leader.
 
+use tests::fixtures::cluster::wait_until_settled;
 use tests::{Options, Server, column, free_port, sqlstate, wait_for};
 use tokio_postgres::Client;
 
@@ -74,7 +75,7 @@ async fn every_dnode_looks_up_keys_before_and_after_a_split() {
         servers.push(Server::start(&data.path().join(index.to_string()), &options).await);
     }
     let client = servers[0].connect("postgres").await;
-    wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes WHERE status = 'ready'", 3).await;
+    wait_until_settled(&servers).await;
     for statement in [
         "CREATE DATABASE d REPLICA 3 VGROUPS 1",
         "USE d",

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use tests::fixtures::cluster::wait_until_settled;
 use tests::{Options, Server, column, ensure, eventually, free_port, sqlstate};
 
 /// Waits until a query returns the single value `wanted`, tolerating errors until then.
@@ -42,8 +43,7 @@ async fn recovery_waits_for_hung_dnode_until_data_loss_is_accepted() {
     for at in 0..3 {
         servers.push(Server::start(&data[at], &options[at]).await);
     }
-    let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-    retry_until_value(&servers[0], "postgres", voting, "3").await;
+    wait_until_settled(&servers).await;
     let client = servers[0].connect("postgres").await;
     let create = "CREATE DATABASE d REPLICA 3 VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, n INT); \
                   INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";

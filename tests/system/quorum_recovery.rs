@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tests::fixtures::cluster::wait_until_settled;
 use tests::fixtures::http::http_get;
 use tests::{Options, Server, binary, column, ensure, eventually, free_port, wait_for};
 use tokio_postgres::NoTls;
@@ -38,9 +39,7 @@ async fn start_dnodes(folder: &Path, ports: [u16; 3]) -> (Vec<Server>, [PathBuf;
     for at in 0..3 {
         servers.push(Server::start(&data[at], &options[at]).await);
     }
-    let client = servers[0].connect("postgres").await;
-    wait_for(&client, &count_voters("ins_vnodes", "status"), 3).await;
-    wait_for(&client, &count_voters("ins_mnodes", "role"), 3).await;
+    wait_until_settled(&servers).await;
     (servers, data, options)
 }
 
@@ -52,7 +51,6 @@ async fn isolated_leader_reports_the_lost_quorum() {
     let (mut servers, data, options) = start_dnodes(folder.path(), [free_port(), free_port(), free_port()]).await;
     // The first dnode has founded the cluster, and still leads it.
     let client = servers[0].connect("postgres").await;
-    // The catalog may not list all replicas of the first database yet.
     client.batch_execute("CREATE DATABASE d REPLICA 3 VGROUPS 1").await.expect("create");
     servers[1].kill();
     servers[2].kill();

@@ -15,6 +15,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::dnode::{create, create_database, read, rows, settings, start_when_released, stop, write};
+use crate::catalog::FIRST_DATABASE;
+use crate::catalog::placement::replica_hosts;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 use crate::peers::wire::{self, WireNetwork};
@@ -76,6 +78,7 @@ impl Cluster {
             self.add_dnode(&change).await;
         }
         self.wait_for_mnodes().await;
+        self.wait_for_initial_replicas().await;
         self
     }
 
@@ -178,6 +181,17 @@ impl Cluster {
             Reply::Status(status) => status,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Waits until the initial database has all its replicas. It gets three as soon as three dnodes can hold one.
+    async fn wait_for_initial_replicas(&self) {
+        wait_until("the initial database is replicated", async || {
+            let catalog = self.plane(0).catalog();
+            let database = catalog.database(FIRST_DATABASE).expect("the founder has created it");
+            database.options.replica == 3 || replica_hosts(&catalog).count() < 3
+        })
+        .await;
+        self.wait_for_moves(0).await;
     }
 
     /// Waits until the mnode group has grown to three voters.
