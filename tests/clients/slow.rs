@@ -1,4 +1,4 @@
-//! The client tests that take too long for `make test`: dbt, SQLAlchemy's dialect suite and repeated restores.
+//! The client tests that take too long for `make test-all`: dbt, SQLAlchemy's dialect suite and repeated restores.
 
 use tests::clients::{ClientDatabase, assert_same_lines, client_file, compare_with_postgres};
 

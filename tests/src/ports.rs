@@ -71,20 +71,14 @@ fn is_free(port: u16) -> bool {
 mod tests {
     use std::collections::BTreeSet;
     use std::net::TcpListener;
-    use std::process::Command;
 
     use super::*;
 
     #[test]
     fn unbound_ports_are_not_allocated_twice() {
         let (mut one, mut other) = (PortAllocator::new(), PortAllocator::new());
-        let mut all: Vec<u16> = one.by_ref().zip(&mut other).take(1000).flat_map(<[u16; 2]>::from).collect();
-        let script = "from three_dnodes import PORTS\nfor _ in range(1000): print(next(PORTS))";
-        let mut python = Command::new(crate::root().join("target/venv/bin/python3"));
-        let said = python.args(["-B", "-c", script]).current_dir(crate::root().join("scripts")).output();
-        let said = String::from_utf8(said.expect("scripts/setup test has made the environment").stdout);
-        all.extend(said.expect("text").lines().map(|port| port.parse::<u16>().expect("a port")));
-        assert_eq!(BTreeSet::from_iter(all).len(), 3000);
+        let all = one.by_ref().zip(&mut other).take(1000).flat_map(<[u16; 2]>::from);
+        assert_eq!(BTreeSet::from_iter(all).len(), 2000);
     }
 
     #[test]

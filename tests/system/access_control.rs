@@ -1,9 +1,4 @@
-//! Tests access control: dropped users, other users' statements and passwords, session reuse by a pool, and silent
-//! clients that occupy connection slots.
-
-use std::io::Read;
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+//! Tests access control: dropped users, other users' statements and passwords, and session reuse by a pool.
 
 use tests::raw::RawClient;
 use tests::{Options, Server, column, sqlstate};
@@ -71,22 +66,4 @@ async fn pooled_session_is_reset_for_next_client() {
     client.batch_execute("DISCARD ALL").await.expect("reset");
     assert_eq!(sqlstate(&client, "EXECUTE p").await, "26000");
     assert_eq!(sqlstate(&client, "FETCH c").await, "34000");
-}
-
-#[tokio::test]
-async fn silent_clients_do_not_block_logins() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
-    let address = ("127.0.0.1", server.port);
-    // Open twice as many connections as the pre-authentication pool holds.
-    let mut silent: Vec<TcpStream> = (0..512).map(|_| TcpStream::connect(address).expect("it listens")).collect();
-    let began = Instant::now();
-    let client = server.connect("postgres").await;
-    assert_eq!(column(&client, "SELECT 1").await, ["1"]);
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
-    // The oldest connection was evicted, and received the reason.
-    let mut told = Vec::new();
-    silent[0].set_read_timeout(Some(Duration::from_secs(10))).expect("a time can be set");
-    silent[0].read_to_end(&mut told).expect("it ends");
-    assert!(String::from_utf8_lossy(&told).contains("C53300"), "{told:?}");
 }

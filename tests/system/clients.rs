@@ -1,4 +1,4 @@
-//! Tests real clients: tokio-postgres with typed parameters and portals, psql, and psycopg.
+//! Tests real clients: tokio-postgres with typed parameters and portals, and psql.
 
 use std::process::Command;
 
@@ -93,15 +93,4 @@ async fn psql_describes_fetches_and_copies() {
     assert!(fetched.contains("220") && fetched.contains("221"), "{fetched}");
     let copied = psql(&server, "driven", &["\\copy (SELECT voltage FROM meters ORDER BY ts) TO STDOUT"]);
     assert_eq!(copied, "220\n221\n");
-}
-
-#[tokio::test]
-async fn typical_psycopg_usage_works() {
-    let (_folder, server) = start_server().await;
-    let script = root().join("tests/system/psycopg_client.py");
-    let python = root().join("target/venv/bin/python3");
-    assert!(python.exists(), "{} is not there: `make test` makes it", python.display());
-    let output = Command::new(python).arg(script).arg(server.port.to_string()).output().expect("Python can be run");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}\n{}", server.log());
 }

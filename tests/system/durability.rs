@@ -1,16 +1,11 @@
 //! Tests kill -9 during concurrent inserts. After a restart, every acknowledged row must exist, and no row that was
 //! never sent.
 //!
-//! The server is killed from outside at arbitrary moments, and by failpoints inside flush, compaction, drop and purge.
+//! The server is killed from outside at arbitrary moments. The extended tests also kill it at failpoints.
 //! A memtable of 1,000 rows makes all of these run constantly.
 
-use std::path::Path;
-
-use tests::fixtures::crash::{
-    START_MS, WRITERS, WriterProgress, assert_rows, create_database, run_writers, small_memtable,
-};
+use tests::fixtures::crash::{WRITERS, WriterProgress, assert_rows, create_database, run_writers, small_memtable};
 use tests::{Options, Server, column, wait_for};
-use tokio_postgres::Client;
 
 const POLICIES: [(&str, &str); 3] = [
     ("never", "WAL_LEVEL 1"),
@@ -46,67 +41,6 @@ async fn run_kill_rounds(policy: &str, rounds: u32) {
 async fn every_acknowledged_row_survives_kills_under_each_policy() {
     for (_, policy) in POLICIES {
         run_kill_rounds(policy, 3).await;
-    }
-}
-
-/// The failpoints at which the server kills itself.
-const FAILPOINTS: [&str; 8] = [
-    "flush.start",
-    "flush.sst_written",
-    "flush.ingested",
-    "flush.meta_written",
-    "merge.ingested",
-    "merge.removed",
-    "drop.relation",
-    "purge",
-];
-
-#[tokio::test]
-async fn acknowledged_rows_survive_crash_at_each_failpoint() {
-    for failpoint in FAILPOINTS {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        crash_at_failpoint(failpoint, &folder.path().join("data")).await;
-    }
-}
-
-async fn crash_at_failpoint(failpoint: &str, data: &Path) {
-    let mut heard: Vec<WriterProgress> = (0..WRITERS).map(|_| WriterProgress::default()).collect();
-    // The first few hits are skipped, so that there is data to lose.
-    let armed = small_memtable().env("FAILPOINTS", &format!("{failpoint}=3*off->return"));
-    let mut server = Server::start(data, &armed).await;
-    create_database(&server, "WAL_LEVEL 1").await;
-    let dropper = tokio::spawn(drop_and_create(server.connect("crash").await));
-    run_writers(&mut server, &mut heard, async |server| {
-        // A failpoint that is never hit leaves the server running, and this fails.
-        let status = server.wait().await;
-        assert!(!status.success(), "{failpoint}: the server ended in peace");
-    })
-    .await;
-    dropper.await.expect("the dropper does not panic");
-    let server = Server::start(data, &small_memtable()).await;
-    for (writer, heard) in heard.iter().enumerate() {
-        assert_rows(&server, writer as u64, heard).await;
-    }
-    println!(
-        "{failpoint}: hit, {} acknowledged rows, none lost",
-        heard.iter().map(|heard| heard.acknowledged).sum::<u64>()
-    );
-}
-
-/// Repeatedly creates and drops a super table with rows, to reach the failpoint in the drop of a relation.
-async fn drop_and_create(client: Client) {
-    for n in 0_u64.. {
-        let sql = [
-            "CREATE STABLE gone (ts TIMESTAMP, n BIGINT) TAGS (id BIGINT)".to_owned(),
-            format!("INSERT INTO g{n} USING gone TAGS (1) VALUES ({}, 1)", START_MS + n),
-            "FLUSH DATABASE crash".to_owned(),
-            "DROP STABLE gone".to_owned(),
-        ];
-        for sql in sql {
-            if client.batch_execute(&sql).await.is_err() {
-                return;
-            }
-        }
     }
 }
 

@@ -1,9 +1,5 @@
-//! Tests logins: disabled users, wrong passwords, the connection slots reserved for superusers, and access to the port
-//! for dnodes.
+//! Tests logins: disabled users, wrong passwords, and the connection slots reserved for superusers.
 
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tests::fixtures::statements::log_in;
@@ -109,29 +105,4 @@ async fn ordinary_user_can_kill_only_own_statements() {
     assert_eq!(sqlstate(&bob, &kill).await, "42501");
     ann.batch_execute(&kill).await.expect("her own statement");
     assert_eq!(running.await.expect("the statement fails"), "57014");
-}
-
-/// Returns whether the port for dnodes responds to a process of the operating-system user `uid`.
-fn is_served(port: u16, uid: u32) -> bool {
-    let script = format!("exec 3<>/dev/tcp/127.0.0.1/{port} && head -c 1 <&3");
-    let output = Command::new("bash").args(["-c", &script]).current_dir("/").uid(uid).output();
-    !output.expect("bash runs").stdout.is_empty()
-}
-
-#[tokio::test]
-async fn rpc_port_without_token_serves_only_same_os_user() {
-    const NOBODY: u32 = 65534;
-    for token in ["", "secret"] {
-        let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());
-        let options = Options::default().dnode(port, None).set(&format!("join_token={token}"));
-        let mut server = Server::start(folder.path(), &options).await;
-        let own = folder.path().metadata().expect("the folder exists").uid();
-        assert!(is_served(port, own));
-        // Only root can start a process of another user.
-        if own == 0 {
-            assert_eq!(is_served(port, NOBODY), !token.is_empty(), "join_token={token}");
-            assert!(server.stop().await.success());
-            assert_eq!(server.log().contains("operating-system user 65534"), token.is_empty(), "{}", server.log());
-        }
-    }
 }

@@ -34,7 +34,7 @@ impl TenantServer {
 
     /// Checks each step of a script, and returns all responses without their timings.
     fn run_script(&mut self, name: &str) -> Vec<String> {
-        let script = std::fs::read_to_string(root().join("tests/system/tenants").join(name)).expect("a script");
+        let script = std::fs::read_to_string(root().join("tests/extended/tenants").join(name)).expect("a script");
         let (mut transcript, mut failures) = (Vec::new(), Vec::new());
         for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (user, step) = line.split_once(": ").expect("a user");

@@ -16,7 +16,7 @@ const SCHEMA: &str = "
 async fn statements_match_postgres() {
     let (comparison, mut differences) = (Comparison::start(SCHEMA).await, Vec::new());
     let script =
-        std::fs::read_to_string(tests::root().join("tests/system/write_rules.sql")).expect("the script exists");
+        std::fs::read_to_string(tests::root().join("tests/extended/write_rules.sql")).expect("the script exists");
     for statement in script.lines().filter(|line| !line.starts_with("--")) {
         differences.extend(comparison.difference(statement).await);
     }

@@ -59,7 +59,7 @@ async fn no_file_holds_a_value_that_suffices_to_log_in() {
     run_each(&client, "CREATE USER ann PASSWORD 'a long secret'").await;
     run_each(&client, &format!("BACKUP CLUSTER TO 'file://{}/b' WITH (USERS = 'plain')", store.display())).await;
     assert!(server.stop().await.success());
-    let script = root().join("tests/system/stored_passwords.py");
+    let script = root().join("tests/extended/stored_passwords.py");
     let output = Command::new("python3").arg(script).arg(folder.path()).arg("a long secret").output().expect("runs");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "data StoredKey\nstore StoredKey\n", "{output:?}");
 }

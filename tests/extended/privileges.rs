@@ -42,7 +42,8 @@ async fn enforced_privileges_match_postgres() {
     let server = Server::start(folder.path(), &Options::default().set("privileges=enforced")).await;
     run_all(&mut RawClient::connect(server.port, "postgres"), "ALTER DATABASE postgres SET postgres_tables = on");
     let postgres = Postgres::start().await;
-    let script = std::fs::read_to_string(tests::root().join("tests/system/privileges.sql")).expect("the script exists");
+    let script =
+        std::fs::read_to_string(tests::root().join("tests/extended/privileges.sql")).expect("the script exists");
     let (mut differences, mut allowed, mut denied) = (Vec::new(), 0, 0);
     for ((user, sql, expected), (_, _, found)) in
         run_matrix(postgres.port, &script).into_iter().zip(run_matrix(server.port, &script))

@@ -1,6 +1,8 @@
 //! Tests that bound how long a client waits. They depend on the machine's load, so `.config/nextest.toml` runs each of
 //! them alone.
 
+use std::io::Read;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use tests::fixtures::cluster::Cluster;
@@ -149,4 +151,22 @@ async fn catalogs_do_not_wait_for_vgroups_without_a_leader() {
     cluster.servers[1].kill();
     let listed = "SELECT table_name FROM information_schema.columns WHERE table_name LIKE 'of%' ORDER BY 1";
     assert_eq!(within(Duration::from_secs(3), column(&client, listed)).await, ["of_all"]);
+}
+
+#[tokio::test]
+async fn silent_clients_do_not_block_logins() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let address = ("127.0.0.1", server.port);
+    // Open twice as many connections as the pre-authentication pool holds.
+    let mut silent: Vec<TcpStream> = (0..512).map(|_| TcpStream::connect(address).expect("it listens")).collect();
+    let began = Instant::now();
+    let client = server.connect("postgres").await;
+    assert_eq!(column(&client, "SELECT 1").await, ["1"]);
+    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    // The oldest connection was evicted, and received the reason.
+    let mut told = Vec::new();
+    silent[0].set_read_timeout(Some(Duration::from_secs(10))).expect("a time can be set");
+    silent[0].read_to_end(&mut told).expect("it ends");
+    assert!(String::from_utf8_lossy(&told).contains("C53300"), "{told:?}");
 }

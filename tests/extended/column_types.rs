@@ -64,7 +64,7 @@ async fn parameters_and_copy_round_trip_as_in_postgres() {
     ] {
         let mut command = Command::new(root().join("target/venv/bin/python3"));
         let output =
-            command.arg(root().join("tests/system/column_types.py")).arg(&connection).output().expect("Python runs");
+            command.arg(root().join("tests/extended/column_types.py")).arg(&connection).output().expect("Python runs");
         assert!(output.status.success(), "{connection}: {}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -19,7 +19,7 @@ struct Driver {
 
 impl Driver {
     fn start(command: &mut Command) -> Self {
-        let command = command.current_dir(root().join("tests/system")).stdout(Stdio::piped());
+        let command = command.current_dir(root().join("tests/extended")).stdout(Stdio::piped());
         let mut process = command.spawn().expect("the driver can be run");
         let lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         Self { process, lines }

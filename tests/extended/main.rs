@@ -1,0 +1,61 @@
+//! The system tests that are slow, or need root or more than psql. `make test-all` runs them.
+//!
+//! Each module covers one area, such as memory limits, backups or replication. [`postgres`], [`session`] and [`random`]
+//! compare results with PostgreSQL 15.
+
+mod arbitrator;
+mod backup;
+mod backup_schedules;
+mod clients;
+mod column_types;
+mod disk_space;
+mod drills;
+mod durability;
+mod final_segments;
+mod follower_reads;
+mod import_http;
+mod import_variants;
+mod join_order;
+mod key_lookups;
+mod large_scans;
+mod large_statements;
+mod large_values;
+mod latency;
+mod locks;
+mod logins;
+mod memory;
+mod notifications;
+mod object_stores;
+mod parameters;
+mod plan_cache;
+mod portals;
+mod ports;
+mod postgres;
+mod power_loss;
+mod privilege_copies;
+mod privileges;
+mod proxy;
+mod proxy_failover;
+mod pushdown;
+mod quorum_recovery;
+mod random;
+mod released;
+mod remote_wal;
+mod replication;
+mod replication_contents;
+mod resource_exhaustion;
+mod returning;
+mod s3;
+mod schema_changes;
+mod schemas;
+mod secrets;
+mod series_queries;
+mod session;
+mod session_termination;
+mod spilling;
+mod streams;
+mod switchover;
+mod tenants;
+mod topics;
+mod uncommitted_rows;
+mod write_rules;
