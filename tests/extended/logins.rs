@@ -22,11 +22,9 @@ async fn rpc_port_without_token_serves_only_same_os_user() {
         let mut server = Server::start(folder.path(), &options).await;
         let own = folder.path().metadata().expect("the folder exists").uid();
         assert!(is_served(port, own));
-        // Only root can start a process of another user.
-        if own == 0 {
-            assert_eq!(is_served(port, NOBODY), !token.is_empty(), "join_token={token}");
-            assert!(server.stop().await.success());
-            assert_eq!(server.log().contains("operating-system user 65534"), token.is_empty(), "{}", server.log());
-        }
+        assert_eq!(own, 0, "this test needs root, to start a process of another user");
+        assert_eq!(is_served(port, NOBODY), !token.is_empty(), "join_token={token}");
+        assert!(server.stop().await.success());
+        assert_eq!(server.log().contains("operating-system user 65534"), token.is_empty(), "{}", server.log());
     }
 }

@@ -13,12 +13,14 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts the file system. Returns `None` if this process is not allowed to.
-    fn mount(path: &Path, megabytes: u32) -> Option<Self> {
+    /// Mounts the file system.
+    fn mount(path: &Path, megabytes: u32) -> Self {
         std::fs::create_dir_all(path).expect("a folder can be made");
         let size = format!("size={megabytes}m");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(path).output();
-        mounted.is_ok_and(|done| done.status.success()).then(|| Self { path: path.to_owned() })
+        let mounted = mounted.expect("mount can be run");
+        assert!(mounted.status.success(), "this test needs root, to mount a file system: {mounted:?}");
+        Self { path: path.to_owned() }
     }
 
     /// Fills the file system until only `kilobytes` are free. Returns the filler file.
@@ -72,10 +74,7 @@ fn assert_collectors_must_retry(server: &Server) {
 #[tokio::test]
 async fn a_full_disk_is_reported_and_loses_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let Some(disk) = SmallDisk::mount(&folder.path().join("disk"), 400) else {
-        eprintln!("no file system can be mounted here: the test needs root");
-        return;
-    };
+    let disk = SmallDisk::mount(&folder.path().join("disk"), 400);
     let data = disk.path.join("data");
     let options = Options::default().set("flush_rows=1000");
     let mut server = Server::start(&data, &options).await;
@@ -136,10 +135,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
 #[tokio::test]
 async fn split_on_full_disk_loses_nothing_and_can_be_retried() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let Some(disk) = SmallDisk::mount(&folder.path().join("disk"), 400) else {
-        eprintln!("no file system can be mounted here: the test needs root");
-        return;
-    };
+    let disk = SmallDisk::mount(&folder.path().join("disk"), 400);
     let server = Server::start(&disk.path.join("data"), &Options::default().set("leader_wait_ms=1000")).await;
     server.connect("postgres").await.batch_execute("CREATE DATABASE full VGROUPS 1").await.expect("a database");
     let client = server.connect("full").await;
@@ -166,11 +162,7 @@ async fn split_on_full_disk_loses_nothing_and_can_be_retried() {
 #[tokio::test]
 async fn full_disk_delays_backup_and_rejects_restore() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let [Some(disk), Some(store)] = ["disk", "store"].map(|name| SmallDisk::mount(&folder.path().join(name), 200))
-    else {
-        eprintln!("no file system can be mounted here: the test needs root");
-        return;
-    };
+    let [disk, store] = ["disk", "store"].map(|name| SmallDisk::mount(&folder.path().join(name), 200));
     let options = Options::default().set(&format!("backup_dir={}", store.path.join("backups").display()));
     let server = Server::start(&disk.path.join("data"), &options).await;
     let client = server.connect("postgres").await;

@@ -193,9 +193,7 @@ async fn entries_waiting_for_flush_block_no_thread() {
     let database = create_database(&*plane, "d", options).await;
     let relation = create(&*plane, database, "s", RelationKind::Super).await;
     let tables: Vec<String> = (0..30).map(|table| format!("t{table}")).collect();
-    if storage::failpoint("flush.start", "pause").is_err() {
-        return;
-    }
+    storage::failpoint("flush.start", "pause").expect("the action is valid");
     let writing = tokio::spawn({
         let (plane, relation, tables) = (plane.clone(), relation.clone(), tables.clone());
         async move {

@@ -57,8 +57,7 @@ const DETECTION_SEEDS_MAX: u64 = 200;
 /// The real time after which a history is considered hung.
 const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The environment variables that give a history's process its kind, its seed, and the rule to break.
-const KIND_VAR: &str = "SIMULATE_KIND";
+/// The environment variables that give a history's process its seed and the rule to break.
 const SEED_VAR: &str = "SIMULATE";
 const BROKEN_RULE_VAR: &str = "SIMULATE_BROKEN";
 
@@ -145,13 +144,8 @@ fn init_logging() -> Option<DefaultGuard> {
     Some(tracing::dispatcher::set_default(&log))
 }
 
-/// The entry point of a history's child process. Does nothing unless the environment specifies a seed.
-#[test]
-fn one_history() {
-    let Ok(seed) = std::env::var(SEED_VAR) else { return };
-    let seed = seed.parse().expect("a seed is a number");
-    let kind =
-        Kind::ALL.into_iter().find(|kind| std::env::var(KIND_VAR) == Ok(kind.name())).expect("a kind of history");
+/// The body of a history's child process.
+fn run_in_this_process(kind: Kind, seed: u64) {
     let mut rules = SafetyRule::ALL.into_iter().map(|(rule, ..)| rule);
     let broken = rules.find(|rule| std::env::var(BROKEN_RULE_VAR) == Ok(format!("{rule:?}")));
     std::thread::spawn(|| {
@@ -188,8 +182,9 @@ fn simulate(kind: Kind, seed: u64, broken: Option<SafetyRule>) -> HistoryOutput 
     // Run at low priority, because the other tests use real clocks.
     let mut process = Command::new("nice");
     process.arg("-n19").arg(std::env::current_exe().expect("this program has a path"));
-    process.args(["--exact", "tests::simulation::one_history", "--nocapture", "--quiet"]);
-    process.env(KIND_VAR, kind.name()).env(SEED_VAR, seed.to_string());
+    let test = format!("tests::simulation::nothing_is_lost_in_a_{}", kind.name());
+    process.args(["--exact", &test, "--nocapture", "--quiet"]);
+    process.env(SEED_VAR, seed.to_string());
     process.envs(broken.map(|rule| (BROKEN_RULE_VAR, format!("{rule:?}"))));
     let output = process.output().expect("this program can be run");
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
@@ -222,6 +217,10 @@ fn requested_seeds() -> Option<Range<u64>> {
 
 /// Runs the histories of one kind, and fails with the first one that violates an invariant.
 fn simulate_all(kind: Kind) {
+    // `simulate` starts the same test again for each seed.
+    if let Ok(seed) = std::env::var(SEED_VAR) {
+        return run_in_this_process(kind, seed.parse().expect("a seed is a number"));
+    }
     let (seeds, minutes) = (requested_seeds().unwrap_or(kind.seeds()), time_limit());
     let (next, total, failed) = (AtomicU64::new(seeds.start), Mutex::new(EventCounts::default()), Mutex::new(None));
     let begun = Instant::now();
@@ -276,7 +275,13 @@ fn nothing_is_lost_in_a_stream() {
 #[test]
 fn same_seed_gives_same_history() {
     for kind in Kind::ALL {
-        assert_eq!(simulate(kind, 1, None).text, simulate(kind, 1, None).text);
+        let (first, second) = std::thread::scope(|scope| {
+            let first = scope.spawn(|| simulate(kind, 1, None).text);
+            let second = simulate(kind, 1, None).text;
+            (first.join().expect("no panic"), second)
+        });
+        assert!(first.contains(COUNTS_PREFIX), "the history did not run: {first}");
+        assert_eq!(first, second);
     }
 }
 

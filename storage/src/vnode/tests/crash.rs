@@ -1,4 +1,4 @@
-//! Kills a process at every failpoint and restarts it. Run with `cargo test -p storage --features failpoints`.
+//! Kills a process at every failpoint and restarts it.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
@@ -40,17 +40,19 @@ fn apply_remaining_history(vnode: &Vnode) {
     }
 }
 
-/// The body of the process that is killed. It does nothing when it is run as an ordinary test.
-#[test]
-fn child() {
-    let Some(dir) = std::env::var_os(DIRECTORY) else { return };
+/// The body of the process that is killed.
+fn run_until_killed(dir: &Path) {
     let scenario = fail::FailScenario::setup();
-    apply_remaining_history(&open(Path::new(&dir)));
+    apply_remaining_history(&open(dir));
     scenario.teardown();
 }
 
 #[test]
 fn crash_at_any_failpoint_loses_no_logged_entry() {
+    // The test starts itself as the process to kill.
+    if let Some(dir) = std::env::var_os(DIRECTORY) {
+        return run_until_killed(Path::new(&dir));
+    }
     for failpoint in FAILPOINTS {
         // Also crash at a later hit of the failpoint, when there is data to lose.
         for after in [0, 2] {
@@ -58,7 +60,7 @@ fn crash_at_any_failpoint_loses_no_logged_entry() {
             let dir = root.path().join("vnode");
             let action = if after == 0 { "return".to_owned() } else { format!("{after}*off->return") };
             let status = Command::new(std::env::current_exe().expect("this program"))
-                .args(["--exact", "vnode::tests::crash::child"])
+                .args(["--exact", "vnode::tests::crash::crash_at_any_failpoint_loses_no_logged_entry"])
                 .env(DIRECTORY, &dir)
                 .env("FAILPOINTS", format!("{failpoint}={action}"))
                 .stdout(std::process::Stdio::null())
