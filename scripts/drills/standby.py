@@ -10,6 +10,7 @@ import time
 from .site import URL, Writer, archived, checksum, one, until
 
 HERE = pathlib.Path(__file__).parent
+JDBC_JAR = os.environ.get("JDBC_JAR", "/usr/share/java/postgresql.jar")
 GO_PATH = "/usr/share/gocode"
 
 
@@ -18,7 +19,7 @@ def other_clients(writer):
     hosts = ",".join(f"127.0.0.1:{port}" for port in reversed(writer.ports))
     url = f"postgresql://root@{hosts}/d?target_session_attrs=read-write&connect_timeout=3"
     jdbc = f"jdbc:postgresql://{hosts}/d?user=root&targetServerType=primary&hostRecheckSeconds=2"
-    clients = {"libpq": ["psql", "-Xq", url, "-c"], "pgjdbc": ["java", "-cp", "/usr/share/java/postgresql.jar", HERE / "Write.java", jdbc]}
+    clients = {"libpq": ["psql", "-Xq", url, "-c"], "pgjdbc": ["java", "-cp", JDBC_JAR, HERE / "Write.java", jdbc]}
     if shutil.which("go") and os.path.isdir(f"{GO_PATH}/src/github.com/jackc/pgx"):
         clients["pgx"] = ["env", "GO111MODULE=off", f"GOPATH={GO_PATH}", "go", "run", HERE / "write.go", url]
     return clients

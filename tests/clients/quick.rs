@@ -6,6 +6,7 @@ mod privileges;
 mod web;
 
 use tests::clients::{client_file, compare_with_postgres};
+use tests::postgres::jdbc_jar;
 
 #[tokio::test]
 async fn psql_describes_every_kind_of_object() {
@@ -34,7 +35,7 @@ async fn pgbench_keeps_its_balances() {
 #[tokio::test]
 async fn pgjdbc_returns_generated_keys_and_metadata() {
     let program = client_file("JdbcClient.java");
-    compare_with_postgres(|database| database.run("java", &["-cp", "/usr/share/java/postgresql.jar", &program])).await;
+    compare_with_postgres(|database| database.run("java", &["-cp", &jdbc_jar(), &program])).await;
 }
 
 #[tokio::test]

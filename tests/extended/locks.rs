@@ -3,6 +3,7 @@
 use futures::future::join_all;
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::statements::run;
+use tests::postgres::find_program;
 use tests::raw::RawClient;
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
@@ -148,7 +149,7 @@ async fn a_frozen_dnode_loses_its_locks_and_cannot_commit() {
 async fn pgbench_balances_agree_after_the_leader_is_killed() {
     let (mut cluster, [client, ..]) = start().await;
     let pgbench = |server: &Server, arguments: &str| {
-        let mut command = std::process::Command::new("pgbench");
+        let mut command = std::process::Command::new(find_program("pgbench"));
         command.args(format!("-h 127.0.0.1 -U root -p {} {arguments} shop", server.port).split(' '));
         command.env("PGOPTIONS", "-c postgres_tables=on");
         tokio::task::spawn_blocking(move || command.output().expect("pgbench is installed"))

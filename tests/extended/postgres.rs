@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use tests::postgres::Postgres;
+use tests::postgres::{Postgres, find_program};
 use tests::{Options, Server, root};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -153,7 +153,7 @@ async fn tour_figures_match_postgres() {
     server.connect("postgres").await.batch_execute("DROP DATABASE power").await.expect("dropped");
     for _ in 0..2 {
         let port = server.port.to_string();
-        let output = Command::new("psql")
+        let output = Command::new(find_program("psql"))
             .args(["-X", "-h", "127.0.0.1", "-U", "root", "-p", &port, "-f", "docs/tour.sql"])
             .current_dir(root())
             .output()
@@ -166,7 +166,7 @@ async fn tour_figures_match_postgres() {
 
 /// Runs one psql command and returns its standard output.
 fn psql(port: u16, user: &str, database: &str, text: &str) -> String {
-    let output = Command::new("psql")
+    let output = Command::new(find_program("psql"))
         .args(["-X", "-h", "127.0.0.1", "-P", "pager=off", "-v", "ON_ERROR_STOP=1"])
         .args(["-p", &port.to_string(), "-U", user, "-d", database, "-c", text])
         .output()

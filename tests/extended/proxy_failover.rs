@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use tests::fixtures::cluster::{host_list, start_three_dnodes};
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::run;
+use tests::postgres::jdbc_jar;
 use tests::{Options, Server, column, root, sqlstate, wait_for};
 
 use crate::proxy::wait_for_reachable;
@@ -65,15 +66,7 @@ async fn drivers_keep_connections_and_rows_when_primary_is_killed() {
             "psycopg",
             Driver::start(Command::new(root().join("target/venv/bin/python3")).args(["proxy_client.py", &port])),
         ),
-        (
-            "pgjdbc",
-            Driver::start(Command::new("java").args([
-                "-cp",
-                "/usr/share/java/postgresql.jar",
-                "ProxyClient.java",
-                &port,
-            ])),
-        ),
+        ("pgjdbc", Driver::start(Command::new("java").args(["-cp", &jdbc_jar(), "ProxyClient.java", &port]))),
     ];
     for (name, driver) in &mut drivers {
         assert_eq!(driver.read_line(), "started", "{name}");

@@ -8,6 +8,7 @@ use tests::fixtures::manual::code_blocks;
 use tests::fixtures::pair::{ClusterPair, wait_caught_up};
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::run;
+use tests::postgres::jdbc_jar;
 use tests::{Options, Server, column, root, wait_timeout};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -34,8 +35,9 @@ async fn consume_until(language: &str, server: &Server, folder: &Path, seen: &mu
         .replace("5433/plant", &format!("{}/d", server.port))
         .replace("'30s'", "'2s'")
         .replace("alarms", language);
+    let jar = jdbc_jar();
     let (interpreter, flags, file) = match language {
-        "java" => ("java".into(), &["-cp", "/usr/share/java/postgresql.jar"][..], folder.join("Alarms.java")),
+        "java" => ("java".into(), &["-cp", &jar][..], folder.join("Alarms.java")),
         _ => (root().join("target/venv/bin/python3"), &["-u"][..], folder.join("alarms.py")),
     };
     std::fs::write(&file, program).expect("written");

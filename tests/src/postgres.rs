@@ -16,13 +16,37 @@ pub struct Postgres {
     folder: PathBuf,
 }
 
-/// Finds a program on the PATH, or among those of PostgreSQL 15 that Debian does not put there.
+/// The major version whose behavior the tests expect.
+const VERSION: u32 = 15;
+
+/// Finds a program in PostgreSQL's folder, or else on the PATH. `POSTGRES_BIN` names that folder, and defaults to
+/// Debian's.
 #[must_use]
 pub fn find_program(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let debian = ["/usr/lib/postgresql/15/bin"].map(PathBuf::from);
-    let found = std::env::split_paths(&path).chain(debian).map(|folder| folder.join(name)).find(|file| file.is_file());
-    found.unwrap_or_else(|| panic!("{name} is not installed: see scripts/setup"))
+    let postgres =
+        std::env::var_os("POSTGRES_BIN").unwrap_or_else(|| format!("/usr/lib/postgresql/{VERSION}/bin").into());
+    let folders = std::iter::once(PathBuf::from(postgres)).chain(std::env::split_paths(&path));
+    let found = folders.map(|folder| folder.join(name)).find(|file| file.is_file());
+    found.unwrap_or_else(|| panic!("{name} is neither in POSTGRES_BIN nor on the PATH: run `scripts/setup test`"))
+}
+
+/// Returns the path of the JDBC driver: `JDBC_JAR`, or else Debian's.
+#[must_use]
+pub fn jdbc_jar() -> String {
+    let jar = std::env::var("JDBC_JAR").unwrap_or_else(|_| "/usr/share/java/postgresql.jar".to_owned());
+    assert!(Path::new(&jar).is_file(), "{jar} does not exist: run `scripts/setup test`, or set JDBC_JAR");
+    jar
+}
+
+fn assert_expected_version() {
+    let output = Command::new(find_program("postgres")).arg("--version").output().expect("postgres can be run");
+    let found = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        found.contains(&format!("(PostgreSQL) {VERSION}.")),
+        "found {}, but the tests need version {VERSION}: set POSTGRES_BIN to the folder of its programs",
+        found.trim()
+    );
 }
 
 /// Creates a command that runs as the user `postgres` if we are root, because PostgreSQL refuses to run as root.
@@ -46,8 +70,9 @@ impl Postgres {
     ///
     /// # Panics
     ///
-    /// If PostgreSQL is not installed or does not start.
+    /// If PostgreSQL is not installed, has another version or does not start.
     pub async fn start() -> Self {
+        assert_expected_version();
         let folder = std::env::temp_dir().join(format!("marigraph-oracle-{}-{}", std::process::id(), free_port()));
         std::fs::create_dir(&folder).expect("a temporary folder can be made");
         if is_root() {

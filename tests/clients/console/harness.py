@@ -20,10 +20,14 @@ expect.set_options(timeout=30_000)
 
 @functools.cache
 def launch_browser():
+    name = os.environ.get("CHROMIUM", "chromium")
+    executable = shutil.which(name)
+    if executable is None:
+        raise FileNotFoundError(f"{name} was not found: run `scripts/setup test`, or set CHROMIUM")
     playwright = sync_playwright().start()
     atexit.register(playwright.stop)
     return playwright.chromium.launch(
-        executable_path=shutil.which("chromium"),
+        executable_path=executable,
         args=["--disable-gpu", "--disable-quic", "--disable-lcd-text", "--font-render-hinting=none"],
     )
 
