@@ -105,10 +105,8 @@ pub fn binary() -> PathBuf {
     let binary = profile.join("marigraph");
     assert!(binary.exists(), "{} does not exist: run `make test`, or build the server first", binary.display());
     let built = std::fs::metadata(&binary).and_then(|binary| binary.modified()).expect("it has a time");
-    for room in
-        ["archive/src", "server/src", "sql/src", "sql/syntax/src", "cluster/src", "storage/src", "storage/model/src"]
-    {
-        if let Some(newer) = find_newer_source(&root().join(room), built) {
+    for folder in ["archive", "cluster", "server", "sql", "storage"] {
+        if let Some(newer) = find_newer_source(&root().join(folder), built) {
             panic!("{} is newer than the server's binary: add `--test cli`, which builds it", newer.display());
         }
     }
