@@ -7,15 +7,16 @@ use std::sync::{Arc, OnceLock};
 use libtest_mimic::{Arguments, Failed, Trial};
 use sqllogictest::{Runner, default_column_validator, default_normalizer, default_validator};
 use sqllogictests::Connection;
-use tests::{Options, Server, free_port, wait_for};
+use tests::fixtures::cluster::start_three_dnodes;
+use tests::{Options, Server};
 
 fn main() {
     let arguments = Arguments::from_args();
     let runtime = Arc::new(tokio::runtime::Runtime::new().expect("a runtime can be made"));
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Arc::new(runtime.block_on(Server::start(&folder.path().join("data"), &Options::default())));
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("cases");
-    let cluster = Arc::new(OnceLock::new());
+    // Servers start on first use, because nextest runs this program once to list the scripts and once for each.
+    let (server, cluster) = (Arc::new(OnceLock::new()), Arc::new(OnceLock::new()));
     let mut trials = Vec::new();
     for script in find_scripts(&cases) {
         let name = script.strip_prefix(&cases).expect("it lies there").with_extension("").display().to_string();
@@ -23,29 +24,22 @@ fn main() {
             let (cluster, runtime, folder) = (cluster.clone(), runtime.clone(), folder.path().to_owned());
             let (script, name) = (script.clone(), name.clone());
             trials.push(Trial::test(format!("{name}@3"), move || {
-                let dnodes = cluster.get_or_init(|| runtime.block_on(start_three_dnodes(&folder)));
+                let dnodes: &Vec<_> = cluster
+                    .get_or_init(|| runtime.block_on(start_three_dnodes(&folder)).into_iter().map(Arc::new).collect());
                 runtime.block_on(run_script(&dnodes[2], &script, &name, 3))
             }));
         }
-        let (server, runtime) = (server.clone(), runtime.clone());
-        trials.push(Trial::test(name.clone(), move || runtime.block_on(run_script(&server, &script, &name, 1))));
+        let (server, runtime, data) = (server.clone(), runtime.clone(), folder.path().join("data"));
+        trials.push(Trial::test(name.clone(), move || {
+            let server = server.get_or_init(|| Arc::new(runtime.block_on(Server::start(&data, &Options::default()))));
+            runtime.block_on(run_script(server, &script, &name, 1))
+        }));
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // The exit below runs no destructors: the server must be stopped first.
     drop((server, cluster));
     drop(folder);
     conclusion.exit();
-}
-
-async fn start_three_dnodes(folder: &Path) -> Vec<Arc<Server>> {
-    let (first, mut dnodes) = (free_port(), Vec::new());
-    for (port, joins) in [(first, None), (free_port(), Some(first)), (free_port(), Some(first))] {
-        let options = Options::default().dnode(port, joins);
-        dnodes.push(Arc::new(Server::start(&folder.join(port.to_string()), &options).await));
-    }
-    let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
-    wait_for(&dnodes[2].connect("postgres").await, voting, 3).await;
-    dnodes
 }
 
 fn find_scripts(folder: &Path) -> Vec<PathBuf> {
