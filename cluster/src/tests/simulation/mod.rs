@@ -51,6 +51,9 @@ use counts::EventCounts;
 use rules::SafetyRule;
 use trace::Trace;
 
+/// The seeds of each kind that `make test` runs.
+const CORE_SEEDS: Range<u64> = 0..2;
+
 /// The number of seeds within which a broken rule must be detected.
 const DETECTION_SEEDS_MAX: u64 = 200;
 
@@ -86,11 +89,11 @@ impl Kind {
         format!("{self:?}").to_lowercase()
     }
 
-    /// Returns the seeds that `make test` runs.
-    fn seeds(self) -> Range<u64> {
-        match self {
-            Self::Cluster => 0..50,
-            Self::Pair | Self::Store | Self::Stream => 0..4,
+    /// Returns the seeds that `make test-all` adds to [`CORE_SEEDS`].
+    fn extended_seeds(self) -> Range<u64> {
+        CORE_SEEDS.end..match self {
+            Self::Cluster => 50,
+            Self::Pair | Self::Store | Self::Stream => 4,
         }
     }
 
@@ -179,9 +182,10 @@ struct HistoryOutput {
 
 /// Runs one history in a process of its own.
 fn simulate(kind: Kind, seed: u64, broken: Option<SafetyRule>) -> HistoryOutput {
-    // Run at low priority, because the other tests use real clocks.
+    // Yield to the other tests, which use real clocks. Under nextest, a simulation runs alone.
+    let niceness = if std::env::var_os("NEXTEST").is_some() { "-n0" } else { "-n19" };
     let mut process = Command::new("nice");
-    process.arg("-n19").arg(std::env::current_exe().expect("this program has a path"));
+    process.arg(niceness).arg(std::env::current_exe().expect("this program has a path"));
     let test = format!("tests::simulation::nothing_is_lost_in_a_{}", kind.name());
     process.args(["--exact", &test, "--nocapture", "--quiet"]);
     process.env(SEED_VAR, seed.to_string());
@@ -215,13 +219,18 @@ fn requested_seeds() -> Option<Range<u64>> {
     Some(number(from)..number(to))
 }
 
-/// Runs the histories of one kind, and fails with the first one that violates an invariant.
+/// Runs the requested seeds of one kind, or else those of the core suite.
 fn simulate_all(kind: Kind) {
     // `simulate` starts the same test again for each seed.
     if let Ok(seed) = std::env::var(SEED_VAR) {
         return run_in_this_process(kind, seed.parse().expect("a seed is a number"));
     }
-    let (seeds, minutes) = (requested_seeds().unwrap_or(kind.seeds()), time_limit());
+    simulate_seeds(kind, requested_seeds().unwrap_or(CORE_SEEDS));
+}
+
+/// Runs histories of one kind, and fails with the first one that violates an invariant.
+fn simulate_seeds(kind: Kind, seeds: Range<u64>) {
+    let minutes = time_limit();
     let (next, total, failed) = (AtomicU64::new(seeds.start), Mutex::new(EventCounts::default()), Mutex::new(None));
     let begun = Instant::now();
     let work = || {
@@ -272,30 +281,43 @@ fn nothing_is_lost_in_a_stream() {
     simulate_all(Kind::Stream);
 }
 
-#[test]
-fn same_seed_gives_same_history() {
-    for kind in Kind::ALL {
-        let (first, second) = std::thread::scope(|scope| {
-            let first = scope.spawn(|| simulate(kind, 1, None).text);
-            let second = simulate(kind, 1, None).text;
-            (first.join().expect("no panic"), second)
-        });
-        assert!(first.contains(COUNTS_PREFIX), "the history did not run: {first}");
-        assert_eq!(first, second);
-    }
-}
+/// `make test` leaves modules with this name to `make test-all`.
+mod extended {
+    use super::*;
 
-#[test]
-fn every_broken_rule_is_noticed() {
-    let noticed = |(rule, kind, recorded): (SafetyRule, Kind, u64)| {
-        let violated = |seed| simulate(kind, seed, Some(rule)).violation.map(|violation| (seed, violation));
-        let others = (0..DETECTION_SEEDS_MAX).filter(|seed| *seed != recorded && rule.is_detectable_by(kind, *seed));
-        let (seed, violation) = std::iter::once(recorded)
-            .chain(others)
-            .find_map(violated)
-            .unwrap_or_else(|| panic!("{rule:?}: nobody notices that it is broken"));
-        let advice = if seed == recorded { "" } else { " (record it in rules.rs)" };
-        println!("{rule:?}: seed {seed}{advice}: {violation}");
-    };
-    std::thread::scope(|scope| SafetyRule::ALL.map(|rule| drop(scope.spawn(move || noticed(rule)))));
+    #[test]
+    fn nothing_is_lost_with_more_seeds() {
+        for kind in Kind::ALL {
+            simulate_seeds(kind, kind.extended_seeds());
+        }
+    }
+
+    #[test]
+    fn same_seed_gives_same_history() {
+        for kind in Kind::ALL {
+            let (first, second) = std::thread::scope(|scope| {
+                let first = scope.spawn(|| simulate(kind, 1, None).text);
+                let second = simulate(kind, 1, None).text;
+                (first.join().expect("no panic"), second)
+            });
+            assert!(first.contains(COUNTS_PREFIX), "the history did not run: {first}");
+            assert_eq!(first, second);
+        }
+    }
+
+    #[test]
+    fn every_broken_rule_is_noticed() {
+        let noticed = |(rule, kind, recorded): (SafetyRule, Kind, u64)| {
+            let violated = |seed| simulate(kind, seed, Some(rule)).violation.map(|violation| (seed, violation));
+            let others =
+                (0..DETECTION_SEEDS_MAX).filter(|seed| *seed != recorded && rule.is_detectable_by(kind, *seed));
+            let (seed, violation) = std::iter::once(recorded)
+                .chain(others)
+                .find_map(violated)
+                .unwrap_or_else(|| panic!("{rule:?}: nobody notices that it is broken"));
+            let advice = if seed == recorded { "" } else { " (record it in rules.rs)" };
+            println!("{rule:?}: seed {seed}{advice}: {violation}");
+        };
+        std::thread::scope(|scope| SafetyRule::ALL.map(|rule| drop(scope.spawn(move || noticed(rule)))));
+    }
 }
