@@ -1,4 +1,4 @@
-# The two commands that a newcomer needs: make run, make test.
+# The two commands that a newcomer needs: make demo, make test.
 
 CARGO ?= cargo
 BIN    = target/release/marigraph
@@ -6,12 +6,38 @@ ARGS  ?=
 # Its `c++` shortens the first build.
 export PATH := $(CURDIR)/scripts/path:$(PATH)
 
-.PHONY: console-vendor console-images package test-packages test-clients run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+# Every unoptimized target uses this one build. Clippy is its compiler, because `cargo clippy` would check all
+# dependencies and the project's crates a second time.
+CLIPPY   := $(shell clippy-driver --version >/dev/null 2>&1 && echo clippy-driver)
+DEV_CARGO = $(if $(CLIPPY),RUSTC_WORKSPACE_WRAPPER=$(CLIPPY)) $(CARGO)
+FEATURES  = --features marigraph/failpoints
+# Unlike --all-targets, this includes the targets with `test = false`.
+ALL_TARGETS = --workspace --lib --bins --test '*'
+
+# Many tests mostly wait, for an election or an object store.
+RUST_TEST_THREADS    ?= $(shell expr $$(nproc) + 1)
+NEXTEST_TEST_THREADS ?= $(RUST_TEST_THREADS)
+export RUST_TEST_THREADS NEXTEST_TEST_THREADS
+
+CARGO_TEST = $(DEV_CARGO) test $(FEATURES)
+NEXTEST    = $(DEV_CARGO) nextest run $(FEATURES)
+# nextest if it is installed, unless there are ARGS, which are arguments of `cargo test`.
+RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 2>/dev/null),$(NEXTEST),$(CARGO_TEST) --no-fail-fast))
+# A test of a default target is left to the extended suite if its name contains one of these.
+EXTENDED_NAMES = ::extended:: @3
+
+.PHONY: demo lint test-all test-extended console-vendor console-images package test-packages test-clients run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
 
-run: setup            ## Builds the server and starts it on ./data, PostgreSQL wire on 127.0.0.1:5433.
+# Building the test `cli` builds the server with the same features as `make test`.
+demo: setup           ## Builds an unoptimized server, starts it on sample data in a temporary directory and runs three queries.
+	@echo "This build is unoptimized, so it compiles sooner and runs much slower. For real use and for measurements: make run"
+	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
+	@exec target/debug/marigraph demo $(ARGS)
+
+run: setup            ## Builds the optimized server and starts it on ./data, PostgreSQL wire on 127.0.0.1:5433.
 	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it takes about 40 minutes; the next one is quick."
 	@$(CARGO) build --release -p marigraph
 	@exec $(BIN) serve $(ARGS)
@@ -20,46 +46,62 @@ cluster: setup        ## Builds the server and starts three dnodes of one cluste
 	@$(CARGO) build --release -p marigraph
 	@exec scripts/cluster $(ARGS)
 
-FULL_TEST = $(CARGO) test --workspace --features marigraph/failpoints
+test:                 ## Runs the core suite, which needs only psql; ARGS go to cargo test.
+	@scripts/setup core
+	$(RUN_TESTS) --workspace $(or $(ARGS),--tests) $(if $(filter --,$(ARGS)),,--) $(addprefix --skip ,$(EXTENDED_NAMES))
 
-# The tests that bound a latency run last, one at a time.
-test:                 ## Sets up, builds the server with failpoints and passes every test; ARGS go to cargo test.
-	@scripts/setup test
-	$(FULL_TEST) $(ARGS) $(if $(filter --,$(ARGS)),,--) --skip latency::
-	$(if $(filter-out --no-fail-fast,$(ARGS)),,$(FULL_TEST) --test system latency:: -- --test-threads=1)
+test-extended: setup-test ## Runs the tests that `make test` leaves out; needs root, PostgreSQL 15, Python, Java and Chromium.
+	@scripts/setup nextest
+	$(NEXTEST) $(ALL_TARGETS) -E 'binary(extended) | binary(clients) | binary(modes) $(foreach name,$(EXTENDED_NAMES),| test($(name)))'
+	$(CARGO_TEST) --workspace --doc
+
+test-all:             ## Runs the core suite and then the extended suite, even if the first fails.
+	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-extended
+
+# Cargo repeats the warnings of crates that it does not rebuild, so the second build lists all of them.
+lint: setup           ## Runs the lints of CI: formatting, Python, JavaScript, compiler and clippy warnings, and structure.
+	$(if $(CLIPPY),,$(error clippy is not installed: run `rustup component add clippy`))
+	$(CARGO) fmt --all --check
+	scripts/lint-python
+	scripts/lint-javascript
+	$(CARGO_TEST) $(ALL_TARGETS) --no-run
+	@messages=$$($(CARGO_TEST) $(ALL_TARGETS) --no-run --quiet --message-format=json) && \
+		case $$messages in *'"level":"warning"'*) echo "lint: fix the warnings above" >&2; exit 1 ;; esac
+	$(CARGO_TEST) --workspace --test tidy
 
 test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchemy's dialect suite, each against PostgreSQL 15 too.
 	@scripts/setup clients
-	$(FULL_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
+	$(CARGO_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
 
-# The development loop. Its targets share one incremental build, and the compiled dependencies of `make test`.
-QUICK_TEST = $(CARGO) --config .cargo/quick.toml test --features marigraph/failpoints
+# The development loop.
 # Selecting one crate alone would give its dependencies other features, and compile them again.
-UNIT_TESTS = $(if $(filter marigraph server,$(1)),--workspace --bin marigraph,--lib $(addprefix -p ,$(1) marigraph benches tests sqllogictests))
+UNIT_TESTS = $(if $(filter marigraph server,$(1)),--workspace --bin marigraph,--lib $(addprefix -p ,$(patsubst sql,'sql*',$(1)) marigraph benches tests sqllogictests))
 
-slt: setup-test       ## Runs the SQL cases whose file name contains CASE; BLESS=1 rewrites their answers.
-	$(QUICK_TEST) --workspace --test cli --test cases $(ARGS) -- $(CASE)
+# With `cargo test`, the cases share one server.
+slt: setup            ## Runs the SQL cases whose file name contains CASE; BLESS=1 rewrites their answers.
+	$(CARGO_TEST) --workspace --test cli --test cases $(ARGS) -- $(CASE)
 
 system: setup-test    ## Runs the system tests whose name contains TEST; SERVER_BINARY=path runs them against another build.
-	$(QUICK_TEST) --workspace --test cli --test system $(ARGS) -- $(TEST)
+	$(RUN_TESTS) --workspace --test cli --test system --test extended $(ARGS) -- $(TEST)
 
 unit: setup           ## Runs the unit tests of CRATE whose name contains TEST.
 	$(if $(CRATE),,$(error name a crate, as in: make unit CRATE=storage))
-	$(QUICK_TEST) $(call UNIT_TESTS,$(CRATE)) $(ARGS) -- $(TEST)
+	$(RUN_TESTS) $(call UNIT_TESTS,$(CRATE)) $(ARGS) -- $(TEST)
 
 quick: setup          ## Checks formatting and structure, and runs the unit tests of the crates that differ from BASE (HEAD).
 	$(CARGO) fmt --all --check
-	$(QUICK_TEST) --workspace --test tidy
+	$(CARGO_TEST) --workspace --test tidy
 	@for crate in $$(scripts/changed-crates $(BASE)); do $(MAKE) --no-print-directory unit CRATE=$$crate || exit; done
 
 random: setup-test    ## Checks STATEMENTS (100000) random queries from SEED (a new one) on; ORACLE=postgres or optimizer chooses one of the two.
-	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(QUICK_TEST) --workspace --test cli --test system -- random:: --nocapture
+	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(CARGO_TEST) --workspace --test cli --test extended -- random:: --nocapture
 
 # cluster, pair, store or stream; empty means all.
 KIND    ?=
 SEEDS   ?= 0..2000
 MINUTES ?= 600
-SIMULATE = $(CARGO) test -q --workspace --features marigraph/failpoints --lib simulation::nothing_is_lost_in_a_$(KIND) -- --nocapture
+# A single seed does not repay an optimized build.
+SIMULATE = $(CARGO_TEST) -q $(if $(SEED),,--config .cargo/simulate.toml) $(call UNIT_TESTS,cluster) simulation::nothing_is_lost_in_a_$(KIND) -- --nocapture
 
 simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or SEED=n) of one KIND (cluster, pair, store, stream) or all, for up to MINUTES (600).
 	@SEEDS=$(SEEDS) MINUTES=$(MINUTES) $(SIMULATE)
@@ -83,23 +125,19 @@ package: setup        ## Makes a .deb, a Python wheel and a tar in target/packag
 test-packages:        ## Installs, starts, asks and removes each of them in a clean folder; the .deb takes root and debootstrap.
 	scripts/test-packages
 
-verify: setup         ## Formatting, clippy with warnings as errors, and every test. CI does the same, and simulates clusters.
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --features marigraph/failpoints -- -D warnings
-	scripts/lint-python
-	scripts/lint-javascript
-	$(MAKE) test
+verify: lint          ## Runs the lints and both test suites, as CI does.
+	@$(MAKE) --no-print-directory test-all
 
 fix:                  ## Formats, and applies what clippy can fix.
 	$(CARGO) fmt --all
-	$(CARGO) clippy --workspace --all-targets --features marigraph/failpoints --fix --allow-dirty --allow-staged
+	$(CARGO) clippy $(ALL_TARGETS) --profile test $(FEATURES) --fix --allow-dirty --allow-staged
 
 console-vendor:       ## Rebuilds the console's bundled libraries from scripts/console/package-lock.json; needs Node.js.
 	@scripts/console/install
 	node scripts/console/build.js server/console/vendor
 
 console-images: setup-test ## Runs the console's browser tests, saves screenshots in target/screenshots and updates docs/images.
-	SCREENSHOTS=$(CURDIR)/target/screenshots $(QUICK_TEST) --workspace --test cli --test clients -- console::
+	SCREENSHOTS=$(CURDIR)/target/screenshots $(CARGO_TEST) --workspace --test cli --test clients -- console::
 	cp target/screenshots/chart-dark.png docs/images/console.png
 	cp target/screenshots/cluster-light.png docs/images/console-cluster.png
 
