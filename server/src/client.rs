@@ -3,6 +3,7 @@
 //! The hosts of a connection string are tried in turn, each with its own timeout. Start reading at [`log_in`].
 
 mod config;
+pub(crate) mod message;
 pub(crate) mod passfile;
 pub(crate) mod probe;
 pub(crate) mod transfer;

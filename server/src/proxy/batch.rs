@@ -10,8 +10,8 @@ use model::{Error, Result, fail};
 use sql::values::TransactionStatus;
 
 use super::action::{Action, PreparedStatement, classify};
-use super::message::{Message, reply, request};
 use super::state::SessionState;
+use crate::client::message::{Message, reply, request};
 use crate::wire::charset::Charset;
 
 /// A client message to which the server sends a reply.

@@ -15,10 +15,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 
 use super::Proxy;
-use super::message::MessageReader;
 use super::session::Session;
 use super::state::SessionState;
 use crate::client::Address;
+use crate::client::message::MessageReader;
 use crate::client::passfile::{Passfile, Passwords};
 use crate::wire::encryption::PendingClient;
 use crate::wire::frame::{Input, MESSAGE_BYTES_MAX};

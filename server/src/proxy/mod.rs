@@ -12,7 +12,6 @@ mod batch;
 mod cancel;
 mod host;
 mod login;
-mod message;
 mod router;
 mod server;
 mod session;

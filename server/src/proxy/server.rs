@@ -19,9 +19,9 @@ use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use super::action::PreparedStatement;
 use super::host::Host;
 use super::login::Login;
-use super::message::{Message, MessageReader, reply, request};
 use super::state::{SessionState, quote_name};
 use crate::client::ClientError;
+use crate::client::message::{Message, MessageReader, reply, request};
 use crate::wire::charset::Charset;
 use crate::wire::output::Output;
 

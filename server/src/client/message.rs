@@ -1,4 +1,4 @@
-//! The protocol messages that the proxy relays. They are split into frames, and decoded only as far as necessary.
+//! The messages of the PostgreSQL protocol. They are split into frames, and decoded only as far as necessary.
 
 use bytes::{Buf, Bytes, BytesMut};
 use model::{Error, Result, SqlState, fail};
@@ -13,78 +13,78 @@ const READ_BYTES: usize = 16 << 10;
 const KEEP_BYTES_MAX: usize = 256 << 10;
 
 /// The types of the messages that clients send.
-pub(super) mod request {
-    pub(in crate::proxy) const BIND: u8 = b'B';
-    pub(in crate::proxy) const CLOSE: u8 = b'C';
-    pub(in crate::proxy) const COPY_DATA: u8 = b'd';
-    pub(in crate::proxy) const COPY_DONE: u8 = b'c';
-    pub(in crate::proxy) const COPY_FAIL: u8 = b'f';
-    pub(in crate::proxy) const DESCRIBE: u8 = b'D';
-    pub(in crate::proxy) const EXECUTE: u8 = b'E';
-    pub(in crate::proxy) const FLUSH: u8 = b'H';
-    pub(in crate::proxy) const FUNCTION_CALL: u8 = b'F';
-    pub(in crate::proxy) const PARSE: u8 = b'P';
-    pub(in crate::proxy) const QUERY: u8 = b'Q';
-    pub(in crate::proxy) const SYNC: u8 = b'S';
-    pub(in crate::proxy) const TERMINATE: u8 = b'X';
+pub(crate) mod request {
+    pub(crate) const BIND: u8 = b'B';
+    pub(crate) const CLOSE: u8 = b'C';
+    pub(crate) const COPY_DATA: u8 = b'd';
+    pub(crate) const COPY_DONE: u8 = b'c';
+    pub(crate) const COPY_FAIL: u8 = b'f';
+    pub(crate) const DESCRIBE: u8 = b'D';
+    pub(crate) const EXECUTE: u8 = b'E';
+    pub(crate) const FLUSH: u8 = b'H';
+    pub(crate) const FUNCTION_CALL: u8 = b'F';
+    pub(crate) const PARSE: u8 = b'P';
+    pub(crate) const QUERY: u8 = b'Q';
+    pub(crate) const SYNC: u8 = b'S';
+    pub(crate) const TERMINATE: u8 = b'X';
     /// The first byte of Describe and Close for a prepared statement, as opposed to a portal.
-    pub(in crate::proxy) const STATEMENT: u8 = b'S';
+    pub(crate) const STATEMENT: u8 = b'S';
 }
 
 /// The types of the messages that servers send.
-pub(super) mod reply {
-    pub(in crate::proxy) const AUTHENTICATION: u8 = b'R';
-    pub(in crate::proxy) const BACKEND_KEY: u8 = b'K';
-    pub(in crate::proxy) const BIND_COMPLETE: u8 = b'2';
-    pub(in crate::proxy) const CLOSE_COMPLETE: u8 = b'3';
-    pub(in crate::proxy) const COMMAND_COMPLETE: u8 = b'C';
-    pub(in crate::proxy) const COPY_IN: u8 = b'G';
-    pub(in crate::proxy) const DATA_ROW: u8 = b'D';
-    pub(in crate::proxy) const EMPTY_QUERY: u8 = b'I';
-    pub(in crate::proxy) const ERROR: u8 = b'E';
-    pub(in crate::proxy) const NO_DATA: u8 = b'n';
-    pub(in crate::proxy) const NOTICE: u8 = b'N';
-    pub(in crate::proxy) const NOTIFICATION: u8 = b'A';
-    pub(in crate::proxy) const PARAMETER_DESCRIPTION: u8 = b't';
-    pub(in crate::proxy) const PARAMETER_STATUS: u8 = b'S';
-    pub(in crate::proxy) const PARSE_COMPLETE: u8 = b'1';
-    pub(in crate::proxy) const PORTAL_SUSPENDED: u8 = b's';
-    pub(in crate::proxy) const READY: u8 = b'Z';
-    pub(in crate::proxy) const ROW_DESCRIPTION: u8 = b'T';
+pub(crate) mod reply {
+    pub(crate) const AUTHENTICATION: u8 = b'R';
+    pub(crate) const BACKEND_KEY: u8 = b'K';
+    pub(crate) const BIND_COMPLETE: u8 = b'2';
+    pub(crate) const CLOSE_COMPLETE: u8 = b'3';
+    pub(crate) const COMMAND_COMPLETE: u8 = b'C';
+    pub(crate) const COPY_IN: u8 = b'G';
+    pub(crate) const DATA_ROW: u8 = b'D';
+    pub(crate) const EMPTY_QUERY: u8 = b'I';
+    pub(crate) const ERROR: u8 = b'E';
+    pub(crate) const NO_DATA: u8 = b'n';
+    pub(crate) const NOTICE: u8 = b'N';
+    pub(crate) const NOTIFICATION: u8 = b'A';
+    pub(crate) const PARAMETER_DESCRIPTION: u8 = b't';
+    pub(crate) const PARAMETER_STATUS: u8 = b'S';
+    pub(crate) const PARSE_COMPLETE: u8 = b'1';
+    pub(crate) const PORTAL_SUSPENDED: u8 = b's';
+    pub(crate) const READY: u8 = b'Z';
+    pub(crate) const ROW_DESCRIPTION: u8 = b'T';
 }
 
 /// One complete message, with its header.
 #[derive(Clone, Debug)]
-pub(super) struct Message(Bytes);
+pub(crate) struct Message(Bytes);
 
 impl Message {
     /// Builds a message from its type and its body.
-    pub(super) fn new(kind: u8, body: &[u8]) -> Self {
+    pub(crate) fn new(kind: u8, body: &[u8]) -> Self {
         Self([&[kind], &(body.len() as u32 + 4).to_be_bytes()[..], body].concat().into())
     }
 
     /// Returns the message type.
-    pub(super) fn kind(&self) -> u8 {
+    pub(crate) fn kind(&self) -> u8 {
         self.0[0]
     }
 
     /// Returns the whole message, including its header.
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.0
     }
 
     /// Returns the message without its header.
-    pub(super) fn body(&self) -> &[u8] {
+    pub(crate) fn body(&self) -> &[u8] {
         &self.0[HEADER_BYTES..]
     }
 
     /// Returns a reader of the fields, whose strings are in `charset`.
-    pub(super) fn fields(&self, charset: Charset) -> FieldReader<'_> {
+    pub(crate) fn fields(&self, charset: Charset) -> FieldReader<'_> {
         FieldReader { rest: self.body(), charset }
     }
 
     /// Decodes ParameterStatus.
-    pub(super) fn parameter(&self, charset: Charset) -> Option<(String, String)> {
+    pub(crate) fn parameter(&self, charset: Charset) -> Option<(String, String)> {
         let mut fields = self.fields(charset);
         Some((fields.string()?, fields.string()?))
     }
@@ -96,7 +96,7 @@ impl Message {
     }
 
     /// Decodes ErrorResponse or NoticeResponse.
-    pub(super) fn error(&self) -> Error {
+    pub(crate) fn error(&self) -> Error {
         let state = self.error_field(b'C').and_then(|code| SqlState::from_code(&code));
         let error = Error::new(state.unwrap_or(SqlState::InternalError), self.error_field(b'M').unwrap_or_default());
         let error = self.error_field(b'D').into_iter().fold(error, Error::with_detail);
@@ -104,47 +104,47 @@ impl Message {
     }
 
     /// Returns whether this is an error after which the server closes the connection.
-    pub(super) fn is_fatal(&self) -> bool {
+    pub(crate) fn is_fatal(&self) -> bool {
         self.kind() == reply::ERROR && matches!(self.error_field(b'S').as_deref(), Some("FATAL" | "PANIC"))
     }
 }
 
 /// A reader for the fields of a message. Every method returns `None` if the message is malformed.
-pub(super) struct FieldReader<'a> {
+pub(crate) struct FieldReader<'a> {
     rest: &'a [u8],
     charset: Charset,
 }
 
 impl<'a> FieldReader<'a> {
     /// Reads one byte.
-    pub(super) fn byte(&mut self) -> Option<u8> {
+    pub(crate) fn byte(&mut self) -> Option<u8> {
         self.rest.try_get_u8().ok()
     }
 
     /// Reads a 16-bit integer.
-    pub(super) fn int16(&mut self) -> Option<u16> {
+    pub(crate) fn int16(&mut self) -> Option<u16> {
         self.rest.try_get_u16().ok()
     }
 
     /// Reads a 32-bit integer.
-    pub(super) fn int32(&mut self) -> Option<i32> {
+    pub(crate) fn int32(&mut self) -> Option<i32> {
         self.rest.try_get_i32().ok()
     }
 
     /// Reads a NUL-terminated string, and converts it to UTF-8.
-    pub(super) fn string(&mut self) -> Option<String> {
+    pub(crate) fn string(&mut self) -> Option<String> {
         let (text, rest) = self.rest.split_at(memchr::memchr(0, self.rest)?);
         self.rest = &rest[1..];
         self.decode(text)
     }
 
     /// Reads a count and that many items.
-    pub(super) fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    pub(crate) fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         (0..self.int16()?).map(|_| item(self)).collect()
     }
 
     /// Reads the parameters of Bind or the columns of DataRow as text. NULL and values that are not text are None.
-    pub(super) fn values(&mut self) -> Option<Vec<Option<String>>> {
+    pub(crate) fn values(&mut self) -> Option<Vec<Option<String>>> {
         self.list(|fields| {
             let Ok(length) = usize::try_from(fields.int32()?) else { return Some(None) };
             let (value, rest) = fields.rest.split_at_checked(length)?;
@@ -159,7 +159,7 @@ impl<'a> FieldReader<'a> {
 }
 
 /// Splits a byte stream into messages. It allocates memory only for bytes that have arrived.
-pub(super) struct MessageReader<R> {
+pub(crate) struct MessageReader<R> {
     reader: R,
     buffer: BytesMut,
     length_max: usize,
@@ -167,12 +167,12 @@ pub(super) struct MessageReader<R> {
 
 impl<R: AsyncRead + Unpin> MessageReader<R> {
     /// Creates a reader for messages of up to `length_max` bytes. It reads from `buffer` first, and then from `reader`.
-    pub(super) fn new(reader: R, buffer: BytesMut, length_max: usize) -> Self {
+    pub(crate) fn new(reader: R, buffer: BytesMut, length_max: usize) -> Self {
         Self { reader, buffer, length_max }
     }
 
     /// Reads more bytes. It is cancel-safe.
-    pub(super) async fn fill(&mut self) -> std::io::Result<()> {
+    pub(crate) async fn fill(&mut self) -> std::io::Result<()> {
         if self.buffer.is_empty() && self.buffer.capacity() > KEEP_BYTES_MAX {
             self.buffer = BytesMut::new();
         }
@@ -185,7 +185,7 @@ impl<R: AsyncRead + Unpin> MessageReader<R> {
 
     /// Completes when the peer disconnects, and buffers any input until then. Once `limit` bytes are buffered, it stops
     /// reading and never completes.
-    pub(super) async fn until_closed(&mut self, limit: usize) {
+    pub(crate) async fn until_closed(&mut self, limit: usize) {
         while self.buffer.len() < limit {
             if self.fill().await.is_err() {
                 return;
@@ -195,7 +195,7 @@ impl<R: AsyncRead + Unpin> MessageReader<R> {
     }
 
     /// Returns the number of bytes received but not yet returned as messages.
-    pub(super) fn buffered(&self) -> usize {
+    pub(crate) fn buffered(&self) -> usize {
         self.buffer.len()
     }
 
@@ -204,7 +204,7 @@ impl<R: AsyncRead + Unpin> MessageReader<R> {
     /// # Errors
     ///
     /// 08P01 for an invalid length. The stream is useless from then on.
-    pub(super) fn next(&mut self) -> Result<Option<Message>> {
+    pub(crate) fn next(&mut self) -> Result<Option<Message>> {
         let Some([_, length @ ..]) = self.buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let length = u32::from_be_bytes(*length) as usize;
         if !(4..=self.length_max).contains(&length) {
