@@ -40,34 +40,40 @@ fn statement_end(bytes: &[u8], mut at: usize, options: ParserOptions) -> usize {
     if memchr::memchr(b';', &bytes[at..]).is_none() {
         return whole;
     }
-    while at < whole {
-        at = match bytes[at] {
-            b';' => return at,
-            quote if options.escapes_within(quote) => scan::skip_escaped(bytes, at).unwrap_or(whole),
-            b'\'' | b'"' | b'`' => scan::skip_quoted(bytes, at).unwrap_or(whole),
-            b'-' if bytes.get(at + 1) == Some(&b'-') => scan::skip_line_comment(bytes, at),
-            b'/' if bytes.get(at + 1) == Some(&b'*') => scan::skip_block_comment(bytes, at).unwrap_or(whole),
-            b'$' => match scan::dollar_tag(bytes, at) {
-                Some(tag) => scan::skip_dollar_quoted(bytes, at, tag).unwrap_or(whole),
-                None => at + 1,
-            },
-            byte if scan::is_word_start(byte) => word_end(bytes, at),
-            byte if byte.is_ascii_digit() => number_end(bytes, at),
-            _ => at + 1,
-        };
+    while at < whole && bytes[at] != b';' {
+        at = skip_element(bytes, at, options).unwrap_or(whole);
     }
-    whole
+    at
+}
+
+/// Returns the index just past the string, quoted name, comment, word, number or other byte at `at`. Returns `None` if
+/// it is unterminated.
+#[inline]
+pub fn skip_element(bytes: &[u8], at: usize, options: ParserOptions) -> Option<usize> {
+    match bytes[at] {
+        quote if options.escapes_within(quote) => scan::skip_escaped(bytes, at),
+        b'\'' | b'"' | b'`' => scan::skip_quoted(bytes, at),
+        b'-' if bytes.get(at + 1) == Some(&b'-') => Some(scan::skip_line_comment(bytes, at)),
+        b'/' if bytes.get(at + 1) == Some(&b'*') => scan::skip_block_comment(bytes, at),
+        b'$' => match scan::dollar_tag(bytes, at) {
+            Some(tag) => scan::skip_dollar_quoted(bytes, at, tag),
+            None => Some(at + 1),
+        },
+        byte if scan::is_word_start(byte) => word_end(bytes, at),
+        byte if byte.is_ascii_digit() => Some(number_end(bytes, at)),
+        _ => Some(at + 1),
+    }
 }
 
 /// Returns the byte offset just past the word at `at`. For an escape string `E'…'`, returns the offset past the whole
-/// string.
-fn word_end(bytes: &[u8], at: usize) -> usize {
+/// string, or `None` if it is unterminated.
+fn word_end(bytes: &[u8], at: usize) -> Option<usize> {
     let length = bytes[at..].iter().position(|byte| !scan::is_word_part(*byte)).unwrap_or(bytes.len() - at);
     let end = at + length;
     if length == 1 && matches!(bytes[at], b'e' | b'E') && bytes.get(end) == Some(&b'\'') {
-        return scan::skip_escaped(bytes, end).unwrap_or(bytes.len());
+        return scan::skip_escaped(bytes, end);
     }
-    end
+    Some(end)
 }
 
 /// Returns the index just past the digits that start at `at`.
