@@ -6,6 +6,7 @@ mod config;
 pub(crate) mod message;
 pub(crate) mod passfile;
 pub(crate) mod probe;
+pub(crate) mod stream;
 pub(crate) mod transfer;
 
 use std::collections::HashMap;
@@ -64,6 +65,11 @@ impl From<&Self> for ClientError {
     fn from(fault: &Self) -> Self {
         fault.clone()
     }
+}
+
+/// Returns the error for a connection that failed for `reason`.
+pub(crate) fn connection_error(reason: impl std::fmt::Display) -> ClientError {
+    ClientError::Connection(reason.to_string())
 }
 
 /// Returns the error that the server sent. For a failed connection, returns the error that `otherwise` builds from the

@@ -6,6 +6,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::wire::charset::Charset;
 
+/// The maximum size in bytes of one message from a server. PostgreSQL has the same limit.
+pub(crate) const REPLY_BYTES_MAX: usize = 1 << 30;
 /// The size of a message header: the type and the length.
 const HEADER_BYTES: usize = 5;
 const READ_BYTES: usize = 16 << 10;

@@ -1,7 +1,6 @@
 //! A session's connection to a server: TLS, the login, and the restoration of the session's state.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,37 +9,28 @@ use model::{Error, SqlState, error};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend;
 use syntax::pgtype::PgType;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::Instant;
-use tokio_postgres::config::SslMode;
-use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 
 use super::action::PreparedStatement;
 use super::host::Host;
 use super::login::Login;
 use super::state::{SessionState, quote_name};
-use crate::client::ClientError;
-use crate::client::message::{Message, MessageReader, reply, request};
+use crate::client::message::{Message, MessageReader, REPLY_BYTES_MAX, reply, request};
+use crate::client::stream::{Stream, open_stream, send_cancel_request};
+use crate::client::{ClientError, connection_error};
 use crate::wire::charset::Charset;
 use crate::wire::output::Output;
 
 /// The maximum time for the proxy's login to a server. The attempt ends sooner if a liveness probe of that server times
 /// out.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum size in bytes of one message from a server. PostgreSQL has the same limit.
-const REPLY_BYTES_MAX: usize = 1 << 30;
 
 /// The code in PostgreSQL's Authentication message that reports a successful login.
 const AUTHENTICATION_OK: i32 = 0;
 const SASL: i32 = 10;
 const SASL_CONTINUE: i32 = 11;
 const SASL_FINAL: i32 = 12;
-
-/// A connection to a server, with or without TLS.
-trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
 /// The proxy's connection to a server, on behalf of one client session.
 pub(super) struct ServerConnection {
@@ -67,40 +57,10 @@ pub(super) struct BackendKey {
     secret: i32,
 }
 
-fn connection_error(reason: impl Display) -> ClientError {
-    ClientError::Connection(reason.to_string())
-}
-
-/// Opens a connection, and encrypts it according to `sslmode`.
-async fn open_stream(host: &Host) -> Result<Box<dyn Stream>, ClientError> {
-    let mut stream = host.address.connect_tcp().await.map_err(connection_error)?;
-    if host.tls.ssl_mode() == SslMode::Disable {
-        return Ok(Box::new(stream));
-    }
-    let mut request = BytesMut::new();
-    frontend::ssl_request(&mut request);
-    stream.write_all(&request).await.map_err(connection_error)?;
-    match stream.read_u8().await.map_err(connection_error)? {
-        b'S' => {
-            let mut connector = host.tls.connector().map_err(connection_error)?;
-            let Ok(tls) = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut connector, &host.address.host);
-            Ok(Box::new(tls.connect(stream).await.map_err(connection_error)?))
-        }
-        b'N' if host.tls.ssl_mode() == SslMode::Prefer => Ok(Box::new(stream)),
-        _ => Err(connection_error("the server does not offer TLS")),
-    }
-}
-
 impl BackendKey {
     /// Asks the server to cancel the running statement, and waits until it has read the request.
     pub(super) async fn cancel(&self) {
-        let send = async {
-            let (mut stream, mut request) = (open_stream(&self.host).await.ok()?, BytesMut::new());
-            frontend::cancel_request(self.pid, self.secret, &mut request);
-            stream.write_all(&request).await.ok()?;
-            stream.flush().await.ok()?;
-            stream.read_u8().await.ok()
-        };
+        let send = send_cancel_request(&self.host.address, &self.host.tls, (self.pid, self.secret));
         let _ = tokio::time::timeout(self.host.timeout, send).await;
     }
 }
@@ -134,7 +94,7 @@ impl ServerConnection {
     }
 
     async fn log_in(host: &Arc<Host>, login: &Login) -> Result<Self, ClientError> {
-        let (reader, writer) = tokio::io::split(open_stream(host).await?);
+        let (reader, writer) = tokio::io::split(open_stream(&host.address, &host.tls).await?.0);
         let mut server = Self {
             reader: MessageReader::new(reader, BytesMut::new(), REPLY_BYTES_MAX),
             output: Output::new(writer),
