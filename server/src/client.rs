@@ -3,9 +3,11 @@
 //! The hosts of a connection string are tried in turn, each with its own timeout. Start reading at [`log_in`].
 
 mod config;
+mod handshake;
 pub(crate) mod message;
 pub(crate) mod passfile;
 pub(crate) mod probe;
+pub(crate) mod raw;
 pub(crate) mod stream;
 pub(crate) mod transfer;
 
@@ -79,6 +81,13 @@ pub(crate) fn server_error_or(fault: impl Into<ClientError>, otherwise: impl FnO
         ClientError::Rejected(error) => error,
         ClientError::Connection(reason) => otherwise(reason),
     }
+}
+
+/// Returns the error for a command that could not log in.
+fn explain_login_failure(fault: ClientError) -> Error {
+    server_error_or(fault, |reason| {
+        error!(CannotConnectNow, "{reason}").with_hint("Specify the server with --server host:port.")
+    })
 }
 
 /// Parses a connection string. The user defaults to `root` and the database to `postgres`. The password may come from
@@ -155,13 +164,22 @@ impl FailedHosts {
     }
 }
 
+async fn log_in(config: &ClientConfig, notices: &Sender<String>, failed: &FailedHosts) -> Result<Session, ClientError> {
+    try_hosts(config, failed, |address| log_in_at(config, address, notices.clone()), |session| session.degraded).await
+}
+
 /// Logs in at the first host that accepts the login. A dnode that has lost contact with its cluster is used only if no
 /// other host works, because statements that repair the cluster must still reach it.
-async fn log_in(config: &ClientConfig, notices: &Sender<String>, failed: &FailedHosts) -> Result<Session, ClientError> {
+async fn try_hosts<'a, S, F: Future<Output = Result<S, ClientError>>>(
+    config: &'a ClientConfig,
+    failed: &FailedHosts,
+    log_in_at: impl Fn(&'a Address) -> F,
+    is_degraded: fn(&S) -> bool,
+) -> Result<S, ClientError> {
     let (mut degraded, mut refusal, mut reasons) = (None, None, Vec::new());
     for address in failed.sort_hosts(config) {
-        match log_in_at(config, address, notices.clone()).await {
-            Ok(session) if !session.degraded => return Ok(session),
+        match log_in_at(address).await {
+            Ok(session) if !is_degraded(&session) => return Ok(session),
             Ok(session) => degraded = degraded.or(Some(session)),
             // Prefer an error such as a wrong password over the error of a dnode that is still starting.
             Err(ClientError::Rejected(error)) if refusal.is_none() || error.state() != SqlState::CannotConnectNow => {
@@ -179,20 +197,8 @@ async fn log_in(config: &ClientConfig, notices: &Sender<String>, failed: &Failed
 
 async fn log_in_at(config: &ClientConfig, address: &Address, notices: Sender<String>) -> Result<Session, ClientError> {
     let (settings, tls) = (config.for_address(address), config.tls.connector().map_err(ClientError::Connection)?);
-    let limit = config.login.get_connect_timeout().copied().unwrap_or(LOGIN_TIMEOUT);
-    // A client that has set its own limit is not cut short by a probe.
-    let silent_max = config.login.get_connect_timeout().copied().unwrap_or(PROBE_TIMEOUT);
-    let (client, mut connection) = match await_while_alive(address, limit, silent_max, settings.connect(tls)).await {
-        Ok(Ok(connected)) => connected,
-        Ok(Err(fault)) if fault.as_db_error().is_some() => return Err(ClientError::from(&fault)),
-        // The probe recognizes a wrong port, for which tokio-postgres reports only that it cannot parse the response.
-        Ok(Err(fault)) => {
-            let diagnosis = address.probe(PROBE_TIMEOUT).await.err();
-            return Err(diagnosis
-                .map_or_else(|| ClientError::from(&fault), |reason| ClientError::Connection(reason.to_string())));
-        }
-        Err(silent) => return Err(silent),
-    };
+    let login = async { settings.connect(tls).await.map_err(|fault| ClientError::from(&fault)) };
+    let (client, mut connection) = await_login(config, address, login).await?;
     let is_on = |name| connection.parameter(name) == Some("on");
     let degraded = is_on("default_transaction_read_only") && !is_on("in_hot_standby");
     let driver = tokio::spawn(async move {
@@ -204,6 +210,24 @@ async fn log_in_at(config: &ClientConfig, address: &Address, notices: Sender<Str
         }
     });
     Ok(Session { client, address: address.clone(), driver, degraded })
+}
+
+/// Awaits a login at `address` within the configured timeout.
+async fn await_login<T>(
+    config: &ClientConfig,
+    address: &Address,
+    login: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let limit = config.login.get_connect_timeout().copied().unwrap_or(LOGIN_TIMEOUT);
+    // A client that has set its own limit is not cut short by a probe.
+    let silent_max = config.login.get_connect_timeout().copied().unwrap_or(PROBE_TIMEOUT);
+    match await_while_alive(address, limit, silent_max, login).await? {
+        // The probe recognizes a wrong port, for which tokio-postgres reports only that it cannot parse the response.
+        Err(fault @ ClientError::Connection(_)) => {
+            Err(address.probe(PROBE_TIMEOUT).await.err().map_or(fault, connection_error))
+        }
+        outcome => outcome,
+    }
 }
 
 /// Awaits `answer`, and meanwhile probes whether the server at `address` is alive. `limit` is the timeout of the whole

@@ -40,7 +40,9 @@ pub(crate) mod reply {
     pub(crate) const BIND_COMPLETE: u8 = b'2';
     pub(crate) const CLOSE_COMPLETE: u8 = b'3';
     pub(crate) const COMMAND_COMPLETE: u8 = b'C';
+    pub(crate) const COPY_DATA: u8 = b'd';
     pub(crate) const COPY_IN: u8 = b'G';
+    pub(crate) const COPY_OUT: u8 = b'H';
     pub(crate) const DATA_ROW: u8 = b'D';
     pub(crate) const EMPTY_QUERY: u8 = b'I';
     pub(crate) const ERROR: u8 = b'E';
@@ -105,6 +107,19 @@ impl Message {
         self.error_field(b'H').into_iter().fold(error, Error::with_hint)
     }
 
+    /// Returns the severity of ErrorResponse or NoticeResponse, such as `WARNING`.
+    pub(crate) fn severity(&self) -> String {
+        self.error_field(b'S').unwrap_or_default()
+    }
+
+    /// Decodes ErrorResponse or NoticeResponse in `charset`, with the position and the context within its statement.
+    pub(crate) fn statement_error(&self, charset: Charset) -> Error {
+        let message = Self::new(self.kind(), &charset.decode(self.body()).unwrap_or(self.body().into()));
+        let position = message.error_field(b'P').and_then(|position| position.parse().ok());
+        let error = position.into_iter().fold(message.error(), Error::at);
+        message.error_field(b'W').into_iter().fold(error, Error::with_context)
+    }
+
     /// Returns whether this is an error after which the server closes the connection.
     pub(crate) fn is_fatal(&self) -> bool {
         self.kind() == reply::ERROR && matches!(self.error_field(b'S').as_deref(), Some("FATAL" | "PANIC"))
@@ -147,15 +162,17 @@ impl<'a> FieldReader<'a> {
 
     /// Reads the parameters of Bind or the columns of DataRow as text. NULL and values that are not text are None.
     pub(crate) fn values(&mut self) -> Option<Vec<Option<String>>> {
-        self.list(|fields| {
-            let Ok(length) = usize::try_from(fields.int32()?) else { return Some(None) };
-            let (value, rest) = fields.rest.split_at_checked(length)?;
-            fields.rest = rest;
-            Some(fields.decode(value))
-        })
+        self.list(|fields| Some(fields.value()?.and_then(|value| fields.decode(value))))
     }
 
-    fn decode(&self, text: &'a [u8]) -> Option<String> {
+    /// Reads a length and that many bytes. The inner `None` is NULL.
+    pub(crate) fn value(&mut self) -> Option<Option<&'a [u8]>> {
+        let Ok(length) = usize::try_from(self.int32()?) else { return Some(None) };
+        self.rest.split_off(..length).map(Some)
+    }
+
+    /// Converts text to UTF-8.
+    pub(crate) fn decode(&self, text: &'a [u8]) -> Option<String> {
         String::from_utf8(self.charset.decode(text).ok()?.into_owned()).ok()
     }
 }

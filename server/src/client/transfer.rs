@@ -14,13 +14,13 @@ use tokio_postgres::{Client, CopyInSink, SimpleQueryMessage};
 use super::server_error_or;
 use crate::import::QueryRunner;
 
-/// The server of an import or export.
+/// The server of an import, an export or a shell.
 #[derive(Args, Debug)]
 pub(crate) struct TransferServer {
     /// The connection URL of the server. The password may come from PGPASSWORD.
     #[arg(long, value_name = "URL", env = crate::config::URL_VARIABLE, hide_env_values = true)]
     #[arg(default_value = "postgresql://root@127.0.0.1:5433/postgres")]
-    server: String,
+    pub(crate) server: String,
 }
 
 /// A session whose syntax and output do not depend on the user's stored settings.
@@ -43,10 +43,8 @@ impl TransferServer {
 
     pub(crate) async fn connect(&self, zone: TimeZone) -> Result<TransferSession> {
         let (sender, notices) = channel();
-        let unreachable =
-            |reason| error!(CannotConnectNow, "{reason}").with_hint("Specify the server with --server host:port.");
         let connected = super::connect(&super::parse_config(&self.server)?, sender).await;
-        let client = connected.map_err(|fault| server_error_or(fault, unreachable))?;
+        let client = connected.map_err(super::explain_login_failure)?;
         let settings = format!(
             "SET dialect = 'postgresql'; SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; \
              SET extra_float_digits = 1; SET client_min_messages = 'notice'; SET TimeZone = {}",
