@@ -25,6 +25,7 @@ mod prometheus;
 mod proxy;
 #[cfg(test)]
 mod reference;
+mod signals;
 mod size;
 mod statistics;
 mod stdio;
@@ -37,9 +38,12 @@ use clap::Parser;
 
 use cli::{Cli, Command, ConfigArgs};
 use config::Config;
+use process::StartError;
 
 /// The exit code for an invalid configuration, a port that is in use, or an unusable data directory.
 const EXIT_CANNOT_START: u8 = 2;
+/// The exit code for a statement that may or may not have taken effect.
+const EXIT_OUTCOME_UNKNOWN: u8 = 3;
 /// The stack size of threads. It is large because DataFusion plans deep expressions recursively.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -72,7 +76,11 @@ fn main() -> ExitCode {
 
 /// Loads the effective configuration. If it is invalid, prints every problem and returns the exit code.
 fn load_config(options: ConfigArgs) -> Result<Config, ExitCode> {
-    let loaded = options.into_layers().map_err(|problem| vec![problem]).and_then(|layers| config::load(&layers));
+    load_layers(options.into_layers())
+}
+
+fn load_layers(layers: Result<config::ConfigLayers, String>) -> Result<Config, ExitCode> {
+    let loaded = layers.map_err(|problem| vec![problem]).and_then(|layers| config::load(&layers));
     match loaded {
         Ok((config, warnings)) => {
             warnings.iter().for_each(|what| stdio::print_error(format_args!("warning: {what}")));
@@ -194,6 +202,14 @@ fn report_exit(done: Result<(), impl std::fmt::Display>) -> ExitCode {
 
 fn serve(config: Config) -> ExitCode {
     let data_mode = prepare_process(&config);
+    report_exit(run_on_server_threads(config, |config, queries| process::run(config, data_mode, queries)))
+}
+
+/// Starts the threads of a server, and runs `server` with a handle to those for queries.
+fn run_on_server_threads<F: Future<Output = Result<(), StartError>>>(
+    config: Config,
+    server: impl FnOnce(Config, tokio::runtime::Handle) -> F,
+) -> Result<(), StartError> {
     let cores = core_count();
     let usual = (QUERY_THREADS_PER_CORE * cores).max(QUERY_THREADS_MIN);
     let total = budget::MemoryBudget::for_this_machine(&config).map(|budget| budget.total);
@@ -206,11 +222,11 @@ fn serve(config: Config) -> ExitCode {
     let queries = build_runtime("query", usual.min(affordable.max(8 * cores)), QUERY_NICE);
     let (runtime, queries) = match (build_runtime("serve", THREADS_PER_CORE * cores, 0), queries) {
         (Ok(runtime), Ok(queries)) => (runtime, queries),
-        (Err(fault), _) | (_, Err(fault)) => return report_exit(Err(format!("cannot start threads: {fault}"))),
+        (Err(fault), _) | (_, Err(fault)) => return Err(StartError::Other(format!("cannot start threads: {fault}"))),
     };
-    let done = runtime.block_on(process::run(config, data_mode, queries.handle().clone()));
+    let done = runtime.block_on(server(config, queries.handle().clone()));
     // Tasks that are still running can be abandoned, because the log has been synced.
     queries.shutdown_background();
     runtime.shutdown_background();
-    report_exit(done)
+    done
 }

@@ -11,23 +11,27 @@ use std::time::{Duration, Instant};
 use cluster::peers::wire::WireNetwork;
 use cluster::tls::{PeerTls, ServerTls};
 use cluster::{Node, World};
+use futures::future::LocalBoxFuture;
 use sql::statement::{Engine, EngineSettings};
 use sql_context::memory::{PlannerSettings, TempFiles};
 use sql_query::plan::Planner;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::audit::AuditLog;
 use crate::budget::{MemoryBudget, report_excess_memory};
 use crate::config::Config;
+use crate::signals::Signals;
 use crate::size::percent_of;
 use crate::wire::registry::SessionRegistry;
 use crate::wire::{self, Encryption, EngineBackend, ServerPhase, WireState};
 use crate::{http, prometheus, stdio};
 
+/// The signals that stop a server.
+const STOP_SIGNALS: [SignalKind; 2] = [SignalKind::interrupt(), SignalKind::terminate()];
 /// The maximum time from the stop signal to the end of the process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 /// The part of the shutdown time that is reserved for the dnode to flush.
@@ -109,9 +113,27 @@ impl Listeners {
 /// If the server cannot start, or cannot continue.
 pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle) -> Result<(), StartError> {
     let began = Instant::now();
+    let signals = Signals::catch(&STOP_SIGNALS).map_err(StartError::Other)?;
+    let announce: ReadyTask = Box::new(move |config, pg, http| {
+        announce_ready(config, pg, http, began.elapsed());
+        Box::pin(std::future::pending())
+    });
+    run_with_task(config, data_mode, queries, signals, announce).await
+}
+
+/// A task that starts when a server accepts clients. It gets the addresses for PostgreSQL clients and for HTTP.
+pub(crate) type ReadyTask =
+    Box<dyn FnOnce(&Config, SocketAddr, SocketAddr) -> LocalBoxFuture<'static, Result<(), String>>>;
+
+/// Runs a server like [`run`], until one of `signals` arrives or `task` ends.
+pub(crate) async fn run_with_task(
+    config: Config,
+    data_mode: Option<u32>,
+    queries: Handle,
+    mut signals: Signals,
+    task: ReadyTask,
+) -> Result<(), StartError> {
     let other = |fault: String| StartError::Other(fault);
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(|fault| other(fault.to_string()))?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(|fault| other(fault.to_string()))?;
     ensure_writable(&config.data_dir)?;
     let ports = Listeners::bind(&config)?;
     let metrics = prometheus::install_recorder().map_err(|fault| other(fault.to_string()))?;
@@ -127,8 +149,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     let node = tokio::select! {
         node = Node::start_with_status(production_environment(&config, network)?, settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
-        _ = interrupt.recv() => return Ok(()),
-        _ = terminate.recv() => return Ok(()),
+        () = signals.receive() => return Ok(()),
     };
     let plane = node.plane();
     let planning = planner_settings(&config, &budget, queries)?;
@@ -154,13 +175,12 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
         phase: watching.clone(),
     });
     let serving = tokio::spawn(wire::serve(ports.pg, shared, watching));
-    announce_ready(&config, pg_address, http_address, began.elapsed());
     let dismissed = tokio::select! {
+        ended = task(&config, pg_address, http_address) => ended.map_err(other),
         why = node.wait_until_removed() => Err(other(why)),
         // Only a restart can fix this, and a supervisor notices the failure only if the process exits.
         why = node.wait_until_failed() => Err(other(why)),
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
+        () = signals.receive() => Ok(()),
     };
     drop(tasks);
     let told = Instant::now();
@@ -168,8 +188,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
     // start.
     let stopped = tokio::select! {
         stopped = shut_down(&config, &node, &phase, serving, audit, told) => stopped,
-        _ = interrupt.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
-        _ = terminate.recv() => Err(other("clean shutdown aborted by a second signal".to_owned())),
+        () = signals.receive() => Err(other("clean shutdown aborted by a second signal".to_owned())),
     };
     answering.abort();
     peers.abort();
@@ -247,8 +266,7 @@ fn load_client_tls(config: &Config) -> Result<Option<Encryption>, StartError> {
 /// If the arbitrator cannot start, or cannot continue.
 pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     let other = |fault: String| StartError::Other(fault);
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(|fault| other(fault.to_string()))?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(|fault| other(fault.to_string()))?;
+    let mut signals = Signals::catch(&STOP_SIGNALS).map_err(other)?;
     ensure_writable(&config.data_dir)?;
     let rpc = listen(config.rpc_listen, "dnodes", "another port with -p")?;
     let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
@@ -264,14 +282,12 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     let peers = tokio::spawn(serve_peers(Arc::clone(&network), rpc, required_peer_uid(&config)));
     let node = tokio::select! {
         node = Node::start(production_environment(&config, network)?, settings) => node?,
-        _ = interrupt.recv() => return Ok(()),
-        _ = terminate.recv() => return Ok(()),
+        () = signals.receive() => return Ok(()),
     };
     stdio::print_status(format_args!("the arbitrator belongs to cluster {:016x}", node.plane().catalog().cluster_id));
     let ended = tokio::select! {
         why = node.wait_until_failed() => Err(other(why)),
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
+        () = signals.receive() => Ok(()),
     };
     let stopped = node.shutdown(SHUTDOWN_TIMEOUT).await;
     peers.abort();
@@ -402,9 +418,14 @@ fn absolute_path(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
+/// Returns the address at which a client on this machine reaches a listener.
+pub(crate) fn connectable_address(bound: SocketAddr) -> SocketAddr {
+    if bound.ip().is_unspecified() { SocketAddr::from(([127, 0, 0, 1], bound.port())) } else { bound }
+}
+
 /// Prints the line that shows how to connect, and notifies the service manager that the server is ready.
 fn announce_ready(config: &Config, pg: SocketAddr, http: SocketAddr, took: Duration) {
-    let host = if pg.ip().is_unspecified() { "127.0.0.1".to_owned() } else { pg.ip().to_string() };
+    let host = connectable_address(pg).ip();
     stdio::print_status(format_args!(
         "marigraph {} is ready ({:.1} s): psql -h {host} -p {} -U root   [http://{http}/health, data in {}]",
         env!("CARGO_PKG_VERSION"),
@@ -413,7 +434,7 @@ fn announce_ready(config: &Config, pg: SocketAddr, http: SocketAddr, took: Durat
         absolute_path(&config.data_dir).display(),
     ));
     if config.console == 1 {
-        let address = if http.ip().is_unspecified() { SocketAddr::from(([127, 0, 0, 1], http.port())) } else { http };
+        let address = connectable_address(http);
         stdio::print_status(format_args!("the console is at http://{address}/"));
     }
     // systemd waits for this notification if it started the process.

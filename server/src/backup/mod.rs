@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use model::{Error, Result, SqlState};
 
-use crate::{EXIT_CANNOT_START, stdio};
+use crate::{EXIT_CANNOT_START, EXIT_OUTCOME_UNKNOWN, stdio};
 use remote::ServerArgs;
 pub(crate) use replica::ReplicaSubcommand;
 use store::StoreArgs;
@@ -23,7 +23,6 @@ use store::StoreArgs;
 pub(crate) const EXIT_CODES: &str =
     "Exit codes: 0 success, 1 damage found, 2 rejected or failed, 3 outcome unknown (see SHOW TRANSACTIONS).";
 const EXIT_DAMAGED: u8 = 1;
-const EXIT_OUTCOME_UNKNOWN: u8 = 3;
 
 /// The subcommands of `marigraph backup`.
 #[derive(Debug, Subcommand)]
