@@ -20,6 +20,9 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a server (dnode) until it receives SIGINT or SIGTERM.
     Serve(ConfigArgs),
+    /// Run SQL statements interactively, or from arguments, files or standard input.
+    #[command(after_help = crate::shell::EXIT_CODES)]
+    Sql(crate::shell::ShellArgs),
     /// Run an arbitrator, which provides the tie-breaking quorum vote for vgroups with an even number of replicas.
     ///
     /// An arbitrator stores no rows and accepts no clients. Point the dnodes to it with their setting `arbitrator`.

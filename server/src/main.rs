@@ -25,6 +25,7 @@ mod prometheus;
 mod proxy;
 #[cfg(test)]
 mod reference;
+mod shell;
 mod signals;
 mod size;
 mod statistics;
@@ -52,6 +53,7 @@ fn main() -> ExitCode {
     let _failpoints = fail::FailScenario::setup();
     match Cli::parse().command {
         Command::Serve(options) => load_config(options).map_or_else(|code| code, serve),
+        Command::Sql(options) => shell::run(options),
         Command::Arbitrator(options) => {
             load_config(options.into_config_args()).map_or_else(|code| code, run_arbitrator)
         }

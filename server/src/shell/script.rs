@@ -1,0 +1,110 @@
+//! Reads a file or a pipe incrementally. A thread does the reading, so that a silent pipe cannot delay Ctrl-C.
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::BytesMut;
+use encoding_rs::{Decoder, DecoderResult, UTF_16BE, UTF_16LE};
+use model::{Result, error, fail};
+use syntax::message::MESSAGE_BYTES_MAX;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+const BLOCK_BYTES: usize = 64 << 10;
+
+/// The contents of a script or of COPY data, without a byte order mark, and with UTF-16 converted to UTF-8.
+pub(super) struct ScriptReader {
+    blocks: Receiver<io::Result<Vec<u8>>>,
+    buffer: BytesMut,
+    /// The length of the start of `buffer` that is known to have no line break.
+    searched: usize,
+    has_ended: bool,
+    /// The number of lines that have been taken.
+    pub(super) line_number: u64,
+}
+
+impl ScriptReader {
+    pub(super) fn spawn(mut source: Box<dyn Read + Send>) -> Self {
+        let (sender, blocks) = channel(2);
+        std::thread::spawn(move || {
+            if let Err(fault) = send_blocks(&mut source, &sender) {
+                let _ = sender.blocking_send(Err(fault));
+            }
+        });
+        Self { blocks, buffer: BytesMut::new(), searched: 0, has_ended: false, line_number: 0 }
+    }
+
+    /// Reads standard input. This works once, because two readers would each get a part of it.
+    pub(super) fn open_standard_input() -> Result<Self> {
+        static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+        if IS_TAKEN.swap(true, Ordering::Relaxed) {
+            fail!(InvalidParameterValue, "standard input is already used by another COPY or by -f -");
+        }
+        Ok(Self::spawn(Box::new(io::stdin())))
+    }
+
+    /// Returns the next block, for data that need not have lines. It is cancel-safe.
+    pub(super) async fn read_block(&mut self) -> Result<Option<Vec<u8>>> {
+        self.blocks.recv().await.transpose().map_err(|fault| error!(IoError, "could not read the input: {fault}"))
+    }
+
+    /// Returns the next line with its line break. It is cancel-safe.
+    pub(super) async fn read_line(&mut self) -> Result<Option<Vec<u8>>> {
+        loop {
+            let line = self.take_line();
+            if line.is_some() || self.has_ended {
+                return Ok(line);
+            }
+            if self.buffer.len() > MESSAGE_BYTES_MAX {
+                fail!(StatementTooComplex, "the line is longer than {} MiB", MESSAGE_BYTES_MAX >> 20);
+            }
+            match self.read_block().await? {
+                Some(block) => self.buffer.extend_from_slice(&block),
+                None => self.has_ended = true,
+            }
+        }
+    }
+
+    /// Returns the next line if it has already arrived. A line ends with LF, CRLF or CR.
+    pub(super) fn take_line(&mut self) -> Option<Vec<u8>> {
+        let rest = &self.buffer[self.searched..];
+        self.searched += memchr::memchr2(b'\n', b'\r', rest).unwrap_or(rest.len());
+        let length = match self.buffer[self.searched..] {
+            [b'\r', b'\n', ..] => self.searched + 2,
+            [b'\n', ..] | [b'\r', _, ..] => self.searched + 1,
+            _ if self.has_ended && !self.buffer.is_empty() => self.buffer.len(),
+            _ => return None,
+        };
+        (self.searched, self.line_number) = (0, self.line_number + 1);
+        Some(self.buffer.split_to(length).to_vec())
+    }
+}
+
+fn send_blocks(source: &mut dyn Read, sender: &Sender<io::Result<Vec<u8>>>) -> io::Result<()> {
+    let mut start = Vec::new();
+    Read::take(&mut *source, 3).read_to_end(&mut start)?;
+    let mut decoder = match start[..] {
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(UTF_16LE.new_decoder_with_bom_removal()),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(UTF_16BE.new_decoder_with_bom_removal()),
+        _ => None,
+    };
+    let start = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&start);
+    let mut source = BufReader::with_capacity(BLOCK_BYTES, start.chain(source));
+    loop {
+        let raw = source.fill_buf()?;
+        let length = raw.len();
+        let block = decoder.as_mut().map_or_else(|| Ok(raw.to_vec()), |decoder| decode_utf16(decoder, raw))?;
+        if length == 0 || sender.blocking_send(Ok(block)).is_err() {
+            return Ok(());
+        }
+        source.consume(length);
+    }
+}
+
+/// Converts a block to UTF-8. An empty block is the end of the input.
+fn decode_utf16(decoder: &mut Decoder, block: &[u8]) -> io::Result<Vec<u8>> {
+    let mut text = String::with_capacity(decoder.max_utf8_buffer_length(block.len()).unwrap_or_default());
+    match decoder.decode_to_string_without_replacement(block, &mut text, block.is_empty()).0 {
+        DecoderResult::InputEmpty => Ok(text.into_bytes()),
+        _ => Err(io::Error::other("it starts as UTF-16, but is not valid UTF-16")),
+    }
+}
