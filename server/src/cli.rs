@@ -20,6 +20,11 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a server (dnode) until it receives SIGINT or SIGTERM.
     Serve(ConfigArgs),
+    /// Run a temporary server with sample data, until it receives SIGINT or SIGTERM.
+    ///
+    /// The data is read from tests/data in a checkout of the repository, and is generated elsewhere. Everything is
+    /// deleted when the server stops. Configuration files and MARIGRAPH_* variables are ignored.
+    Demo(crate::demo::DemoArgs),
     /// Run SQL statements interactively, or from arguments, files or standard input.
     #[command(after_help = crate::shell::EXIT_CODES)]
     Sql(crate::shell::ShellArgs),

@@ -13,6 +13,7 @@ mod cert;
 mod cli;
 mod client;
 mod config;
+mod demo;
 mod export;
 mod http;
 mod import;
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
     let _failpoints = fail::FailScenario::setup();
     match Cli::parse().command {
         Command::Serve(options) => load_config(options).map_or_else(|code| code, serve),
+        Command::Demo(options) => load_layers(Ok(options.into_layers())).map_or_else(|code| code, demo::run),
         Command::Sql(options) => shell::run(options),
         Command::Arbitrator(options) => {
             load_config(options.into_config_args()).map_or_else(|code| code, run_arbitrator)
