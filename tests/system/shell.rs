@@ -264,6 +264,15 @@ async fn terminal_shows_its_state_and_survives_errors() {
 }
 
 #[tokio::test]
+async fn lines_that_arrive_together_all_run() {
+    let shell = ShellFixture::start().await;
+    let mut terminal = shell.open_terminal(&["--no-history"]).await;
+    terminal.send("INSERT INTO t VALUES (1, 'a');\rINSERT INTO t VALUES (2, 'b');\r\\q\r");
+    terminal.expect_exit(0).await;
+    assert_eq!(shell.rows("SELECT count(*) FROM t").await, "2\n");
+}
+
+#[tokio::test]
 async fn history_is_private_and_has_whole_statements_without_passwords() {
     let shell = ShellFixture::start().await;
     let path = shell.folder.path().join(".marigraph_history");
