@@ -19,7 +19,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// Types that attract methods: the name, the only folder that may define methods, and the most methods and files.
 const TYPE_LIMITS: [(&str, &str, usize, usize); 2] =
-    [("Session", "sql/src/session", 50, 8), ("StatementContext", "sql/src/statement", 60, 9)];
+    [("Session", "sql/src/session", 50, 8), ("StatementContext", "sql/src/statement", 65, 10)];
 
 /// The workspace crates that each crate may depend on.
 const CRATE_DEPENDENCIES: [(&str, &[&str]); 13] = [
@@ -103,7 +103,10 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
             "message",
         ],
     ),
-    ("sql/context/src", &["asynchronous", "error", "settings", "memory", "locks", "notifier", "access", "catalogs"]),
+    (
+        "sql/context/src",
+        &["asynchronous", "error", "settings", "memory", "plain_table", "locks", "notifier", "access", "catalogs"],
+    ),
     ("sql/query/src", &["tree", "exec", "compat", "tables", "lower", "plan"]),
     ("sql/src", &["staging", "copy", "values", "statement", "commands", "session", "background"]),
 ];
