@@ -2,6 +2,12 @@
 //!
 //! DataFusion identifies an expression by a name that omits casts and the contents of subqueries, so `x` and `x::date`
 //! have the same name.
+//!
+//! Without this module, the SQL case `query/planner_rules` fails at:
+//!
+//! ```sql
+//! SELECT DISTINCT ON (g) k FROM t ORDER BY g, g, k
+//! ```
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;

@@ -2,6 +2,12 @@
 //!
 //! DataFusion follows the filter's columns by name, so it can apply a filter on `b.id` to `a.id`. Here they are followed
 //! by position.
+//!
+//! Without this module, the SQL case `query/join_filter_columns` fails at:
+//!
+//! ```sql
+//! SELECT count(*), max(f.id) FROM f JOIN d ON d.id = f.k LEFT JOIN e ON e.id = f.id JOIN d d2 ON d2.id = d.id
+//! ```
 
 use std::sync::Arc;
 

@@ -1,5 +1,11 @@
 //! Keeps DataFusion from treating `s = 'x' AND s = 'x'::varchar` as a contradiction. It compares the two literals
 //! together with their metadata, in which a folded cast leaves its type.
+//!
+//! Without this module, the SQL case `ddl/postgres_types` fails at:
+//!
+//! ```sql
+//! SELECT count(*) FROM z WHERE v = 'äöü' AND v = 'äöü'::varchar(3)
+//! ```
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;

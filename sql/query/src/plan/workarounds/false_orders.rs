@@ -2,6 +2,13 @@
 //!
 //! A join appends the order of one side to that of the other, which is wrong when keys repeat. A window operator
 //! reports a running `min` or `max` as sorted, which is wrong when some of its values are NULL.
+//!
+//! Without this module, the SQL case `query/planner_sorts_and_joins` fails at:
+//!
+//! ```sql
+//! SELECT b.k, a.v FROM (SELECT * FROM r ORDER BY v LIMIT 9) a JOIN (SELECT * FROM r ORDER BY k LIMIT 9) b ON a.k =
+//! b.k ORDER BY 1, 2
+//! ```
 
 use std::sync::Arc;
 

@@ -4,6 +4,13 @@
 //! mistakes the filter's output columns for its input columns, if the sides of a join have columns with the same name.
 //!
 //! Start reading at [`SplitFilterProjectionRule`].
+//!
+//! Without this module, the SQL case `query/join` fails at:
+//!
+//! ```sql
+//! SELECT coalesce(b.d, a.d), a.f FROM twins a LEFT JOIN twins b ON a.k + 1 = b.k + 0 WHERE nullif(b.f, 2.5) IS
+//! NULL
+//! ```
 
 use std::sync::Arc;
 

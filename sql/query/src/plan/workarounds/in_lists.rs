@@ -8,6 +8,12 @@
 //! become lists, the lists on one side are wrapped in [`as_nullable`].
 //!
 //! Start reading at [`prevent_unsafe_merges`].
+//!
+//! Without this module, the SQL case `query/two_lists` fails at:
+//!
+//! ```sql
+//! SELECT count(*) FROM t WHERE x IN (1, 2) AND x NOT IN (2, nullif(1, 1))
+//! ```
 
 use std::collections::HashMap;
 

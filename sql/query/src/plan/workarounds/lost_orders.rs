@@ -2,6 +2,12 @@
 //!
 //! This happens when it sorts each input of a UNION. If two columns are equal in every input, the union may report its
 //! order in terms of the other column.
+//!
+//! Without this module, the SQL case `query/planner_rules` fails at:
+//!
+//! ```sql
+//! SELECT k, g AS x, g AS y FROM t UNION ALL SELECT k, g, g FROM t ORDER BY k DESC, y
+//! ```
 
 use std::sync::Arc;
 

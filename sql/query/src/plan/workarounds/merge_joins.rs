@@ -2,6 +2,12 @@
 //!
 //! DataFusion pushes a projection below such a join without adjusting its filter. It also ignores a filter that has no
 //! columns, and evaluates a filter on the NULLs of an outer join even if its columns are declared NOT NULL.
+//!
+//! Without this module, the SQL case `query/planner_sorts_and_joins` fails at:
+//!
+//! ```sql
+//! SELECT count(*) FROM t a FULL JOIN t b ON a.v = b.v AND NULL::int = 1
+//! ```
 
 use std::sync::Arc;
 

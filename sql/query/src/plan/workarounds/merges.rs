@@ -5,6 +5,14 @@
 //! Merging on the full order makes that assumption true.
 //!
 //! Start reading at [`FullMergeOrderRule`].
+//!
+//! Without this module, the SQL case `query/over` fails at:
+//!
+//! ```sql
+//! SELECT a, b, c, n, r FROM (SELECT *, dense_rank() OVER (ORDER BY a) AS r FROM (SELECT a, b, c, count(*) OVER
+//! (PARTITION BY a, b ORDER BY c) AS n FROM (SELECT g % 2 AS a, g % 50 AS b, g AS c FROM generate_series(1, 2000)
+//! g) t) s) u WHERE r < 2 ORDER BY a, b, c OFFSET 500 LIMIT 4
+//! ```
 
 use std::sync::Arc;
 

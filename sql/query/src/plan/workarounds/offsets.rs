@@ -6,6 +6,12 @@
 //!
 //! DataFusion also removes the sort below a limit if a projection between them drops the sort keys. The limit is
 //! therefore moved directly above its sort.
+//!
+//! Without this module, the SQL case `query/pages` fails at:
+//!
+//! ```sql
+//! SELECT n FROM (SELECT n, tag FROM t ORDER BY n LIMIT 3 OFFSET 2) p ORDER BY n, tag
+//! ```
 
 use std::sync::Arc;
 

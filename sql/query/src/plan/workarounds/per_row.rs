@@ -2,6 +2,12 @@
 //!
 //! DataFusion evaluates the members on an empty batch, and treats the list as constant if all of them return a scalar.
 //! A CASE returns a scalar there even if it reads columns.
+//!
+//! Without this module, the SQL case `query/planner_sorts_and_joins` fails at:
+//!
+//! ```sql
+//! SELECT v, v + 0 IN (2, CASE WHEN k > 5 THEN 7 ELSE v END) FROM r ORDER BY 1
+//! ```
 
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;

@@ -3,6 +3,12 @@
 //! DataFusion pushes a predicate below aggregations, windows and joins unless one of its columns prevents that. But
 //! `random()` must be evaluated once for each row at the predicate's original position, and an aggregation without
 //! GROUP BY returns a row even if a predicate below it removes all input.
+//!
+//! Without this module, the SQL case `query/planner_rules` fails at:
+//!
+//! ```sql
+//! SELECT count(*) FROM t HAVING (SELECT max(k) FROM t) > 9
+//! ```
 
 use std::sync::Arc;
 

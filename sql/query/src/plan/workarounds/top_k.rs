@@ -3,6 +3,12 @@
 //! The partitions of such a sort share a threshold: the worst key that is still needed. But DataFusion omits sort keys
 //! that are constant within each partition, like the label in `SELECT 'a', v … UNION ALL SELECT 'b', v … ORDER BY 1, 2
 //! LIMIT 9`. The remaining keys are not comparable across partitions.
+//!
+//! Without this module, the SQL case `query/planner_sorts_and_joins` fails at:
+//!
+//! ```sql
+//! SELECT 2, v - 10 FROM (VALUES (1), (2), (3)) u(v) UNION ALL SELECT 1, v FROM t ORDER BY 1, 2 LIMIT 2
+//! ```
 
 use std::sync::Arc;
 
