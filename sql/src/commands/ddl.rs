@@ -1,4 +1,4 @@
-//! DDL for databases, tables and views. A statement takes effect immediately, unless [`transactional`] defers it.
+//! DDL for databases, tables and views. A statement takes effect immediately, unless its transaction defers it.
 
 pub(crate) mod alter;
 pub(crate) mod column_types;

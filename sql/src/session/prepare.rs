@@ -32,8 +32,8 @@ static HUGE_PARSE_PERMITS: Semaphore = Semaphore::const_new(2);
 
 impl Session {
     /// Parses a message of the simple query protocol, whose statements run immediately and have no parameters. Unlike
-    /// in [`StatementContext::parse`], a message that consists of one INSERT is not parsed until it runs. The text may be moved
-    /// out of `sql` to avoid a copy.
+    /// in [`StatementContext::parse`], a message that consists of one INSERT is not parsed until it runs. The text may
+    /// be moved out of `sql` to avoid a copy.
     ///
     /// # Errors
     ///

@@ -66,8 +66,8 @@ impl StatementCache {
 }
 
 impl Session {
-    /// Parses and prepares a text with one statement, like [`StatementContext::parse`] and [`Session::prepare`], reusing a
-    /// cached result if possible. Returns `None` if the text holds no statement.
+    /// Parses and prepares a text with one statement, like [`StatementContext::parse`] and [`Session::prepare`],
+    /// reusing a cached result if possible. Returns `None` if the text holds no statement.
     ///
     /// # Errors
     ///

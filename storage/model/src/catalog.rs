@@ -96,7 +96,8 @@ pub struct Catalog {
     pub access: crate::access::Access,
     /// The times at which they changed, so that the later change wins between two clusters.
     pub access_times: crate::access::transfer::AccessTimes,
-    /// The feature level at which the cluster was created, or 0 if that was below [`crate::feature_level::HTTP_LOGINS`].
+    /// The feature level at which the cluster was created, or 0 if that was below
+    /// [`crate::feature_level::HTTP_LOGINS`].
     pub founding_level: u32,
 }
 

@@ -1,5 +1,5 @@
-//! ALTER TABLE and ALTER STABLE. Plain tables are passed to a [`TableEditor`] where possible. For all other tables, each
-//! action is a catalog change of its own.
+//! ALTER TABLE and ALTER STABLE. Plain tables are passed to a [`TableEditor`] where possible. For all other tables,
+//! each action is a catalog change of its own.
 
 use model::catalog::{CatalogChange, Database, RelationChange};
 use model::schema::property::Property;

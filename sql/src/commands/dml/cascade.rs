@@ -1,5 +1,5 @@
-//! The actions of foreign keys: CASCADE, SET NULL and SET DEFAULT. They run at the end of the statement that removed the
-//! referenced keys, and are committed with it.
+//! The actions of foreign keys: CASCADE, SET NULL and SET DEFAULT. They run at the end of the statement that removed
+//! the referenced keys, and are committed with it.
 
 use datafusion::arrow::array::new_null_array;
 use datafusion::common::ScalarValue;

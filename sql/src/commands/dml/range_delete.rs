@@ -1,4 +1,5 @@
-//! DELETE of whole time ranges. It reads no rows, and applies if the condition refers only to the timestamp and to tags.
+//! DELETE of whole time ranges. It reads no rows, and applies if the condition refers only to the timestamp and to
+//! tags.
 
 use futures::TryStreamExt;
 use model::Result;

@@ -1,8 +1,8 @@
 //! Schemaless writes: stores points, and creates the tables, tags and columns that they name.
 //!
 //! Input is written in rounds. A [`stage::PointStage`] converts points to rows against a draft of each table. The
-//! [`PointWriter`] writes the rows if no draft differs from the catalog. Otherwise it commits the drafts, or notes why it
-//! cannot, and repeats the round. Only the points that depend on a refused table or column are then rejected.
+//! [`PointWriter`] writes the rows if no draft differs from the catalog. Otherwise it commits the drafts, or notes why
+//! it cannot, and repeats the round. Only the points that depend on a refused table or column are then rejected.
 //!
 //! Start reading at [`PointWriter::write`].
 

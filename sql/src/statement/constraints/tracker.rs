@@ -1,8 +1,9 @@
 //! Checks the unique and foreign keys of one transaction.
 //!
-//! Every check counts the rows that have a key: those that are stored, plus those that the transaction adds, minus those
-//! that it removes. A unique key must not have two rows, and a key with referencing rows must have a referenced one.
-//! Such a check can run at any time while the key is locked: after the statement, at COMMIT, or again after a failover.
+//! Every check counts the rows that have a key: those that are stored, plus those that the transaction adds, minus
+//! those that it removes. A unique key must not have two rows, and a key with referencing rows must have a referenced
+//! one. Such a check can run at any time while the key is locked: after the statement, at COMMIT, or again after a
+//! failover.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Joins the small changes that a transaction makes to plain tables, because each of its scans goes through all of them.
+//! Joins the small changes that a transaction makes to plain tables, because each of its scans goes through all of
+//! them.
 
 use std::collections::HashMap;
 use std::sync::Arc;

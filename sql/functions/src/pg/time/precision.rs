@@ -1,5 +1,5 @@
-//! Casts to `timestamp(n)`, `time(n)` and intervals with a qualifier, all of which round the seconds. `sql_query::compat`
-//! rewrites such casts into these functions.
+//! Casts to `timestamp(n)`, `time(n)` and intervals with a qualifier, all of which round the seconds.
+//! `sql_query::compat` rewrites such casts into these functions.
 
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 //! assigns a window number to each row, and the query then groups by that number.
 //!
 //! FROM becomes a derived table with the same name and columns, plus the window number ([`number`]). The SELECT above
-//! it returns one row per window, as in [`crate::lower::window`]. HAVING is evaluated last, because EXTEND also uses the
-//! windows that HAVING rejects.
+//! it returns one row per window, as in [`crate::lower::window`]. HAVING is evaluated last, because EXTEND also uses
+//! the windows that HAVING rejects.
 //!
 //! Start reading at [`Lowering::lower_row_windows`].
 

@@ -3,8 +3,8 @@
 //!
 //! These queries read one table, with comparisons that the scan evaluates. They return rows in time order, or
 //! aggregates over all rows or per window. [`QueryShape`] recognizes their syntax, and [`BoundQuery`] binds it to the
-//! table. The physical plan is then built from the leaf up, as DataFusion's planner and [`super::rules::pushdown`] would build
-//! it, without intermediate plans.
+//! table. The physical plan is then built from the leaf up, as DataFusion's planner and [`super::rules::pushdown`]
+//! would build it, without intermediate plans.
 //!
 //! All other queries go through the full planner. So does any query that appears to be invalid, so that the full
 //! planner reports the error.

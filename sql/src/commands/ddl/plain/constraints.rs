@@ -277,8 +277,8 @@ impl TableEditor<'_> {
         Ok(())
     }
 
-    /// Removes a property and, with `cascade`, the foreign keys that reference it. `object` describes what the statement
-    /// drops.
+    /// Removes a property and, with `cascade`, the foreign keys that reference it. `object` describes what the
+    /// statement drops.
     pub(super) async fn remove_property(&mut self, at: usize, object: &str, cascade: bool) -> Result<()> {
         let removed = self.table.properties.remove(at);
         self.include_parent(&removed).await?;

@@ -37,8 +37,8 @@ impl TableEditor<'_> {
         self.source(0, self.local_name())
     }
 
-    /// Plans a query in a database that consists of `tables`, which are named by their positions. `target` is the column
-    /// that receives the first output.
+    /// Plans a query in a database that consists of `tables`, which are named by their positions. `target` is the
+    /// column that receives the first output.
     pub(super) async fn plan_over(
         &self,
         query: &str,
@@ -223,8 +223,8 @@ impl TableEditor<'_> {
         Ok(())
     }
 
-    /// Writes cells of a hidden column. Only those of uncommitted rows wait for COMMIT, so that the size of a transaction
-    /// does not limit the size of the table.
+    /// Writes cells of a hidden column. Only those of uncommitted rows wait for COMMIT, so that the size of a
+    /// transaction does not limit the size of the table.
     async fn write_cells(&mut self, column: &Column, row_ids: &[i64], values: &ArrayRef) -> Result<()> {
         for stored in [true, false] {
             let is_wanted = |id: &i64| (*id < UNCOMMITTED_ROW_ID) == stored;
