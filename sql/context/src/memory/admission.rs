@@ -108,8 +108,8 @@ impl Admission {
     }
 
     /// Creates the pool for a new query.
-    #[cfg(test)]
-    pub(crate) fn pool(self: &Arc<Self>) -> Arc<dyn MemoryPool> {
+    #[cfg(feature = "testing")]
+    pub fn pool(self: &Arc<Self>) -> Arc<dyn MemoryPool> {
         Arc::new(QueryPool::new(self, &Arc::default()))
     }
 
@@ -134,7 +134,7 @@ impl Admission {
     }
 
     /// Returns how many queries hold a permit to use much memory, and how many are waiting for one.
-    pub(crate) fn large_query_counts(&self) -> (usize, usize) {
+    pub fn large_query_counts(&self) -> (usize, usize) {
         (self.slot_count - self.slots.available_permits().min(self.slot_count), self.waiting.load(Ordering::Relaxed))
     }
 

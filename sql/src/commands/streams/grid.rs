@@ -30,7 +30,7 @@ pub(crate) struct Grid {
 
 impl Grid {
     /// Returns the grid of a query without windows, in which each row stands for itself.
-    pub(super) const fn of_rows(precision: Precision) -> Self {
+    pub(crate) const fn of_rows(precision: Precision) -> Self {
         Self {
             windows: None,
             extent: WindowExtent { length: 1, step: precision.ms_to_ticks(60_000), overlap: 0 },
