@@ -86,7 +86,8 @@ pub(crate) fn server_error_or(fault: impl Into<ClientError>, otherwise: impl FnO
 /// Returns the error for a command that could not log in.
 fn explain_login_failure(fault: ClientError) -> Error {
     server_error_or(fault, |reason| {
-        error!(CannotConnectNow, "{reason}").with_hint("Specify the server with --server host:port.")
+        error!(CannotConnectNow, "{reason}")
+            .with_hint("Check that the server is running, or specify another with --server host:port.")
     })
 }
 

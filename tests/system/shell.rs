@@ -288,3 +288,29 @@ async fn history_is_private_and_has_whole_statements_without_passwords() {
     type_keys(&mut second, "\x1b[A\r", "4200", "postgres=> ").await;
     second.finish("exit\r", 0).await;
 }
+
+#[tokio::test]
+async fn input_that_an_error_discards_can_be_recalled() {
+    let shell = ShellFixture::start().await;
+    let mut terminal = shell.open_terminal(&["--no-history"]).await;
+    let line = "INSERT INTO t VALUES (1, 'a'); DROP TABLE u; INSERT INTO t VALUES (2, 'b');\r";
+    type_keys(&mut terminal, line, "was not run", "postgres=> ").await;
+    shell.rows("CREATE TABLE u (n int)").await;
+    type_keys(&mut terminal, "\x1b[A\r", "DROP TABLE", "postgres=> ").await;
+    assert_eq!(shell.rows("SELECT n FROM t ORDER BY n").await, "1\n2\n");
+    type_keys(&mut terminal, "SELECT 600 * 7 \\e\r", "was not run", "postgres=> ").await;
+    type_keys(&mut terminal, "\x1b[A;\r", "4200", "postgres=> ").await;
+}
+
+#[tokio::test]
+async fn commands_notice_a_lost_transaction_and_a_dropped_database() {
+    let shell = ShellFixture::start().await;
+    shell.rows("CREATE DATABASE d VGROUPS 1").await;
+    let mut terminal = shell.open_terminal(&["--no-history"]).await;
+    type_keys(&mut terminal, "BEGIN;\r", "BEGIN", "postgres=*> ").await;
+    let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()";
+    tests::wait_until("the session has ended", async || shell.rows(terminate).await.is_empty()).await;
+    type_keys(&mut terminal, "\\c d\r", "Connected", "d=> ").await;
+    shell.rows("DROP DATABASE d").await;
+    type_keys(&mut terminal, "\\d\r", "3D000", "d=> ").await;
+}

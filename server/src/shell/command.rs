@@ -11,7 +11,7 @@ pub(super) const HELP: &str = r"End a statement with a semicolon. Ctrl-C cancels
   \q                 quit";
 
 /// The query of `\d`, which is valid in every dialect.
-const LIST_RELATIONS: &str = "\
+pub(super) const LIST_RELATIONS: &str = "\
 SELECT n.nspname AS schema, c.relname AS name,
     CASE WHEN c.relkind = 'v' THEN 'view' WHEN c.relkind = 'S' THEN 'sequence'
         WHEN s.stable_name IS NULL THEN 'table' ELSE 'super table' END AS type
@@ -28,7 +28,9 @@ pub(super) enum ShellCommand {
     Help,
     /// Opens a new session in this database, or in the current one.
     Connect(Option<String>),
-    /// Runs this query about the schema.
+    /// Lists the tables, views and sequences.
+    List,
+    /// Shows the columns of this table.
     Describe(String),
     /// Sets or toggles the timing.
     Timing(Option<bool>),
@@ -43,8 +45,8 @@ impl ShellCommand {
             (r"\?", _) => Self::Help,
             (r"\c" | r"\connect", "") => Self::Connect(None),
             (r"\c" | r"\connect", database) => Self::Connect(Some(parse_database(database)?)),
-            (r"\d", "") => Self::Describe(LIST_RELATIONS.to_owned()),
-            (r"\d", table) => Self::Describe(format!("DESCRIBE {table}")),
+            (r"\d", "") => Self::List,
+            (r"\d", table) => Self::Describe(table.to_owned()),
             (r"\timing", "") => Self::Timing(None),
             (r"\timing", value) => match value.to_lowercase().as_str() {
                 "on" => Self::Timing(Some(true)),

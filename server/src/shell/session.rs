@@ -10,7 +10,7 @@ use syntax::statement::ParserOptions;
 use tokio::signal::unix::SignalKind;
 
 use super::args::{OutputOptions, ShellArgs};
-use super::command::{HELP, ShellCommand, translate_word};
+use super::command::{HELP, LIST_RELATIONS, ShellCommand, translate_word};
 use super::execution::{Execution, print_notice};
 use super::input::Input;
 use super::printer::ResultPrinter;
@@ -83,9 +83,9 @@ impl ShellSession {
                 return Err(failure);
             }
             failure.report();
-            let has_rest = std::mem::take(&mut self.splitter).has_rest();
+            let rest = std::mem::take(&mut self.splitter).into_rest();
             if let Input::Terminal(terminal) = &mut input
-                && (terminal.discard_queued() || has_rest)
+                && terminal.discard_rest(rest)
             {
                 print_message("The rest of the input was not run.");
             }
@@ -151,7 +151,14 @@ impl ShellSession {
         match ShellCommand::parse(&entry.text)? {
             ShellCommand::Quit => self.has_quit = true,
             ShellCommand::Help => stdio::print_status(HELP),
-            ShellCommand::Describe(query) => self.run_statement(&query, entry.line, input).await?,
+            ShellCommand::List => {
+                // Unlike the catalogs, SHOW reports a database that has been dropped.
+                self.query_value("SHOW STABLES LIKE ''").await?;
+                self.run_statement(LIST_RELATIONS, entry.line, input).await?;
+            }
+            ShellCommand::Describe(table) => {
+                self.run_statement(&format!("DESCRIBE {table}"), entry.line, input).await?
+            }
             ShellCommand::Connect(database) => {
                 self.reconnect(database).await?;
                 if is_terminal {
@@ -190,7 +197,8 @@ impl ShellSession {
 
     /// Replaces the session with a new one. If that fails, the old one continues.
     async fn reconnect(&mut self, database: Option<String>) -> Result<(), Failure> {
-        if self.is_in_transaction() {
+        // The empty query finds out whether the transaction's server is still there.
+        if self.is_in_transaction() && self.connection.query("").await.is_ok() {
             let error = error!(ActiveSqlTransaction, "\\c cannot be used in an open transaction");
             return Err(error.with_hint("Run COMMIT or ROLLBACK first.").into());
         }

@@ -125,6 +125,11 @@ impl Splitter {
         Some(self.statement)
     }
 
+    /// Returns the unfinished statement and the rest of the line.
+    pub(super) fn into_rest(self) -> String {
+        self.statement.text + &self.line[self.at..]
+    }
+
     /// Returns whether no statement or comment is unfinished.
     pub(super) fn is_idle(&self) -> bool {
         self.statement.text.is_empty() && self.open.is_none()
@@ -136,7 +141,7 @@ impl Splitter {
     }
 
     /// Returns whether the current line has text that has not been scanned.
-    pub(super) fn has_rest(&self) -> bool {
+    fn has_rest(&self) -> bool {
         !self.line[self.at..].trim_start().is_empty()
     }
 

@@ -47,6 +47,8 @@ pub(super) struct Terminal {
     history_path: Option<PathBuf>,
     /// The remaining lines of a text that was pasted or recalled.
     queued: VecDeque<String>,
+    /// The statement that ran last, if it ended on the current line.
+    last_statement: String,
 }
 
 impl From<ReadlineError> for Failure {
@@ -69,7 +71,7 @@ impl Terminal {
         let mut editor = LineEditor::with_config(config.completion_type(CompletionType::List).build())?;
         editor.set_helper(Some(TabInserter));
         let history_path = std::env::home_dir().filter(|_| has_history_file).map(|home| home.join(HISTORY_FILE));
-        let mut terminal = Self { editor, history_path, queued: VecDeque::new() };
+        let mut terminal = Self { editor, history_path, queued: VecDeque::new(), last_statement: String::new() };
         terminal.use_history_file(|editor, path| {
             let file = File::options().append(true).create(true).mode(OWNER_ONLY).open(path)?;
             // A link to /dev/null is a common way to turn a history off, and its mode must not change.
@@ -84,6 +86,7 @@ impl Terminal {
 
     /// Returns the next line with a line break, or `None` after Ctrl-D.
     pub(super) fn read_line(&mut self, prompt: &str) -> Result<Option<String>, Failure> {
+        self.last_statement.clear();
         if self.queued.is_empty() {
             match self.editor.readline(prompt) {
                 Err(ReadlineError::Eof) => return Ok(None),
@@ -97,14 +100,26 @@ impl Terminal {
         Ok(self.queued.pop_front())
     }
 
-    /// Discards the rest of a pasted text, and returns whether there was any.
-    pub(super) fn discard_queued(&mut self) -> bool {
-        self.queued.drain(..).any(|line| !line.trim().is_empty())
+    /// Discards the input after a failure: `rest`, and the remaining lines of a pasted text. It joins the failed
+    /// statement in the history, so that the user can correct it. Returns whether there was any such input.
+    pub(super) fn discard_rest(&mut self, mut rest: String) -> bool {
+        rest.extend(self.queued.drain(..));
+        let has_rest = !rest.trim().is_empty();
+        if has_rest {
+            self.add_to_history(format!("{}{}", self.last_statement, rest.trim_end()));
+        }
+        has_rest
     }
 
-    /// Adds an entry to the history and saves it at once, unless it may contain a password.
+    /// Records an entry that is about to run.
     pub(super) fn remember(&mut self, entry: &Entry) {
         let text = format!("{}{}", entry.text, if entry.is_command() { "" } else { ";" });
+        self.last_statement = if entry.is_command() { String::new() } else { text.clone() };
+        self.add_to_history(text);
+    }
+
+    /// Adds a text to the history and saves it at once, unless it may contain a password.
+    fn add_to_history(&mut self, text: String) {
         if !may_contain_password(&text) && self.editor.add_history_entry(text).is_ok() {
             self.use_history_file(|editor, path| editor.append_history(path));
         }
