@@ -50,7 +50,7 @@ pub(super) async fn load(session: &mut TransferSession) -> Result<u64> {
 fn read_devices() -> Result<Vec<Vec<u8>>> {
     let paths = FILES.map(Path::new);
     if paths.iter().all(|path| path.is_file()) {
-        print_status(CREDIT);
+        print_status(format_args!("{CREDIT}\nFiles: {}", FILES.join(", ")));
         return paths
             .iter()
             .map(|path| std::fs::read(path).map_err(|fault| file_error("read", path, &fault)))

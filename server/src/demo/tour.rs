@@ -46,7 +46,7 @@ pub(super) async fn present(pg: SocketAddr, http: SocketAddr) -> Result<()> {
 fn print_next_steps(pg: SocketAddr, http: SocketAddr) {
     let program = std::env::args_os().next().unwrap_or_else(|| "marigraph".into());
     print_status(format_args!("The console is at http://{http}/ (user root, no password)."));
-    print_status(format_args!("For a first chart, enter this query there and press Ctrl+Enter:\n    {CHART_QUERY}"));
+    print_status(format_args!("For a first chart, run this query there and click Chart:\n    {CHART_QUERY}"));
     print_status("Or connect from another terminal, with one of:");
     print_status(format_args!("    {} sql --server {pg}/demo", program.display()));
     print_status(format_args!("    psql -h {} -p {} -U root demo\n", pg.ip(), pg.port()));
