@@ -183,12 +183,13 @@ impl Cluster {
         }
     }
 
-    /// Waits until the initial database has all its replicas. It gets three as soon as three dnodes can hold one.
+    /// Waits until the initial database has all its replicas. With balancing, it gets three as soon as three dnodes
+    /// can hold one.
     async fn wait_for_initial_replicas(&self) {
         wait_until("the initial database is replicated", async || {
             let catalog = self.plane(0).catalog();
             let database = catalog.database(FIRST_DATABASE).expect("the founder has created it");
-            database.options.replica == 3 || replica_hosts(&catalog).count() < 3
+            database.options.replica == 3 || !self.settings[0].balance || replica_hosts(&catalog).count() < 3
         })
         .await;
         self.wait_for_moves(0).await;

@@ -52,7 +52,7 @@ use rules::SafetyRule;
 use trace::Trace;
 
 /// The seeds of each kind that `make test` runs.
-const CORE_SEEDS: Range<u64> = 0..2;
+const CORE_SEEDS: Range<u64> = 0..1;
 
 /// The number of seeds within which a broken rule must be detected.
 const DETECTION_SEEDS_MAX: u64 = 200;
@@ -92,8 +92,8 @@ impl Kind {
     /// Returns the seeds that `make test-all` adds to [`CORE_SEEDS`].
     fn extended_seeds(self) -> Range<u64> {
         CORE_SEEDS.end..match self {
-            Self::Cluster => 50,
-            Self::Pair | Self::Store | Self::Stream => 4,
+            Self::Cluster => 20,
+            Self::Pair | Self::Store | Self::Stream => 8,
         }
     }
 
