@@ -27,6 +27,7 @@ mod memory;
 mod notifications;
 mod object_stores;
 mod parameters;
+mod plain_tables;
 mod plan_cache;
 mod portals;
 mod ports;

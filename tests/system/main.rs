@@ -20,7 +20,6 @@ mod import_copy;
 mod lasting_plans;
 mod logins;
 mod manual;
-mod plain_tables;
 mod prepared_inserts;
 mod process;
 mod restore;

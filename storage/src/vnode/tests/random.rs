@@ -535,37 +535,6 @@ fn run_history(bench: &mut TestVnode, steps: &[Step], probe: (TimeRange, usize),
     check_overlay(bench, &mut model, held, probe.0);
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
-
-    #[test]
-    fn in_memory(
-        steps in prop::collection::vec(step(), 1..40),
-        probe in (range(), 1..30usize),
-        held in rows(),
-    ) {
-        let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
-        run_history(&mut bench, &steps, probe, &held);
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
-
-    #[test]
-    fn on_rocksdb(
-        steps in prop::collection::vec(step(), 20..40),
-        probe in (range(), 1..30usize),
-        held in rows(),
-    ) {
-        let root = tempfile::tempdir().expect("a temporary directory");
-        let options = EnvOptions { block_cache_bytes: 8 << 20, header_bytes_max: 1, workers: 0, ..EnvOptions::default() };
-        let env = StorageEnv::new(&options).expect("environment");
-        let mut bench = TestVnode::new(env, &root.path().join("vnode"));
-        run_history(&mut bench, &steps, probe, &held);
-    }
-}
-
 #[test]
 fn sids_are_never_reused() {
     let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
@@ -598,4 +567,39 @@ fn retention_removes_rows_from_last_cache() {
     bench.apply(expired);
     // Query without a retention cutoff, as after KEEP was increased. Expired rows must not reappear.
     check_last_cache(&bench, range);
+}
+
+mod extended {
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+
+        #[test]
+        fn in_memory(
+            steps in prop::collection::vec(step(), 1..40),
+            probe in (range(), 1..30usize),
+            held in rows(),
+        ) {
+            let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
+            run_history(&mut bench, &steps, probe, &held);
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
+
+        #[test]
+        fn on_rocksdb(
+            steps in prop::collection::vec(step(), 20..40),
+            probe in (range(), 1..30usize),
+            held in rows(),
+        ) {
+            let root = tempfile::tempdir().expect("a temporary directory");
+            let options = EnvOptions { block_cache_bytes: 8 << 20, header_bytes_max: 1, workers: 0, ..EnvOptions::default() };
+            let env = StorageEnv::new(&options).expect("environment");
+            let mut bench = TestVnode::new(env, &root.path().join("vnode"));
+            run_history(&mut bench, &steps, probe, &held);
+        }
+    }
 }
