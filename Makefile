@@ -24,7 +24,7 @@ NEXTEST    = $(DEV_CARGO) nextest run $(FEATURES)
 # nextest if it is installed, unless there are ARGS, which are arguments of `cargo test`.
 RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 2>/dev/null),$(NEXTEST),$(CARGO_TEST) --no-fail-fast))
 # A test of a default target is left to the extended suite if its name contains one of these.
-EXTENDED_NAMES = ::extended:: @3
+EXTENDED_NAMES = ::extended:: @3 function/generate_series replicas_move_while_rows_are_written_and_a_source_dies
 
 .PHONY: demo lint test-all test-extended console-vendor console-images package test-packages test-clients run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
