@@ -148,18 +148,10 @@ impl Session {
                 };
                 return Ok(Outcome::Rows(rows));
             }
-            Statement::CachedQuery => {
-                return self.plans.run_cached_plan(context, prepared).await.map(Outcome::Rows);
-            }
+            Statement::CachedQuery => return self.plans.run_cached_plan(context, prepared).await.map(Outcome::Rows),
             Statement::Modify(modification) => {
-                return Box::pin(run_modification(
-                    context,
-                    modification,
-                    modification_need(modification),
-                    &bound,
-                    &prepared.plan,
-                ))
-                .await;
+                let need = modification_need(modification);
+                return Box::pin(run_modification(context, modification, need, &bound, &prepared.plan)).await;
             }
             Statement::Merge(statement) => return merge::run(context, statement, &bound).await,
             Statement::Compound(statement) => return compound::run(self, statement, &bound).await,
