@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import pathlib
+import re
 import statistics
 import threading
 import time
@@ -37,8 +38,8 @@ class Regions(Cluster):
 
     def region_of(self, port, relay):
         """Of the dnode that has connected from this port: all have one address."""
-        sockets = (line.split() for line in pathlib.Path("/proc/net/tcp").read_text(encoding="ascii").splitlines())
-        own = {f"socket:[{of[9]}]" for of in sockets if of[1].endswith(f":{port:04X}") and of[2].endswith(f":{relay:04X}")}
+        sockets = pathlib.Path("/proc/net/tcp").read_text(encoding="ascii")
+        own = {f"socket:[{inode}]" for inode in re.findall(rf":{port:04X} \w+:{relay:04X}(?: +\S+){{6}} +(\d+)", sockets)}
         for region, process in zip(REGIONS, self.processes):
             with contextlib.suppress(OSError):
                 for file in os.scandir(f"/proc/{process.pid}/fd") if process else ():
@@ -55,7 +56,8 @@ class Regions(Cluster):
                 # A refusal would tell that it is gone.
                 while await reader.read(1 << 16):
                     pass
-            elif region := self.region_of(writer.get_extra_info("peername")[1], self.relays[to]):
+            # The lookup is slow if the machine has thousands of sockets, and must not stall the other connections.
+            elif region := await asyncio.to_thread(self.region_of, writer.get_extra_info("peername")[1], self.relays[to]):
                 answers, requests = await asyncio.open_connection("127.0.0.1", self.ports[to][1])
                 ends = {region, REGIONS[to]}
                 await asyncio.gather(self.carry(reader, requests, ends), self.carry(answers, writer, ends))
