@@ -192,6 +192,11 @@ impl ExecutionPlan for WholeGroupsExec {
         self.aggregate.children()
     }
 
+    /// Spreading the batches of a vgroup over threads would separate the states of one group.
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
     fn apply_expressions(
         &self,
         visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,

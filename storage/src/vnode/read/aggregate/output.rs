@@ -24,6 +24,7 @@ impl Aggregation {
 
     /// Returns whether the groups should be emitted before more rows are read.
     pub(super) fn is_full(&self) -> bool {
+        fail::fail_point!("aggregate.emit_early", |_| self.count_groups() > 0);
         self.count_groups() >= GROUPS_MAX
             || self.text_groups.as_ref().is_some_and(|groups| groups.estimate_bytes() >= TEXT_BYTES_MAX)
     }
