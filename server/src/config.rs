@@ -196,8 +196,11 @@ settings! {
     /// The disk space limit for temporary files in data_dir/temp, as a size or a percentage of the space that is free
     /// at startup. "auto" is 50%.
     temp_bytes: Size = Size::Auto;
-    /// The degree of parallelism of one query.
+    /// The degree of parallelism of one query. Beyond 2, it is limited to one partition for each 32 MiB that a query
+    /// may use.
     query_partitions: usize = std::thread::available_parallelism().map_or(2, usize::from);
+    /// The number of rows that a query processes at a time, up to 8192. 0 derives it from query_memory_bytes.
+    query_batch_rows: usize = 0;
     /// The host:port at which other dnodes reach this one (its advertised address). Empty means rpc_listen. It is
     /// stored in the catalog when the dnode creates or joins its cluster.
     endpoint: String = String::new();
@@ -400,6 +403,7 @@ impl Config {
         wrong(self.worker_threads > 0, "worker_threads must be at least 1");
         wrong(self.merge_threads > 0, "merge_threads must be at least 1");
         wrong(self.query_partitions > 0, "query_partitions must be at least 1");
+        wrong(self.query_batch_rows <= 8192, "query_batch_rows must be at most 8192");
         wrong(self.flush_rows > 0, "flush_rows must be at least 1");
         self.check_budget(problems);
         if let Err(fault) = self.log.parse::<tracing_subscriber::EnvFilter>() {

@@ -322,7 +322,10 @@ fn planner_settings(config: &Config, budget: &MemoryBudget, queries: Handle) -> 
     Ok(PlannerSettings {
         target_partitions: config.query_partitions,
         // A sort or a join always holds some batches of each partition, so a small budget needs small batches.
-        batch_rows: bytes(budget.queries >> 17).clamp(BATCH_ROWS.0, BATCH_ROWS.1),
+        batch_rows: match config.query_batch_rows {
+            0 => bytes(budget.queries >> 17).clamp(BATCH_ROWS.0, BATCH_ROWS.1),
+            rows => rows,
+        },
         memory_bytes: bytes(budget.queries),
         staging_bytes: bytes(budget.staging),
         temp: Some(prepare_temp_dir(config)?),

@@ -119,7 +119,7 @@ impl Admission {
     }
 
     /// Returns the most bytes that one large query may reserve.
-    pub(crate) fn quota(&self) -> usize {
+    pub fn quota(&self) -> usize {
         self.quota
     }
 
@@ -271,7 +271,7 @@ impl QueryPool {
     }
 
     /// Makes the query restart with `batch_rows` rows per batch. Returns false if it can no longer restart.
-    pub(crate) fn request_restart(&self, batch_rows: usize) -> bool {
+    pub fn request_restart(&self, batch_rows: usize) -> bool {
         let mut held = self.state.lock();
         if held.has_output {
             return false;
@@ -368,7 +368,7 @@ impl PoolState {
         }
         let fixed = self.bytes - self.spillable;
         let share = (quota / 5 * 2).min(quota.saturating_sub(fixed)) / self.spillers.max(1);
-        let least = (quota / 12).max(GRANT_BYTES_MIN).min(quota / 3);
+        let least = (quota / (2 * self.spillers).max(12)).max(GRANT_BYTES_MIN).min(quota / 3);
         wanted <= share || (wanted <= least && all <= quota / 4 * 3)
     }
 
@@ -437,6 +437,9 @@ impl MemoryPool for QueryPool {
         if held.status.is_small() && !self.stays_small(&held, additional) {
             self.promote(&mut held);
         }
+        fail::fail_point!("query.spill_early", consumer.can_spill() && reservation.size() > 0, |_| {
+            Err(self.reject_request(reservation, additional, &held))
+        });
         let fits = held.status != AdmissionState::Stopped
             && held.fits(consumer, reservation.size(), additional, self.admission.quota)
             && self.admission.try_reserve(additional);

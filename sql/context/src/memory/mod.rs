@@ -28,6 +28,13 @@ const MERGES_PER_PARTITION: usize = 2;
 /// many times.
 const FAN_IN_MIN: usize = 8;
 
+/// The part of a query's quota that each of its partitions needs. Every partition has its own sorts, merges and
+/// aggregations, and each of those holds some batches that it cannot spill.
+const PARTITION_BYTES_MIN: usize = 32 << 20;
+
+/// The number of partitions to which a lack of memory can reduce a query. Sort-merge joins need two.
+pub const PARTITIONS_MIN: usize = 2;
+
 /// Settings of query execution.
 #[derive(Clone, Debug)]
 pub struct PlannerSettings {
@@ -99,6 +106,7 @@ pub struct SqlMemory {
     runtime: Arc<RuntimeEnv>,
     staging: Arc<dyn MemoryPool>,
     staging_max: usize,
+    partitions: usize,
     admission: Arc<Admission>,
     spilled: Arc<AtomicU64>,
 }
@@ -122,8 +130,8 @@ impl Drop for SpillGuard {
 
 /// Returns how many temporary files one merge may read at once, so that the readers' buffers stay within the query's
 /// quota.
-fn merge_fan_in(settings: &PlannerSettings, quota: usize) -> usize {
-    (quota / (MERGES_PER_PARTITION * settings.target_partitions.max(1) * READER_BYTES)).max(FAN_IN_MIN)
+fn merge_fan_in(partitions: usize, quota: usize) -> usize {
+    (quota / (MERGES_PER_PARTITION * partitions * READER_BYTES)).max(FAN_IN_MIN)
 }
 
 fn total_spilled_bytes(plan: &Arc<dyn ExecutionPlan>) -> u64 {
@@ -135,8 +143,10 @@ impl SqlMemory {
     /// Creates the memory pools and the manager of temporary files.
     pub fn new(settings: &PlannerSettings) -> Result<Self> {
         let admission = Admission::new(settings.memory_bytes);
+        let partitions =
+            settings.target_partitions.clamp(1, (admission.quota() / PARTITION_BYTES_MIN).max(PARTITIONS_MIN));
         query_context::install_propagator();
-        let mut disk = DiskManager::builder().with_max_spill_merge_fan_in(merge_fan_in(settings, admission.quota()));
+        let mut disk = DiskManager::builder().with_max_spill_merge_fan_in(merge_fan_in(partitions, admission.quota()));
         if let Some(temp) = &settings.temp {
             disk = disk.with_mode(DiskManagerMode::Directories(vec![temp.folder.clone()]));
             disk = disk.with_max_temp_directory_size(temp.bytes_max);
@@ -146,7 +156,13 @@ impl SqlMemory {
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(planning).with_disk_manager_builder(disk);
         let staging_max = settings.staging_bytes;
         let staging: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(staging_max));
-        Ok(Self { runtime: runtime.build_arc()?, staging, staging_max, admission, spilled: Arc::default() })
+        Ok(Self { runtime: runtime.build_arc()?, staging, staging_max, partitions, admission, spilled: Arc::default() })
+    }
+
+    /// Returns the parallelism of a query: the configured one, or less if its memory would not suffice.
+    #[must_use]
+    pub const fn partitions(&self) -> usize {
+        self.partitions
     }
 
     /// Returns a guard for a query that is starting. Dropping the guard counts the bytes that the query spilled.

@@ -15,6 +15,7 @@ use model::scan::RowStream;
 use model::{DnodeId, Result, VgroupId};
 use syntax::statement::ExplainFormat;
 
+use super::rules::spills::Strategy;
 use super::{PlannedQuery, Planner};
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::scan::VgroupScanExec;
@@ -48,7 +49,7 @@ impl Planner {
         options: ExplainOptions,
     ) -> Result<(SchemaRef, RowStream)> {
         let begun = std::time::Instant::now();
-        let (state, plan) = self.build_physical(planned, values, true).await?;
+        let (state, plan) = self.build_physical(planned, values, Strategy::FASTEST).await?;
         let planning = begun.elapsed();
         let mut rows = None;
         if options.analyze {

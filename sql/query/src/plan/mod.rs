@@ -56,6 +56,7 @@ pub use planned_query::PlannedQuery;
 use crate::lower::{LoweredQuery, lower};
 use crate::tables::{LayoutCache, PlanContext, names, system};
 use dependencies::PlanDependencies;
+use rules::spills::Strategy;
 use rules::tuning;
 use runtime::execution::QueryExecution;
 use runtime::planner_pool::PlannerPool;
@@ -66,7 +67,7 @@ use runtime::shared_states::SharedStates;
 use semantics::{frame_offsets, lateral, outer_aggregates, sequence_calls};
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::QuerySlot;
-use sql_context::memory::{PlannerSettings, SqlMemory};
+use sql_context::memory::{PARTITIONS_MIN, PlannerSettings, SqlMemory};
 use syntax::pgtype::PgType;
 use views::ViewColumnCache;
 
@@ -285,28 +286,24 @@ impl Planner {
 
     /// Starts a query.
     ///
-    /// During a vgroup split, and if a hash join may run out of memory, this waits for the first batch. The query can
+    /// During a vgroup split, and if another plan would need less memory, this waits for the first batch. The query can
     /// then be retried after a failure, because the client has not seen any rows yet.
     async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         let splitting = self.plane.catalog().pending_vgroups().next().is_some();
-        let (state, plan) = self.build_physical(planned, values.clone(), true).await?;
-        let schema = plan.schema();
-        let joins = rules::spills::has_hash_join(&plan);
-        let mut stream = self.run_plan(plan, state.task_ctx())?;
-        if !joins && !splitting {
-            return Ok((schema, stream));
-        }
-        let first = match stream.next().await {
-            Some(Err(error)) if error.state() == model::SqlState::SerializationFailure => return Err(error),
-            Some(Err(error)) if joins && error.state() == model::SqlState::OutOfMemory => {
-                drop(stream);
-                let (state, plan) = self.build_physical(planned, values, false).await?;
-                let schema = plan.schema();
-                return Ok((schema, self.run_plan(plan, state.task_ctx())?));
+        let mut strategy = Strategy::FASTEST;
+        loop {
+            let (state, plan) = self.build_physical(planned, values.clone(), strategy).await?;
+            let (schema, fallback) = (plan.schema(), strategy.fallback(&plan));
+            let mut stream = self.run_plan(plan, state.task_ctx())?;
+            if fallback.is_none() && !splitting {
+                return Ok((schema, stream));
             }
-            first => first,
-        };
-        Ok((schema, futures::stream::iter(first).chain(stream).boxed()))
+            strategy = match (stream.next().await, fallback) {
+                (Some(Err(error)), _) if error.state() == model::SqlState::SerializationFailure => return Err(error),
+                (Some(Err(error)), Some(fallback)) if error.state() == model::SqlState::OutOfMemory => fallback,
+                (first, _) => return Ok((schema, futures::stream::iter(first).chain(stream).boxed())),
+            };
+        }
     }
 
     /// Runs a physical plan on the query thread pool. The rows have no deadline, because each statement that fetches
@@ -334,13 +331,12 @@ impl Planner {
         Ok(stream.fuse().boxed())
     }
 
-    /// Builds the physical plan with the parameter values filled in. Without `hash_joins`, it uses sort-merge joins
-    /// where possible.
+    /// Builds the physical plan with the parameter values filled in.
     async fn build_physical(
         &self,
         planned: &PlannedQuery,
         values: Vec<ScalarValue>,
-        hash_joins: bool,
+        strategy: Strategy,
     ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
         let deadline = planned.context.deadline;
         let replanned;
@@ -353,10 +349,10 @@ impl Planner {
             _ => planned,
         };
         if !planned.large {
-            return with_deadline(deadline, self.build_physical_inline(planned, values, hash_joins)).await;
+            return with_deadline(deadline, self.build_physical_inline(planned, values, strategy)).await;
         }
         let (planner, planned, here) = (self.clone(), planned.clone(), Handle::current());
-        let making = move || here.block_on(planner.build_physical_inline(&planned, values, hash_joins));
+        let making = move || here.block_on(planner.build_physical_inline(&planned, values, strategy));
         with_deadline(deadline, self.pool.run(making)).await
     }
 
@@ -364,12 +360,15 @@ impl Planner {
         &self,
         planned: &PlannedQuery,
         values: Vec<ScalarValue>,
-        hash_joins: bool,
+        strategy: Strategy,
     ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
-        let hash_joins = hash_joins && planned.context.pushdown.hash_joins;
+        let hash_joins = strategy.hash_joins && planned.context.pushdown.hash_joins;
         let plan = self.bind_parameters(planned, values)?;
         let catalogs = prefetch::complete_context(&plan, &planned.catalogs).await?;
         let mut state = self.states.for_execution(&plan, &planned.context, &catalogs);
+        if !strategy.all_partitions {
+            state.limit_partitions(PARTITIONS_MIN);
+        }
         if !hash_joins {
             state.prefer_merge_joins();
         }
@@ -384,6 +383,7 @@ impl Planner {
                 state.use_single_partition();
             }
         }
+        tuning::keep_generated_order(&mut state, &plan);
         let plan = state.query_planner().create_physical_plan(&plan, &state).await.map_err(planning_error)?;
         Ok((state, plan))
     }

@@ -35,7 +35,7 @@ use sqlparser::ast;
 
 use super::dependencies::PlanDependencies;
 use super::latest::has_narrowed_scan;
-use super::rules::spills::has_hash_join;
+use super::rules::spills::Strategy;
 use super::rules::tuning::{has_join, is_large_aggregation, tune_plan};
 use super::runtime::inline;
 use super::runtime::query_state::QueryState;
@@ -329,11 +329,11 @@ impl Planner {
         if runs_inline {
             return Ok(Some((schema, inline::run(&plan, tasks)?)));
         }
-        let joins = has_hash_join(&plan);
+        let has_fallback = Strategy::FASTEST.fallback(&plan).is_some();
         let mut stream = self.run_plan(plan, tasks)?;
-        if joins {
+        if has_fallback {
             stream = match stream.next().await {
-                // When planned from scratch, the query can fall back to sort-merge joins.
+                // When planned from scratch, the query can fall back to a plan that needs less memory.
                 Some(Err(error)) if matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) => {
                     return Ok(None);
                 }

@@ -3,8 +3,8 @@
 //! A sort with a LIMIT keeps that many rows in memory and cannot spill. Above a size limit it is replaced with a full
 //! sort, which can spill ([`LargeLimitRule`]).
 //!
-//! A hash join cannot spill either. If a query with a hash join runs out of memory before its first row, it is run
-//! again with sort-merge joins ([`crate::plan::Planner::execute`]).
+//! Hash joins and merges cannot spill either. A query that runs out of memory before its first row is planned again
+//! with the next [`Strategy`].
 
 use std::sync::Arc;
 
@@ -17,7 +17,9 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::limit::LocalLimitExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
+use sql_context::memory::PARTITIONS_MIN;
 
 /// A sort with a LIMIT (top-k) may hold at most 1/N of the total query memory, where N is this value. A larger one is
 /// replaced with a full sort, which can spill.
@@ -77,6 +79,33 @@ fn row_bytes(schema: &SchemaRef) -> usize {
 pub(in crate::plan) fn has_hash_join(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let is = plan.downcast_ref::<HashJoinExec>().is_some_and(|join| !join.null_aware);
     is || plan.children().into_iter().any(has_hash_join)
+}
+
+/// The choices by which a plan trades speed for memory.
+#[derive(Clone, Copy)]
+pub(in crate::plan) struct Strategy {
+    /// Whether joins may use hash tables. Otherwise they are sort-merge joins where possible.
+    pub hash_joins: bool,
+    /// Whether the plan may have more than [`PARTITIONS_MIN`] partitions.
+    pub all_partitions: bool,
+}
+
+impl Strategy {
+    pub(in crate::plan) const FASTEST: Self = Self { hash_joins: true, all_partitions: true };
+
+    /// Returns the strategy to try if `plan`, which was built with this one, runs out of memory.
+    pub(in crate::plan) fn fallback(self, plan: &Arc<dyn ExecutionPlan>) -> Option<Self> {
+        if self.hash_joins && has_hash_join(plan) {
+            return Some(Self { hash_joins: false, ..self });
+        }
+        (self.all_partitions && has_many_partitions(plan)).then_some(Self { hash_joins: true, all_partitions: false })
+    }
+}
+
+fn has_many_partitions(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.downcast_ref::<RepartitionExec>()
+        .is_some_and(|exchange| exchange.partitioning().partition_count() > PARTITIONS_MIN)
+        || plan.children().into_iter().any(has_many_partitions)
 }
 
 #[cfg(test)]

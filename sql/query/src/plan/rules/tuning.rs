@@ -89,3 +89,17 @@ fn is_narrow(plan: &LogicalPlan) -> bool {
     });
     visited.is_ok() && scans == 1 && !wide
 }
+
+/// Keeps the rows of set-returning functions and VALUES in the order in which they are generated, as PostgreSQL does.
+pub(crate) fn keep_generated_order(state: &mut QueryState, plan: &LogicalPlan) {
+    let is_stored = |node: &LogicalPlan| matches!(node, LogicalPlan::TableScan(scan) if crate::plan::scans::table_of(scan).is_some());
+    let is_generated = |node: &LogicalPlan| match node {
+        LogicalPlan::TableScan(_) | LogicalPlan::Unnest(_) | LogicalPlan::Values(_) => {
+            !node.exists(|input| Ok(is_stored(input))).unwrap_or(true)
+        }
+        _ => false,
+    };
+    if !all_nodes(plan, |node| !is_generated(node)) {
+        state.disable_round_robin();
+    }
+}

@@ -78,7 +78,18 @@ impl QueryState {
 
     /// Makes the query run in a single partition, and so on one thread.
     pub(crate) fn use_single_partition(&mut self) {
-        self.edit_options(|options| options.execution.target_partitions = 1);
+        self.limit_partitions(1);
+    }
+
+    pub(crate) fn limit_partitions(&mut self, most: usize) {
+        self.edit_options(|options| {
+            options.execution.target_partitions = options.execution.target_partitions.min(most)
+        });
+    }
+
+    /// Leaves rows on their thread, and so in their order, until an operator partitions them by a key.
+    pub(crate) fn disable_round_robin(&mut self) {
+        self.edit_options(|options| options.optimizer.enable_round_robin_repartition = false);
     }
 
     /// Makes each join hold its left side in memory. With `shared`, all threads use one hash table.

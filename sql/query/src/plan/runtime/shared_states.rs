@@ -72,7 +72,7 @@ impl SharedStates {
     pub(crate) fn new(settings: &PlannerSettings, memory: &SqlMemory) -> Result<Self> {
         let make = |rules: RuleSet| -> Result<Arc<SessionState>> {
             let mut config = SessionConfig::new()
-                .with_target_partitions(settings.target_partitions.max(1))
+                .with_target_partitions(memory.partitions())
                 .with_batch_size(settings.batch_rows.max(1))
                 .with_information_schema(false)
                 .with_create_default_catalog_and_schema(false);
@@ -89,7 +89,7 @@ impl SharedStates {
             // Every sort in every partition reserves this much for its merge. Keep it low, because small queries sort
             // too.
             let merge = &mut options.execution.sort_spill_reservation_bytes;
-            *merge = (*merge).min(memory.admission().small_quota() / (4 * settings.target_partitions.max(1)));
+            *merge = (*merge).min(memory.admission().small_quota() / (4 * memory.partitions()));
             // Use a separate file for each batch that spills between threads. With many batches per file, DataFusion
             // can deadlock: the receiver waits for more data in the first file while the announced batch is in the
             // second, and all senders wait for the receiver.
