@@ -38,6 +38,7 @@ mod privileges;
 mod proxy;
 mod proxy_failover;
 mod pushdown;
+mod query_memory;
 mod quorum_recovery;
 mod random;
 mod released;

@@ -119,10 +119,17 @@ pub struct SpillGuard {
     total: Arc<AtomicU64>,
 }
 
+impl SpillGuard {
+    /// Returns whether a request for memory has been denied since the query started. Nothing spills before that.
+    #[must_use]
+    pub fn may_have_spilled(&self) -> bool {
+        self.admission.rejections() != self.rejections
+    }
+}
+
 impl Drop for SpillGuard {
     fn drop(&mut self) {
-        // A query only spills after a memory request has been denied.
-        if self.admission.rejections() != self.rejections {
+        if self.may_have_spilled() {
             self.total.fetch_add(total_spilled_bytes(&self.plan), Ordering::Relaxed);
         }
     }
@@ -238,16 +245,13 @@ mod tests {
 
     #[test]
     fn merge_fan_in_scales_with_memory() {
-        let files = |memory_bytes: usize, target_partitions: usize| {
-            let settings = PlannerSettings { target_partitions, ..PlannerSettings::default() };
-            merge_fan_in(&settings, memory_bytes)
-        };
+        let files = |memory_bytes: usize, target_partitions: usize| merge_fan_in(target_partitions, memory_bytes);
         assert_eq!(files(1 << 20, 2), FAN_IN_MIN);
         assert_eq!(files(48 << 20, 2), 32);
         assert_eq!(files(48 << 20, 4), 16);
         let settings = PlannerSettings::default();
         let memory = SqlMemory::new(&settings).expect("a pool");
         let most = memory.runtime().disk_manager.max_spill_merge_fan_in();
-        assert_eq!(most, merge_fan_in(&settings, memory.admission().quota()));
+        assert_eq!(most, merge_fan_in(memory.partitions(), memory.admission().quota()));
     }
 }

@@ -30,6 +30,13 @@ pub const CONSTANT_BYTES_MAX: usize = 4 << 10;
 
 tokio::task_local! {
     static QUERY: Arc<QueryPool>;
+    static PLANNING: Arc<dyn MemoryPool>;
+}
+
+/// Runs a step of planning that evaluates functions for many rows, such as a condition on tags. Their results count
+/// towards `pool`, and need not be as small as constants.
+pub async fn with_planning_pool<T>(pool: &Arc<dyn MemoryPool>, work: impl Future<Output = T>) -> T {
+    PLANNING.scope(Arc::clone(pool), work).await
 }
 
 /// Lets a long-running SQL function stop early once its query has finished or been cancelled. Call it periodically.
@@ -54,13 +61,13 @@ pub fn check_cancelled() -> Result<()> {
 /// 53200 if there is not enough memory, or if the query restarts.
 pub fn reserve_batch(who: &str, bytes: usize, rows: usize) -> Result<Option<MemoryReservation>> {
     check_cancelled()?;
-    let reserved = QUERY.try_with(|query| {
-        query.fit_batches(bytes, rows)?;
-        let room = MemoryConsumer::new(who).register(&(Arc::clone(query) as Arc<dyn MemoryPool>));
-        room.try_grow(bytes)?;
-        Ok(Some(room))
-    });
-    match reserved {
+    let reserve = |pool: &Arc<dyn MemoryPool>| {
+        let room = MemoryConsumer::new(who).register(pool);
+        room.try_grow(bytes).map(|()| Some(room))
+    };
+    let reserved =
+        QUERY.try_with(|query| query.fit_batches(bytes, rows).and_then(|()| reserve(&(Arc::clone(query) as _))));
+    match reserved.or_else(|_| PLANNING.try_with(reserve)) {
         Ok(reserved) => reserved,
         Err(_) if bytes > CONSTANT_BYTES_MAX => {
             resources_err!("{who} would allocate {bytes} bytes, too much for a constant computed during planning")

@@ -136,7 +136,7 @@ impl RuleSet {
         if self != Self::OneTable {
             rules.insert(2, Arc::new(streaming_windows::StreamingWindowRule));
             rules.push(Arc::new(streaming_windows::FinalizeInputsRule));
-            rules.push(Arc::new(crate::exec::memory_accounting::MemoryAccountingRule));
+            rules.push(Arc::new(crate::exec::partition_window::PartitionWindowRule));
             rules.push(Arc::new(coalesce::CoalesceCrossJoinRule));
         }
         if self == Self::All {

@@ -12,6 +12,7 @@ use datafusion::arrow::datatypes::{FieldRef, Int64Type, Schema, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::common::{DFSchema, Result};
 use datafusion::datasource::{TableProvider, TableType};
+use datafusion::execution::memory_pool::MemoryPool;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
 use datafusion::physical_plan::empty::EmptyExec;
@@ -36,6 +37,7 @@ use crate::exec::scan::{KeyList, ScanTargets, VgroupScanExec};
 use sql_context::access::tags::select_series;
 use sql_context::asynchronous;
 use sql_context::catalogs::latest_catalog;
+use sql_context::memory::query_context::with_planning_pool;
 use sql_context::settings::Pushdown;
 
 /// A marker in a query's configuration that makes scans estimate their row counts. The estimates determine the side
@@ -88,6 +90,7 @@ struct TagPredicate {
     /// Filters that all selected tables pass. With them, a vgroup need not list every table.
     filters: Arc<[TagFilter]>,
     expression: Arc<dyn PhysicalExpr>,
+    memory: Arc<dyn MemoryPool>,
 }
 
 /// The arguments for creating a [`RelationTable`].
@@ -354,14 +357,17 @@ impl RelationTable {
             let visible = select_series(self.plane.as_ref(), vgroup, &self.relation, self.precision, series, condition);
             series = visible.await.map_err(sql_context::error::to_datafusion)?;
         }
-        let Some(TagPredicate { request, filters, expression }) = predicate else { return Ok((vgroup, series)) };
+        let Some(TagPredicate { request, filters, expression, memory }) = predicate else {
+            return Ok((vgroup, series));
+        };
         let request = TagsRequest { series, ..request.clone() };
         let request = if filters.is_empty() {
             ScanRequest::Tags(request)
         } else {
             ScanRequest::TagLookup(request, Arc::clone(filters))
         };
-        let (sids, _) = join_filter::select_tables(self.plane.as_ref(), vgroup, request, expression).await?;
+        let selecting = join_filter::select_tables(self.plane.as_ref(), vgroup, request, expression);
+        let (sids, _) = with_planning_pool(memory, selecting).await?;
         Ok((vgroup, Series::Sids(sids.into())))
     }
 
@@ -380,7 +386,8 @@ impl RelationTable {
         };
         let schema = DFSchema::try_from(self.with_type_metadata(&request.schema()))?;
         let expression = state.create_physical_expr(super::filter::without_qualifiers(predicate)?, &schema)?;
-        Ok(TagPredicate { request, filters: filters.into(), expression })
+        let memory = Arc::clone(&state.runtime_env().memory_pool);
+        Ok(TagPredicate { request, filters: filters.into(), expression, memory })
     }
 
     /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics.

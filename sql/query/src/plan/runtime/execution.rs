@@ -5,24 +5,20 @@
 //!
 //! Start reading at [`QueryExecution::into_stream`].
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use arrow::array::RecordBatch;
+use datafusion::error::DataFusionError;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::execution_plan::reset_plan_states;
-use datafusion::physical_plan::filter::FilterExec;
-use datafusion::physical_plan::memory::LazyMemoryExec;
-use datafusion::physical_plan::unnest::UnnestExec;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::{StreamExt, TryStreamExt};
 use model::Result;
 use model::scan::RowStream;
 
+use super::batch_size::{apply_batch_size, estimate_groups_per_batch, pin_input_batches};
 use crate::exec::end_rows::SharedReads;
-use crate::exec::rebatch::limit_batch_size;
-use crate::tree::Tree;
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::{QueryPool, QuerySlot};
 use sql_context::memory::query_context::ScopedStream;
@@ -59,18 +55,9 @@ impl QueryExecution {
             }
             None => plan,
         };
-        let own = TaskContext::new(
-            None,
-            session,
-            config,
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            Arc::new(runtime),
-        );
+        let own = super::query_state::task_context(session, config, Arc::new(runtime));
         let spilling = memory.track_spills(&plan);
-        let rows = ScopedStream::start(&pool, || execute_stream(Arc::clone(&plan), Arc::new(own)));
+        let rows = ScopedStream::start(&pool, || execute_stream(Arc::clone(&plan), own));
         let rows = rows.map_err(from_datafusion)?;
         Ok(Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory: memory.clone() })
     }
@@ -85,6 +72,9 @@ impl QueryExecution {
                     () = self.pool.wait_for_restart() => None,
                     first = self.rows.next() => first,
                 };
+                if let Some(first) = &first {
+                    self.fit_spilled_groups(first)?;
+                }
                 if self.pool.begin_output() {
                     let rest = futures::stream::unfold(self, |mut running| async move {
                         running.rows.next().await.map(|batch| (batch, running))
@@ -95,6 +85,25 @@ impl QueryExecution {
             }
         };
         futures::stream::once(begun).try_flatten().boxed()
+    }
+
+    /// Requests a restart with smaller batches if spilled groups are too large to be merged. `first` is the query's first
+    /// result. It can be a batch although another partition is about to fail.
+    fn fit_spilled_groups(&mut self, first: &datafusion::common::Result<RecordBatch>) -> Result<()> {
+        let excess_allowed = match first.as_ref().map_err(DataFusionError::find_root) {
+            _ if !self.spill_guard.may_have_spilled() => return Ok(()),
+            Ok(_) => 16,
+            Err(DataFusionError::ResourcesExhausted(_)) => 1,
+            Err(_) => return Ok(()),
+        };
+        let rows = self.slot.batch_rows().unwrap_or_else(|| self.tasks.session_config().batch_size());
+        if let Some(groups) = estimate_groups_per_batch(&self.plan, self.memory.admission().quota())
+            && groups * excess_allowed < rows
+            && self.pool.request_restart(groups.min(rows / 2))
+        {
+            self.plan = pin_input_batches(Arc::clone(&self.plan), rows).map_err(from_datafusion)?;
+        }
+        Ok(())
     }
 
     /// Releases all resources, waits for an admission slot if the query needs one, and restarts execution.
@@ -109,19 +118,4 @@ impl QueryExecution {
         }
         Self::start(&memory, plan, tasks, slot)
     }
-}
-
-/// Limits batches to `rows` rows in the operators that ignore the session's batch size. A filter keeps the size that it
-/// was planned with. Row generators and `unnest` need an operator above them that splits their batches.
-fn apply_batch_size(plan: Arc<dyn ExecutionPlan>, rows: usize) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
-    plan.transform_up(|node| {
-        if let Some(filter) = node.downcast_ref::<FilterExec>() {
-            return Ok(Transformed::yes(Arc::new(filter.with_batch_size(rows)?) as _));
-        }
-        if node.is::<LazyMemoryExec>() || node.is::<UnnestExec>() {
-            return Ok(Transformed::yes(limit_batch_size(node)));
-        }
-        Ok(Transformed::no(node))
-    })
-    .data()
 }

@@ -247,15 +247,20 @@ impl Session for QueryState {
     }
 
     fn task_ctx(&self) -> Arc<TaskContext> {
-        Arc::new(TaskContext::new(
-            None,
-            self.shared.session_id().to_owned(),
-            self.config.clone(),
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            HashMap::new(),
-            Arc::clone(self.shared.runtime_env()),
-        ))
+        task_context(self.shared.session_id().to_owned(), self.config.clone(), Arc::clone(self.shared.runtime_env()))
     }
+}
+
+/// Returns a context for the tasks of a query, which need no function registry.
+pub(super) fn task_context(session: String, config: SessionConfig, runtime: Arc<RuntimeEnv>) -> Arc<TaskContext> {
+    Arc::new(TaskContext::new(
+        None,
+        session,
+        config,
+        HashMap::new(),
+        HashMap::new(),
+        HashMap::new(),
+        HashMap::new(),
+        runtime,
+    ))
 }
