@@ -1,7 +1,7 @@
 //! `sum(DISTINCT x)` and `avg(DISTINCT x)` in a query that also has other aggregates. The distinct values are collected
 //! until the input ends.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray};
@@ -11,7 +11,8 @@ use datafusion::logical_expr::Accumulator;
 
 /// An accumulator that collects distinct values and then passes each of them once to another accumulator.
 pub(super) struct DistinctAccumulator {
-    values: HashSet<ScalarValue>,
+    /// The values, each with the number of times that it occurs in a sliding frame.
+    values: HashMap<ScalarValue, u64>,
     /// The heap memory owned by the values in bytes, excluding their slots in the set.
     bytes: usize,
     data_type: DataType,
@@ -32,7 +33,7 @@ impl DistinctAccumulator {
         data_type: DataType,
         inner: fn(bool, &DataType) -> Result<Box<dyn Accumulator>>,
     ) -> Self {
-        Self { values: HashSet::new(), bytes: 0, data_type, inner, average }
+        Self { values: HashMap::new(), bytes: 0, data_type, inner, average }
     }
 
     /// Returns the state field passed from the partial to the final aggregation step: the list of distinct values.
@@ -45,7 +46,9 @@ impl DistinctAccumulator {
         for row in (0..array.len()).filter(|row| array.is_valid(*row)) {
             let value = ScalarValue::try_from_array(array, row)?.compacted();
             let bytes = value.size() - size_of::<ScalarValue>();
-            if self.values.insert(value) {
+            let count = self.values.entry(value).or_default();
+            *count += 1;
+            if *count == 1 {
                 self.bytes += bytes;
             }
         }
@@ -58,11 +61,25 @@ impl Accumulator for DistinctAccumulator {
         self.insert_values(&values[0])
     }
 
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for row in 0..values[0].len() {
+            let value = ScalarValue::try_from_array(&values[0], row)?;
+            if let Some(count @ 2..) = self.values.remove(&value) {
+                self.values.insert(value, count - 1);
+            }
+        }
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let mut inner = (self.inner)(self.average, &self.data_type)?;
         if !self.values.is_empty() {
             // Sort the values, so that a sum of floats rounds the same way every time.
-            let mut values: Vec<ScalarValue> = self.values.iter().cloned().collect();
+            let mut values: Vec<ScalarValue> = self.values.keys().cloned().collect();
             values.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
             inner.update_batch(&[ScalarValue::iter_to_array(values)?])?;
         }
@@ -75,7 +92,7 @@ impl Accumulator for DistinctAccumulator {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let values: Vec<ScalarValue> = self.values.iter().cloned().collect();
+        let values: Vec<ScalarValue> = self.values.keys().cloned().collect();
         Ok(vec![ScalarValue::List(ScalarValue::new_list_nullable(&values, &self.data_type))])
     }
 

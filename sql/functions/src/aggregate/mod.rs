@@ -1,8 +1,8 @@
 //! Aggregate functions, including TDengine's selection functions ([`selection`]) and sums that detect overflow and
 //! compensate for rounding ([`sum`]).
 
-mod average;
 mod distinct;
+mod exact;
 pub mod histogram;
 mod interval_average;
 mod mode;

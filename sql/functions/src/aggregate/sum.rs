@@ -1,17 +1,14 @@
 //! `sum` and `avg`. Floats are summed with Neumaier compensation, and exact sums are checked for overflow.
 //!
 //! Result types follow TDengine: integers sum to BIGINT or BIGINT UNSIGNED, and floats to DOUBLE. `avg` returns a
-//! DOUBLE, or a numeric for DECIMAL input ([`super::average`]). Sliding frames of floats are handled by
-//! [`super::moving`]. Other sliding sums, and sums of distinct or 256-bit DECIMALs, are left to DataFusion.
+//! DOUBLE, or a numeric for DECIMAL input. Integers and numerics are handled by [`super::exact`], and sliding frames of
+//! floats by [`super::moving`]. Sums of intervals are left to DataFusion.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{
-    Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, BooleanArray, Float64Array, PrimitiveBuilder,
-    UInt64Array,
-};
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
-use datafusion::common::{DataFusionError, Result};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, UInt64Array};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, UInt64Type};
+use datafusion::common::Result;
 use datafusion::functions_aggregate::average::avg_udaf;
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -21,16 +18,15 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
-use super::average::{self, NumericAverage, average_type};
 use super::distinct::DistinctAccumulator;
+use super::exact::{self, ExactTotal};
 use super::{SingleGroup, moving, passes_filter, take_emitted};
 use sql_context::error::to_datafusion;
 
 /// Returns the aggregate functions `sum` and `avg`.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
-    let udf = |average| Sum { average, signature: Signature::user_defined(Volatility::Immutable) };
-    vec![AggregateUDF::from(udf(false)), AggregateUDF::from(udf(true))]
+    vec![AggregateUDF::from(Sum::new(false)), AggregateUDF::from(Sum::new(true))]
 }
 
 /// The aggregate function `sum`, or `avg` if `average` is set.
@@ -41,17 +37,21 @@ struct Sum {
 }
 
 impl Sum {
+    fn new(average: bool) -> Self {
+        Self { average, signature: Signature::user_defined(Volatility::Immutable) }
+    }
+
     fn builtin(&self) -> Arc<AggregateUDF> {
         if self.average { avg_udaf() } else { sum_udaf() }
     }
 
     fn has_custom_accumulator(&self, input: &DataType) -> bool {
-        matches!(input, DataType::Float64 | DataType::Int64 | DataType::UInt64)
+        input.is_numeric() || self.average && matches!(input, DataType::Interval(_))
     }
 
-    /// Returns whether this is an average that divides an exact sum: that of numerics or of intervals.
-    fn is_exact_average(&self, input: &DataType) -> bool {
-        self.average && (input.is_decimal() || matches!(input, DataType::Interval(_)))
+    fn exact_total(&self, input: &DataType) -> Result<ExactTotal> {
+        let result = self.return_type(std::slice::from_ref(input))?;
+        Ok(ExactTotal { is_average: self.average, input: input.clone(), result })
     }
 }
 
@@ -75,8 +75,6 @@ impl AggregateUDFImpl for Sum {
         };
         Ok(vec![match arg {
             DataType::Null => DataType::Float64,
-            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 if self.average => DataType::Float64,
-            unsigned if unsigned.is_unsigned_integer() && self.average => DataType::Float64,
             DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => DataType::Int64,
             unsigned if unsigned.is_unsigned_integer() => DataType::UInt64,
             DataType::Float16 | DataType::Float32 | DataType::Float64 => DataType::Float64,
@@ -91,79 +89,63 @@ impl AggregateUDFImpl for Sum {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        if self.is_exact_average(&args[0]) {
-            return Ok(average_type(&args[0]));
-        }
-        if self.has_custom_accumulator(&args[0]) {
-            Ok(args[0].clone())
-        } else {
-            self.builtin().inner().return_type(args)
+        match &args[0] {
+            input if self.average && input.is_decimal() => Ok(exact::average_type(input)),
+            input if self.average && input.is_integer() => Ok(DataType::Float64),
+            input if self.has_custom_accumulator(input) && !input.is_decimal() => Ok(input.clone()),
+            _ => self.builtin().inner().return_type(args),
         }
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let input = args.input_fields[0].data_type().clone();
-        if args.is_distinct && (self.has_custom_accumulator(&input) || self.is_exact_average(&input)) {
-            return Ok(vec![DistinctAccumulator::state_field(format_state_name(args.name, "distinct"), input)]);
-        }
-        if self.is_exact_average(&input) {
-            return Ok(average::state_fields(|part| format_state_name(args.name, part), &input));
-        }
         if !self.has_custom_accumulator(&input) {
             return self.builtin().inner().state_fields(args);
         }
         let field = |name: &str, data_type| Arc::new(Field::new(format_state_name(args.name, name), data_type, true));
-        let mut fields = vec![field("sum", input.clone())];
-        if input == DataType::Float64 {
-            fields.push(field("lost", DataType::Float64));
-            fields.push(field("count", DataType::UInt64));
-        }
-        Ok(fields)
+        let count = field("count", DataType::UInt64);
+        Ok(match input {
+            _ if args.is_distinct => {
+                vec![DistinctAccumulator::state_field(format_state_name(args.name, "distinct"), input)]
+            }
+            DataType::Float64 => vec![field("sum", input), field("lost", DataType::Float64), count],
+            DataType::Interval(_) => vec![field("sum", input), count],
+            _ if self.average => vec![field("sum", exact::state_type(&input)), count],
+            _ => vec![field("sum", exact::state_type(&input))],
+        })
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        let input = args.expr_fields[0].data_type();
-        let ours = self.has_custom_accumulator(input) || self.is_exact_average(input);
-        match (ours, args.is_distinct) {
-            (true, true) => Ok(Box::new(DistinctAccumulator::new(self.average, input.clone(), new_accumulator))),
-            (true, false) => new_accumulator(self.average, input),
-            (false, false) if matches!(input, DataType::Decimal128(..)) => {
-                Ok(Box::new(SingleGroup(CheckedSums::<Decimal128Type>::new(args.return_type()))))
+        match args.expr_fields[0].data_type() {
+            input if !self.has_custom_accumulator(input) => self.builtin().inner().accumulator(args),
+            input if args.is_distinct => {
+                Ok(Box::new(DistinctAccumulator::new(self.average, input.clone(), new_accumulator)))
             }
-            (false, _) => self.builtin().inner().accumulator(args),
+            input => new_accumulator(self.average, input),
         }
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        let input = args.expr_fields[0].data_type();
-        if self.is_exact_average(input) && !args.is_distinct {
-            return new_accumulator(true, input);
+        match args.expr_fields[0].data_type() {
+            input if !self.has_custom_accumulator(input) => self.builtin().inner().create_sliding_accumulator(args),
+            DataType::Float64 if !args.is_distinct => Ok(moving::sum_accumulator(self.average)),
+            _ => self.accumulator(args),
         }
-        if *input == DataType::Float64 && !args.is_distinct {
-            return Ok(moving::sum_accumulator(self.average));
-        }
-        self.builtin().inner().create_sliding_accumulator(args)
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        let input = args.expr_fields[0].data_type();
-        if self.has_custom_accumulator(input) || (self.average && input.is_decimal()) {
-            return !args.is_distinct;
+        match args.expr_fields[0].data_type() {
+            input if self.has_custom_accumulator(input) => input.is_numeric() && !args.is_distinct,
+            _ => self.builtin().inner().groups_accumulator_supported(args),
         }
-        !self.is_exact_average(input) && self.builtin().inner().groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(match args.expr_fields[0].data_type() {
-            DataType::Float64 => Box::new(CompensatedSums { average: self.average, ..CompensatedSums::default() }),
-            DataType::Int64 => Box::new(CheckedSums::<Int64Type>::new(&DataType::Int64)),
-            DataType::UInt64 => Box::new(CheckedSums::<UInt64Type>::new(&DataType::UInt64)),
-            input if self.average && input.is_decimal() => {
-                Box::new(super::average::GroupedAverages::new(input.clone()))
-            }
-            DataType::Decimal128(..) => Box::new(CheckedSums::<Decimal128Type>::new(args.return_type())),
-            _ => return self.builtin().inner().create_groups_accumulator(args),
-        })
+        match args.expr_fields[0].data_type() {
+            DataType::Float64 => Ok(Box::new(CompensatedSums { average: self.average, ..CompensatedSums::default() })),
+            input if input.is_numeric() => Ok(self.exact_total(input)?.groups_accumulator()),
+            _ => self.builtin().inner().create_groups_accumulator(args),
+        }
     }
 }
 
@@ -171,10 +153,8 @@ impl AggregateUDFImpl for Sum {
 fn new_accumulator(average: bool, input: &DataType) -> Result<Box<dyn Accumulator>> {
     Ok(match input {
         DataType::Float64 => Box::new(SingleGroup(CompensatedSums { average, ..CompensatedSums::default() })),
-        DataType::Int64 => Box::new(SingleGroup(CheckedSums::<Int64Type>::new(&DataType::Int64))),
-        DataType::UInt64 => Box::new(SingleGroup(CheckedSums::<UInt64Type>::new(&DataType::UInt64))),
         DataType::Interval(_) => Box::new(super::interval_average::IntervalAverage::default()),
-        decimal => Box::new(NumericAverage::new(decimal.clone())),
+        exact => Sum::new(average).exact_total(exact)?.accumulator(),
     })
 }
 
@@ -270,75 +250,5 @@ impl GroupsAccumulator for CompensatedSums {
 
     fn size(&self) -> usize {
         (self.sums.capacity() + self.compensations.capacity() + self.counts.capacity()) * 8
-    }
-}
-
-/// Per-group sums of integers or decimals that report overflow as an error.
-#[derive(Debug)]
-struct CheckedSums<T: ArrowPrimitiveType> {
-    sums: Vec<Option<T::Native>>,
-    result: DataType,
-}
-
-impl<T: ArrowPrimitiveType> CheckedSums<T> {
-    fn new(result: &DataType) -> Self {
-        Self { sums: Vec::new(), result: result.clone() }
-    }
-
-    fn to_array(&self, sums: impl Iterator<Item = Option<T::Native>>) -> ArrayRef {
-        let mut array = PrimitiveBuilder::<T>::with_capacity(sums.size_hint().0).with_data_type(self.result.clone());
-        array.extend(sums);
-        Arc::new(array.finish())
-    }
-}
-
-#[cold]
-fn overflow_error(result: &DataType) -> DataFusionError {
-    to_datafusion(match result {
-        DataType::Int64 => error!(NumericValueOutOfRange, "bigint out of range"),
-        DataType::UInt64 => error!(NumericValueOutOfRange, "bigint unsigned out of range"),
-        _ => error!(NumericValueOutOfRange, "value overflows numeric format"),
-    })
-}
-
-impl<T: ArrowPrimitiveType> GroupsAccumulator for CheckedSums<T> {
-    fn update_batch(
-        &mut self,
-        values: &[ArrayRef],
-        groups: &[usize],
-        filter: Option<&BooleanArray>,
-        total: usize,
-    ) -> Result<()> {
-        self.sums.resize(total, None);
-        let values = values[0].as_primitive::<T>();
-        for (row, (value, group)) in values.values().iter().zip(groups).enumerate() {
-            if values.is_valid(row) && passes_filter(filter, row) {
-                let sum = &mut self.sums[*group];
-                *sum = Some(sum.unwrap_or_default().add_checked(*value).map_err(|_| overflow_error(&self.result))?);
-            }
-        }
-        Ok(())
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
-        self.update_batch(states, groups, None, total)
-    }
-
-    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        let sums = take_emitted(&mut self.sums, emit);
-        Ok(self.to_array(sums.into_iter()))
-    }
-
-    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.evaluate(emit)?])
-    }
-
-    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let values = values[0].as_primitive::<T>().iter().enumerate();
-        Ok(vec![self.to_array(values.map(|(row, value)| value.filter(|_| passes_filter(filter, row))))])
-    }
-
-    fn size(&self) -> usize {
-        self.sums.capacity() * size_of::<Option<T::Native>>()
     }
 }

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, UInt64Array};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array, RecordBatch};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type, SchemaRef};
 use datafusion::common::Result;
@@ -20,14 +20,13 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
 };
 use futures::StreamExt;
-use model::aggregate::{Aggregate, AggregateRequest, SUM_DIGITS, SeriesKey, Windows};
+use model::aggregate::{Aggregate, AggregateRequest, SeriesKey, Windows};
 use model::scan::{ScanRequest, Series, cell_bytes};
-use model::{ColumnId, DataPlane, VgroupId, error};
+use model::{ColumnId, DataPlane, VgroupId};
 
 use super::boilerplate::plan_methods;
 use super::scan::ScanTargets;
 use super::{rebatch, vgroup_read};
-use sql_context::error::to_datafusion;
 use sql_context::memory::query_context::check_row_width;
 
 /// Describes how one output column is computed from a column of the vgroups' response.
@@ -35,8 +34,6 @@ use sql_context::memory::query_context::check_row_width;
 pub enum StateColumn {
     /// The column at this index in the vgroup's response, passed on unchanged.
     Column(usize),
-    /// An integer sum that must fit the output type. Overflow fails with 22003.
-    CheckedSum(usize),
     /// An integer sum, converted to a float.
     FloatSum(usize),
     /// The difference between an exact integer sum and its float value, which [`StateColumn::FloatSum`] returns.
@@ -190,7 +187,6 @@ impl StateColumn {
     fn compute(self, batch: &RecordBatch, wanted: &DataType) -> Result<ArrayRef> {
         let array = match self {
             Self::Column(at) => Arc::clone(batch.column(at)),
-            Self::CheckedSum(at) => return narrow_sums(batch.column(at), wanted),
             Self::FloatSum(at) => {
                 let sums = batch.column(at).as_primitive::<Decimal128Type>();
                 Arc::new(sums.iter().map(|sum| Some(sum.unwrap_or(0) as f64)).collect::<Float64Array>())
@@ -207,23 +203,4 @@ impl StateColumn {
         };
         if array.data_type() == wanted { Ok(array) } else { Ok(cast(&array, wanted)?) }
     }
-}
-
-/// Narrows sums of up to [`SUM_DIGITS`] digits to the result type of `sum`. Fails with 22003 on overflow.
-fn narrow_sums(sums: &ArrayRef, wanted: &DataType) -> Result<ArrayRef> {
-    debug_assert!(matches!(sums.data_type(), DataType::Decimal128(SUM_DIGITS, 0)));
-    let sums = sums.as_primitive::<Decimal128Type>();
-    let outside = |name: &str| to_datafusion(error!(NumericValueOutOfRange, "{name} out of range"));
-    Ok(match wanted {
-        DataType::UInt64 => {
-            let narrow = |sum: Option<i128>| sum.map(u64::try_from).transpose();
-            let sums: std::result::Result<UInt64Array, _> = sums.iter().map(narrow).collect();
-            Arc::new(sums.map_err(|_| outside("bigint unsigned"))?)
-        }
-        _ => {
-            let narrow = |sum: Option<i128>| sum.map(i64::try_from).transpose();
-            let sums: std::result::Result<Int64Array, _> = sums.iter().map(narrow).collect();
-            Arc::new(sums.map_err(|_| outside("bigint"))?)
-        }
-    })
 }

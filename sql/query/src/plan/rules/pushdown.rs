@@ -280,7 +280,6 @@ enum GroupKey {
 #[derive(Clone, Copy)]
 enum StateSource {
     Unchanged(usize, usize),
-    CheckedSum(usize),
     FloatSum(usize),
     RoundingError(usize),
     OrZero(usize, usize),
@@ -392,7 +391,7 @@ impl RequestBuilder<'_> {
         let widens = matches!(name, "sum" | "avg");
         let cast = first.downcast_ref::<CastExpr>().filter(|_| widens);
         let inner = cast.map_or(first, CastExpr::expr);
-        let is_numeric = cast.is_some_and(|cast| cast.cast_type().is_decimal());
+        let is_exact = !cast.is_some_and(|cast| cast.cast_type().is_floating());
         let Output::Column(id) = self.scan_output(inner)? else { return None };
         let column = self.rows.relation.columns.iter().find(|column| column.id == id);
         let data_type = column.map_or(DataType::BigInt, |column| column.data_type);
@@ -402,14 +401,11 @@ impl RequestBuilder<'_> {
             "count" if args.len() == 1 => vec![StateSource::Unchanged(self.add_aggregate(Function::Count, id), 0)],
             "min" if takes(Function::Min) => vec![StateSource::Unchanged(self.add_aggregate(Function::Min, id), 0)],
             "max" if takes(Function::Max) => vec![StateSource::Unchanged(self.add_aggregate(Function::Max, id), 0)],
-            "avg" if is_numeric && takes(Function::Sum) && !floats => [Function::Sum, Function::Count]
+            "avg" if is_exact && takes(Function::Sum) && !floats => [Function::Sum, Function::Count]
                 .map(|function| StateSource::Unchanged(self.add_aggregate(function, id), 0))
                 .into(),
-            "sum" if is_numeric && takes(Function::Sum) && !floats => {
+            "sum" if is_exact && takes(Function::Sum) && !floats => {
                 vec![StateSource::Unchanged(self.add_aggregate(Function::Sum, id), 0)]
-            }
-            "sum" if takes(Function::Sum) && !floats => {
-                vec![StateSource::CheckedSum(self.add_aggregate(Function::Sum, id))]
             }
             "sum" | "avg" if takes(Function::Sum) => {
                 let (sum, count) = (self.add_aggregate(Function::Sum, id), self.add_aggregate(Function::Count, id));
@@ -462,7 +458,6 @@ impl ResponseLayout {
     fn state_column(&self, state: StateSource) -> StateColumn {
         match state {
             StateSource::Unchanged(aggregate, at) => StateColumn::Column(self.states[aggregate] + at),
-            StateSource::CheckedSum(aggregate) => StateColumn::CheckedSum(self.states[aggregate]),
             StateSource::FloatSum(aggregate) => StateColumn::FloatSum(self.states[aggregate]),
             StateSource::RoundingError(aggregate) => StateColumn::RoundingError(self.states[aggregate]),
             StateSource::OrZero(aggregate, at) => StateColumn::OrZero(self.states[aggregate] + at),
