@@ -203,6 +203,7 @@ impl Session for QueryState {
         for rewrite in self.shared.analyzer().function_rewrites() {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, options))?.data;
         }
+        let expr = crate::plan::semantics::guards::guard_condition(expr, schema, &self.props)?;
         create_physical_expr(&expr, schema, &self.props, &PhysicalPlanningContext::default())
     }
 

@@ -4,6 +4,7 @@
 //! Most queries read a single table, while most rules deal with several. Omitting those rules halves the planning time
 //! of a single-table query.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::catalog::Session;
@@ -19,6 +20,7 @@ use model::Result;
 
 use super::query_state::QueryState;
 use crate::plan::rules::RuleSet;
+use crate::plan::semantics::guards;
 use crate::plan::{asof_join, fill};
 use crate::tables::PlanContext;
 use crate::tree::Tree;
@@ -45,10 +47,14 @@ impl ExtendedPlanner {
             Arc::new(fill::FillPlanner),
             Arc::new(asof_join::AsofJoinPlanner),
         ]);
-        if self.joins && asof_join::has_asof_join(logical_plan)? {
-            return planner.create_physical_plan(&asof_join::insert_nodes(logical_plan.clone())?, session).await;
+        let mut plan = Cow::Borrowed(logical_plan);
+        if self.joins && asof_join::has_asof_join(&plan)? {
+            plan = Cow::Owned(asof_join::insert_nodes(plan.into_owned())?);
         }
-        planner.create_physical_plan(logical_plan, session).await
+        if guards::is_needed(&plan) {
+            plan = Cow::Owned(guards::guard_plan(plan.into_owned(), session.execution_props())?);
+        }
+        planner.create_physical_plan(&plan, session).await
     }
 }
 

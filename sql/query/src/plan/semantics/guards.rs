@@ -1,0 +1,225 @@
+//! Lets one operand of AND or OR guard another, as in `n <> 0 AND 8 / n > 1`.
+//!
+//! DataFusion computes both operands for a whole batch, and its optimizer reorders them. After optimization, a chain
+//! with an operand that can fail therefore becomes one function of the columns that it reads. That function reports an
+//! error only for a row that the other operands leave undecided, in whichever order they stand.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use datafusion::arrow::array::{Array, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::compute::{and_kleene, cast, or_kleene};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::logical_expr::utils::{merge_schema, split_binary_owned, split_conjunction};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
+use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
+
+use crate::plan::runtime::shared_states::has_subquery;
+use crate::plan::scans::all_nodes;
+use crate::plan::workarounds::in_lists::rewrite_expressions;
+use crate::tree::{PlanTree, Tree};
+
+/// Returns whether [`guard_plan`] would change a plan.
+pub(crate) fn is_needed(plan: &LogicalPlan) -> bool {
+    !all_nodes(plan, |node| !has_fallible_chain(node))
+}
+
+fn has_fallible_chain(node: &LogicalPlan) -> bool {
+    let visit =
+        |part: &Expr| Ok(if is_fallible_chain(part) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    // A scan compiles its own conditions.
+    !matches!(node, LogicalPlan::TableScan(_) | LogicalPlan::Extension(_))
+        && matches!(node.visit_exprs(|expr| expr.apply(visit)), Ok(TreeNodeRecursion::Stop))
+}
+
+fn is_fallible_chain(expr: &Expr) -> bool {
+    matches!(expr, Expr::BinaryExpr(chain) if chain.op.is_logic_operator()) && can_fail(expr)
+}
+
+fn can_fail(expr: &Expr) -> bool {
+    let is_fallible = |part: &Expr| match part {
+        Expr::ScalarFunction(call) => !matches!(call.name(), AS_NULLABLE | NORMALIZE_FLOAT),
+        Expr::BinaryExpr(binary) => matches!(binary.op, Operator::Divide | Operator::Modulo),
+        _ => false,
+    };
+    expr.exists(|part| Ok(is_fallible(part))).unwrap_or(true)
+}
+
+/// Guards the operands of AND and OR throughout an optimized plan.
+pub(crate) fn guard_plan(plan: LogicalPlan, props: &ExecutionProps) -> Result<LogicalPlan> {
+    plan.rewrite_nodes_up(|node| {
+        if !has_fallible_chain(&node) {
+            return Ok(Transformed::no(node));
+        }
+        let schema = merge_schema(&node.inputs());
+        let condition = match &node {
+            LogicalPlan::Filter(filter) => Some(filter.predicate.clone()),
+            LogicalPlan::Join(join) => join.filter.clone(),
+            _ => None,
+        };
+        rewrite_expressions(node, is_fallible_chain, |expr| match condition.as_ref() == Some(&expr) {
+            true => guard_condition(expr, &schema, props).map(Transformed::yes),
+            false => guard_value(expr, &schema, props),
+        })
+    })
+    .data()
+}
+
+/// Guards the operands in a condition, for which NULL is as good as false.
+pub(crate) fn guard_condition(condition: Expr, schema: &DFSchema, props: &ExecutionProps) -> Result<Expr> {
+    let conjuncts = split_conjunction(&condition);
+    if conjuncts.len() == 1 || !can_fail(&condition) {
+        return guard_value(condition, schema, props).data();
+    }
+    // Scans take time bounds from comparisons with subqueries, so those must stay visible.
+    let is_bound = |part: &Expr| matches!(part, Expr::BinaryExpr(BinaryExpr { left, right, .. }) if left.try_as_col().is_some() && !right.any_column_refs() && has_subquery(right) && !right.is_volatile());
+    let bounds: Vec<Expr> = conjuncts.into_iter().filter(|part| is_bound(part)).cloned().collect();
+    Ok(bounds.into_iter().fold(GuardedChain::build_call(condition, ChainKind::Filter, schema, props)?, Expr::and))
+}
+
+fn guard_value(value: Expr, schema: &DFSchema, props: &ExecutionProps) -> Result<Transformed<Expr>> {
+    value.transform_down(|part| {
+        let kind = match &part {
+            Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) if can_fail(&part) => ChainKind::And,
+            Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) if can_fail(&part) => ChainKind::Or,
+            _ => return Ok(Transformed::no(part)),
+        };
+        GuardedChain::build_call(part, kind, schema, props).map(Transformed::yes)
+    })
+}
+
+/// The way in which the operands of a chain are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChainKind {
+    And,
+    Or,
+    /// AND at the top of a condition, where NULL decides a row too.
+    Filter,
+}
+
+impl ChainKind {
+    /// Returns the rows whose result further operands can still change.
+    fn find_undecided(self, results: &BooleanArray) -> BooleanArray {
+        let open = if self == Self::Or { !results.values() } else { results.values().clone() };
+        BooleanArray::from(match results.nulls() {
+            None => open,
+            Some(valid) if self == Self::Filter => &open & valid.inner(),
+            Some(valid) => &open | &!valid.inner(),
+        })
+    }
+}
+
+/// A chain of AND or OR, as a function of the columns and subqueries that it reads.
+#[derive(Debug)]
+struct GuardedChain {
+    /// The chain as EXPLAIN shows it.
+    name: String,
+    kind: ChainKind,
+    /// The operands, which read a batch of the arguments. Those that cannot fail come first.
+    operands: Vec<Arc<dyn PhysicalExpr>>,
+    infallible_count: usize,
+    arguments: SchemaRef,
+    is_nullable: bool,
+    signature: Signature,
+}
+
+impl GuardedChain {
+    fn build_call(chain: Expr, kind: ChainKind, schema: &DFSchema, props: &ExecutionProps) -> Result<Expr> {
+        let (name, is_nullable) = (format!("guarded[{chain}]"), chain.nullable(schema)?);
+        let volatility = if chain.is_volatile() { Volatility::Volatile } else { Volatility::Stable };
+        let (mut args, mut fields) = (Vec::new(), Vec::new());
+        let chain = chain.transform_up(|part| {
+            if !matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) {
+                return Ok(Transformed::no(part));
+            }
+            let at = args.iter().position(|known| *known == part).unwrap_or(args.len());
+            if at == args.len() {
+                fields.push(Field::clone(&part.to_field(schema)?.1).with_name(at.to_string()).with_nullable(true));
+                args.push(part);
+            }
+            Ok(Transformed::yes(Expr::Column(Column::new_unqualified(at.to_string()))))
+        })?;
+        let arguments = Arc::new(Schema::new(fields));
+        let schema = DFSchema::try_from(Arc::clone(&arguments))?;
+        let operator = if kind == ChainKind::Or { Operator::Or } else { Operator::And };
+        let (fallible, infallible): (Vec<_>, Vec<_>) =
+            split_binary_owned(chain.data, operator).into_iter().partition(can_fail);
+        let infallible_count = infallible.len();
+        let compile = |operand| {
+            let operand = guard_value(operand, &schema, props)?.data;
+            create_physical_expr(&operand, &schema, props, &PhysicalPlanningContext::default())
+        };
+        let operands = infallible.into_iter().chain(fallible).map(compile).collect::<Result<_>>()?;
+        let signature =
+            if args.is_empty() { Signature::nullary(volatility) } else { Signature::variadic_any(volatility) };
+        Ok(ScalarUDF::from(Self { name, kind, operands, infallible_count, arguments, is_nullable, signature })
+            .call(args))
+    }
+
+    fn evaluate(&self, batch: &RecordBatch) -> Result<BooleanArray> {
+        let mut results = BooleanArray::from(vec![self.kind != ChainKind::Or; batch.num_rows()]);
+        // An operand that fails goes to the back, with its error and the number of rows that it was given.
+        let mut queue: VecDeque<(usize, Option<(DataFusionError, usize)>)> =
+            (0..self.operands.len()).map(|at| (at, None)).collect();
+        while let Some((at, failure)) = queue.pop_front() {
+            check_cancelled()?;
+            let undecided = self.kind.find_undecided(&results);
+            let rows = undecided.true_count();
+            let values = match failure {
+                _ if rows == 0 => break,
+                Some((error, rows_before)) if rows == rows_before => return Err(error),
+                _ if at < self.infallible_count => self.operands[at].evaluate(batch),
+                _ => self.operands[at].evaluate_selection(batch, &undecided),
+            };
+            match values {
+                Ok(values) => {
+                    let values = cast(&values.into_array(batch.num_rows())?, &DataType::Boolean)?;
+                    let combine = if self.kind == ChainKind::Or { or_kleene } else { and_kleene };
+                    results = combine(&results, values.as_boolean())?;
+                }
+                Err(error) => queue.push_back((at, Some((error, rows)))),
+            }
+        }
+        Ok(results)
+    }
+}
+
+impl PartialEq for GuardedChain {
+    fn eq(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.operands == other.operands
+    }
+}
+
+impl Eq for GuardedChain {}
+
+impl Hash for GuardedChain {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.operands.hash(state);
+    }
+}
+
+impl ScalarUDFImpl for GuardedChain {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Boolean)
+    }
+
+    fn return_field_from_args(&self, _: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        Ok(Arc::new(Field::new("guarded", DataType::Boolean, self.is_nullable)))
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let columns = call.args.iter().map(|value| value.to_array(call.number_rows)).collect::<Result<_>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(call.number_rows)).with_match_field_names(false);
+        let batch = RecordBatch::try_new_with_options(Arc::clone(&self.arguments), columns, &options)?;
+        Ok(ColumnarValue::Array(Arc::new(self.evaluate(&batch)?)))
+    }
+}
