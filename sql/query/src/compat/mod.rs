@@ -62,13 +62,16 @@ impl VisitorMut for CompatRewriter {
         if let Some(rewritten) = role_recursion::decorrelate(query) {
             *query = rewritten;
         }
-        stop_on_error(windows::expand_named_windows(query).and_then(|()| ties::rewrite(query)))
+        if let ast::SetExpr::Select(select) = query.body.as_mut() {
+            stop_on_error(windows::expand_named_windows(select, query.order_by.as_mut()))?;
+        }
+        stop_on_error(ties::rewrite(query))
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
         empty_catalogs::simplify_if_empty(select);
         series::move_into_from(select);
-        ControlFlow::Continue(())
+        stop_on_error(windows::expand_named_windows(select, None))
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
@@ -90,6 +93,7 @@ impl VisitorMut for CompatRewriter {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         subqueries::rewrite(expr);
+        windows::mark_exclusion(expr);
         stop_on_error(json::reject_unsupported(expr).and_then(|()| arrays::rewrite(expr)))
     }
 

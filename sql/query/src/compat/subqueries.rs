@@ -10,7 +10,7 @@ use sqlparser::ast::{
 use super::empty_catalogs::{is_always_empty, remove_empty_recursion, typed_empty_query, typed_null};
 use super::system_name;
 use super::tables::contains_set_returning;
-use syntax::build::{call, call_with_clauses, empty_query, fold_ident, take};
+use syntax::build::{self, call, call_with_clauses, empty_query, fold_ident, take};
 use syntax::visit::{Visit, Visitor, visit_expressions};
 
 /// Returns whether a SELECT aggregates without GROUP BY, and so always returns exactly one row.
@@ -87,6 +87,13 @@ pub(super) fn rewrite(expr: &mut Expr) {
                 *expr = call("pg_array", vec![gathered]);
             }
         }
+        // DataFusion takes the compared value from a select list.
+        Expr::InSubquery { subquery, .. } => add_select_list(subquery),
+        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } => {
+            if let Expr::Subquery(subquery) = right.as_mut() {
+                add_select_list(subquery);
+            }
+        }
         Expr::Subquery(query) if is_always_empty(query) => match typed_empty_query(query) {
             Some(typed) => **query = typed,
             None => *expr = typed_null(DataType::Text),
@@ -156,4 +163,12 @@ fn inline_array_agg(query: &mut Query) -> Option<Expr> {
     let select = select_of(query)?;
     select.projection = vec![SelectItem::UnnamedExpr(call_with_clauses("array_agg", vec![value], clauses))];
     Some(Expr::Subquery(Box::new(std::mem::replace(query, empty_query()))))
+}
+
+/// Rewrites `VALUES …` into `SELECT * FROM (VALUES …)`. Leaves other queries unchanged.
+fn add_select_list(query: &mut Query) {
+    if matches!(*query.body, SetExpr::Values(_)) {
+        let rows = build::derived(std::mem::replace(query, empty_query()), "*VALUES*");
+        *query = build::query(Select { from: build::from(rows), ..build::select_star(Vec::new()) });
+    }
 }

@@ -4,19 +4,24 @@
 use std::ops::ControlFlow;
 
 use model::{Error, Result, error};
-use sqlparser::ast::{Expr, Ident, NamedWindowExpr, OrderByKind, Query, Select, SetExpr, WindowSpec, WindowType};
+use sqlparser::ast::{
+    Distinct, Expr, Function, Ident, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, WindowFrameBound,
+    WindowSpec, WindowType,
+};
 
-use syntax::build::fold_ident;
+use syntax::build::{self, fold_ident};
 use syntax::parser::markers::position_of;
 use syntax::visit::{VisitMut, VisitorMut};
+
+/// The start of the constant partition key that marks a frame with EXCLUDE. `current`, `group` or `ties` follows.
+pub(crate) const EXCLUSION_KEY: &str = "\u{1}exclude ";
 
 /// Replaces references to named windows with their definitions in one SELECT, including its ORDER BY.
 ///
 /// # Errors
 ///
 /// 42704 if a window is not defined. 42P20 if a window overrides a clause of the window that it builds on.
-pub(super) fn expand_named_windows(query: &mut Query) -> Result<()> {
-    let SetExpr::Select(select) = query.body.as_mut() else { return Ok(()) };
+pub(super) fn expand_named_windows(select: &mut Select, order_by: Option<&mut OrderBy>) -> Result<()> {
     if select.named_window.is_empty() {
         return Ok(());
     }
@@ -34,7 +39,7 @@ pub(super) fn expand_named_windows(query: &mut Query) -> Result<()> {
     }
     let mut windows = WindowExpander { definitions: known, depth: 0 };
     let mut visited = visit_list(select, &mut windows);
-    if let Some(order) = &mut query.order_by
+    if let Some(order) = order_by
         && let OrderByKind::Expressions(exprs) = &mut order.kind
         && visited.is_continue()
     {
@@ -48,6 +53,9 @@ pub(super) fn expand_named_windows(query: &mut Query) -> Result<()> {
 
 fn visit_list(select: &mut Select, windows: &mut WindowExpander) -> ControlFlow<Error> {
     select.projection.visit(windows)?;
+    if let Some(Distinct::On(keys)) = &mut select.distinct {
+        keys.iter_mut().try_for_each(|key| key.visit(windows))?;
+    }
     select.qualify.visit(windows)
 }
 
@@ -136,4 +144,24 @@ fn locate_error(error: Error, name: &Ident) -> Error {
         0 => error,
         position => error.at(position),
     }
+}
+
+/// Takes the parser's marker for EXCLUDE out of a window's frame. It becomes a constant partition key, which survives
+/// planning until `frame_exclusion` finds it.
+pub(super) fn mark_exclusion(expr: &mut Expr) -> Option<()> {
+    let Expr::Function(Function { over: Some(WindowType::WindowSpec(window)), .. }) = expr else { return None };
+    let start = &mut window.window_frame.as_mut()?.start_bound;
+    let (WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset)) = start else { return None };
+    let Expr::Function(marker) = offset.as_deref()? else { return None };
+    let is_marker = super::system_name(&marker.name)? == syntax::parser::FRAME_EXCLUSION;
+    let [excluded, written] = build::arguments(marker).filter(|_| is_marker)?[..] else { return None };
+    let key = build::text(&format!("{EXCLUSION_KEY}{}", build::as_string_literal(excluded)?));
+    // DataFusion drops a key that is a bare literal.
+    window.partition_by.push(Expr::Nested(Box::new(key)));
+    match build::as_string_literal(written) {
+        Some("unbounded") => *offset = None,
+        Some("current") => *start = WindowFrameBound::CurrentRow,
+        _ => *offset = Some(Box::new(written.clone())),
+    }
+    Some(())
 }

@@ -132,14 +132,25 @@ impl Planner {
     pub async fn plan_query(
         &self,
         query: &ast::Query,
+        context: Arc<PlanContext>,
+        parameter_types: &[Option<PgType>],
+    ) -> Result<PlannedQuery> {
+        self.plan_with_values(query, context, parameter_types, &[]).await
+    }
+
+    /// Plans a query. `values` are those of the parameters if window frames need them, and otherwise empty.
+    async fn plan_with_values(
+        &self,
+        query: &ast::Query,
         mut context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
+        values: &[ScalarValue],
     ) -> Result<PlannedQuery> {
         let mut may_refresh = true;
         loop {
             let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
             names.views = self.view_columns(&names, &context).await;
-            let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types).await {
+            let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types, values).await {
                 Err(error) if error.state() == model::SqlState::InsufficientPrivilege && may_refresh => error,
                 outcome => return outcome,
             };
@@ -158,12 +169,13 @@ impl Planner {
         names: names::ResolvedNames,
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
+        values: &[ScalarValue],
     ) -> Result<PlannedQuery> {
         if !names.size.is_large() {
-            return self.plan_inline(query, names, context, parameter_types);
+            return self.plan_inline(query, names, context, parameter_types, values);
         }
-        let (planner, query, types) = (self.clone(), query.clone(), parameter_types.to_vec());
-        self.pool.run(move || planner.plan_inline(&query, names, context, &types)).await
+        let (planner, query, types, values) = (self.clone(), query.clone(), parameter_types.to_vec(), values.to_vec());
+        self.pool.run(move || planner.plan_inline(&query, names, context, &types, &values)).await
     }
 
     /// Runs long, CPU-bound `work` on the planner pool, so that it does not block other clients.
@@ -182,6 +194,7 @@ impl Planner {
         names: names::ResolvedNames,
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
+        values: &[ScalarValue],
     ) -> Result<PlannedQuery> {
         let context = context.with_precision(names.table_precision());
         let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
@@ -191,11 +204,14 @@ impl Planner {
         let without_void = parameters::remove_void_arguments(query, parameter_types);
         let query = without_void.as_ref().unwrap_or(query);
         let mut types = collect_parameter_types(query, parameter_types)?;
-        let described = if types.known().is_empty() { None } else { frame_offsets::bind(query, &[])? };
-        let unbound_frames = described.is_some().then(|| Arc::new(query.clone()));
-        let lowered = lower(described.as_ref().unwrap_or(query), &names, &context, &catalogs)?;
+        let mut lowered = lower(query, &names, &context, &catalogs)?;
         let state = self.states.for_planning(&context, &catalogs);
         let place = |error: model::Error| error_position::add_position(error, query);
+        let evaluate = |offset| self.evaluate_constant(&state, offset, &context, types.known(), values);
+        frame_offsets::evaluate(&mut lowered.query, !values.is_empty(), evaluate)?;
+        let has_unbound_frames = !types.known().is_empty()
+            && frame_offsets::expose_parameters(&mut lowered.query, types.known().contains(&None))?;
+        let unbound_frames = has_unbound_frames.then(|| Arc::new(query.clone()));
         self.infer_parameters(&state, &lowered, &context, &mut types, query).map_err(place)?;
         let parameters = types.finish();
         let fields = parameters.iter().enumerate().map(|(n, pg)| Some(parameter_field(n, *pg))).collect();
@@ -204,6 +220,29 @@ impl Planner {
         let dependencies = Arc::new(PlanDependencies::new(&names));
         let (large, lookups) = (names.size.is_large(), names.lookups.into());
         Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups, dependencies, unbound_frames })
+    }
+
+    /// Evaluates a lowered expression that reads no table. `values` may be empty if it has no parameters.
+    fn evaluate_constant(
+        &self,
+        state: &QueryState,
+        expr: ast::Expr,
+        context: &Arc<PlanContext>,
+        types: &[Option<PgType>],
+        values: &[ScalarValue],
+    ) -> Result<ScalarValue> {
+        let query =
+            build::query(ast::Select { projection: vec![build::aliased_item(expr, "value")], ..build::empty_select() });
+        let lowered = LoweredQuery { query, tables: HashMap::new(), fills: HashMap::new() };
+        let plan = self.build_logical(state, &lowered, context, parameter_fields(types), &lowered.query)?;
+        let plan = plan.with_param_values(values.to_vec()).and_then(|plan| coerce::coerce(plan, context));
+        match plan
+            .and_then(|plan| state.simplify_constant(plan.expressions().swap_remove(0)))
+            .map_err(from_datafusion)?
+        {
+            Some(value) => Ok(value),
+            None => fail!(FeatureNotSupported, "frame offset must be a constant"),
+        }
     }
 
     /// Builds the logical plan of a lowered query.
@@ -259,8 +298,8 @@ impl Planner {
         if types.known().iter().all(Option::is_some) {
             return Ok(());
         }
-        let field = |(n, of): (usize, &Option<PgType>)| of.map(|of| parameter_field(n, of));
-        let known = types.known().iter().enumerate().map(field).collect();
+        parameters::infer_from_calls(&lowered.query, types);
+        let known = parameter_fields(types.known());
         // If planning fails without all types, the unknown ones default to text.
         if let Ok(plan) = self.build_logical(state, lowered, context, known, query) {
             parameters::infer_from_plan(&plan, types).map_err(from_datafusion)?;
@@ -341,9 +380,10 @@ impl Planner {
         let deadline = planned.context.deadline;
         let replanned;
         let planned = match &planned.unbound_frames {
-            Some(query) if let Some(bound) = frame_offsets::bind(query, &values)? => {
+            Some(query) => {
                 let types: Vec<_> = planned.parameters.iter().copied().map(Some).collect();
-                replanned = Box::pin(self.plan_query(&bound, Arc::clone(&planned.context), &types)).await?;
+                replanned =
+                    Box::pin(self.plan_with_values(query, Arc::clone(&planned.context), &types, &values)).await?;
                 &replanned
             }
             _ => planned,
@@ -443,6 +483,10 @@ fn collect_parameter_types(query: &ast::Query, given: &[Option<PgType>]) -> Resu
         parameters::infer_from_syntax(query, &mut types);
     }
     Ok(types)
+}
+
+fn parameter_fields(types: &[Option<PgType>]) -> Vec<Option<FieldRef>> {
+    types.iter().enumerate().map(|(n, pg)| pg.map(|pg| parameter_field(n, pg))).collect()
 }
 
 fn parameter_field(n: usize, pg: PgType) -> FieldRef {

@@ -97,6 +97,16 @@ pub(super) fn infer_from_syntax(query: &ast::Query, types: &mut ParameterTypes) 
     let _ = query.visit(&mut SyntaxInference(types));
 }
 
+/// Records the parameter types that follow from the calls of a lowered query, where named arguments have their places.
+pub(super) fn infer_from_calls(query: &ast::Query, types: &mut ParameterTypes) {
+    let _ = syntax::visit::visit_expressions(query, |expr| {
+        if let ast::Expr::Function(function) = expr {
+            SyntaxInference(types).infer_arguments(function);
+        }
+        ControlFlow::<()>::Continue(())
+    });
+}
+
 /// A visitor that infers parameter types from the SQL text.
 struct SyntaxInference<'t>(&'t mut ParameterTypes);
 

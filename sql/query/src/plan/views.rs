@@ -75,7 +75,7 @@ impl Planner {
         let mut columns = ViewColumns::new();
         for (view, found) in views.values().zip(found) {
             let Some(Ok((query, names))) = found else { continue };
-            if let Ok(planned) = self.plan_resolved(&query, names, Arc::clone(&own), &[]).await {
+            if let Ok(planned) = self.plan_resolved(&query, names, Arc::clone(&own), &[], &[]).await {
                 columns.insert(view.suid, planned.columns);
             }
         }

@@ -96,6 +96,9 @@ impl Dialect for MarigraphDialect {
             (0..2).for_each(|_| parser.advance_token());
             return Some(parser.parse_prefix());
         }
+        if is_values_subquery_ahead(parser) {
+            return Some(parser.parse_query().map(Expr::Subquery));
+        }
         if is_trim_with_keyword_ahead(parser) {
             return Some(parse_trim(parser));
         }
@@ -125,6 +128,14 @@ impl Dialect for MarigraphDialect {
             let list = parser.parse_comma_separated(Parser::parse_expr);
             let list = list.and_then(|list| parser.expect_token(&Token::RParen).map(|_| list));
             return Some(list.map(|list| Expr::InList { expr: Box::new(expr.clone()), list, negated }));
+        }
+        // sqlparser accepts COLLATE only after a simple operand, and not after a cast.
+        if parser.parse_keyword(Keyword::COLLATE) {
+            return Some(
+                parser
+                    .parse_object_name(false)
+                    .map(|collation| Expr::Collate { expr: Box::new(expr.clone()), collation }),
+            );
         }
         let op = operator_ahead(parser)?;
         parser.advance_token();
@@ -414,4 +425,11 @@ fn operator_ahead(parser: &Parser) -> Option<BinaryOperator> {
         _ => false,
     };
     operand.then_some(op)
+}
+
+/// Returns whether a VALUES list follows an opening parenthesis, as in `x = ANY (VALUES (1), (2))`.
+fn is_values_subquery_ahead(parser: &Parser) -> bool {
+    is_word(parser.peek_token_ref(), "VALUES")
+        && parser.peek_nth_token_ref(1).token == Token::LParen
+        && parser.get_current_token().token == Token::LParen
 }

@@ -31,6 +31,7 @@ mod stream_text;
 pub mod table_expression;
 #[cfg(test)]
 mod tests;
+mod token_edits;
 
 use model::Result;
 
@@ -43,6 +44,7 @@ pub use object_names::{map_sequence_names, nextval_argument, qualify_tables};
 pub use requalify::{quote_if_needed, requalify};
 pub use standard_clauses::WITH_TIES;
 pub use stored_text::{QueryEditor, from_stored_text, name_view_columns, quote_with, to_standard_quotes};
+pub use token_edits::FRAME_EXCLUSION;
 
 /// Returns a message without its trailing semicolon and the white space around it.
 pub fn trim_terminator(sql: &str) -> &str {
@@ -104,6 +106,7 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     preprocess::unwrap_quantified_operators(&mut tokens);
     let tokens = standard_clauses::rewrite(tokens);
     let tokens = select_clauses::rewrite(text, in_lists::rewrite_in_lists(tokens))?;
+    let tokens = token_edits::rewrite(tokens);
     let dialect = MarigraphDialect::new(tokens.len());
     let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));
     if rows_are_long { stack::with_large_stack(read) } else { read() }

@@ -125,6 +125,21 @@ impl QueryState {
         });
     }
 
+    fn simplifier(&self, schema: &DFSchema) -> ExprSimplifier {
+        let context = SimplifyContext::builder()
+            .with_schema(Arc::new(schema.clone()))
+            .with_config_options(Arc::clone(self.config.options()))
+            .with_query_execution_start_time(self.props.query_execution_start_time);
+        ExprSimplifier::new(context.build())
+    }
+
+    /// Returns the value of an expression that reads no columns, or `None` if it is known only when the query runs.
+    pub(crate) fn simplify_constant(&self, expr: Expr) -> Result<Option<ScalarValue>> {
+        let schema = DFSchema::empty();
+        let simplifier = self.simplifier(&schema);
+        Ok(simplifier.simplify(simplifier.coerce(expr.unalias_nested().data, &schema)?)?.as_literal().cloned())
+    }
+
     /// Returns the shared state that provides the functions and rules.
     pub(crate) fn shared(&self) -> &SessionState {
         &self.shared
@@ -175,6 +190,7 @@ impl Session for QueryState {
         let plan = crate::plan::decorrelate::rewrite_as_joins(plan.clone(), &self.props.alias_generator)?;
         let plan = crate::plan::semantics::nested::split_deep_subqueries(plan, &self.props.alias_generator)?;
         let analyzed = self.shared.analyzer().execute_and_check(plan, self.config.options(), |_, _| {})?;
+        let analyzed = crate::plan::semantics::frame_exclusion::apply(analyzed)?;
         let plan = self.shared.optimizer().optimize(analyzed, self, |_, _| {})?;
         if self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {
             return crate::plan::latest::narrow_scans(plan, &self.props.alias_generator);
@@ -194,12 +210,7 @@ impl Session for QueryState {
 
     fn create_physical_expr(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
         let options = self.config.options();
-        let context = SimplifyContext::builder()
-            .with_schema(Arc::new(schema.clone()))
-            .with_config_options(Arc::clone(options))
-            .with_query_execution_start_time(self.props.query_execution_start_time)
-            .build();
-        let mut expr = ExprSimplifier::new(context).coerce(expr, schema)?;
+        let mut expr = self.simplifier(schema).coerce(expr, schema)?;
         for rewrite in self.shared.analyzer().function_rewrites() {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, options))?.data;
         }

@@ -1,70 +1,95 @@
-//! Supports parameters as the offsets of window frames, as in `ROWS $1 PRECEDING`.
+//! Supports expressions and parameters as the offsets of window frames, as in `ROWS $1 - 1 PRECEDING`.
 //!
-//! DataFusion accepts only literals there. Such a query is described with offsets of zero, and planned again with the
-//! values of each execution.
+//! DataFusion accepts only literals there, so offsets are evaluated before the query is planned. A query with
+//! parameters in them is described with offsets of zero, and planned again with the values of each execution.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
-use model::{Error, Result, error};
-use sqlparser::ast::{Expr, Function, NamedWindowExpr, Query, Select, Value, WindowFrameBound, WindowSpec, WindowType};
+use model::{Result, error, fail};
+use sqlparser::ast::{
+    BinaryOperator, DataType, Expr, Function, Interval, Query, Value, WindowFrameBound, WindowFrameUnits, WindowSpec,
+    WindowType,
+};
 use syntax::build;
-use syntax::visit::{VisitMut as _, VisitorMut};
+use syntax::visit::{visit_expressions, visit_expressions_mut};
 
-use crate::plan::parameters::parameter_index;
-
-/// Returns `query` with literals in place of the parameters in its window frames, or `None` if it has none. Parameters
-/// beyond the end of `values` become zero.
-pub(crate) fn bind(query: &Query, values: &[ScalarValue]) -> Result<Option<Query>> {
-    let (mut query, mut binder) = (query.clone(), OffsetBinder { values, has_parameters: false });
-    match query.visit(&mut binder) {
-        ControlFlow::Break(error) => Err(error),
-        ControlFlow::Continue(()) => Ok(binder.has_parameters.then_some(query)),
-    }
+/// Calls `edit` for the window of each function in a lowered query.
+fn edit_windows(query: &mut Query, mut edit: impl FnMut(&mut WindowSpec) -> Result<()>) -> Result<()> {
+    let visited = visit_expressions_mut(query, |expr| match expr {
+        Expr::Function(Function { over: Some(WindowType::WindowSpec(window)), .. }) => {
+            edit(window).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    visited.break_value().map_or(Ok(()), Err)
 }
 
-/// A visitor that replaces the parameters in window frames.
-struct OffsetBinder<'a> {
-    values: &'a [ScalarValue],
-    has_parameters: bool,
+/// Returns the offsets of a window's frame that are not literals.
+fn computed_offsets(window: &mut WindowSpec) -> impl Iterator<Item = &mut Expr> {
+    let bounds = window
+        .window_frame
+        .iter_mut()
+        .flat_map(|frame| std::iter::once(&mut frame.start_bound).chain(&mut frame.end_bound));
+    let offsets = bounds.filter_map(|bound| match bound {
+        WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) => offset.as_deref_mut(),
+        WindowFrameBound::CurrentRow => None,
+    });
+    offsets.filter(|offset| match offset {
+        Expr::Value(value) => !matches!(value.value, Value::Number(..)),
+        other => !matches!(other, Expr::Interval(_)),
+    })
 }
 
-impl OffsetBinder<'_> {
-    fn bind_window(&mut self, window: &mut WindowSpec) -> ControlFlow<Error> {
-        let Some(frame) = &mut window.window_frame else { return ControlFlow::Continue(()) };
-        for bound in std::iter::once(&mut frame.start_bound).chain(&mut frame.end_bound) {
-            if let WindowFrameBound::Preceding(Some(offset)) | WindowFrameBound::Following(Some(offset)) = bound
-                && let Some(index) =
-                    parameter_index(if let Expr::Cast { expr, .. } = &**offset { expr } else { offset })
-            {
-                self.has_parameters = true;
-                match self.values.get(index).map_or(Ok(build::number(0)), to_literal) {
-                    Ok(literal) => **offset = literal,
-                    Err(error) => return ControlFlow::Break(error),
+fn has_parameter(offset: &Expr) -> bool {
+    visit_expressions(offset, |part| {
+        if build::is_placeholder(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })
+    .is_break()
+}
+
+/// Moves the offsets that have parameters into expressions from which their types can be inferred, and leaves zero in
+/// their place. Returns whether there were any, in which case the query can only be described.
+pub(crate) fn expose_parameters(query: &mut Query, is_inferring: bool) -> Result<bool> {
+    let mut has_parameters = false;
+    edit_windows(query, |window| {
+        let offsets = computed_offsets(window).filter(|offset| has_parameter(offset));
+        let offsets: Vec<Expr> = offsets.map(|offset| std::mem::replace(offset, build::number(0))).collect();
+        has_parameters |= !offsets.is_empty();
+        for offset in offsets.into_iter().filter(|_| is_inferring) {
+            let position = match (window.window_frame.as_ref().map(|frame| frame.units), window.order_by.first()) {
+                (Some(WindowFrameUnits::Range), Some(key)) => key.expr.clone(),
+                _ => build::cast(build::number(0), DataType::BigInt(None)),
+            };
+            window.partition_by.push(build::binary(position, BinaryOperator::Plus, offset));
+        }
+        Ok(())
+    })?;
+    Ok(has_parameters)
+}
+
+/// Replaces the computed offsets of a lowered query by literals. Those with parameters stay, unless `has_values` says
+/// that `evaluate` knows them.
+pub(crate) fn evaluate(
+    query: &mut Query,
+    has_values: bool,
+    evaluate: impl Fn(Expr) -> Result<ScalarValue>,
+) -> Result<()> {
+    edit_windows(query, |window| {
+        let counts_rows = window.window_frame.as_ref().is_some_and(|frame| frame.units != WindowFrameUnits::Range);
+        for offset in computed_offsets(window).filter(|offset| has_values || !has_parameter(offset)) {
+            let written = build::take(offset);
+            let value = evaluate(if counts_rows { build::cast(written, DataType::BigInt(None)) } else { written });
+            *offset = to_literal(&value.map_err(|error| match error.state() {
+                model::SqlState::UndefinedColumn | model::SqlState::UndefinedTable => {
+                    error!(InvalidColumnReference, "frame offset must not contain variables")
                 }
-            }
+                _ => error,
+            })?)?;
         }
-        ControlFlow::Continue(())
-    }
-}
-
-impl VisitorMut for OffsetBinder<'_> {
-    type Break = Error;
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Error> {
-        select.named_window.iter_mut().try_for_each(|definition| match &mut definition.1 {
-            NamedWindowExpr::WindowSpec(window) => self.bind_window(window),
-            NamedWindowExpr::NamedWindow(_) => ControlFlow::Continue(()),
-        })
-    }
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
-        match expr {
-            Expr::Function(Function { over: Some(WindowType::WindowSpec(window)), .. }) => self.bind_window(window),
-            _ => ControlFlow::Continue(()),
-        }
-    }
+        Ok(())
+    })
 }
 
 fn to_literal(value: &ScalarValue) -> Result<Expr> {
@@ -76,7 +101,14 @@ fn to_literal(value: &ScalarValue) -> Result<Expr> {
             .ok_or_else(|| error!(NullValueNotAllowed, "frame offset must not be null"))?,
     };
     if text.split(' ').any(|part| part.starts_with('-')) {
-        return Err(error!(InvalidParameterValue, "frame offset must not be negative"));
+        fail!(InvalidParameterValue, "frame offset must not be negative");
     }
-    Ok(if text.parse::<f64>().is_err() { build::text(&text) } else { Expr::value(Value::Number(text, false)) })
+    // DataFusion parses the text in the type that the frame needs, which may also be a number.
+    Ok(Expr::Interval(Interval {
+        value: Box::new(build::text(&text)),
+        leading_field: None,
+        leading_precision: None,
+        last_field: None,
+        fractional_seconds_precision: None,
+    }))
 }

@@ -49,9 +49,13 @@ fn first_select(mut body: &mut SetExpr) -> Option<&mut ast::Select> {
 }
 
 fn check_read_only(query: Box<Query>, position: u32) -> Result<Box<Query>> {
+    let writes = |query: &Query| {
+        matches!(*query.body, SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_))
+    };
     let refused = match &*query.body {
-        SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
-            Some("WITH before a data-modifying statement")
+        _ if writes(&query) => Some("WITH before a data-modifying statement"),
+        _ if query.with.iter().flat_map(|with| &with.cte_tables).any(|cte| writes(&cte.query)) => {
+            Some("a data-modifying statement inside a query")
         }
         SetExpr::Select(select) if select.into.is_some() => Some("SELECT INTO"),
         _ => None,
