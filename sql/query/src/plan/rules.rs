@@ -3,6 +3,7 @@
 pub(super) mod coalesce;
 pub mod pushdown;
 pub(super) mod rule_wrapper;
+pub(super) mod series;
 pub(super) mod spills;
 mod streaming_windows;
 pub(crate) mod tuning;

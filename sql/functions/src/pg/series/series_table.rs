@@ -5,8 +5,8 @@ use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, StringArray, TimestampMicrosecondArray};
-use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, Schema, SchemaRef, TimeUnit};
+use arrow::array::{AsArray, RecordBatch, TimestampMicrosecondArray};
+use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, IntervalMonthDayNanoType, Schema, SchemaRef, TimeUnit};
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableFunctionArgs, TableFunctionImpl, TableProvider};
 use datafusion::common::{Result, plan_err};
@@ -17,11 +17,10 @@ use datafusion::physical_plan::memory::{LazyBatchGenerator, LazyMemoryExec};
 use parking_lot::RwLock;
 
 use super::{argument_ticks, interval_sign, next_timestamp, zero_step_error};
-use crate::pg::format::parse_intervals;
 use crate::pg::scalar::{Call, session, zone};
 use syntax::pgvalue::TimeZone;
 
-/// The name of the internal table function that streams `generate_series` over timestamps. It takes four strings: the
+/// The name of the internal table function that streams `generate_series` over timestamps. It takes four literals: the
 /// type (`timestamp` or `timestamptz`), the start, the end and the step.
 pub const TIMESTAMP_SERIES: &str = "pg_times";
 
@@ -49,23 +48,18 @@ impl TableFunctionImpl for TimestampSeriesFunction {
 }
 
 fn create_table(args: &[Expr], options: &ConfigOptions) -> Result<Arc<dyn TableProvider>> {
-    let text = |arg: &Expr| match arg {
-        Expr::Literal(value, _) => value.try_as_str().flatten().map(str::to_owned),
-        _ => None,
+    let literals: Option<Vec<_>> = args.iter().map(Expr::as_literal).collect();
+    let Some(&[kind, first, last, step]) = literals.as_deref() else {
+        return plan_err!("arguments of {TIMESTAMP_SERIES} must be literals");
     };
-    let Some([kind, first, last, step]) =
-        args.iter().map(text).collect::<Option<Vec<_>>>().and_then(|args| <[String; 4]>::try_from(args).ok())
-    else {
-        return plan_err!("arguments of {TIMESTAMP_SERIES} must be string literals");
-    };
-    let zoned = kind == "timestamptz";
+    let zoned = kind.try_as_str() == Some(Some("timestamptz"));
     let call = Call { session: session(options), options, fields: &[] };
-    let array = |text: String| Arc::new(StringArray::from(vec![text])) as ArrayRef;
+
     let (first, last) = (
-        argument_ticks(&call, &array(first), zoned, 1_000_000)?,
-        argument_ticks(&call, &array(last), zoned, 1_000_000)?,
+        argument_ticks(&call, &first.to_array()?, zoned, 1_000_000)?,
+        argument_ticks(&call, &last.to_array()?, zoned, 1_000_000)?,
     );
-    let step = parse_intervals(&call, &array(step))?.value(0);
+    let step = super::argument_intervals(&call, &step.to_array()?)?.as_primitive::<IntervalMonthDayNanoType>().value(0);
     if interval_sign(&step).is_eq() {
         return Err(zero_step_error());
     }

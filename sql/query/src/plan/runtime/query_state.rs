@@ -191,6 +191,7 @@ impl Session for QueryState {
         let plan = crate::plan::semantics::nested::split_deep_subqueries(plan, &self.props.alias_generator)?;
         let analyzed = self.shared.analyzer().execute_and_check(plan, self.config.options(), |_, _| {})?;
         let analyzed = crate::plan::semantics::frame_exclusion::apply(analyzed)?;
+        let analyzed = crate::plan::rules::series::stream_constant_series(analyzed, self)?;
         let plan = self.shared.optimizer().optimize(analyzed, self, |_, _| {})?;
         if self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {
             return crate::plan::latest::narrow_scans(plan, &self.props.alias_generator);

@@ -1,0 +1,56 @@
+//! Streams `generate_series` if its arguments are constant expressions or bound parameters.
+//!
+//! Such a call is planned as an unnested list, which the optimizer would compute whole and then copy with the plan.
+
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion::catalog::TableFunctionArgs;
+use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::datasource::provider_as_source;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, lit};
+
+use crate::plan::runtime::query_state::QueryState;
+use crate::plan::scans::all_nodes;
+use crate::tree::PlanTree;
+use sql_functions::pg::TIMESTAMP_SERIES;
+
+/// Replaces the constant series of an analyzed plan with scans.
+pub(crate) fn stream_constant_series(plan: LogicalPlan, state: &QueryState) -> Result<LogicalPlan> {
+    if all_nodes(&plan, |node| !matches!(node, LogicalPlan::Unnest(_))) {
+        return Ok(plan);
+    }
+    plan.rewrite_nodes_up(|node| {
+        let Some((function, args)) = to_table_function(&node, state) else { return Ok(Transformed::no(node)) };
+        let table = state.shared().table_functions()[function]
+            .create_table_provider_with_args(TableFunctionArgs::new(&args, state))?;
+        let scan = LogicalPlanBuilder::scan(function, provider_as_source(table), None)?;
+        let (value, output) = (Expr::from(scan.schema().qualified_field(0)), node.schema().field(0));
+        scan.project([cast(value, output.data_type().clone()).alias(output.name())])?.build().map(Transformed::yes)
+    })
+    .data()
+}
+
+/// Returns the name and the arguments of the table function that yields the same rows as `node`.
+fn to_table_function(node: &LogicalPlan, state: &QueryState) -> Option<(&'static str, Vec<Expr>)> {
+    let LogicalPlan::Unnest(unnest) = node else { return None };
+    let LogicalPlan::Projection(list) = unnest.input.as_ref() else { return None };
+    let ([output], LogicalPlan::EmptyRelation(input)) = (&list.expr[..], list.input.as_ref()) else { return None };
+    let Expr::ScalarFunction(call) = output.clone().unalias_nested().data else { return None };
+    if call.name() != "pg_series" || !input.produce_one_row {
+        return None;
+    }
+    let evaluate = |arg| state.simplify_constant(arg).ok()?.filter(|value| !value.is_null());
+    let values = call.args.into_iter().map(evaluate).collect::<Option<Vec<_>>>()?;
+    match node.schema().field(0).data_type() {
+        DataType::Int32 | DataType::Int64 => {
+            let numbers =
+                values.iter().map(|value| value.cast_to(&DataType::Int64).ok().map(lit)).collect::<Option<Vec<_>>>()?;
+            (numbers.get(2) != Some(&lit(0_i64))).then_some(("generate_series", numbers))
+        }
+        DataType::Timestamp(TimeUnit::Microsecond, zone) => {
+            let kind = ScalarValue::from(if zone.is_some() { "timestamptz" } else { "timestamp" });
+            Some((TIMESTAMP_SERIES, [kind].into_iter().chain(values).map(lit).collect()))
+        }
+        _ => None,
+    }
+}
