@@ -25,6 +25,7 @@ use datafusion::logical_expr::{
 
 use super::{distinct, null_safe_join, outer_columns};
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
+use crate::plan::runtime::shared_states::has_subquery;
 use crate::tree::Tree;
 use sql_context::error::{to_datafusion, unsupported_subquery};
 
@@ -62,12 +63,29 @@ impl DecorrelatedPlan {
 
 impl<'a> OuterDomain<'a> {
     /// Finds the columns of the enclosing query's input, `around`, that the subquery `query` refers to, and builds a
-    /// plan for their distinct values.
-    pub(super) fn new(query: &LogicalPlan, around: &Arc<LogicalPlan>, names: &'a AliasGenerator) -> Result<Self> {
-        let mut columns = outer_columns(query)?;
+    /// plan for their distinct values. `outer_rows` are the rows of `around` to which the results will be joined.
+    ///
+    /// A volatile subquery must run once for each row. Rows with equal values are then numbered, in both plans, and the
+    /// number counts as one more outer column.
+    pub(super) fn new(
+        query: &LogicalPlan,
+        around: &Arc<LogicalPlan>,
+        outer_rows: &mut Arc<LogicalPlan>,
+        names: &'a AliasGenerator,
+    ) -> Result<Self> {
+        let (mut columns, mut around) = (outer_columns(query)?, Arc::clone(around));
         columns.retain(|column| around.schema().has_column(column));
+        if !columns.is_empty() && super::is_volatile(query) {
+            let name = names.next("__copy");
+            let number =
+                row_number().partition_by(columns.iter().cloned().map(Expr::Column).collect()).build()?.alias(&name);
+            for plan in [&mut around, outer_rows] {
+                *plan = Arc::new(LogicalPlan::Window(Window::try_new(vec![number.clone()], Arc::clone(plan))?));
+            }
+            columns.push(Column::new_unqualified(name));
+        }
         let renamed = columns.iter().map(|column| Expr::Column(column.clone()).alias(names.next("__outer"))).collect();
-        let rows = distinct(LogicalPlan::Projection(Projection::try_new(renamed, Arc::clone(around))?));
+        let rows = distinct(LogicalPlan::Projection(Projection::try_new(renamed, around)?));
         Ok(Self { columns, rows, names })
     }
 
@@ -166,7 +184,11 @@ impl<'a> OuterDomain<'a> {
                     let one = LogicalPlanBuilder::empty(true).build()?;
                     Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(named, Arc::new(one))?)))
                 });
-                self.rewrite_union(&Union { inputs: rows.collect::<Result<_>>()?, schema: Arc::clone(&of.schema) })
+                let inputs: Vec<_> = rows.collect::<Result<_>>()?;
+                match inputs.as_slice() {
+                    [row] => self.decorrelate(row),
+                    _ => self.rewrite_union(&Union { inputs, schema: Arc::clone(&of.schema) }),
+                }
             }
             LogicalPlan::Join(of) => self.rewrite_join(of),
             _ => Err(to_datafusion(unsupported_subquery())),
@@ -225,7 +247,7 @@ impl<'a> OuterDomain<'a> {
             _ => (None, &of.input),
         };
         let keys = self.rows.schema().columns();
-        let rows = if self.is_referenced_by(input)? {
+        let rows = if self.is_referenced_by(input)? || condition.is_some_and(has_subquery) {
             let below = self.rename_keys(self.decorrelate(&of.input)?)?;
             let marked = LogicalPlan::Projection(marked(&below.plan)?);
             let on = keys.iter().cloned().map(Expr::Column).zip(below.key_exprs()).collect();

@@ -10,6 +10,7 @@
 //! Start reading at [`rewrite_as_joins`].
 
 mod domain;
+mod outer_joins;
 mod predicates;
 mod retype;
 
@@ -126,6 +127,9 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
         }
         _ => false,
     };
+    if is_volatile(plan) {
+        return false;
+    }
     let (mut node, mut aggregates, mut filtered) = (plan, false, false);
     let mut finds_extremes = false;
     loop {
@@ -160,6 +164,11 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
             _ => return false,
         }
     }
+}
+
+/// Returns whether a plan calls a function whose result differs between calls.
+fn is_volatile(plan: &LogicalPlan) -> bool {
+    !super::scans::all_nodes(plan, |node| !node.expressions().iter().any(Expr::is_volatile))
 }
 
 fn is_min_or_max(expr: &Expr) -> bool {
@@ -220,6 +229,7 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
             let join = LogicalPlan::Join(Join { filter: None, ..join });
             LogicalPlan::Filter(Filter::try_new(condition, Arc::new(join))?)
         }
+        LogicalPlan::Join(join) => return outer_joins::decorrelate_condition(join, names).map(Transformed::yes),
         other => other,
     };
     let node = filter_input_first(node)?;
@@ -370,8 +380,8 @@ impl<'a> SubqueryJoiner<'a> {
         Ok(done.data)
     }
 
-    fn outer_domain(&self, query: &Subquery) -> Result<OuterDomain<'a>> {
-        OuterDomain::new(&query.subquery, &self.input, self.names)
+    fn outer_domain(&mut self, query: &Subquery) -> Result<OuterDomain<'a>> {
+        OuterDomain::new(&query.subquery, &self.input, &mut self.rows, self.names)
     }
 
     fn add_join(&mut self, right: Arc<LogicalPlan>, on: Vec<(Expr, Expr)>, kind: JoinType) -> Result<()> {
@@ -412,26 +422,35 @@ fn null_safe_join(
 
 /// Decorrelates a join with a lateral subquery. Returns `None` for other joins.
 fn decorrelate_lateral(join: &Join, names: &AliasGenerator) -> Result<Option<LogicalPlan>> {
+    let reads_left = |column: &Column| join.left.schema().has_column(column);
     let (query, alias) = match join.right.as_ref() {
-        LogicalPlan::Subquery(query) => (query, None),
-        LogicalPlan::SubqueryAlias(SubqueryAlias { input, alias, .. }) => match input.as_ref() {
-            LogicalPlan::Subquery(query) => (query, Some(alias)),
-            _ => return Ok(None),
-        },
+        LogicalPlan::Subquery(query) => (&query.subquery, None),
+        LogicalPlan::SubqueryAlias(SubqueryAlias { input, alias, .. })
+            if let LogicalPlan::Subquery(query) = input.as_ref() =>
+        {
+            (&query.subquery, Some(alias))
+        }
+        // In `FROM a, LATERAL (…) b JOIN c`, the whole second item depends on the first.
+        item @ (LogicalPlan::Join(_) | LogicalPlan::Projection(_) | LogicalPlan::Filter(_))
+            if outer_columns(item)?.iter().any(reads_left) =>
+        {
+            (&join.right, None)
+        }
         _ => return Ok(None),
     };
     if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
         return Err(to_datafusion(unsupported_subquery()));
     }
-    let outside = OuterDomain::new(&query.subquery, &join.left, names)?;
-    let mut inside = outside.decorrelate(&query.subquery)?;
+    let mut left = Arc::clone(&join.left);
+    let outside = OuterDomain::new(query, &join.left, &mut left, names)?;
+    let mut inside = outside.decorrelate(query)?;
     if let Some(alias) = alias {
         inside = inside.with_alias(alias)?;
     }
     let equal = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
     let condition = conjunction(equal.chain(join.filter.clone()));
     let on = outside.join_keys(&inside.keys);
-    let rows = null_safe_join(Arc::clone(&join.left), Arc::new(inside.plan), on, condition, join.join_type)?;
+    let rows = null_safe_join(left, Arc::new(inside.plan), on, condition, join.join_type)?;
     let columns = join.schema.columns().into_iter().map(Expr::Column).collect();
     Ok(Some(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(rows))?)))
 }

@@ -37,7 +37,13 @@ pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
             return Ok(Transformed::no(node));
         }
         let speller = SubqueryRewriter { schema: merge_schema(&node.inputs()) };
-        let condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
+        // Only these conditions end up in a filter, where DataFusion can turn IN and EXISTS into joins.
+        let condition = match &node {
+            LogicalPlan::Join(join) => {
+                join.join_type == JoinType::Inner || crate::plan::asof_join::has_asof_join(&node)?
+            }
+            other => matches!(other, LogicalPlan::Filter(_)),
+        };
         let names = NamePreserver::new(&node);
         let node = node.rewrite_exprs(|expr| {
             let name = names.save(&expr);

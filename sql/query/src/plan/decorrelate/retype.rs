@@ -48,6 +48,7 @@ fn retype(plan: LogicalPlan, outer: &[&DFSchema]) -> Result<Transformed<LogicalP
 pub(crate) fn is_lateral(side: &LogicalPlan) -> bool {
     match side {
         LogicalPlan::SubqueryAlias(aliased) => is_lateral(&aliased.input),
+        LogicalPlan::Join(join) => is_lateral(&join.left) || is_lateral(&join.right),
         other => matches!(other, LogicalPlan::Subquery(_)),
     }
 }
