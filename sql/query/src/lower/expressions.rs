@@ -11,7 +11,7 @@ use sqlparser::ast::{
 };
 
 use super::scope::{ColumnRole, FromItem, Scope};
-use super::{Env, Lowering};
+use super::{Env, Lowering, Recursion};
 use syntax::build;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::position_of;
@@ -40,12 +40,21 @@ impl Lowering<'_> {
     }
 }
 
+impl<'w> ExprLowerer<'w, '_> {
+    /// Returns the table if `expr` is its name, and not also that of a column of an enclosing query.
+    fn find_whole_row(&self, expr: &Expr) -> Option<&'w FromItem> {
+        self.scope
+            .whole_row(expr)
+            .filter(|item| !item.columns.is_empty() && !self.lowering.column_names.contains(&item.qualifier))
+    }
+}
+
 impl VisitorMut for ExprLowerer<'_, '_> {
     type Break = Error;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Error> {
         if self.depth == 0
-            && let Err(error) = self.lowering.lower_query(query, self.env)
+            && let Err(error) = self.lowering.lower_query(query, &self.env.forbid_recursion(Recursion::InSubquery))
         {
             return ControlFlow::Break(error);
         }
@@ -58,14 +67,43 @@ impl VisitorMut for ExprLowerer<'_, '_> {
         ControlFlow::Continue(())
     }
 
+    /// Rewrites the uses of a whole row that need no record.
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
+        let test = if matches!(expr, Expr::IsNull(_)) { Expr::IsNull } else { Expr::IsNotNull };
+        match &*expr {
+            _ if self.depth > 0 => {}
+            Expr::Function(call)
+                if let Some(table) = whole_row_argument(call, self.scope)
+                    && function_name(call).as_deref() == Some("count") =>
+            {
+                if let Err(error) = self.scope.check_visible(&table) {
+                    return ControlFlow::Break(at_expr(error, expr));
+                }
+                if let Some(row) = self.scope.count_argument(&table) {
+                    *expr = with_args(call, "count", vec![row]);
+                }
+            }
+            Expr::IsNull(row) | Expr::IsNotNull(row) if let Some(item) = self.find_whole_row(row) => {
+                let tests =
+                    self.scope.expand_table_star(item, false).into_iter().map(|(column, _)| test(Box::new(column)));
+                *expr = Expr::Nested(Box::new(build::all_of(tests.collect()).unwrap_or_else(|| build::boolean(true))));
+            }
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
         if self.depth > 0 {
             return ControlFlow::Continue(());
         }
         if matches!(expr, Expr::Identifier(name) if name.quote_style.is_none() && fold_ident(name) == "today")
-            && !self.lowering.has_today_column
+            && !self.lowering.column_names.contains("today")
         {
             *expr = build::call("today", Vec::new());
+        }
+        if let Some(item) = self.find_whole_row(expr) {
+            *expr = self.scope.build_record(item);
         }
         self.lowering.aliases.add_reference(expr, self.scope);
         match rewrite_expr(expr, self.scope) {
@@ -85,13 +123,14 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
             0 => Ok(None),
             _ => scope.merged_column(&fold_ident(ident), expr),
         },
-        Expr::Identifier(ident) if ident.quote_style.is_none() => match fold_ident(ident).as_str() {
-            "_c0" | "_rowts" => scope.key().map(Some).ok_or_else(|| no_time_column_error(expr)),
-            "now" => Ok(Some(build::call("now", Vec::new()))),
+        Expr::Identifier(ident) => match fold_ident(ident).as_str() {
             name @ ("ctid" | "tableoid" | "xmin" | "xmax") => {
                 let mut known = scope.items.iter().filter_map(|item| system_column(item, name));
                 Ok(known.next().filter(|_| known.next().is_none()))
             }
+            _ if ident.quote_style.is_some() => Ok(None),
+            "_c0" | "_rowts" => scope.key().map(Some).ok_or_else(|| no_time_column_error(expr)),
+            "now" => Ok(Some(build::call("now", Vec::new()))),
             name => Ok(find_selected(name, scope)),
         },
         Expr::CompoundIdentifier(parts) => {
@@ -236,9 +275,19 @@ fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
     list.args.iter().any(|arg| whole_row(arg).is_some()).then(|| {
         let mut new = function.clone();
         if let FunctionArguments::List(list) = &mut new.args {
-            for arg in &mut list.args {
-                if let Some(item) = whole_row(arg) {
-                    *arg = FunctionArg::Unnamed(FunctionArgExpr::Expr(scope.build_record(item)));
+            let is_row = function_name(function).as_deref() == Some("row");
+            let unnamed = |value| FunctionArg::Unnamed(FunctionArgExpr::Expr(value));
+            for arg in std::mem::take(&mut list.args) {
+                match whole_row(&arg) {
+                    Some(item)
+                        if is_row && matches!(arg, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_))) =>
+                    {
+                        list.args.extend(
+                            scope.expand_table_star(item, false).into_iter().map(|(column, _)| unnamed(column)),
+                        );
+                    }
+                    Some(item) => list.args.push(unnamed(scope.build_record(item))),
+                    None => list.args.push(arg),
                 }
             }
         }
@@ -249,10 +298,7 @@ fn with_records(function: &Function, scope: &Scope) -> Option<Expr> {
 /// Returns the expression that replaces a function call, or `None` if it needs no rewrite.
 fn rewrite_call(function: &Function, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let Some(name) = function_name(function) else { return Ok(None) };
-    if let ("count", Some(table)) = (name.as_str(), whole_row_argument(function, scope)) {
-        scope.check_visible(&table).map_err(|error| at_expr(error, expr))?;
-        return Ok(scope.count_argument(&table).map(|row| with_args(function, "count", vec![row])));
-    }
+
     if let Some(new) = with_records(function, scope) {
         return Ok(Some(new));
     }

@@ -227,8 +227,6 @@ impl Lowering<'_> {
             _ => return Ok(()),
         };
         if keys.iter().any(is_grouping_set) {
-            let keys = keys.iter().map(subtotals::expand_to_grouping_sets).collect();
-            parts.select.group_by = GroupByExpr::Expressions(keys, Vec::new());
             disambiguate_duplicates(list);
             return Ok(());
         }

@@ -27,14 +27,14 @@ mod subquery_order;
 pub mod view_text;
 mod window;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::datasource::TableProvider;
 use model::{DataPlane, Result, error, fail};
 use sqlparser::ast::{
-    Cte, Expr, Ident, LimitClause, ObjectName, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef,
+    Cte, Expr, Ident, LimitClause, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef,
 };
 
 use crate::exec::fill::FillSpec;
@@ -137,6 +137,30 @@ struct CteBinding {
     /// evaluated only once.
     plan_name: String,
     columns: Vec<QueryColumn>,
+    recursion: Recursion,
+}
+
+/// The place of the current query, relative to the definition of a CTE.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Recursion {
+    Outside,
+    InRecursiveTerm,
+    /// In a subquery of an expression of the recursive term.
+    InSubquery,
+    /// In another recursive query inside the recursive term.
+    InNestedQuery,
+}
+
+impl Env {
+    /// Returns the context for a `place` from which the enclosing recursive queries cannot be read.
+    fn forbid_recursion(&self, place: Recursion) -> Self {
+        let mut env = self.clone();
+        env.ctes
+            .iter_mut()
+            .filter(|cte| cte.recursion == Recursion::InRecursiveTerm)
+            .for_each(|cte| cte.recursion = place);
+        env
+    }
 }
 
 /// The state of lowering one query, including its subqueries and views.
@@ -157,8 +181,8 @@ struct Lowering<'a> {
     /// The number of references to time-series tables seen so far. Comparing the count before and after a FROM clause
     /// tells whether the clause reads such a table.
     time_series: usize,
-    /// Whether a column named `today` was seen. If not, the bare word `today` is treated as a function call.
-    has_today_column: bool,
+    /// The names of all columns and aliases seen so far. Any other bare word may be `today` or the row of a table.
+    column_names: HashSet<String>,
     aliases: aliases::AliasConflicts,
     /// The position and scope of each SELECT outside views, if [`view_text`] needs them.
     scopes: Option<Vec<(u64, scope::Scope)>>,
@@ -179,7 +203,7 @@ impl<'a> Lowering<'a> {
             counter: 0,
             view_owners: Vec::new(),
             time_series: 0,
-            has_today_column: false,
+            column_names: HashSet::new(),
             aliases: aliases::AliasConflicts::default(),
             scopes: None,
         }
@@ -302,11 +326,19 @@ impl<'a> Lowering<'a> {
             }
             let outs = self.lower_query(&mut first, env)?;
             let outs = apply_column_aliases(outs, &mut cte.alias)?;
-            inner.ctes.push(CteBinding { name: name.clone(), plan_name: called.clone(), columns: outs });
+            if reads_table(&cte.query, &name) {
+                inner = inner.forbid_recursion(Recursion::InNestedQuery);
+            }
+            inner.ctes.push(CteBinding {
+                name: name.clone(),
+                plan_name: called.clone(),
+                columns: outs,
+                recursion: Recursion::InRecursiveTerm,
+            });
         }
         let outs = self.lower_derived_table(&mut cte.query, &inner)?;
         let outs = apply_column_aliases(outs, &mut cte.alias)?;
-        Ok(CteBinding { name, plan_name: called, columns: outs })
+        Ok(CteBinding { name, plan_name: called, columns: outs, recursion: Recursion::Outside })
     }
 
     /// Lowers the query of a view, resolving its names in the view's own database.
@@ -327,6 +359,13 @@ impl<'a> Lowering<'a> {
 /// Returns a placeholder for a query body that is moved out of the AST.
 fn placeholder_body() -> SetExpr {
     SetExpr::Select(Box::new(build::empty_select()))
+}
+
+fn reads_table(query: &Query, name: &str) -> bool {
+    visit_relations(query, |table| {
+        if fold_name_parts(table) == [name] { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })
+    .is_break()
 }
 
 fn is_recursive(query: &Query) -> bool {
@@ -352,10 +391,6 @@ fn is_volatile(query: &Query) -> bool {
 /// Rejects ORDER BY, OFFSET, LIMIT and row locks on a recursive query with 0A000. They would apply to all its rows,
 /// which may be infinite.
 fn check_recursion(query: &Query, name: &str) -> Result<()> {
-    let itself = |of: &ObjectName| match fold_name_parts(of).as_slice() {
-        [of] if of == name => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    };
     let (limit, offset) = match &query.limit_clause {
         Some(LimitClause::LimitOffset { limit, offset, .. }) => (limit.is_some(), offset.is_some()),
         Some(LimitClause::OffsetCommaLimit { .. }) => (true, true),
@@ -368,7 +403,7 @@ fn check_recursion(query: &Query, name: &str) -> Result<()> {
         ("FOR UPDATE/SHARE", !query.locks.is_empty()),
     ];
     match clauses.into_iter().find(|(_, there)| *there) {
-        Some((clause, _)) if visit_relations(query, itself).is_break() => {
+        Some((clause, _)) if reads_table(query, name) => {
             let error = error!(FeatureNotSupported, "{clause} in a recursive query is not implemented");
             Err(error.with_hint("Move the clause to the SELECT that reads the recursive query."))
         }

@@ -9,10 +9,9 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{Distinct, Expr, Ident, Query, SelectItem};
 
-use super::group::contains_aggregate;
+use super::group::{aggregates_in, contains_aggregate};
 use super::scope::Scope;
 use super::select::{Clauses, SelectColumn};
-use super::window::replace_exprs;
 use super::{Lowering, QueryColumn};
 use sql_context::error::strip_name_suffix;
 use syntax::build;
@@ -79,7 +78,9 @@ fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -
             }
         }
     }
+    // The argument of an aggregate always reads input columns.
     key.visit(&mut Hidden { items, scope, grouped }).is_break()
+        || grouped && aggregates_in(key).iter().any(|call| is_shadowed(call, items, scope, false))
 }
 
 /// Returns whether a key refers to an output column, by name or position.
@@ -113,16 +114,11 @@ pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<
     if !matches!(parts.select.distinct, Some(Distinct::Distinct)) {
         return;
     }
-    let qualify = |mut expr: Expr| {
-        replace_exprs(&mut expr, &|part| {
-            scope.resolve(part).map(|(item, column)| build::qualified(&item.qualifier, &column.name))
-        });
-        expr
-    };
-    let outputs: Vec<Expr> = list.iter().map(|listed| qualify(listed.expr.clone())).collect();
+
+    let outputs: Vec<Expr> = list.iter().map(|listed| scope.normalize(&listed.expr)).collect();
     let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
     for key in parts.order_exprs().into_iter().filter(|key| !super::window::is_output(key, &names)) {
-        let qualified = qualify(key.clone());
+        let qualified = scope.normalize(key);
         if let Some(at) = outputs.iter().position(|output| *output == qualified) {
             *key = build::number(at as i64 + 1);
         }
@@ -131,7 +127,7 @@ pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<
 
 impl Lowering<'_> {
     /// Moves the sort into a new outer SELECT if DataFusion cannot resolve a sort key. Such a key contains a subquery,
-    /// or reads an input column that has the same name as an output.
+    /// or reads an input column that has the same name as an output, or that a set-returning function hides.
     ///
     /// The keys become extra columns of the inner SELECT. The outer one returns only the original columns, `outs`.
     pub(super) fn lower_sort_keys(&mut self, outs: &[QueryColumn], parts: &mut Clauses<'_>, scope: &Scope) {
@@ -145,10 +141,12 @@ impl Lowering<'_> {
         let listed = |key: &Expr| items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key);
         let mut apart = by_keys && items.iter().filter_map(as_aliased_expr).any(|(value, _)| has_subquery(value));
         let grouped = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_aggregate(value));
+        let unnests =
+            items.iter().filter_map(as_aliased_expr).any(|(value, _)| crate::compat::contains_set_returning(value));
         for key in parts.order_exprs().into_iter().filter(|key| !is_output(key, outs)) {
             match listed(key).filter(|_| !by_keys && is_shadowed(key, &items, scope, false)) {
                 Some((_, alias)) => *key = Expr::Identifier(alias.clone()),
-                None => apart |= has_subquery(key) || is_shadowed(key, &items, scope, grouped),
+                None => apart |= unnests || has_subquery(key) || is_shadowed(key, &items, scope, grouped),
             }
         }
         parts.select.projection = items;

@@ -8,7 +8,7 @@ pub(crate) mod privileges;
 pub(crate) mod sample;
 pub(crate) mod schemas;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use model::schema::RelationKind;
 use model::{Result, Suid, error, fail};
@@ -16,6 +16,7 @@ use sqlparser::ast::{BinaryOperator, Expr, JoinOperator};
 
 use super::join::asof_join::AsofJoinInfo;
 use super::subquery_order::SortKey;
+use super::window::replace_exprs;
 pub(super) use from::named_table;
 use sql_context::error::strip_name_suffix;
 use syntax::build::{self, fold_ident};
@@ -184,6 +185,22 @@ impl Scope {
             }
             _ => None,
         }
+    }
+
+    /// Returns `expr` in a form that does not depend on how its columns are qualified or its functions capitalized.
+    pub(super) fn normalize(&self, expr: &Expr) -> Expr {
+        let mut expr = expr.clone();
+        replace_exprs(&mut expr, &|part| {
+            self.resolve(part).map(|(item, column)| build::qualified(&item.qualifier, &column.name))
+        });
+        let _ = syntax::visit::visit_expressions_mut(&mut expr, |part| {
+            if let Expr::Function(call) = part {
+                call.name =
+                    build::fold_name_parts(&call.name).iter().map(|part| build::ident(part)).collect::<Vec<_>>().into();
+            }
+            ControlFlow::<()>::Continue(())
+        });
+        expr
     }
 
     /// Returns the columns that USING or NATURAL has merged.

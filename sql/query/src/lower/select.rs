@@ -104,8 +104,8 @@ impl Lowering<'_> {
             scopes.push((select.select_token.0.span.start.column, scope.clone()));
         }
         let mut list = expand_select_list(std::mem::take(&mut select.projection), &scope)?;
-        self.has_today_column |=
-            list.iter().any(|listed| listed.name == "today" && default_column_name(&listed.expr) != "today");
+        let aliased = list.iter().filter(|listed| default_column_name(&listed.expr) != listed.name);
+        let aliases: Vec<String> = aliased.map(|listed| listed.name.clone()).collect();
         let mut windowing = windowing.unwrap_or_default();
         if self.context.tdengine_results && order_by.is_some() {
             // ORDER BY merges the partitions, so SLIMIT and SOFFSET no longer apply.
@@ -117,6 +117,8 @@ impl Lowering<'_> {
         for listed in &mut list {
             self.lower_expr(&mut listed.expr, &scope, env)?;
         }
+        self.column_names.extend(aliases);
+        super::group::subtotals::flatten_keys(&mut parts.select.group_by)?;
         check_clauses(&mut parts, list.len())?;
         self.lower_clauses(&list, &mut parts, &mut windowing, &scope, env)?;
         self.aliases.add_columns(&scope, &list);
@@ -173,7 +175,7 @@ impl Lowering<'_> {
             self.lower_expr(expr, scope, env)?;
         }
         for expr in parts.order_exprs() {
-            if !is_output_name(expr, list)? {
+            if !is_output_name(expr, list, scope)? {
                 self.lower_expr(expr, scope, env)?;
             }
         }
@@ -189,7 +191,11 @@ impl Lowering<'_> {
         }
         if let Some(Distinct::On(exprs)) = &mut select.distinct {
             for expr in exprs {
-                self.lower_expr(expr, scope, env)?;
+                check_position(expr, list.len(), "DISTINCT ON")?;
+                match expr {
+                    Expr::Value(_) => *expr = resolve_group_key(expr, list, scope),
+                    _ => self.lower_expr(expr, scope, env)?,
+                }
             }
         }
         Ok(())
@@ -300,11 +306,7 @@ fn check_clauses(parts: &mut Clauses<'_>, width: usize) -> Result<()> {
     if let GroupByExpr::Expressions(keys, _) = &parts.select.group_by {
         for key in keys {
             check_position(key, width, "GROUP BY")?;
-            if let Expr::Cube(sets) = key
-                && sets.len() > CUBE_MAX
-            {
-                fail!(TooManyColumns, "CUBE is limited to {CUBE_MAX} elements");
-            }
+
             if let Some(call) = super::group::aggregates_in(key).first() {
                 return Err(at_expr(error!(GroupingError, "aggregate functions are not allowed in GROUP BY"), call));
             }
@@ -367,12 +369,12 @@ fn reject_window_functions(expr: &Expr, clause: &str) -> Result<()> {
 
 /// Returns whether an ORDER BY expression is the name of an output column. Such names take precedence over the columns
 /// of FROM.
-fn is_output_name(expr: &Expr, list: &[SelectColumn]) -> Result<bool> {
+fn is_output_name(expr: &Expr, list: &[SelectColumn], scope: &Scope) -> Result<bool> {
     let Expr::Identifier(ident) = expr else { return Ok(false) };
     let name = fold_ident(ident);
     let mut named = list.iter().filter(|listed| strip_name_suffix(&listed.name) == name);
     let Some(first) = named.next() else { return Ok(false) };
-    if named.any(|other| other.expr != first.expr) {
+    if named.any(|other| scope.normalize(&other.expr) != scope.normalize(&first.expr)) {
         return Err(at_expr(error!(AmbiguousColumn, "ORDER BY \"{name}\" is ambiguous"), expr));
     }
     Ok(true)

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use model::Result;
 use sqlparser::ast::{
     Expr, Function, FunctionArgumentClause, FunctionArguments, OrderBy, OrderByExpr, OrderByKind, OrderByOptions,
-    Query, SelectItem, SetExpr, WindowType,
+    Query, SelectItem, SetExpr, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowSpec, WindowType,
 };
 
 use super::expressions::function_name;
@@ -19,6 +19,7 @@ use super::select::{Clauses, SelectColumn};
 use super::window::WINDOW_START;
 use super::window::row_windows::FIRST_TIME;
 use super::{Env, Lowering, QueryColumn, has_group_by};
+use crate::compat::windows::EXCLUSION_KEY;
 use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::WindowClauses;
@@ -168,15 +169,30 @@ impl VisitorMut for OrderInjector {
 }
 
 impl OrderInjector {
+    /// Makes a window function see peers in the inherited order, if that matters and the frame can stay the same.
+    fn order_window(&self, function: &str, window: &mut WindowSpec) {
+        let is_marker = |key: &Expr| build::as_string_literal(key).is_some_and(|key| key.starts_with(EXCLUSION_KEY));
+        let counts_rows = window.window_frame.as_ref().is_some_and(|frame| frame.units == WindowFrameUnits::Rows);
+        match function {
+            // These depend on which rows are peers.
+            "rank" | "dense_rank" | "percent_rank" | "cume_dist" => return,
+            _ if window.partition_by.iter().any(is_marker) => return,
+            "row_number" | "ntile" | "lag" | "lead" => window.window_frame = None,
+            _ if counts_rows => {}
+            "first_value" | "last_value" | "nth_value" | "array_agg" | "string_agg" if window.order_by.is_empty() => {
+                let (start_bound, end_bound) =
+                    (WindowFrameBound::Preceding(None), Some(WindowFrameBound::Following(None)));
+                window.window_frame = Some(WindowFrame { units: WindowFrameUnits::Rows, start_bound, end_bound });
+            }
+            _ => return,
+        }
+        window.order_by.extend_from_slice(&self.order);
+    }
+
     fn add_order_by(&self, function: &mut Function) {
         let name = function_name(function).unwrap_or_default();
         match (&mut function.over, &mut function.args) {
-            // For other window functions, adding an order would change the frame and thus the result.
-            (Some(WindowType::WindowSpec(window)), _)
-                if window.order_by.is_empty() && matches!(name.as_str(), "row_number" | "ntile" | "lag" | "lead") =>
-            {
-                window.order_by.clone_from(&self.order);
-            }
+            (Some(WindowType::WindowSpec(window)), _) => self.order_window(&name, window),
             (None, FunctionArguments::List(list)) => {
                 let gathers = matches!(name.as_str(), "string_agg" | "array_agg" | "json_agg" | "jsonb_agg");
                 if gathers && list.clauses.is_empty() && list.duplicate_treatment.is_none() {

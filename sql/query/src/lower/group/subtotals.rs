@@ -1,26 +1,69 @@
-//! Expands a ROLLUP or CUBE that repeats a column into the equivalent GROUPING SETS, because DataFusion rejects the
-//! repetition.
+//! Rewrites the forms of GROUP BY that DataFusion rejects: lists in parentheses, ROLLUP and CUBE inside GROUPING SETS,
+//! and a ROLLUP or CUBE that repeats a column.
 
-use sqlparser::ast::Expr;
+use crate::lower::expressions::{function_name, plain_args};
+use crate::tables::query_size::CUBE_MAX;
+use model::{Result, fail};
+use sqlparser::ast::{Expr, GroupByExpr};
 
-/// Returns the equivalent GROUPING SETS if `key` is a ROLLUP or CUBE that repeats a column. Returns other keys
-/// unchanged.
-pub(crate) fn expand_to_grouping_sets(key: &Expr) -> Expr {
-    let twice = |groups: &[Vec<Expr>]| {
-        let all: Vec<&Expr> = groups.iter().flatten().collect();
-        all.iter().enumerate().any(|(at, expr)| all[..at].contains(expr))
+/// Rewrites the keys of GROUP BY into expressions and flat grouping sets.
+pub(crate) fn flatten_keys(group_by: &mut GroupByExpr) -> Result<()> {
+    let GroupByExpr::Expressions(keys, _) = group_by else { return Ok(()) };
+    let is_simple = |groups: &[Vec<Expr>]| {
+        groups.iter().all(|group| group.len() == 1) && distinct_exprs(groups.iter()).len() == groups.len()
     };
-    match key {
-        Expr::Rollup(groups) if twice(groups) => {
-            Expr::GroupingSets((0..=groups.len()).rev().map(|many| distinct_exprs(groups[..many].iter())).collect())
+    for key in std::mem::take(keys) {
+        match key {
+            Expr::Tuple(fields) if !fields.is_empty() => keys.extend(fields.iter().flat_map(list_fields)),
+            Expr::Rollup(groups) if !is_simple(&groups) => keys.push(Expr::GroupingSets(expand_rollup(&groups))),
+            Expr::Cube(groups) if !is_simple(&groups) || groups.len() > CUBE_MAX => {
+                keys.push(Expr::GroupingSets(expand_cube(&groups)?))
+            }
+            Expr::GroupingSets(sets) => {
+                let mut flat = Vec::new();
+                for set in sets {
+                    flat.extend(expand_member(set)?);
+                    if flat.len() > 1 << CUBE_MAX {
+                        fail!(StatementTooComplex, "too many grouping sets present (maximum {})", 1 << CUBE_MAX);
+                    }
+                }
+                keys.push(Expr::GroupingSets(flat));
+            }
+            other => keys.push(other),
         }
-        Expr::Cube(groups) if twice(groups) => {
-            let chosen =
-                |set: usize| groups.iter().enumerate().filter(move |(at, _)| set >> at & 1 == 1).map(|(_, of)| of);
-            Expr::GroupingSets((0..1_usize << groups.len()).rev().map(|set| distinct_exprs(chosen(set))).collect())
-        }
-        other => other.clone(),
     }
+    Ok(())
+}
+
+fn list_fields(key: &Expr) -> Vec<Expr> {
+    match key {
+        Expr::Tuple(fields) => fields.iter().flat_map(list_fields).collect(),
+        other => vec![other.clone()],
+    }
+}
+
+/// Expands one member of GROUPING SETS, where the parser takes ROLLUP and CUBE for functions.
+fn expand_member(set: Vec<Expr>) -> Result<Vec<Vec<Expr>>> {
+    let [Expr::Function(call)] = set.as_slice() else { return Ok(vec![set]) };
+    let groups: Vec<_> = plain_args(call).unwrap_or_default().into_iter().map(list_fields).collect();
+    match function_name(call).as_deref() {
+        Some("rollup") => Ok(expand_rollup(&groups)),
+        Some("cube") => expand_cube(&groups),
+        _ => Ok(vec![set]),
+    }
+}
+
+fn expand_rollup(groups: &[Vec<Expr>]) -> Vec<Vec<Expr>> {
+    (0..=groups.len()).rev().map(|count| distinct_exprs(groups[..count].iter())).collect()
+}
+
+fn expand_cube(groups: &[Vec<Expr>]) -> Result<Vec<Vec<Expr>>> {
+    if groups.len() > CUBE_MAX {
+        fail!(TooManyColumns, "CUBE is limited to {CUBE_MAX} elements");
+    }
+    let chosen =
+        |set: usize| groups.iter().enumerate().filter(move |(at, _)| set >> at & 1 == 1).map(|(_, group)| group);
+    Ok((0..1_usize << groups.len()).rev().map(|set| distinct_exprs(chosen(set))).collect())
 }
 
 /// Returns the expressions of all `groups`, without duplicates.

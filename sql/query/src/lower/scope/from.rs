@@ -11,7 +11,7 @@ use sqlparser::ast::{
 
 use super::sample;
 use super::{ColumnRole, FromItem, LeftSide, Scope, ScopeColumn, StarEntry, StoredRelation};
-use crate::lower::{CteBinding, Env, Lowering, apply_column_aliases, derived_item, expressions};
+use crate::lower::{CteBinding, Env, Lowering, Recursion, apply_column_aliases, derived_item, expressions};
 use crate::tables::names::ResolvedTable;
 use sql_context::catalogs::relations;
 use syntax::build::{self, ROWS_ALIAS, fold_ident, fold_name_parts};
@@ -106,7 +106,7 @@ impl Lowering<'_> {
             fail!(DuplicateAlias, "table name \"{}\" specified more than once", item.qualifier);
         }
         self.aliases.add_table(&item.qualifier);
-        self.has_today_column |= item.column("today").is_some();
+        self.column_names.extend(item.columns.iter().map(|column| column.name.clone()));
         scope.order.push(StarEntry::Table(item.qualifier.clone()));
         scope.items.push(item);
         Ok(())
@@ -267,6 +267,16 @@ fn lower_cte_reference(
     name: &ObjectName,
     alias: Option<TableAlias>,
 ) -> Result<(TableFactor, FromItem)> {
+    let query = &known.name;
+    match known.recursion {
+        Recursion::InSubquery => {
+            fail!(InvalidRecursion, "recursive reference to query \"{query}\" must not appear within a subquery")
+        }
+        Recursion::InNestedQuery => {
+            fail!(FeatureNotSupported, "a nested recursive query cannot read the enclosing query \"{query}\"")
+        }
+        Recursion::Outside | Recursion::InRecursiveTerm => {}
+    }
     let hidden = known.plan_name != known.name;
     let mut alias = alias.or_else(|| hidden.then(|| build::alias(&qualifier)));
     let outs = match &mut alias {

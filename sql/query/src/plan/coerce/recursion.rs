@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{Column, Result};
+use datafusion::common::{Column, DFSchema, Result};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::logical_expr::logical_plan::{Projection, RecursiveQuery, TableScan};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
@@ -22,11 +22,13 @@ use sql_functions::pg::conversion;
 /// Coerces both terms of a recursive query to the column types of the non-recursive term.
 pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContext) -> Result<LogicalPlan> {
     let RecursiveQuery { name, static_term, recursive_term, is_distinct, .. } = query;
+    let planned = Arc::clone(static_term.schema());
     let first = super::coerce(Arc::unwrap_or_clone(static_term), context)?;
     let resolved: Vec<ExprType> = column_types(&first).iter().map(unknown_to_text).collect();
     let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved)?;
     let work = work_schema(&first);
-    let second = Arc::unwrap_or_clone(recursive_term).rewrite_nodes_down(|node| match node {
+    let second = remove_outdated_casts(Arc::unwrap_or_clone(recursive_term), &planned, &resolved);
+    let second = second.rewrite_nodes_down(|node| match node {
         LogicalPlan::TableScan(scan) if is_work_table(&scan, &name) => {
             let table = provider_as_source(Arc::new(CteWorkTable::new(&name, Arc::clone(&work))));
             let scan = LogicalPlanBuilder::scan(scan.table_name, table, None)?.build()?;
@@ -80,4 +82,20 @@ fn strip_metadata(plan: LogicalPlan, of: &[ExprType]) -> Result<LogicalPlan> {
     });
     let exprs = exprs.collect::<Vec<_>>();
     Ok(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?))
+}
+
+/// Removes DataFusion's casts of the recursive term to the `planned` types of the other term, where those have changed.
+/// For example, an integer literal is planned as a bigint.
+fn remove_outdated_casts(mut term: LogicalPlan, planned: &DFSchema, resolved: &[ExprType]) -> LogicalPlan {
+    let LogicalPlan::Projection(list) = &mut term else { return term };
+    for (at, output) in list.expr.iter_mut().enumerate() {
+        if let Expr::Cast(cast) = output.clone().unalias()
+            && cast.field.data_type() == planned.field(at).data_type()
+            && *cast.field.data_type() != resolved[at].arrow
+        {
+            let (table, field) = list.schema.qualified_field(at);
+            *output = cast.expr.alias_qualified(table.cloned(), field.name());
+        }
+    }
+    term
 }
