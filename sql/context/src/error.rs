@@ -84,10 +84,29 @@ fn from_not_implemented(message: &str) -> Error {
     if has("OuterReferenceColumn") || has("InSubquery") || has("Exists(") || has("ScalarSubquery") {
         return unsupported_subquery();
     }
+    if let Some(operator) = message.strip_prefix("Unsupported binary operator: Custom(\"") {
+        return error!(
+            UndefinedFunction,
+            "operator does not exist: {}",
+            operator.split('"').next().unwrap_or(operator)
+        );
+    }
     // The rest of the message is a dump of the syntax tree.
     if let Some(tree) = message.strip_prefix("Unsupported ast node in sqltorel: ") {
         let kind = tree.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or(tree);
         return error!(FeatureNotSupported, "expressions of type {kind} are not supported");
+    }
+    if has("Physical plan does not support logical expression") {
+        return match () {
+            () if has("expression AggregateFunction") => {
+                error!(GroupingError, "an aggregate function is not allowed here")
+            }
+            () if has("expression WindowFunction") => error!(WindowingError, "a window function is not allowed here"),
+            () if has("expression Unnest") => {
+                error!(FeatureNotSupported, "a set-returning function is not allowed here")
+            }
+            () => error!(FeatureNotSupported, "an expression of the query is not supported in its place"),
+        };
     }
     Error::new(SqlState::FeatureNotSupported, clean_message(message))
 }
@@ -372,8 +391,21 @@ pub fn strip_name_suffix(name: &str) -> &str {
 /// Prepares a DataFusion message for the client: joins its lines, and removes the final period and the U+0001
 /// characters that query rewriting puts into generated names.
 fn clean_message(message: &str) -> String {
-    let line = message.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
+    let line =
+        cut_before_dump(message).lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
     line.chars().filter(|c| *c != '\u{1}').collect::<String>().trim_end_matches('.').to_owned()
+}
+
+/// Returns the part of a message before the first Rust structure, such as `Column(Column { name: … })`.
+fn cut_before_dump(message: &str) -> &str {
+    let is_field = |word: &str| {
+        word.strip_suffix(':').is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'))
+    };
+    let dump = message
+        .match_indices(" { ")
+        .find(|(at, brace)| message[at + brace.len()..].split(' ').next().is_some_and(is_field));
+    dump.and_then(|(at, _)| message[..at].rsplit_once(' '))
+        .map_or(message, |(before, _)| before.trim_end_matches([':', ',']))
 }
 
 /// An error about expressions whose types must agree, such as the branches of a CASE. It records which expression is at

@@ -109,7 +109,8 @@ impl ScalarUDFImpl for CheckedOperator {
     }
 }
 
-fn out_of_range(failure: ArrowError, data_type: &DataType) -> datafusion::error::DataFusionError {
+/// Converts the overflow of an integer operation into error 22003.
+pub(crate) fn out_of_range(failure: ArrowError, data_type: &DataType) -> datafusion::error::DataFusionError {
     let name = match data_type {
         DataType::Int8 | DataType::Int16 => "smallint",
         DataType::Int32 => "integer",

@@ -1,6 +1,7 @@
 //! Aggregate functions, including TDengine's selection functions ([`selection`]) and sums that detect overflow and
 //! compensate for rounding ([`sum`]).
 
+pub mod bytea_agg;
 mod distinct;
 mod exact;
 pub mod histogram;

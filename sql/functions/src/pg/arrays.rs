@@ -100,6 +100,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Err(to_datafusion(model::error!(WrongObjectType, "ANY and ALL require an array on the right side")))
         }),
         BatchFunction::udf("array_dims", |of| same_type(of).and(text_type(of)), array_dims),
+        BatchFunction::udf("array_ndims", int4_type, array_ndims),
         BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
         BatchFunction::udf("array_length", int4_type, |_, args, count, _| {
@@ -491,4 +492,15 @@ pub(super) fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &Fiel
 
 fn is_oid_alias(field: &FieldRef) -> bool {
     matches!(PgType::from_field(field), PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
+}
+
+/// Implements `array_ndims`. An empty array has no dimensions.
+fn array_ndims(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let [array] = args else { return plan_err!("array_ndims requires one array") };
+    let lists = as_list_array(array)?;
+    let dimensions = |row: usize| {
+        let lists = lists.as_ref().filter(|lists| !element_range(lists, row).is_empty())?;
+        Some((1..).map_while(|dimension| dimension_length(lists, row, dimension)).count() as i32)
+    };
+    Ok(Arc::new((0..count).map(dimensions).collect::<arrow::array::Int32Array>()))
 }

@@ -74,7 +74,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     all.extend(scale::functions());
     all.push(width_bucket::function());
     all.push(float_normalizer().as_ref().clone());
-    all.push(float_negation().as_ref().clone());
+    all.push(number_negation().as_ref().clone());
     all.push(BatchFunction::udf("to_hex", hex_type, to_hex));
     all.push(BatchFunction::udf("pg_signed", signed_type, |_, args, _, of| Ok(cast(&args[0], of.data_type())?)));
     all
@@ -111,14 +111,20 @@ fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-/// Returns the function that negates a float. NaN is left without a sign, so that all NaNs stay equal.
-pub fn float_negation() -> &'static Arc<ScalarUDF> {
+/// Returns the function that negates a float or an integer. It fails for the smallest integer, and leaves NaN without a
+/// sign, so that all NaNs stay equal.
+pub fn number_negation() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        Arc::new(BatchFunction::udf("pg_negated", same_type, |_, args, _, _| {
-            Ok(normalize_nan(arrow::compute::kernels::numeric::neg(&args[0])?))
+        Arc::new(BatchFunction::udf("pg_negated", negation_type, |_, args, _, _| {
+            let negated = arrow::compute::kernels::numeric::neg(&args[0]);
+            negated.map(normalize_nan).map_err(|failure| crate::checked::out_of_range(failure, args[0].data_type()))
         }))
     });
     &FUNCTION
+}
+
+fn negation_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    same_type(fields).map(|operand| Arc::new(Field::new("negated", operand.data_type().clone(), operand.is_nullable())))
 }
 
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -175,6 +181,16 @@ fn check_finite(result: f64, given: &[f64]) -> Result<Cell> {
     }
 }
 
+/// Applies `function`, and fails where it is not defined.
+fn apply_in_domain(function: fn(f64) -> f64, argument: &Cell) -> Result<Cell> {
+    let argument = float(argument)?;
+    match function(argument) {
+        _ if argument.is_nan() => Ok(Cell::Float(argument)),
+        result if result.is_nan() => Err(to_datafusion(error!(NumericValueOutOfRange, "input is out of range"))),
+        result => Ok(Cell::Float(result)),
+    }
+}
+
 fn logarithm(of: f64) -> Result<f64> {
     if of > 0.0 || of.is_nan() {
         return Ok(of.ln());
@@ -195,6 +211,10 @@ fn double_functions() -> Vec<RowFunction> {
             }
             Ok(Cell::Float(of.sqrt()))
         }),
+        RowFunction::new("asin", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::asin, &args[0])),
+        RowFunction::new("acos", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::acos, &args[0])),
+        RowFunction::new("acosh", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::acosh, &args[0])),
+        RowFunction::new("atanh", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::atanh, &args[0])),
         RowFunction::new("exp", "f", PgType::FLOAT8, |_, args| {
             let of = float(&args[0])?;
             check_finite(of.exp(), &[of])

@@ -40,7 +40,7 @@ pub use json::jsonb::{jsonb_scalar, operators as json_operators};
 pub use json::{encode_key as jsonb_ordering_key, json_field, jsonb_extreme, ordering_key};
 use json::{jsonb, to_json};
 pub use lag_lead::varying_lag_lead;
-pub use math::{NORMALIZE_FLOAT, float_negation, float_normalizer, float_nullif};
+pub use math::{NORMALIZE_FLOAT, float_normalizer, float_nullif, number_negation};
 pub(crate) use regexp::regex_translate::compile_regex;
 pub use regexp::regexp_like_function;
 use regexp::similar;

@@ -359,10 +359,15 @@ fn argument_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
     Ok(Arc::new(values?))
 }
 
-/// Compares an interval with zero as PostgreSQL does, counting 30 days per month and 24 hours per day.
+/// Returns the length by which PostgreSQL compares an interval, counting 30 days per month and 24 hours per day.
+pub(super) fn interval_nanos(interval: &IntervalMonthDayNano) -> i128 {
+    (i128::from(interval.months) * 30 + i128::from(interval.days)) * 86_400_000_000_000
+        + i128::from(interval.nanoseconds)
+}
+
+/// Compares an interval with zero.
 pub(super) fn interval_sign(step: &IntervalMonthDayNano) -> std::cmp::Ordering {
-    let days = i128::from(step.months) * 30 + i128::from(step.days);
-    (days * 86_400_000_000_000 + i128::from(step.nanoseconds)).cmp(&0)
+    interval_nanos(step).cmp(&0)
 }
 
 /// Returns the timestamp one step after `now`, or `None` if there is none. Months and then days are added in local

@@ -6,7 +6,7 @@ use model::Result;
 use sqlparser::ast::{AccessExpr, Array, ArrayElemTypeDef, DataType, Expr, Function, Query, Subscript};
 
 use super::system_name;
-use sql_functions::pg::ArrayLiteral;
+use sql_functions::pg::{ArrayLiteral, values_marker};
 use syntax::build::{as_string_literal, call, cast, fold_ident, null, number, take, text};
 use syntax::visit::visit_expressions_mut;
 
@@ -50,6 +50,12 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
 pub(super) fn rewrite_constructors(query: &mut Query) {
     let _ = visit_expressions_mut(query, |expr| {
         if let Expr::Array(array) = expr {
+            if array.elem.iter().any(|element| !matches!(element, Expr::Value(_))) {
+                // A string takes the type of the other elements, so DataFusion must not see it as text.
+                for string in array.elem.iter_mut().filter(|element| as_string_literal(element).is_some()) {
+                    *string = call(values_marker::NAME, vec![take(string), number(0)]);
+                }
+            }
             *expr = call("make_array", std::mem::take(&mut array.elem));
         }
         ControlFlow::<()>::Continue(())

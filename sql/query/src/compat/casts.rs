@@ -159,7 +159,9 @@ fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<E
         _ if is_oid_alias(element) => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
         // An array that is given as a literal or a parameter stays text, and is parsed where it is used.
         _ if is_placeholder(inner) => Some(take(inner)),
-        "text" | "varchar" if as_string_literal(inner).is_none() => Some(call("pg_text_array", vec![take(inner)])),
+        "text" | "varchar" if as_string_literal(inner).is_none() => {
+            Some(call(&format!("pg_{name}_array"), vec![take(inner)]))
+        }
         _ => {
             **element = match name.as_str() {
                 "text" | "varchar" | "name" | "char" | "bpchar" => DataType::Text,

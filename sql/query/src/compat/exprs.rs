@@ -32,9 +32,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
         Expr::Function(function) if ranking_result_type(function).is_some() => {
             ranking_result_type(function).map(|data_type| cast(take(expr), data_type))
         }
-        Expr::Function(function)
-            if matches!(system_name(&function.name).as_deref(), Some("array_position" | "array_ndims")) =>
-        {
+        Expr::Function(function) if system_name(&function.name).as_deref() == Some("array_position") => {
             Some(cast(take(expr), DataType::Int(None)))
         }
         Expr::Cast { expr: inner, data_type, kind: CastKind::Cast | CastKind::DoubleColon, .. } => {
@@ -232,7 +230,8 @@ fn rewrite_any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr>
         Expr::Array(array) => Some(flatten_elements(array)),
         _ => None,
     };
-    if let Some(list) = list.filter(|list| !list.is_empty()) {
+    // An IN list would round fractions to the type of a real, which ANY does not.
+    if let Some(list) = list.filter(|list| !list.is_empty() && !list.iter().any(is_fraction)) {
         return Some(Expr::InList { expr, list, negated });
     }
     let any = call("pg_any", vec![*expr, right]);
@@ -437,9 +436,15 @@ pub(super) fn mark_values(values: &mut Values) {
             continue;
         }
         let own = kinds.len() <= 1;
+        // Strings and parameters take the type of the first expression beside them.
+        let mut needs_type = kinds.iter().all(|kind| "*t?".contains(*kind));
         for expr in values.rows.iter_mut().filter_map(|row| row.content.get_mut(at)) {
             let inner = take(expr);
-            let args = if own { vec![inner] } else { vec![inner, number(0)] };
+            let args = if own || kind(&inner) == '*' && std::mem::take(&mut needs_type) {
+                vec![inner]
+            } else {
+                vec![inner, number(0)]
+            };
             *expr = call(values_marker::NAME, args);
         }
     }
@@ -451,5 +456,15 @@ fn ranking_result_type(function: &Function) -> Option<DataType> {
         "row_number" | "rank" | "dense_rank" | "regr_count" => Some(DataType::BigInt(None)),
         "ntile" => Some(DataType::Int(None)),
         _ => None,
+    }
+}
+
+/// Returns whether an expression is a constant of type numeric that may have a fraction.
+fn is_fraction(expr: &Expr) -> bool {
+    match expr {
+        Expr::Nested(inner) | Expr::UnaryOp { expr: inner, .. } => is_fraction(inner),
+        Expr::Value(value) => matches!(&value.value, Value::Number(digits, _) if digits.contains(['.', 'e', 'E'])),
+        Expr::Function(function) => system_name(&function.name).as_deref() == Some("pg_numeric"),
+        _ => false,
     }
 }

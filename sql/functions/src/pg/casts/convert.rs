@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, ListArray};
 use arrow::compute::{CastOptions, cast, cast_with_options};
-use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, TimeUnit, i256};
+use arrow::datatypes::{DataType, Field, FieldRef, Float32Type, Float64Type, Int64Type, TimeUnit, i256};
 use datafusion::common::utils::list_ndims;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::error::DataFusionError;
@@ -103,6 +103,9 @@ impl Conversion {
         if self.arrow.is_integer() && from.is_numeric() {
             return self.round_to_integer(array);
         }
+        if self.arrow == DataType::Float32 {
+            return to_reals(array);
+        }
         if self.arrow.is_floating() {
             return floats::cast_nearest(array, &self.arrow);
         }
@@ -179,6 +182,20 @@ impl Conversion {
         let strict = CastOptions { safe: false, ..CastOptions::default() };
         cast_with_options(&whole, &self.arrow, &strict).map_err(|_| self.out_of_range())
     }
+}
+
+/// Casts numbers to reals, and fails if one becomes infinite or zero.
+fn to_reals(numbers: &ArrayRef) -> Result<ArrayRef> {
+    let (reals, doubles) = (floats::cast_nearest(numbers, &DataType::Float32)?, cast(numbers, &DataType::Float64)?);
+    for (real, double) in
+        reals.as_primitive::<Float32Type>().iter().flatten().zip(doubles.as_primitive::<Float64Type>().iter().flatten())
+    {
+        if (real.is_infinite() || real == 0.0) && f64::from(real) != double {
+            let fault = if real == 0.0 { "underflow" } else { "overflow" };
+            return Err(to_datafusion(error!(NumericValueOutOfRange, "value out of range: {fault}")));
+        }
+    }
+    Ok(reals)
 }
 
 #[cfg(test)]

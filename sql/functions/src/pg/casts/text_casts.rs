@@ -39,6 +39,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             |call, args, count, _| truncate_to_length(call, args, count, false),
         ),
         BatchFunction::udf("pg_text_array", |of| array_type(of, PgType::TEXT), cast_array),
+        BatchFunction::udf("pg_varchar_array", |of| array_type(of, PgType::VARCHAR), cast_array),
         BatchFunction::udf("pg_uuid_array", |of| array_type(of, PgType::UUID), cast_array),
         BatchFunction::udf("pg_json_array", |of| array_type(of, PgType::JSON), cast_array),
         BatchFunction::udf("pg_jsonb_array", |of| array_type(of, PgType::JSONB), cast_array),

@@ -119,6 +119,20 @@ impl Coercer<'_> {
         }
     }
 
+    /// Returns the type that `pg_typeof` reports. Arrow has one type for the elements of all arrays of strings.
+    pub(super) fn declared_type(&self, expr: &Expr) -> Option<ExprType> {
+        let mut declared = self.expr_type(expr)?;
+        if let Expr::ScalarFunction(array) = expr
+            && array.name() == "make_array"
+            && declared.pg.element == PgType::TEXT.oid
+            && let Some(element) =
+                array.args.iter().filter_map(|element| self.expr_type(element)).find(|of| !of.is_unknown())
+        {
+            declared.pg = element.pg.array_type().unwrap_or(declared.pg);
+        }
+        Some(declared)
+    }
+
     /// Parses a literal in braces as an array of the same type as the other operand, `beside`.
     pub(super) fn parse_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
         let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));

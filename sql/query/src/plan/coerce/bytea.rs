@@ -1,18 +1,45 @@
 //! Reads a string such as `'\x6162'` as hexadecimal bytes when it is compared with a `bytea`, as INSERT does.
 
-use datafusion::arrow::datatypes::DataType;
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::{Expr, lit};
+use datafusion::logical_expr::{AggregateUDF, Expr, SortExpr, lit};
+use std::sync::Arc;
 
 use super::Coercer;
 use super::operators::is_comparison;
+use crate::plan::types::ExprType;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
+use sql_functions::aggregate::bytea_agg;
 use syntax::pgtype::PgType;
 use syntax::pgvalue;
 
 impl Coercer<'_> {
+    /// Converts the arguments of a `string_agg` of bytea, and returns the aggregate that takes them. Returns `None` for other
+    /// calls.
+    pub(super) fn coerce_bytea_agg(
+        &self,
+        name: &str,
+        args: &mut [Expr],
+        order_by: &mut [SortExpr],
+    ) -> Result<Option<Arc<AggregateUDF>>> {
+        if name != "string_agg" || args.first().and_then(|value| self.arrow_type(value)) != Some(DataType::Binary) {
+            return Ok(None);
+        }
+        // With DISTINCT, the sort key must stay equal to the argument.
+        let keys: Vec<_> = order_by.iter_mut().map(|key| &mut key.expr).filter(|key| **key == args[0]).collect();
+        for value in args.iter_mut().chain(keys) {
+            let from = self.expr_type(value).unwrap_or_else(ExprType::unknown);
+            *value = bytea_agg::to_hex(self.convert(
+                std::mem::take(value),
+                &from,
+                &ExprType::from_arrow(DataType::Binary),
+            )?);
+        }
+        Ok(Some(bytea_agg::function()))
+    }
+
     /// Decodes the hexadecimal literals in a comparison, BETWEEN or IN list that has a `bytea` operand. DataFusion would
     /// compare the characters of the literal instead.
     pub(super) fn decode_hex_operands(&self, expr: Expr) -> Result<Expr> {

@@ -76,7 +76,8 @@ impl Coercer<'_> {
         }
         let float_or_decimal = from.arrow.is_floating() || from.arrow.is_decimal();
         let text = from.arrow.is_string() && !to.arrow.is_string() && !is_oid_alias(to.pg);
-        let narrower = from.arrow.is_integer() && to.arrow.is_integer() && from.arrow != to.arrow;
+        let narrower = from.arrow.is_integer() && to.arrow.is_integer() && from.arrow != to.arrow
+            || from.arrow == DataType::Float64 && to.arrow == DataType::Float32 && !self.context.tdengine_functions;
         let length = |of: &DataType| matches!(of, DataType::Interval(_) | DataType::Duration(_));
         let clock = |of: &DataType| matches!(of, DataType::Time32(_) | DataType::Time64(_));
         let odd = length(&from.arrow) && (clock(&to.arrow) || length(&to.arrow)) && from.arrow != to.arrow

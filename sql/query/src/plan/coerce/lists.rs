@@ -7,16 +7,17 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, Int64Array, StringArray, new_empty_array};
-use datafusion::arrow::compute::concat;
-use datafusion::arrow::datatypes::DataType;
-use datafusion::common::utils::list_ndims;
+use arrow::array::{Array, ArrayRef, Int64Array, StringArray, new_empty_array};
+use arrow::compute::concat;
+use arrow::datatypes::DataType;
+use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::{InList, ScalarFunction};
 use datafusion::logical_expr::{Expr, Operator};
 
 use super::operators::{binary, call, is_oid_name, undefined_operator};
 use super::{Coercer, times};
+use crate::plan::coerce::cast_to;
 use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_functions::pg::arrays::any::in_set_expr;
@@ -49,6 +50,19 @@ impl Coercer<'_> {
         let [expr, array] = call.args.as_slice() else { return self.coerce_arguments(call) };
         if self.arrow_type(array).is_some_and(|of| list_ndims(&of) > 1) {
             return Ok(call.func.call(vec![expr.clone(), flatten_function().call(vec![array.clone()])]));
+        }
+        if self.arrow_type(array).is_some_and(|array| self.needs_doubles(expr, &base_type(&array))) {
+            return self.coerce_any(ScalarFunction {
+                args: vec![cast_to(expr.clone(), DataType::Float64), array.clone()],
+                ..call
+            });
+        }
+        if let Expr::ScalarFunction(elements) = array
+            && elements.name() == "make_array"
+            && !elements.args.is_empty()
+            && self.arrow_type(array).is_some_and(|array| base_type(&array).is_numeric())
+        {
+            return Ok(self.rewrite(expr.clone().in_list(elements.args.clone(), false))?.data);
         }
         let (Some(array), Some(of)) = (literal_value(array), self.expr_type(expr)) else {
             return self.coerce_arguments(call);
@@ -83,6 +97,13 @@ impl Coercer<'_> {
             Some(set) => Ok(set),
             None => self.convert_long_list(expr, &values),
         }
+    }
+
+    /// Returns whether `operand` is a real that `=` compares with the type `other` as a double.
+    fn needs_doubles(&self, operand: &Expr, other: &DataType) -> bool {
+        !self.context.tdengine_functions
+            && (other.is_decimal() || other.is_integer())
+            && self.arrow_type(operand) == Some(DataType::Float32)
     }
 
     /// Builds the membership test for a long list whose values must first be converted to the type of `expr`.
@@ -146,6 +167,13 @@ impl Coercer<'_> {
         let Some(types) = list.iter().map(|item| self.expr_type(item)).collect::<Option<Vec<_>>>() else {
             return rest(expr, list);
         };
+        // PostgreSQL looks for a common type only if there are several constants, and otherwise uses `=`.
+        if types.iter().all(|of| self.needs_doubles(&expr, &of.arrow))
+            && !types.is_empty()
+            && list.iter().filter(|item| !varies_by_row(item)).count() < 2
+        {
+            return self.unify_list(InList::new(Box::new(cast_to(*expr, DataType::Float64)), list, negated));
+        }
         let all: Vec<ExprType> = std::iter::once(expr_type.clone()).chain(types.iter().cloned()).collect();
         let odd = |of: &ExprType| is_oid_name(of) || category(of.pg) == 'U';
         if all.iter().any(odd) || all.iter().all(|of| of.arrow.is_integer() || of.arrow.is_null() && !of.is_unknown()) {

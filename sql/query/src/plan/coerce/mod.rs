@@ -258,30 +258,41 @@ impl Coercer<'_> {
                 Expr::AggregateFunction(mut call) => {
                     let name = call.func.name().to_owned();
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
+                    if let Some(function) =
+                        self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
+                    {
+                        call.func = function;
+                    }
                     self.normalize_aggregate_zeros(&mut call.params);
                     Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
                 }
                 Expr::WindowFunction(mut call) => {
-                    self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
-                    if matches!(call.fun.name(), "lag" | "lead") {
-                        self.unify_lag_lead(&mut call)?;
-                    }
-                    if ["stddev", "var", "covar_", "regr_", "corr"].iter().any(|kind| call.fun.name().starts_with(kind))
-                    {
-                        call.params.args =
-                            self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
-                    }
-                    let params = &mut call.params;
-                    self.normalize_window_zeros(params);
-                    params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
-                    let parts = std::mem::take(&mut params.partition_by);
-                    params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
+                    self.coerce_window_call(&mut call)?;
                     Transformed::yes(Expr::WindowFunction(call))
                 }
                 other => Transformed::no(other),
             };
             coerced.map_data(|expr| self.compare_elements(expr))
         })
+    }
+
+    fn coerce_window_call(&self, call: &mut WindowFunction) -> Result<()> {
+        self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
+        if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
+            call.fun = function.into();
+        }
+        if matches!(call.fun.name(), "lag" | "lead") {
+            self.unify_lag_lead(call)?;
+        }
+        if ["stddev", "var", "covar_", "regr_", "corr"].iter().any(|kind| call.fun.name().starts_with(kind)) {
+            call.params.args = self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
+        }
+        let params = &mut call.params;
+        self.normalize_window_zeros(params);
+        params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
+        let parts = std::mem::take(&mut params.partition_by);
+        params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
+        Ok(())
     }
 
     fn arrow_type(&self, expr: &Expr) -> Option<DataType> {
@@ -315,7 +326,7 @@ impl Coercer<'_> {
         }
         if call.name() == "pg_typeof"
             && let [of] = call.args.as_slice()
-            && let Some(of) = self.expr_type(of)
+            && let Some(of) = self.declared_type(of)
         {
             let metadata = [(PG_OID.to_owned(), PgType::REGTYPE.oid.to_string())].into();
             let metadata = FieldMetadata::new(metadata);

@@ -22,7 +22,7 @@ use sql_functions::checked::{self, checked};
 use sql_functions::concatenation::TEXTCAT;
 use sql_functions::pg::time::{datetime_ops, interval_compare};
 use sql_functions::pg::{
-    difference, float_negation, json_operators, numeric, ordering_key, regexp_like_function, text_function,
+    difference, json_operators, number_negation, numeric, ordering_key, regexp_like_function, text_function,
 };
 use syntax::pgtype::PgType;
 use syntax::pgvalue::unit_nanos;
@@ -150,7 +150,8 @@ impl Coercer<'_> {
                     return Err(undefined_operator(&left_type, symbol, &right_type));
                 }
                 let flags = insensitive.then(|| Expr::Literal(ScalarValue::from("i"), None));
-                let matches = call(regexp_like_function(), [left, right].into_iter().chain(flags).collect());
+                let matches =
+                    call(regexp_like_function(), [self.with_padding(left), right].into_iter().chain(flags).collect());
                 Ok(if matches!(op, RegexMatch | RegexIMatch) { matches } else { Expr::Not(Box::new(matches)) })
             }
             Operator::BitwiseShiftLeft | Operator::BitwiseShiftRight
@@ -483,8 +484,9 @@ impl Coercer<'_> {
             return Ok(Expr::Negative(Box::new(cast_to(inner, DataType::Int16))));
         }
         let number = matches!(&inner, Expr::Literal(ScalarValue::Float64(Some(of)), _) if !of.is_nan());
-        if of.arrow.is_floating() && !number {
-            return Ok(call(float_negation(), vec![inner]));
+        let may_overflow = of.arrow.is_signed_integer() && as_integer_literal(&inner).is_none_or(|value| value < 0);
+        if of.arrow.is_floating() && !number || may_overflow {
+            return Ok(call(number_negation(), vec![inner]));
         }
         Ok(Expr::Negative(Box::new(self.to_signed(inner, &of))))
     }
@@ -575,7 +577,7 @@ impl Coercer<'_> {
             };
             return Err(undefined_operator(&of, op, &pattern));
         }
-        Ok(like)
+        Ok(Like { expr: Box::new(self.with_padding(*like.expr)), ..like })
     }
 
     /// Converts `expr` to a boolean condition. If that fails, the error refers to the enclosing syntax as `construct`.

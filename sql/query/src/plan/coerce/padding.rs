@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, FieldRef};
+use arrow::datatypes::{Field, FieldRef};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::string::expr_fn::rtrim;
+use datafusion::functions::unicode::expr_fn::rpad;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
 
 use super::Coercer;
@@ -18,7 +19,7 @@ use crate::tables::layout::ATTNUM;
 use crate::tree::Tree;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::text_function;
-use syntax::pgtype::PgType;
+use syntax::pgtype::{PG_TYPMOD, PgType};
 
 /// Returns whether a field is a CHAR(n) that may have padding.
 pub(super) fn is_padded(field: &Field) -> bool {
@@ -46,6 +47,16 @@ impl Coercer<'_> {
     /// unchanged.
     pub(super) fn without_padding(&self, value: Expr) -> Expr {
         if self.char_field(&value).is_some_and(|field| is_padded(&field)) { unpad(value) } else { value }
+    }
+
+    /// Pads a stored CHAR(n) to its length, because patterns match the padding. Returns other expressions unchanged.
+    pub(super) fn with_padding(&self, value: Expr) -> Expr {
+        let typmod = self.char_field(&value).and_then(|field| field.metadata().get(PG_TYPMOD)?.parse::<i64>().ok());
+        // A type modifier exceeds the length by four.
+        match typmod {
+            Some(typmod @ 5..) => rpad(vec![value, lit(typmod - 4)]),
+            _ => value,
+        }
     }
 
     /// Removes CHAR(n) padding from the operands of a comparison, a length function or a cast to text.

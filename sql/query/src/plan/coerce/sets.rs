@@ -276,6 +276,13 @@ fn strip_implicit_cast(expr: Expr) -> Expr {
     };
     match expr {
         Expr::Literal(value, _) if value.is_null() => Expr::Literal(ScalarValue::Null, None),
+        other => remove_marker(other),
+    }
+}
+
+/// Removes the marker that has hidden an item of VALUES or ARRAY from DataFusion's type rules.
+pub(super) fn remove_marker(expr: Expr) -> Expr {
+    match expr {
         Expr::ScalarFunction(mut call) if call.name() == values_marker::NAME && !call.args.is_empty() => {
             call.args.remove(0)
         }

@@ -4,19 +4,23 @@
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
-use datafusion::arrow::datatypes::DataType;
+use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::error::DataFusionError;
 use datafusion::functions_nested::expr_fn::array_compact;
 use datafusion::logical_expr::expr::{NullTreatment, ScalarFunction, WindowFunction};
+use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::{Error, error};
 
 use super::operators::{call, undefined_operator};
 use super::{Coercer, cast_to, narrow_literal};
 use crate::plan::types::{ExprType, category, common_type};
+use crate::tree::Tree;
 use sql_context::error::{located_error, to_datafusion};
 use sql_functions::pg::{float_nullif, octet_length, varying_lag_lead};
+use sql_functions::strict::make_strict;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{DisplayScale, NumericShape};
 
@@ -294,7 +298,12 @@ impl Coercer<'_> {
             "coalesce" => "COALESCE",
             "greatest" => "GREATEST",
             "least" => "LEAST",
-            "make_array" => "ARRAY",
+            "make_array" => {
+                return rebuilt(self.unify_exprs("ARRAY", args.into_iter().map(super::sets::remove_marker).collect())?);
+            }
+            "round" | "trunc" if let [value, digits] = args.as_slice() => {
+                return rebuilt(vec![value.clone(), self.settle_digits(digits.clone())]);
+            }
             "array_position" | "array_positions" | "pg_array_remove" if args.len() == 2 => {
                 return rebuilt(self.unify_elements(args)?);
             }
@@ -308,14 +317,14 @@ impl Coercer<'_> {
             "array_has_any" | "array_has_all"
                 if args.len() == 2 && matches!(self.arrow_type(&args[0]), Some(DataType::List(_))) =>
             {
-                return rebuilt(vec![array_compact(args[0].clone()), args[1].clone()]);
+                return Ok(make_strict(func).call(vec![array_compact(args[0].clone()), args[1].clone()]));
             }
             "length" | "character_length" if args.len() == 1 && self.arrow_type(&args[0]) == Some(DataType::Binary) => {
                 return Ok(octet_length().call(args));
             }
             "nullif" => return self.coerce_nullif(&func, args),
             "encode" => return rebuilt(self.coerce_bytea_argument(args)?),
-            "to_hex" => return rebuilt(args.into_iter().map(narrow_literal).collect()),
+            "to_hex" | "pg_series" => return rebuilt(args.into_iter().map(narrow_literal).collect()),
             name => {
                 self.check_text_arguments(name, &args)?;
                 let args = self.decimals_to_doubles(name, self.coerce_time_arguments(name, args)?);
@@ -323,6 +332,18 @@ impl Coercer<'_> {
             }
         };
         rebuilt(self.unify_exprs(construct, args)?)
+    }
+
+    /// Decides now whether the second argument of `round` is a constant, because the result type depends on that. Digits
+    /// that are given as a double never count as one, even if the optimizer finds their value.
+    fn settle_digits(&self, digits: Expr) -> Expr {
+        let has_parameter = digits.exists(|part| Ok(matches!(part, Expr::Placeholder(_)))).unwrap_or(true);
+        if digits.as_literal().is_some() || has_parameter || !self.arrow_type(&digits).is_some_and(|of| of.is_integer())
+        {
+            return digits;
+        }
+        let folded = ExprSimplifier::new(SimplifyContext::default()).simplify(digits.clone());
+        folded.ok().filter(|folded| folded.as_literal().is_some()).unwrap_or_else(|| cast_to(digits, DataType::Float64))
     }
 
     fn coerce_nullif(&self, general: &Arc<ScalarUDF>, args: Vec<Expr>) -> Result<Expr> {
