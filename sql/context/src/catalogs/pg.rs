@@ -53,6 +53,11 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "pg_views" => classes::add_views(context, rows),
         "pg_indexes" => constraints::add_index_definitions(context, rows),
         "pg_stat_all_tables" | "pg_stat_user_tables" => classes::add_table_statistics(context, rows),
+        "pg_statio_all_tables" | "pg_statio_user_tables" => classes::add_table_statistics(context, rows),
+        "pg_stat_all_indexes" | "pg_stat_user_indexes" | "pg_statio_all_indexes" | "pg_statio_user_indexes" => {
+            classes::add_index_statistics(context, rows)
+        }
+        "pg_stat_bgwriter" => rows.add([]),
         "pg_stat_database" => database_statistics(context, rows),
         "pg_stat_activity" => activity(context, rows),
         "pg_stat_gssapi" | "pg_stat_ssl" => encryption(context, rows),

@@ -165,15 +165,27 @@ pub(crate) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
 }
 
-/// Generates `pg_stat_all_tables` or `pg_stat_user_tables`.
+/// Generates `pg_stat_all_tables`, `pg_statio_all_tables` or their forms for users' tables.
 pub(crate) fn add_table_statistics(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let has_row_count = rows.relation().name.starts_with("pg_stat_");
     for class in context.database_objects().classes.iter().filter(|class| matches!(class.kind, ClassKind::Table(_))) {
         let size = context.fetched.tables.get(&class.oid).copied().flatten();
+        let names =
+            [("relid", class.oid.into()), ("schemaname", (&class.schema).into()), ("relname", (&class.name).into())];
+        rows.add(names.into_iter().chain(has_row_count.then(|| ("n_live_tup", size.map(|size| size.rows).into()))));
+    }
+}
+
+/// Generates `pg_stat_all_indexes`, `pg_statio_all_indexes` or their forms for users' indexes.
+pub(crate) fn add_index_statistics(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for class in &context.database_objects().classes {
+        let ClassKind::Index(table, _) = &class.kind else { continue };
         rows.add([
-            ("relid", class.oid.into()),
+            ("relid", names::relation_oid(table.suid).into()),
+            ("indexrelid", class.oid.into()),
             ("schemaname", (&class.schema).into()),
-            ("relname", (&class.name).into()),
-            ("n_live_tup", size.map(|size| size.rows).into()),
+            ("relname", table.local_name().into()),
+            ("indexrelname", (&class.name).into()),
         ]);
     }
 }

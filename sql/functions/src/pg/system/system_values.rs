@@ -24,6 +24,15 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             let invalid = || model::error!(InvalidTextRepresentation, "invalid input syntax for type tid: \"{ctid}\"");
             parse_ctid(ctid).map(Cell::Int).ok_or_else(|| to_datafusion(invalid()))
         }),
+        // A row keeps its ctid when it is updated.
+        RowFunction::new("currtid2", "tt", PgType::TEXT, |_, args| Ok(args[1].clone())),
+        // Each vgroup has its own log, so no single position exists. Monitoring tools fail without one.
+        RowFunction::new("pg_current_wal_lsn", "", PgType::TEXT, |_, _| Ok("0/0".into())),
+        RowFunction::new("pg_last_wal_receive_lsn", "", PgType::TEXT, |_, _| Ok(Cell::Null)),
+        RowFunction::new("pg_last_wal_replay_lsn", "", PgType::TEXT, |_, _| Ok(Cell::Null)),
+        RowFunction::new("pg_wal_lsn_diff", "tt", PgType::INT8, |_, args| {
+            Ok(Cell::Int(parse_lsn(text(&args[0])?)? - parse_lsn(text(&args[1])?)?))
+        }),
         RowFunction::new("pg_option_names", "a", texts, |_, args| split_options(&args[0], 0)),
         RowFunction::new("pg_option_values", "a", texts, |_, args| split_options(&args[0], 1)),
     ];
@@ -41,4 +50,13 @@ fn split_options(options: &Cell, part: usize) -> Result<Cell> {
     let options = ArrayLiteral::parse(text(options)?).map_err(to_datafusion)?.elements;
     let parts = options.iter().flatten().map(|option| option.splitn(2, '=').nth(part).unwrap_or_default().to_owned());
     Ok(Cell::Texts(parts.collect()))
+}
+
+/// Parses a position in PostgreSQL's WAL, such as `16/B374D848`.
+fn parse_lsn(text: &str) -> Result<i64> {
+    let half = |digits| u32::from_str_radix(digits, 16).ok().map(i64::from);
+    let position = text.split_once('/').and_then(|(high, low)| Some(half(high)?.checked_mul(1 << 32)? + half(low)?));
+    position.ok_or_else(|| {
+        to_datafusion(model::error!(InvalidTextRepresentation, "invalid input syntax for type pg_lsn: \"{text}\""))
+    })
 }
