@@ -18,6 +18,7 @@ use super::resolve::TableOrView;
 use crate::values::BoundParameters;
 use sql_context::access::Need;
 use sql_query::tables::PlanContext;
+use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{ColumnName, Statement, TableName, TargetTable};
 use syntax::visit::visit_expressions_mut;
@@ -139,19 +140,15 @@ fn parameter_to_literal(
     let Some((pg_type, value)) = n.checked_sub(1).and_then(|at| bound.value(at, settings)) else {
         fail!(UndefinedParameter, "there is no parameter ${n}");
     };
-    let Some(text) = syntax::pgvalue::scalar_text(&value?, settings)? else {
-        return Ok(Expr::Value(ast::Value::Null.with_empty_span()));
-    };
-    let literal = Expr::Value(ast::Value::SingleQuotedString(text.clone()).with_empty_span());
-    if matches!(pg_type, PgType::TEXT | PgType::VARCHAR | PgType::UNKNOWN) {
-        return Ok(literal);
-    }
-    if matches!(pg_type, PgType::INT2 | PgType::INT4 | PgType::INT8 | PgType::FLOAT8)
-        && !text.starts_with(['N', 'I', '-'])
-    {
-        return Ok(Expr::Value(ast::Value::Number(text, false).with_empty_span()));
-    }
-    Ok(syntax::build::cast(literal, sql_type(pg_type)))
+    let text = syntax::pgvalue::scalar_text(&value?, settings)?;
+    let literal = text.as_deref().map_or_else(build::null, build::text);
+    Ok(match (pg_type, text.and_then(|text| text.parse::<i64>().ok())) {
+        (PgType::TEXT | PgType::VARCHAR | PgType::UNKNOWN, _) => literal,
+        // These numbers have the right type without a cast, and can then count as ticks.
+        (PgType::INT4, Some(number @ 0..)) | (PgType::INT8, Some(number @ 0x8000_0000..)) => build::number(number),
+        (PgType::INT8, Some(number)) => build::cast(build::number(number), sql_type(pg_type)),
+        _ => build::cast(literal, sql_type(pg_type)),
+    })
 }
 
 /// Returns a type as a cast names it.

@@ -54,6 +54,12 @@ const FIXED_ARGUMENT_TYPES: &[ArgumentTypes] = &[
     (&["power", "pow", "atan2"], &[(0, PgType::FLOAT8), (1, PgType::FLOAT8)]),
     (&["date_bin"], &[(0, PgType::INTERVAL), (1, PgType::TIMESTAMPTZ), (2, PgType::TIMESTAMPTZ)]),
     (&["date_trunc", "date_part"], &[(1, PgType::TIMESTAMPTZ)]),
+    (&["cbrt", "log10", "ceiling", "sinh", "cosh", "tanh", "cot"], &[(0, PgType::FLOAT8)]),
+    (&["percentile_cont", "percentile_disc"], &[(0, PgType::FLOAT8)]),
+    (&["make_date", "make_timestamp", "make_timestamptz"], &[(0, PgType::INT4), (1, PgType::INT4), (2, PgType::INT4)]),
+    (&["make_timestamp", "make_timestamptz"], &[(3, PgType::INT4), (4, PgType::INT4), (5, PgType::FLOAT8)]),
+    (&["timezone", "time_bucket"], &[(1, PgType::TIMESTAMPTZ)]),
+    (&["timetruncate"], &[(0, PgType::TIMESTAMPTZ)]),
     (&["current_setting"], &[(1, PgType::BOOL)]),
     (&["setval"], &[(1, PgType::INT8), (2, PgType::BOOL)]),
     (&["set_config"], &[(2, PgType::BOOL)]),
@@ -195,10 +201,12 @@ impl SyntaxInference<'_> {
         for (at, of) in known.flat_map(|(_, arguments)| *arguments) {
             self.0.record(list.args.get(*at).and_then(expr), *of);
         }
-        // With one argument, `to_timestamp` takes seconds since the epoch. With two, it takes a text and a format.
-        if name == "to_timestamp" && list.args.len() == 1 {
-            self.0.record(list.args.first().and_then(expr), PgType::FLOAT8);
-        }
+        let first = match (name.as_str(), list.args.len()) {
+            ("to_timestamp" | "round" | "trunc", 1) => PgType::FLOAT8,
+            ("round" | "trunc", 2) => PgType::NUMERIC,
+            _ => return,
+        };
+        self.0.record(list.args.first().and_then(expr), first);
     }
 }
 
@@ -343,6 +351,12 @@ impl PlanInference<'_> {
             }
             Expr::ScalarFunction(call) if SAME_TYPE_FUNCTIONS.contains(&call.name()) => {
                 self.infer_same_type(call.args.iter())
+            }
+            Expr::ScalarFunction(call)
+                if let [concat, _, contains] = json_operators()
+                    && [concat.name(), contains.name()].contains(&call.name()) =>
+            {
+                call.args.iter().for_each(|operand| self.record(operand, Some(PgType::JSONB)));
             }
             Expr::AggregateFunction(call) => {
                 call.params.filter.iter().for_each(|filter| self.record(filter, Some(PgType::BOOL)));

@@ -31,6 +31,9 @@ use syntax::insert::{self, FastInsertParser, InsertBatch, ResolvedTable, TableRe
 use syntax::literal::{LiteralRules, radix_to_decimal};
 use syntax::statement::{Insert, InsertSource, InsertTarget, TableName};
 
+/// The number of cells of VALUES that are planned together. DataFusion is slow to plan many columns.
+pub(super) const CELLS_PER_QUERY: usize = 256;
+
 /// The tables that an INSERT writes to, looked up by table name and then by the database or schema prefix written
 /// before it.
 #[derive(Default)]
@@ -364,8 +367,7 @@ async fn evaluate_cells(
         }
     }
     let mut values = HashMap::with_capacity(cells.len());
-    // DataFusion is slow to plan many columns, so evaluate a few hundred at a time.
-    for some in cells.chunks(256) {
+    for some in cells.chunks(CELLS_PER_QUERY) {
         let mut select = internal_select("SELECT 1")?;
         let mut items = Vec::with_capacity(some.len());
         for expr in some {
@@ -388,7 +390,9 @@ async fn evaluate_cells(
 fn is_literal(expr: &Expr) -> bool {
     match expr {
         Expr::Value(_) => true,
-        Expr::UnaryOp { op: ast::UnaryOperator::Minus | ast::UnaryOperator::Plus, expr } => is_literal(expr),
+        Expr::UnaryOp { op: ast::UnaryOperator::Minus | ast::UnaryOperator::Plus, expr } => {
+            is_literal(expr) && !syntax::build::is_placeholder(expr)
+        }
         Expr::Identifier(name) => ["now", "today", "default"].contains(&name.value.to_ascii_lowercase().as_str()),
         _ => insert::is_literal_with_durations(expr),
     }

@@ -1,24 +1,26 @@
-//! Infers the types of the parameters of an INSERT from the columns that receive them.
+//! Infers the types of the parameters of an INSERT from their expressions, and from the columns that receive them.
 
 use model::Result;
 use model::access::Privileges;
 use sqlparser::ast;
 
 use crate::statement::{StatementContext, resolve};
-use crate::values::column_type;
+use crate::values::{column_type, parameter_number};
 use sql_context::access::Need;
+use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{Insert, InsertSource};
 use syntax::visit::visit_expressions;
 
-/// Returns the types of an INSERT's parameters: the declared type if there is one, otherwise the type of the target
-/// column.
+/// Returns the types of an INSERT's parameters: the declared type if there is one, otherwise the one that its
+/// expression needs, and otherwise that of the target column.
 pub(crate) async fn infer_insert_parameters(
     context: &StatementContext,
     insert: &Insert,
     given: &[Option<PgType>],
 ) -> Result<Vec<Option<PgType>>> {
     let mut types: Vec<Option<PgType>> = given.to_vec();
+    let mut cells = Vec::new();
     for target in &insert.targets {
         let stable = target.using.as_ref().map(|using| &using.stable);
         let found = resolve::table(
@@ -47,7 +49,7 @@ pub(crate) async fn infer_insert_parameters(
                     Some(names) => names.get(i).and_then(|name| relation.tag(&name.name)),
                     None => relation.tags.get(i),
                 };
-                infer_parameter_types(expr, tag.map(|tag| column_type(tag.data_type)), &mut types);
+                cells.push((expr, tag.map(|tag| column_type(tag.data_type))));
             }
         }
         let InsertSource::Values(rows) = &target.source else { continue };
@@ -59,41 +61,99 @@ pub(crate) async fn infer_insert_parameters(
                     }
                     None => relation.columns.get(i),
                 };
-                infer_parameter_types(expr, column.map(|column| column_type(column.data_type)), &mut types);
+                cells.push((expr, column.map(|column| column_type(column.data_type))));
             }
         }
     }
+    infer_from_cells(context, cells, &mut types).await;
     Ok(types)
 }
 
-/// Gives each untyped parameter in `expr` the type `place`, and records it in `types`. `place` is the type of the
-/// column that receives `expr`. If it is `None`, the parameters become text.
-pub(super) fn infer_parameter_types(expr: &ast::Expr, place: Option<PgType>, types: &mut Vec<Option<PgType>>) {
-    if let ast::Expr::Array(array) = expr {
-        let element = place.and_then(|place| PgType::from_oid(place.element));
-        return array.elem.iter().for_each(|expr| infer_parameter_types(expr, element, types));
+/// Infers the parameters in the cells of VALUES and TAGS. Each cell comes with the type of its column.
+async fn infer_from_cells(
+    context: &StatementContext,
+    mut cells: Vec<(&ast::Expr, Option<PgType>)>,
+    types: &mut Vec<Option<PgType>>,
+) {
+    for (cell, column) in &cells {
+        infer_parameter_types(cell, *column, types);
     }
-    let mut note = |name: &str, pg_type: PgType| {
-        let Some(n) = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).filter(|n| *n > 0) else { return };
-        if types.len() < n {
-            types.resize(n, None);
+    cells.retain(|(cell, _)| list_parameters(cell).into_iter().any(|at| types.get(at).is_none_or(Option::is_none)));
+    for cells in cells.chunks(super::insert::CELLS_PER_QUERY) {
+        let projection = cells.iter().map(|(cell, _)| ast::SelectItem::UnnamedExpr((*cell).clone())).collect();
+        // An invalid cell is reported when the statement runs.
+        let planned =
+            context.plan(&build::query(ast::Select { projection, ..build::empty_select() }), types).await.ok();
+        for (cell, column) in cells {
+            for at in list_parameters(cell) {
+                record_type(at, planned.as_ref().map(|planned| planned.parameters[at]).or(*column), types);
+            }
         }
-        types[n - 1].get_or_insert(pg_type);
-    };
-    if let ast::Expr::Value(value) = expr
-        && let ast::Value::Placeholder(name) = &value.value
-    {
-        note(name, place.unwrap_or(PgType::TEXT));
-        return;
     }
-    let _ = visit_expressions(expr, |inner| {
-        if let ast::Expr::Value(value) = inner
-            && let ast::Value::Placeholder(name) = &value.value
-        {
-            note(name, place.unwrap_or(PgType::TEXT));
-        }
+}
+
+/// Returns the zero-based indices of the parameters in an expression.
+fn list_parameters(expr: &ast::Expr) -> Vec<usize> {
+    let mut indices = Vec::new();
+    let _ = visit_expressions(expr, |part| {
+        indices.extend(parameter_index(part));
         std::ops::ControlFlow::<()>::Continue(())
     });
+    indices
+}
+
+fn parameter_index(expr: &ast::Expr) -> Option<usize> {
+    parameter_number(expr)?.checked_sub(1).filter(|at| *at < sql_query::plan::PARAMETERS_MAX)
+}
+
+fn record_type(at: usize, pg_type: Option<PgType>, types: &mut Vec<Option<PgType>>) {
+    types.resize(types.len().max(at + 1), None);
+    types[at].get_or_insert(pg_type.unwrap_or(PgType::TEXT));
+}
+
+/// Records the parameter types that need no planning: that of a cast, and `column` where `expr` leaves the type open.
+/// Without a column, such parameters become text.
+pub(super) fn infer_parameter_types(expr: &ast::Expr, column: Option<PgType>, types: &mut Vec<Option<PgType>>) {
+    match expr {
+        ast::Expr::Array(array) => {
+            let element = column.and_then(|column| PgType::from_oid(column.element));
+            array.elem.iter().for_each(|expr| infer_parameter_types(expr, element, types));
+        }
+        ast::Expr::Cast { expr, data_type, .. } => {
+            if let Some((at, cast)) = parameter_index(expr).zip(PgType::from_name(&data_type.to_string())) {
+                record_type(at, Some(cast), types);
+            }
+        }
+        _ => find_open_parameters(expr).into_iter().flatten().for_each(|at| record_type(at, column, types)),
+    }
+}
+
+/// Returns the parameters whose type is that of `expr`, or `None` if anything else has a say in that type.
+fn find_open_parameters(expr: &ast::Expr) -> Option<Vec<usize>> {
+    use ast::BinaryOperator::{Divide, Minus, Multiply, Plus};
+    let operands: Vec<&ast::Expr> = match expr {
+        ast::Expr::Value(value) if value.value == ast::Value::Null => Vec::new(),
+        ast::Expr::Value(_) => return Some(vec![parameter_index(expr)?]),
+        ast::Expr::Nested(inner)
+        | ast::Expr::UnaryOp { op: ast::UnaryOperator::Minus | ast::UnaryOperator::Plus, expr: inner } => vec![inner],
+        ast::Expr::BinaryOp { left, op: Plus | Minus, right } if matches!(**right, ast::Expr::Interval(_)) => {
+            vec![left]
+        }
+        ast::Expr::BinaryOp { left, op: Plus | Minus | Multiply | Divide, right } => vec![left, right],
+        ast::Expr::Case { conditions, else_result, .. } => {
+            conditions.iter().map(|when| &when.result).chain(else_result.as_deref()).collect()
+        }
+        ast::Expr::Function(call)
+            if matches!(
+                build::fold_name_parts(&call.name).pop()?.as_str(),
+                "coalesce" | "nullif" | "greatest" | "least"
+            ) =>
+        {
+            build::arguments(call)?
+        }
+        _ => return None,
+    };
+    Some(operands.into_iter().map(find_open_parameters).collect::<Option<Vec<_>>>()?.concat())
 }
 
 /// Infers types for the parameters that are items of the select list in INSERT … SELECT. Each gets the type of its
