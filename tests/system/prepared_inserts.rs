@@ -73,12 +73,12 @@ async fn a_pipeline_of_executions_is_one_transaction() {
         let refused = "error 22P02 invalid input syntax for type integer: \"three\"";
         let counted = "complete SELECT 1";
         assert_eq!(answers, [done, "row 4", counted, done, "row 5", counted, refused, "ready I"]);
-        let none = send_pipeline(&mut raw, &[bind_execute("one", &["nosuch", "1", "1"])]);
-        assert_eq!(none, ["error 42P01 table \"nosuch\" does not exist", "ready I"]);
+        let untagged = send_pipeline(&mut raw, &[bind_execute("one", &["new", "1", "1"])]);
+        assert_eq!(untagged, [done, "ready I"]);
         assert_eq!(send_pipeline(&mut raw, &[bind_execute("one", &["d3", "5", "5"])]), [done, "ready I"]);
     });
     sent.await.expect("the script runs");
-    assert_eq!(column(&client, ROWS).await, ["d1 1 x", "d1 three", "d2 22", "d3 5"]);
+    assert_eq!(column(&client, ROWS).await, ["d1 1 x", "d1 three", "d2 22", "d3 5", "new 1"]);
     assert_eq!(column(&client, "SELECT x FROM n ORDER BY ts").await, ["0.5", "1.5"]);
 }
 

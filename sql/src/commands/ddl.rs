@@ -152,7 +152,13 @@ pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if
 /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
 pub(super) async fn create_table(context: &mut StatementContext, mut create: CreateTable) -> Result<String> {
     objects::place_table(context, &mut create).await?;
-    create_table_in(context, create, None).await
+    let has_composite_key = create.constraints.iter().any(|constraint| constraint.is_composite);
+    let tag = create_table_in(context, create, None).await?;
+    if has_composite_key {
+        context
+            .warn("01000", "COMPOSITE KEY is read as PRIMARY KEY: the key is that column alone, without the timestamp");
+    }
+    Ok(tag)
 }
 
 /// Creates a table. `series` is the series name of a plain table whose rows are already staged.

@@ -118,6 +118,7 @@ impl TableCopy {
         staged: StagingBuffer,
     ) -> Result<Self> {
         let mut stage = RowStage::new(reading);
+        stage.needs_tags = true;
         let named = TableName { qualifier: Vec::new(), name: name.to_owned(), position: 0 };
         let columns = list_columns(table, columns, options.names_from_tags)?;
         let target = stage.add_target(&named, table, None, columns.as_deref())?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use datafusion::common::ScalarValue;
 use model::access::Privileges;
 use model::fast_hash::FastMap;
-use model::{Result, error, fail};
+use model::{DatabaseId, Result, error, fail};
 use sqlparser::ast::{self, Expr};
 
 use super::bulk_write::{is_plain_table, stage_query, write_checked, write_staged};
@@ -37,7 +37,11 @@ pub(super) const CELLS_PER_QUERY: usize = 256;
 /// The tables that an INSERT writes to, looked up by table name and then by the database or schema prefix written
 /// before it.
 #[derive(Default)]
-pub(crate) struct InsertTables(FastMap<String, Vec<(Vec<String>, ResolvedTable)>>);
+pub(crate) struct InsertTables {
+    tables: FastMap<String, Vec<(Vec<String>, ResolvedTable)>>,
+    /// The database of each prefix that stands before a table that does not exist.
+    databases: FastMap<Vec<String>, DatabaseId>,
+}
 
 impl InsertTables {
     /// Creates a set with one table.
@@ -48,9 +52,9 @@ impl InsertTables {
     }
 
     fn insert(&mut self, name: &TableName, resolved: ResolvedTable) {
-        let same = match self.0.get_mut(&name.name) {
+        let same = match self.tables.get_mut(&name.name) {
             Some(same) => same,
-            None => self.0.entry(name.name.clone()).or_default(),
+            None => self.tables.entry(name.name.clone()).or_default(),
         };
         match same.iter_mut().find(|(qualifier, _)| *qualifier == name.qualifier) {
             Some((_, known)) => *known = resolved,
@@ -61,8 +65,12 @@ impl InsertTables {
 
 impl TableResolver for InsertTables {
     fn resolve(&self, name: &TableName) -> Option<&ResolvedTable> {
-        let same = self.0.get(&name.name)?;
+        let same = self.tables.get(&name.name)?;
         same.iter().find(|(qualifier, _)| *qualifier == name.qualifier).map(|(_, resolved)| resolved)
+    }
+
+    fn database_of(&self, name: &TableName) -> Option<DatabaseId> {
+        self.resolve(name).map(|table| table.database).or_else(|| self.databases.get(&name.qualifier).copied())
     }
 }
 
@@ -277,8 +285,10 @@ async fn resolve_insert_tables(context: &StatementContext, names: &[TableName]) 
     for (name, found) in names.iter().zip(found) {
         let Some(mut found) = found else {
             // Only a statement that also names a super table can create a table.
-            if names.len() > 1 {
+            if names.len() > 1 && !name.qualifier.is_empty() && !tables.databases.contains_key(&name.qualifier) {
                 crate::commands::objects::check_child_name(context, name)?;
+                let database = resolve::database_of(context.plane(), &context.name_scope(), name).await?;
+                tables.databases.insert(name.qualifier.clone(), database.id);
             }
             continue;
         };

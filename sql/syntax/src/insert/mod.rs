@@ -50,6 +50,11 @@ pub struct ResolvedTable {
 pub trait TableResolver {
     /// Returns the table with this name, or `None` if it does not exist.
     fn resolve(&self, name: &TableName) -> Option<&ResolvedTable>;
+
+    /// Returns the database that a qualified name refers to, even if the table does not exist.
+    fn database_of(&self, name: &TableName) -> Option<DatabaseId> {
+        self.resolve(name).map(|table| table.database)
+    }
 }
 
 /// Rows for one relation of one database.

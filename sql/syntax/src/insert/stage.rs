@@ -63,6 +63,8 @@ pub struct RowStage {
     positions: FastMap<Suid, usize>,
     /// The time zone, current time and date order used to parse timestamp literals.
     pub context: LiteralContext,
+    /// Whether a missing child table is an error unless the row has tags, as in COPY.
+    pub needs_tags: bool,
 }
 
 /// The rows that an INSERT or COPY has buffered for one table or super table.
@@ -302,23 +304,13 @@ impl StagedRows {
         builder.pad_absent(row);
         builder
     }
-
-    /// Returns the non-NULL tags of the current row, or `None` if the row specifies no tags at all.
-    fn row_tags(&self) -> Option<Vec<(ColumnId, Value)>> {
-        if !self.has_tags {
-            return None;
-        }
-        let given = self.relation.tags.iter().zip(&self.tags).filter(|(_, builder)| !builder.is_empty());
-        let values = given.map(|(tag, builder)| (tag.id, builder.value(0)));
-        Some(values.filter(|(_, value)| *value != Value::Null).collect())
-    }
 }
 
 impl RowStage {
     /// Creates an empty row buffer for one statement.
     #[must_use]
     pub fn new(reading: LiteralContext) -> Self {
-        Self { relations: Vec::new(), positions: FastMap::default(), context: reading }
+        Self { relations: Vec::new(), positions: FastMap::default(), context: reading, needs_tags: false }
     }
 
     /// Registers the table `resolved` as a destination, and returns the handle for adding rows to it. If `child` is
@@ -538,7 +530,7 @@ impl RowStage {
         let ordinal = match (target.table, rows.name) {
             (Some(ordinal), _) | (None, RowTable::Existing(ordinal)) => ordinal,
             (None, RowTable::New(ordinal)) => {
-                rows.tables[ordinal as usize].create = rows.row_tags();
+                rows.tables[ordinal as usize].create = (rows.has_tags || !self.needs_tags).then(|| rows.row_tags());
                 ordinal
             }
             (None, RowTable::Missing) => return Err(not_null_violation("tbname", &rows.relation.name)),

@@ -24,7 +24,7 @@ pub(super) fn resolve_table<'r>(resolver: &'r dyn TableResolver, table: &TableNa
 /// # Errors
 ///
 /// 42P01 if the super table does not exist. 42809 if it is not a super table, or if `child` exists but is not one of
-/// its child tables.
+/// its child tables. 42P16 if `child` names another database.
 pub(super) fn resolve_stable<'r>(
     resolver: &'r dyn TableResolver,
     child: &TableName,
@@ -40,6 +40,12 @@ pub(super) fn resolve_stable<'r>(
             return Err(error!(WrongObjectType, "\"{name}\" is not a super table").at(stable.position));
         }
     };
+    if !child.qualifier.is_empty() && resolver.database_of(child).is_some_and(|database| database != resolved.database)
+    {
+        let error =
+            error!(InvalidTableDefinition, "table \"{}\" must be in its super table's database", qualified_name(child));
+        return Err(error.with_hint("Write the same database before both names.").at(child.position));
+    }
     let other = match resolver.resolve(child).map(|resolved| &resolved.table) {
         None => false,
         Some(Table::Child(known)) => known.parent.suid != relation.suid,

@@ -259,7 +259,7 @@ fn tags_do_not_leak_into_next_row() {
              st (tbname, g, ts) VALUES ('n5',5,6)"
         );
         let taken = assert_paths_agree(&text, &Tables::new(Precision::Milli)).expect("nothing is wrong");
-        assert!(taken.contains("create n5 [(c6, UInt(5))]") && !taken.contains("create n4"), "{taken}");
+        assert!(taken.contains("create n5 [(c6, UInt(5))]") && taken.contains("create n4 []"), "{taken}");
     }
 }
 
@@ -351,8 +351,10 @@ fn executions_of_a_template_share_a_stage() {
     let sound = "INSERT INTO st (tbname, ts, a, b) VALUES ($1, $2, -3, 'x'), ('d2', 5, $3, NULL)";
     let (once, general) =
         execute_template(sound, &[&[text("d1"), text("1000"), text("4")], &[text("d3"), binary(0), CellValue::Null]]);
-    assert_eq!(once, general);
-    assert_eq!(once.lines().count(), 5, "{once}");
+    // A shared stage lists each table once, before all rows.
+    let is_row = |line: &&str| !line.starts_with("  create");
+    assert!(once.lines().filter(is_row).eq(general.lines().filter(is_row)), "{once}{general}");
+    assert_eq!(once.lines().count(), 8, "{once}");
     for (wrong, cells) in [
         ("INSERT INTO d1 (ts, a) VALUES ($1, $2)", [text("1"), text("x")]),
         ("INSERT INTO d1 (ts, a) VALUES (1, 2), ($1, $2)", [CellValue::Null, text("1")]),

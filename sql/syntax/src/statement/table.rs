@@ -99,6 +99,8 @@ pub struct Constraint {
     pub deferral: Deferral,
     /// False for NOT VALID.
     pub validated: bool,
+    /// Whether a primary key was written as COMPOSITE KEY.
+    pub is_composite: bool,
 }
 
 impl Constraint {

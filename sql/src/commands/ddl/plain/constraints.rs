@@ -90,7 +90,7 @@ impl TableEditor<'_> {
             ConstraintKind::ForeignKey(_) => 2,
             _ => 1,
         });
-        for Constraint { name, kind, deferral, validated } in constraints {
+        for Constraint { name, kind, deferral, validated, .. } in constraints {
             let validated = validated || self.table.suid == Suid::NEW;
             let key = |primary| Index { unique: true, primary, is_constraint: true, deferral, ..Index::default() };
             match kind {

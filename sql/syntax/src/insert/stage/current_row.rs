@@ -1,7 +1,7 @@
 //! Inspects or discards the row that has been started but not ended.
 
-use model::Value;
 use model::schema::Column;
+use model::{ColumnId, Value};
 
 use super::{RowStage, RowTable, RowTarget, TableNameIndex};
 
@@ -39,5 +39,14 @@ impl TableNameIndex {
             at = (at + 1) & mask;
         }
         self.slots[at] = 0;
+    }
+}
+
+impl super::StagedRows {
+    /// Returns the tags of the current row that are not NULL.
+    pub(super) fn row_tags(&self) -> Vec<(ColumnId, Value)> {
+        let given =
+            self.relation.tags.iter().zip(&self.tags).filter(|(_, builder)| self.has_tags && !builder.is_empty());
+        given.map(|(tag, builder)| (tag.id, builder.value(0))).filter(|(_, value)| *value != Value::Null).collect()
     }
 }

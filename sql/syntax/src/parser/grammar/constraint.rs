@@ -29,6 +29,7 @@ pub(super) fn constraint(cursor: &mut Cursor<'_>, column: Option<&str>) -> Resul
         Some(name) => Ok(vec![ColumnName { name: name.to_owned(), position }]),
         None => cursor.parenthesized(Cursor::column),
     };
+    let is_composite = cursor.is(0, "COMPOSITE");
     let kind = if let Some(word) = cursor.eat_any(&["PRIMARY", "COMPOSITE", "UNIQUE"]) {
         let primary = word != "UNIQUE";
         if primary {
@@ -61,7 +62,7 @@ pub(super) fn constraint(cursor: &mut Cursor<'_>, column: Option<&str>) -> Resul
             Err(cursor.unsupported("a deferrable CHECK"))
         }
         ConstraintKind::Key { .. } if !validated => Err(cursor.unsupported("NOT VALID for a unique key")),
-        kind => Ok(Some(Constraint { name, kind, deferral, validated })),
+        kind => Ok(Some(Constraint { name, kind, deferral, validated, is_composite })),
     }
 }
 
@@ -69,7 +70,7 @@ pub(super) fn constraint(cursor: &mut Cursor<'_>, column: Option<&str>) -> Resul
 pub(super) fn generated(cursor: &mut Cursor<'_>, column: &str) -> Result<Constraint> {
     let kind = ConstraintKind::Generated(column.to_owned(), parenthesized_expression(cursor)?);
     cursor.expect("STORED")?;
-    Ok(Constraint { name: None, kind, deferral: Deferral::NotDeferrable, validated: true })
+    Ok(Constraint { name: None, kind, deferral: Deferral::NotDeferrable, validated: true, is_composite: false })
 }
 
 fn nulls_distinct(cursor: &mut Cursor<'_>) -> Result<()> {

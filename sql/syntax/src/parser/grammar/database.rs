@@ -80,20 +80,21 @@ const IGNORED_OPTIONS: &[&str] = &[
     "STRICT",
 ];
 
-/// TDengine's options that Marigraph does not support.
-const UNSUPPORTED_OPTIONS: &[&str] = &[
-    "DNODES",
-    "RETENTIONS",
-    "S3_CHUNKPAGES",
-    "S3_KEEPLOCAL",
-    "S3_COMPACT",
-    "SS_CHUNKPAGES",
-    "SS_KEEPLOCAL",
-    "SS_COMPACT",
-    "ENCRYPT_ALGORITHM",
-    "COMPACT_INTERVAL",
-    "COMPACT_TIME_RANGE",
-    "COMPACT_TIME_OFFSET",
+/// TDengine's options that Marigraph does not support. Each has the values that are accepted nevertheless, because
+/// TDengine prints them for a database that does not use the feature.
+const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
+    ("DNODES", &[""]),
+    ("RETENTIONS", &[]),
+    ("S3_CHUNKPAGES", &["0", "131072", "262144"]),
+    ("S3_KEEPLOCAL", &["0", "365", "365d", "525600m", "5256000m"]),
+    ("S3_COMPACT", &["0", "1"]),
+    ("SS_CHUNKPAGES", &["0", "131072", "262144"]),
+    ("SS_KEEPLOCAL", &["0", "365", "365d", "525600m", "5256000m"]),
+    ("SS_COMPACT", &["0", "1"]),
+    ("ENCRYPT_ALGORITHM", &["", "none"]),
+    ("COMPACT_INTERVAL", &["0"]),
+    ("COMPACT_TIME_RANGE", &["0"]),
+    ("COMPACT_TIME_OFFSET", &["0"]),
 ];
 
 const fn number(
@@ -242,8 +243,8 @@ fn options(cursor: &mut Cursor<'_>, alter: bool) -> Result<Vec<DatabaseOption>> 
 pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOption> {
     let position = cursor.position();
     let Some(name) = cursor.word_ahead() else { return Err(cursor.unexpected()) };
-    if UNSUPPORTED_OPTIONS.contains(&name.as_str()) {
-        return Err(cursor.unsupported(&format!("database option {name}")));
+    if let Some((_, accepted)) = UNSUPPORTED_OPTIONS.iter().find(|(known, _)| *known == name) {
+        return unsupported_option(cursor, name, accepted);
     }
     if let Some(option) = NUMBER_OPTIONS.iter().find(|option| option.name == name) {
         if alter && !option.alterable {
@@ -251,7 +252,11 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         }
         cursor.skip();
         cursor.eat_token(&Token::Eq);
-        return Ok((option.make)(integer_in_range(cursor, &name, &option.range)?));
+        let value = integer_in_range(cursor, &name, &option.range)?;
+        if name == "KEEP_TIME_OFFSET" {
+            cursor.eat("H");
+        }
+        return Ok((option.make)(value));
     }
     let known = [
         "PRECISION",
@@ -446,4 +451,26 @@ fn to_minutes(text: &str, name: &str, position: u32) -> Result<u32> {
     };
     let minutes = duration.count.checked_mul(unit).and_then(|minutes| u32::try_from(minutes).ok());
     minutes.ok_or_else(|| error!(InvalidParameterValue, "{name} is out of range").at(position))
+}
+
+/// Parses an option of [`UNSUPPORTED_OPTIONS`], and refuses it unless all its values are `accepted`.
+fn unsupported_option(cursor: &mut Cursor<'_>, name: String, accepted: &[&str]) -> Result<DatabaseOption> {
+    let refusal = cursor.unsupported(&format!("database option {name}"));
+    cursor.skip();
+    cursor.eat_token(&Token::Eq);
+    loop {
+        let (Token::Number(mut value, _) | Token::SingleQuotedString(mut value)) = cursor.peek(0).token.clone() else {
+            return Err(refusal);
+        };
+        cursor.skip();
+        if let Some(unit) = cursor.eat_any(&["M", "H", "D"]).filter(|_| value != "0") {
+            value += unit;
+        }
+        if !accepted.iter().any(|known| known.eq_ignore_ascii_case(&value)) {
+            return Err(refusal);
+        }
+        if !cursor.eat_token(&Token::Comma) {
+            return Ok(DatabaseOption::Ignored(name));
+        }
+    }
 }
