@@ -30,7 +30,9 @@ impl ScalarUDFImpl for StrictFunction {
     }
 
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
-        self.0.coerce_types(given)
+        // The planner converts the values beside a timestamp later.
+        let time = given.iter().find(|of| matches!(of, DataType::Timestamp(..)));
+        self.0.coerce_types(given).or_else(|error| time.map(|time| vec![time.clone(); given.len()]).ok_or(error))
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {

@@ -3,18 +3,17 @@
 pub(crate) mod dialect;
 pub(crate) mod finalizers;
 
-use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, StringArray};
 use arrow::compute::{cast, concat, partition};
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, FieldRef, TimeUnit};
 use chrono::{Datelike as _, NaiveDate};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::batch_function::BatchFunction;
+use super::batch_function::{BatchFunction, is_text, parse_texts, result_field};
 use super::scalar::{Call, Cell, RowFunction, int, text};
 use super::time::{to_datetime, to_local, to_timestamps};
 use crate::grid::IntervalWindows;
@@ -26,13 +25,6 @@ use syntax::pgvalue::TimeZone;
 /// Returns TDengine's scalar functions.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        RowFunction::new("to_iso8601", "k?t", PgType::TEXT, |call, args| {
-            let zone = match args.get(1) {
-                Some(name) => TimeZone::parse(&posix_zone_name(text(name)?)).map_err(to_datafusion)?,
-                None => call.zone()?,
-            };
-            Ok(iso8601(zone, int(&args[0])?)?.into())
-        }),
         RowFunction::new("to_unixtimestamp", "z?i", PgType::INT8, |_, args| {
             Ok((int(&args[0])?.div_euclid(1000)).into())
         }),
@@ -65,6 +57,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         }),
     ];
     let wholes = vec![
+        iso8601_function(TimeUnit::Millisecond),
         BatchFunction::udf("timediff", difference_type, |call, args, count, _| {
             evaluate_runs(args, 2, count, |args, count| timediff(call, args, count))
         }),
@@ -91,22 +84,49 @@ fn posix_zone_name(name: &str) -> String {
     }
 }
 
-/// Formats a timestamp as `2017-07-14T02:40:00.000Z` or `…+0800`. It shows milliseconds, or microseconds if they are
-/// needed.
-fn iso8601(zone: TimeZone, micros: i64) -> Result<String> {
-    let local = to_local(zone, micros, 1_000_000);
-    let at = to_datetime(local.div_euclid(1_000_000))?;
-    let rest = local.rem_euclid(1_000_000);
-    let mut out = at.format("%Y-%m-%dT%H:%M:%S").to_string();
-    let _ = if rest % 1000 == 0 { write!(out, ".{:03}", rest / 1000) } else { write!(out, ".{rest:06}") };
-    let offset = zone.offset_at(micros.div_euclid(1_000_000));
-    if offset == 0 {
-        out.push('Z');
-    } else {
-        let size = offset.abs();
-        let _ = write!(out, "{}{:02}{:02}", if offset < 0 { '-' } else { '+' }, size / 3600, size % 3600 / 60);
+/// Returns `to_iso8601` for a database whose ticks have this unit.
+#[must_use]
+pub fn iso8601_function(unit: TimeUnit) -> ScalarUDF {
+    match unit {
+        TimeUnit::Nanosecond => {
+            BatchFunction::udf("to_iso8601_ns", iso8601_type, |call, args, _, _| to_iso8601(call, args, 9))
+        }
+        TimeUnit::Microsecond => {
+            BatchFunction::udf("to_iso8601_us", iso8601_type, |call, args, _, _| to_iso8601(call, args, 6))
+        }
+        _ => BatchFunction::udf("to_iso8601", iso8601_type, |call, args, _, _| to_iso8601(call, args, 3)),
     }
-    Ok(out)
+}
+
+fn iso8601_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    let is_time = |time: &FieldRef| time.data_type().is_temporal() || time.data_type().is_integer() || is_text(time);
+    result_field("to_iso8601", fields, matches!(fields, [time] | [time, _] if is_time(time)), PgType::TEXT)
+}
+
+/// Formats timestamps as `2017-07-14T02:40:00.000Z` or `…+0800`, with `digits_min` decimals or as many as are needed.
+fn to_iso8601(call: &Call<'_>, args: &[ArrayRef], digits_min: usize) -> Result<ArrayRef> {
+    let times = to_timestamps(call, &args[0])?;
+    // An offset that was asked for is printed even if it is zero.
+    let zones = match args.get(1) {
+        Some(names) => {
+            parse_texts(names, |name| Ok((TimeZone::parse(&posix_zone_name(name))?, name.starts_with(['+', '-']))))?
+        }
+        None => vec![Some((call.zone()?, false)); times.ticks.len()],
+    };
+    let format = |(ticks, (zone, shows_offset)): (i64, (TimeZone, bool))| {
+        let (seconds, fraction) = (ticks.div_euclid(times.per_second), ticks.rem_euclid(times.per_second));
+        let nanos = format!("{:09}", fraction * (1_000_000_000 / times.per_second));
+        let digits = nanos.trim_end_matches('0').len().next_multiple_of(3).max(digits_min);
+        let offset = zone.offset_at(seconds);
+        let local = to_datetime(seconds + i64::from(offset))?.format("%Y-%m-%dT%H:%M:%S");
+        let suffix = match offset.abs() / 60 {
+            0 if !shows_offset => "Z".to_owned(),
+            minutes => format!("{}{:02}{:02}", if offset < 0 { '-' } else { '+' }, minutes / 60, minutes % 60),
+        };
+        Ok(format!("{local}.{}{suffix}", &nanos[..digits]))
+    };
+    let texts = times.ticks.iter().zip(zones).map(|(ticks, zone)| ticks.zip(zone).map(format).transpose());
+    Ok(Arc::new(texts.collect::<Result<StringArray>>()?))
 }
 
 fn local_date(call: &Call<'_>, at: &Cell) -> Result<NaiveDate> {

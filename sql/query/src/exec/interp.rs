@@ -10,6 +10,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::{cast, filter_record_batch, interleave, take_arrays};
 use arrow::datatypes::{Float64Type, Int64Type, SchemaRef};
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue};
 
 use super::fill::FillParams;
@@ -116,12 +117,16 @@ fn build_value_column(
     mode: FillMode,
 ) -> Result<ArrayRef> {
     let of = samples[FIRSTS].data_type();
-    let lines = if mode == FillMode::Linear && of.is_numeric() {
+    let is_boolean = *of == DataType::Boolean;
+    let lines = if mode == FillMode::Linear && (of.is_numeric() || is_boolean) {
         let doubles = [to_numbers::<Float64Type>(samples[FIRSTS])?, to_numbers::<Float64Type>(samples[LASTS])?];
         let at = |(array, row): (usize, usize)| doubles[array].is_valid(row).then(|| doubles[array].value(row));
         let line = |(found, point): (&PointSource, &i64)| {
             let PointSource::Line(from, to) = found else { return None };
             let (low, high) = (at(from.location)?, at(to.location)?);
+            if is_boolean {
+                return Some(low.min(high));
+            }
             Some(low + (high - low) * point.abs_diff(from.time) as f64 / to.time.abs_diff(from.time) as f64)
         };
         cast(&found.iter().zip(grid).map(line).collect::<Float64Array>(), of)?

@@ -6,19 +6,20 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    BinaryOperator, CastKind, DataType, Expr, Function, Ident, Query, Select, SelectItem, TimezoneInfo, TrimWhereField,
+    BinaryOperator, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArgumentList, FunctionArguments, Ident, Query, Select, SelectItem, TimezoneInfo, TrimWhereField,
     UnaryOperator, Value,
 };
 
 use super::calls::{cast_to_timestamptz, parse_literal};
-use super::expressions::{function_name, with_args};
+use super::expressions::function_name;
 use sql_functions::cast_markers::AS_TIME;
 use syntax::build::{self, call, take};
 use syntax::functions;
 use syntax::visit::{VisitMut, VisitorMut};
 
-/// Expands `last(a, b)` in a select list into `last(a), last(b)`, and likewise `first` and `last_row`. Must run before
-/// the output columns are named.
+/// Expands `last(a, b)` in a select list into `last(a), last(b)`, and likewise `first`, `last_row` and `cols`. Must run
+/// before the output columns are named.
 pub(super) fn expand_multi_column_calls(query: &mut Query) {
     /// A visitor that expands multi-column calls in each select list.
     struct Lists;
@@ -37,9 +38,27 @@ pub(super) fn expand_multi_column_calls(query: &mut Query) {
 
 fn split_call_by_column(item: &SelectItem) -> Option<Vec<SelectItem>> {
     let SelectItem::UnnamedExpr(Expr::Function(function)) = item else { return None };
-    let name = function_name(function).filter(|name| matches!(name.as_str(), "first" | "last" | "last_row"))?;
-    let one = |arg: &Expr| build::aliased_item(with_args(function, &name, vec![arg.clone()]), format!("{name}({arg})"));
-    Some(build::arguments(function).filter(|args| args.len() > 1)?.into_iter().map(one).collect())
+    let name =
+        function_name(function).filter(|name| matches!(name.as_str(), "first" | "last" | "last_row" | "cols"))?;
+    let FunctionArguments::List(list) = &function.args else { return None };
+    if list.args.len() < 2 || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
+        return None;
+    }
+    let (selection, columns) = list.args.split_at(usize::from(name == "cols"));
+    let split = |column: &FunctionArg| {
+        let args = selection.iter().chain([column]).cloned().collect();
+        let args = FunctionArguments::List(FunctionArgumentList { args, ..list.clone() });
+        let call = Expr::Function(Function { args, ..function.clone() });
+        match column {
+            _ if super::expand::is_expanded(&call) => SelectItem::UnnamedExpr(call),
+            _ if name != "cols" => build::aliased_item(call, format!("{name}({column})")),
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(
+                column @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_)),
+            )) => build::aliased_item(call, super::naming::default_column_name(column)),
+            _ => build::aliased_item(call, column.to_string()),
+        }
+    };
+    Some(columns.iter().map(split).collect())
 }
 
 /// Rewrites the functions, operators, casts and conditions of a query so that they behave as in TDengine.
@@ -51,6 +70,11 @@ pub(super) fn rewrite(query: &mut Query) {
 
         fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
             select.selection.iter_mut().chain(&mut select.having).for_each(as_condition);
+            ControlFlow::Continue(())
+        }
+
+        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+            super::json::bind_arrows_first(expr);
             ControlFlow::Continue(())
         }
 
@@ -120,7 +144,10 @@ fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
             }
         }
         Expr::Cast { kind: CastKind::Cast, expr, data_type, .. } if !build::is_placeholder(expr) => {
-            **expr = make_castable(take(expr), data_type)
+            **expr = make_castable(take(expr), data_type);
+            if *data_type == DataType::Float(ExactNumberInfo::None) {
+                *data_type = DataType::Real;
+            }
         }
         _ => {}
     }

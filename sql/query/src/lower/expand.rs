@@ -44,7 +44,7 @@ pub(super) fn expand_call(expr: &Expr, scope: &Scope) -> Result<Option<Vec<Selec
     let name = function_name(function).unwrap_or_default();
     let mut list = Vec::new();
     for argument in arguments {
-        list.extend(list_columns(argument, scope)?);
+        list.extend(list_columns(argument, selection.is_some(), scope)?);
     }
     for column in &mut list {
         let arguments = selection.cloned().into_iter().chain([build::take(&mut column.expr)]);
@@ -53,7 +53,7 @@ pub(super) fn expand_call(expr: &Expr, scope: &Scope) -> Result<Option<Vec<Selec
     Ok(Some(list))
 }
 
-fn list_columns(argument: &FunctionArg, scope: &Scope) -> Result<Vec<SelectColumn>> {
+fn list_columns(argument: &FunctionArg, with_tags: bool, scope: &Scope) -> Result<Vec<SelectColumn>> {
     let items = match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => {
             let (expr, name) = split_alias(expr)
@@ -71,10 +71,8 @@ fn list_columns(argument: &FunctionArg, scope: &Scope) -> Result<Vec<SelectColum
     };
     let mut list = Vec::new();
     for item in items {
-        let columns = item
-            .columns
-            .iter()
-            .filter(|column| column.in_star && matches!(column.role, ColumnRole::Key | ColumnRole::Data));
+        let columns =
+            item.columns.iter().filter(|column| column.in_star && (with_tags || column.role != ColumnRole::Tag));
         list.extend(
             columns.map(|column| select_column(scope.reference(item, &column.name), Some(column.name.clone()), scope)),
         );

@@ -105,6 +105,9 @@ impl VisitorMut for ExprLowerer<'_, '_> {
         if let Some(item) = self.find_whole_row(expr) {
             *expr = self.scope.build_record(item);
         }
+        if self.lowering.context.tdengine_functions {
+            super::json::read_fields_as_numbers(expr, self.scope);
+        }
         self.lowering.aliases.add_reference(expr, self.scope);
         match rewrite_expr(expr, self.scope) {
             Ok(Some(new)) => *expr = new,

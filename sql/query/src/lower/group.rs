@@ -447,3 +447,25 @@ pub(super) fn aggregates_in(expr: &Expr) -> Vec<Expr> {
     let _ = expr.visit(&mut calls);
     calls.found
 }
+
+/// Makes HAVING filter rows in a query with PARTITION BY that has neither aggregates nor windows.
+pub(super) fn move_having_to_where(
+    list: &[SelectColumn],
+    parts: &mut Clauses<'_>,
+    windowing: &WindowClauses,
+    scope: &Scope,
+) {
+    if windowing.partition.is_empty() || windowing.has_window() || windowing.range.is_some() {
+        return;
+    }
+    let combines_rows = |expr: &Expr| contains_aggregate(expr) || super::row_functions::has_row_function(expr);
+    if !list.iter().any(|listed| combines_rows(&listed.expr))
+        && !parts.output_exprs().into_iter().any(|expr| combines_rows(expr))
+        && let Some(mut condition) = parts.select.having.take()
+    {
+        replace_exprs(&mut condition, &|part| {
+            matches!(part, Expr::Identifier(_)).then(|| resolve_group_key(part, list, scope))
+        });
+        build::add_condition(&mut parts.select.selection, condition);
+    }
+}

@@ -6,9 +6,12 @@
 
 mod records;
 
-use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
+use sqlparser::ast::{
+    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, UnaryOperator, Value,
+};
 
 use super::expressions::{function_name, plain_args};
+use crate::lower::scope::{ColumnRole, Scope};
 use syntax::build;
 
 /// Returns the replacement for a JSON field access or comparison, or `None` for other expressions. The subexpressions
@@ -95,5 +98,65 @@ fn strip_parentheses(expr: &Expr) -> Expr {
     match expr {
         Expr::Nested(inner) => strip_parentheses(inner),
         _ => expr.clone(),
+    }
+}
+
+/// Regroups `j->'key' + 1`, which was parsed as `j->('key' + 1)`. In TDengine, `->` binds before arithmetic.
+pub(super) fn bind_arrows_first(expr: &mut Expr) {
+    if !matches!(expr, Expr::BinaryOp { op: BinaryOperator::Arrow, .. }) {
+        return;
+    }
+    let (mut operands, mut operators) = (Vec::new(), Vec::new());
+    split_operators(expr, &mut operands, &mut operators);
+    // Any other chain is meant for jsonb, as in `j - 'a' -> 'b'` or `j -> n + 1`.
+    let is_key = |operand: &Expr| build::as_string_literal(operand).is_some();
+    if operators.iter().zip(&operands[1..]).any(|(op, right)| (*op == BinaryOperator::Arrow) != is_key(right)) {
+        return;
+    }
+    while let Some(at) = (0..operators.len()).min_by_key(|at| binding_order(&operators[*at])) {
+        let (left, right) = (Box::new(build::take(&mut operands[at])), Box::new(operands.remove(at + 1)));
+        operands[at] = Expr::BinaryOp { left, op: operators.remove(at), right };
+    }
+    *expr = operands.swap_remove(0);
+}
+
+/// Returns how late `->` or an arithmetic operator binds in TDengine.
+fn binding_order(op: &BinaryOperator) -> Option<u8> {
+    match op {
+        BinaryOperator::Arrow => Some(0),
+        BinaryOperator::Multiply | BinaryOperator::Divide | BinaryOperator::Modulo => Some(1),
+        BinaryOperator::Plus | BinaryOperator::Minus => Some(2),
+        _ => None,
+    }
+}
+
+fn split_operators(expr: &Expr, operands: &mut Vec<Expr>, operators: &mut Vec<BinaryOperator>) {
+    match expr {
+        Expr::BinaryOp { left, op, right } if binding_order(op).is_some() => {
+            split_operators(left, operands, operators);
+            operators.push(op.clone());
+            split_operators(right, operands, operators);
+        }
+        operand => operands.push(operand.clone()),
+    }
+}
+
+/// Makes the JSON fields in an arithmetic expression numbers, as TDengine does. Its operands must be lowered already.
+pub(super) fn read_fields_as_numbers(expr: &mut Expr, scope: &Scope) {
+    let Expr::BinaryOp { left, op, right } = expr else { return };
+    let is_tag = |column: &Expr| scope.resolve(column).is_some_and(|(_, column)| column.role == ColumnRole::Tag);
+    for mut operand in [left.as_mut(), right.as_mut()].into_iter().filter(|_| binding_order(op) > Some(0)) {
+        // A divisor has been wrapped, so that zero gives NULL.
+        if super::expressions::called_name(operand).as_deref() == Some("nullif") {
+            let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = operand else { continue };
+            let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(divisor))) = list.args.first_mut() else { continue };
+            operand = divisor;
+        }
+        // For a jsonb column, `-` removes an element.
+        if let Some(number) = extract_field(operand, "__json_number")
+            && (*op != BinaryOperator::Minus || super::window::columns_in(&number).iter().any(is_tag))
+        {
+            *operand = number;
+        }
     }
 }

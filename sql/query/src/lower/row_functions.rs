@@ -82,7 +82,8 @@ fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
         is_call_of(call, &["top", "bottom", "sample"])
             || columns_in(call).is_empty() && !is_call_of(call, &["stateduration"])
     };
-    match scope.source_table_key(calls, false).map_or_else(|| require_time_column(scope, first), Ok) {
+    let own = super::join::asof_join::window_side_time(first, scope).or_else(|| scope.source_table_key(calls, false));
+    match own.map_or_else(|| require_time_column(scope, first), Ok) {
         Err(_) if !calls.is_empty() && calls.iter().all(is_unordered) => {
             Ok(build::over("row_number", Vec::new(), Vec::new(), Vec::new()))
         }
@@ -263,8 +264,7 @@ struct RowQueryBuilder<'a> {
     bounds: Vec<(BinaryOperator, Expr)>,
     /// The number of partition keys.
     partition: usize,
-    /// Whether DIFF returns no row for the first non-NULL value, which has no predecessor to subtract. This is
-    /// TDengine's behaviour.
+    /// Whether DIFF returns no row for the first row of a partition, as in TDengine.
     skips_first: bool,
     /// Whether the rows are read and returned from the newest to the oldest.
     newest_first: bool,
@@ -451,13 +451,9 @@ impl RowQueryBuilder<'_> {
         if drops_nulls(call) {
             return self.lower_call(call).map(build::not_null).map(Some);
         }
-        let Some((_, _, args)) = as_row_function(call).filter(|(_, name, _)| self.skips_first && name == "diff") else {
-            return Ok(None);
-        };
-        let value = self.rewrite(args[0].clone())?;
-        let seen = build::over("count", vec![value.clone()], self.row_set_keys(), self.order());
-        let is_later = build::binary(seen, BinaryOperator::Gt, build::number(1));
-        Ok(build::any_of(vec![is_later, Expr::IsNull(Box::new(value))]))
+        let number = build::over("row_number", Vec::new(), self.row_set_keys(), self.order());
+        Ok((self.skips_first && is_call_of(call, &["diff"]))
+            .then(|| build::binary(number, BinaryOperator::Gt, build::number(1))))
     }
 
     /// Returns the conditions that select the rows of TOP, BOTTOM, TAIL, SAMPLE or UNIQUE. Among equal values, the

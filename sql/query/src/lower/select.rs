@@ -17,7 +17,6 @@ use super::naming::{self, UniqueNames, default_column_name};
 use super::scope::{ColumnRole, Scope};
 use super::window::at_clause;
 use super::{Env, Lowering, QueryColumn, has_group_by};
-use crate::tables::query_size::CUBE_MAX;
 use sql_context::error::strip_name_suffix;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::{FillMode, Markers, RowWindowClause, WindowClauses};
@@ -121,10 +120,11 @@ impl Lowering<'_> {
         super::group::subtotals::flatten_keys(&mut parts.select.group_by)?;
         check_clauses(&mut parts, list.len())?;
         self.lower_clauses(&list, &mut parts, &mut windowing, &scope, env)?;
+        super::group::move_having_to_where(&list, &mut parts, &windowing, &scope);
         self.aliases.add_columns(&scope, &list);
         super::order::match_distinct_outputs(&list, &mut parts, &scope);
         self.lower_tags_query(&list, &mut parts, &mut windowing, &scope)?;
-        super::join::asof_join::finish_asof_joins(&list, &mut parts, &windowing, &scope)?;
+        super::join::asof_join::finish_asof_joins(&list, &mut parts, &mut windowing, &scope)?;
         if let Some(gapfill) = super::window::gapfill::find_gapfill_call(&list, &parts, &scope)? {
             return self.lower_gapfill(&gapfill, list, parts, &windowing, &scope);
         }
@@ -132,9 +132,8 @@ impl Lowering<'_> {
             scope = self.flatten_join(&mut list, &mut parts, &mut windowing, &scope);
         }
         if let Some(range) = &windowing.range {
-            return self
-                .lower_interp(list, parts, &windowing, range, &scope)
-                .map_err(|error| at_clause(error, &windowing));
+            let lowered = self.lower_interp(list, parts, &windowing, range, &scope);
+            return lowered.map_err(|error| at_clause(error, &windowing));
         }
         if let Some(outs) = self.lower_row_functions(&mut list, &mut parts, &windowing, &scope)? {
             return Ok(outs);

@@ -9,13 +9,15 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::arrow::datatypes::{DataType, Field};
+use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{DataType, Field};
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue, internal_err};
+use datafusion::logical_expr::utils::{split_binary, split_conjunction};
 
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
@@ -42,6 +44,8 @@ struct FillNode {
     schema: DFSchemaRef,
     /// The bounds that WHERE sets on the time column.
     bounds: Vec<(Operator, Expr)>,
+    /// The parts of `bounds` that are alternatives to each other. Without OR, one part has them all.
+    alternatives: Vec<Range<usize>>,
     /// Constant expressions that are evaluated during physical planning: the values of `FILL(VALUE, …)`, or the width,
     /// zone, start and finish of `time_bucket_gapfill`.
     constants: Vec<Expr>,
@@ -73,11 +77,12 @@ pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Res
 impl FillNode {
     fn new(input: LogicalPlan, spec: FillSpec) -> Result<Self> {
         let (input, constants) = split_constants(input, spec.constants)?;
-        let bounds = find_time_bounds(&input, spec.gap_fills.is_some())?;
-        let has = |ops: [Operator; 3]| bounds.iter().any(|(op, _)| ops.contains(op));
-        let bounded =
-            has([Operator::Eq, Operator::Gt, Operator::GtEq]) && has([Operator::Eq, Operator::Lt, Operator::LtEq]);
-        if !bounded && spec.gap_fills.is_none() {
+        let (mut bounds, mut alternatives) = (Vec::new(), Vec::new());
+        for alternative in find_time_bounds(&input, spec.gap_fills.is_some())? {
+            alternatives.push(bounds.len()..bounds.len() + alternative.len());
+            bounds.extend(alternative);
+        }
+        if !is_bounded(&bounds) && spec.gap_fills.is_none() {
             let error =
                 error!(InvalidParameterValue, "FILL requires a WHERE clause with a lower and an upper time bound");
             return Err(to_datafusion(error.with_hint("add ts >= '…' AND ts < '…' to the WHERE of the same SELECT")));
@@ -92,7 +97,7 @@ impl FillNode {
         };
         let fields = input.schema().iter().take(first + filled - 2 * spec.calls).enumerate().map(field).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?);
-        Ok(Self { input, spec, schema, bounds, constants })
+        Ok(Self { input, spec, schema, bounds, alternatives, constants })
     }
 }
 
@@ -106,8 +111,9 @@ fn split_constants(plan: LogicalPlan, count: usize) -> Result<(LogicalPlan, Vec<
 }
 
 /// Returns the conjuncts of the WHERE below `plan` that compare the windows' time column with a constant. For INTERP,
-/// returns the bounds of its RANGE.
-fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operator, Expr)>> {
+/// returns the bounds of its RANGE. If only the alternatives of an OR bound the time, returns one list for each.
+fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<Bounds>> {
+    let mut conditions = Vec::new();
     let mut key = None;
     let mut node = plan;
     let mut found = Vec::new();
@@ -138,18 +144,47 @@ fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<(Operato
             })?;
         }
         if key.is_none() && !found.is_empty() {
-            return Ok(found);
+            return Ok(vec![found]);
         }
         if let (LogicalPlan::Filter(filter), Some(key)) = (node, &key) {
             collect_bounds(&filter.predicate, key, &mut found);
+            conditions.extend(split_conjunction(&filter.predicate));
         }
         let inputs = node.inputs();
         match inputs.as_slice() {
             // Above the grouping SELECT there may be an extra level that combines adjacent windows.
             [input] if key.is_none() || !matches!(node, LogicalPlan::SubqueryAlias(_)) => node = input,
-            _ => return Ok(found),
+            _ => break,
         }
     }
+    let alternatives = key
+        .filter(|_| !of_buckets && !is_bounded(&found))
+        .and_then(|key| conditions.into_iter().find_map(|condition| split_alternatives(condition, &key, &found)));
+    Ok(alternatives.unwrap_or_else(|| vec![found]))
+}
+
+/// Comparisons of the time with constants, all of which hold.
+type Bounds = Vec<(Operator, Expr)>;
+
+fn is_bounded(bounds: &Bounds) -> bool {
+    let has = |ops: [Operator; 3]| bounds.iter().any(|(op, _)| ops.contains(op));
+    has([Operator::Eq, Operator::Gt, Operator::GtEq]) && has([Operator::Eq, Operator::Lt, Operator::LtEq])
+}
+
+/// Returns the bounds of each alternative of an OR or IN, with the `common` ones. Returns `None` if one is unbounded.
+fn split_alternatives(condition: &Expr, key: &Expr, common: &Bounds) -> Option<Vec<Bounds>> {
+    let alternatives = split_binary(condition, Operator::Or).into_iter().flat_map(|alternative| match alternative {
+        Expr::InList(list) if !list.negated => {
+            list.list.iter().map(|time| Expr::clone(&list.expr).eq(time.clone())).collect()
+        }
+        other => vec![other.clone()],
+    });
+    let bound = |alternative: Expr| {
+        let mut bounds = common.clone();
+        collect_bounds(&alternative, key, &mut bounds);
+        Some(bounds).filter(is_bounded)
+    };
+    alternatives.map(bound).collect()
 }
 
 fn collect_bounds(expr: &Expr, key: &Expr, found: &mut Vec<(Operator, Expr)>) {
@@ -180,6 +215,7 @@ impl PartialEq for FillNode {
         self.input == other.input
             && self.spec == other.spec
             && self.bounds == other.bounds
+            && self.alternatives == other.alternatives
             && self.constants == other.constants
     }
 }
@@ -226,7 +262,14 @@ impl UserDefinedLogicalNodeCore for FillNode {
         let input = inputs.pop().ok_or_else(|| to_datafusion(model::Error::internal("FILL node has no input")))?;
         let constants = exprs.split_off(self.bounds.len());
         let bounds = self.bounds.iter().zip(exprs).map(|((op, _), expr)| (*op, expr)).collect();
-        Ok(Self { input, bounds, constants, spec: self.spec.clone(), schema: Arc::clone(&self.schema) })
+        Ok(Self {
+            input,
+            bounds,
+            alternatives: self.alternatives.clone(),
+            constants,
+            spec: self.spec.clone(),
+            schema: Arc::clone(&self.schema),
+        })
     }
 }
 
@@ -258,8 +301,7 @@ impl FillPlanner {
             ScalarValue::try_from_array(&expr.evaluate(&batch)?.into_array(1)?, 0)
         };
         let constants = fill.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
-        let mut range = TimeRange::ALL;
-        for (op, expr) in fill.bounds.iter().filter(|(op, _)| *op != Operator::NotEq) {
+        let narrow = |range: TimeRange, (op, expr): &(Operator, Expr)| -> Result<TimeRange> {
             let value = evaluate(expr)?;
             let value = if value.data_type().is_integer() { value.cast_to(time)? } else { value };
             let bound = match op {
@@ -270,13 +312,25 @@ impl FillPlanner {
                 }
                 op => comparison_to_range(*op, &value, unit_nanos(*unit)),
             };
-            range = range.intersect(bound.ok_or_else(|| {
+            Ok(range.intersect(bound.ok_or_else(|| {
                 to_datafusion(error!(
                     DatatypeMismatch,
                     "time bound of FILL must be a timestamp, not {}",
                     value.data_type()
                 ))
-            })?);
+            })?))
+        };
+        let mut range = TimeRange::NONE;
+        for alternative in &fill.alternatives {
+            let own = fill.bounds[alternative.clone()]
+                .iter()
+                .filter(|(op, _)| *op != Operator::NotEq)
+                .try_fold(TimeRange::ALL, narrow)?;
+            if range.is_empty() {
+                range = own;
+            } else if !own.is_empty() {
+                range = range.hull(own);
+            }
         }
         let (grid, values) = match &fill.spec.gap_fills {
             Some(methods) => {

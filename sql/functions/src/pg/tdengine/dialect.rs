@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, Float64Array, Int64Array};
 use arrow::compute::{cast, nullif};
-use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, TimeUnit, UInt64Type};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
+use model::Precision;
 
 use crate::cast_markers;
 use crate::pg::batch_function::BatchFunction;
-use crate::pg::scalar::{Cell, RowFunction, bool, float, int, text};
+use crate::pg::scalar::{Call, Cell, RowFunction, bool, float, int, text};
 use crate::to_numbers;
 use syntax::pgtype::PgType;
 
@@ -170,4 +171,32 @@ fn wrap_to_range(args: &[ArrayRef]) -> Result<ArrayRef> {
     let (least, greatest) = (least?.unwrap_or(i64::MIN), greatest?.unwrap_or(i64::MAX));
     let mask = greatest.wrapping_sub(least);
     Ok(Arc::new(wholes.unary::<_, Int64Type>(|value| (value.wrapping_sub(least) & mask).wrapping_add(least))))
+}
+
+/// Returns the function that converts text to a timestamp as TDengine does: text that is no time gives NULL. The result
+/// has microseconds, unless `unit` is finer.
+pub fn as_timestamp(unit: TimeUnit) -> ScalarUDF {
+    match unit {
+        TimeUnit::Nanosecond => BatchFunction::udf(
+            "__timestamp_ns",
+            |args| cast_result_field(args, 1, model::DataType::Timestamp.arrow(Precision::Nano)),
+            |call, args, _, _| parse_times(call, &args[0], Precision::Nano),
+        ),
+        _ => BatchFunction::udf(
+            "__timestamp",
+            |args| cast_result_field(args, 1, model::DataType::Timestamp.arrow(Precision::Micro)),
+            |call, args, _, _| parse_times(call, &args[0], Precision::Micro),
+        ),
+    }
+}
+
+fn parse_times(call: &Call<'_>, texts: &ArrayRef, precision: Precision) -> Result<ArrayRef> {
+    let context =
+        syntax::literal::LiteralContext::new(call.zone()?, call.session.map_or(0, |session| session.now_us * 1000));
+    // Digits alone would be read as ticks, whose unit is not known here.
+    let parse = |text: &str| {
+        syntax::literal::parse_timestamp(text, precision, &context).ok().filter(|ticks| text.parse() != Ok(*ticks))
+    };
+    let ticks: Int64Array = cast(texts, &DataType::Utf8)?.as_string::<i32>().iter().map(|text| parse(text?)).collect();
+    Ok(cast(&ticks, &model::DataType::Timestamp.arrow(precision))?)
 }

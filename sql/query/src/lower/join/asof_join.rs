@@ -153,10 +153,11 @@ pub(crate) fn window_side_time(value: &Expr, scope: &Scope) -> Option<Expr> {
 
 /// Adds the WHERE, GROUP BY and ORDER BY clauses that a SELECT's ASOF and WINDOW joins imply. An inner ASOF join drops
 /// unmatched rows. Aggregates over `a LEFT WINDOW JOIN b` are computed once for each row of `a`, in time order.
+/// Functions such as CSUM start afresh for each of those rows.
 pub(crate) fn finish_asof_joins(
     list: &[SelectColumn],
     parts: &mut Clauses<'_>,
-    windowing: &WindowClauses,
+    windowing: &mut WindowClauses,
     scope: &Scope,
 ) -> Result<()> {
     for AsofJoinInfo { preserved: kept, window_keys: window, matched } in &scope.asof_joins {
@@ -172,7 +173,11 @@ pub(crate) fn finish_asof_joins(
         let mut exprs: Vec<Expr> = parts.order_exprs().into_iter().map(|expr| expr.clone()).collect();
         exprs.extend(list.iter().map(|listed| &listed.expr).chain(&parts.select.having).cloned());
         let grouped = has_group_by(parts.select) || windowing.has_window() || !windowing.partition.is_empty();
-        let Some(keys) = window.as_ref().filter(|_| !grouped && exprs.iter().any(contains_aggregate)) else { continue };
+        let returns_rows = exprs.iter().any(crate::lower::row_functions::has_row_function);
+        let Some(keys) = window.as_ref().filter(|_| !grouped && (returns_rows || exprs.iter().any(contains_aggregate)))
+        else {
+            continue;
+        };
         let Some(source) = item.relation.as_ref().filter(|_| scope.items.len() == 2) else {
             return in_subquery(
                 "an aggregate without GROUP BY over a WINDOW JOIN that does not join exactly two tables",
@@ -184,6 +189,11 @@ pub(crate) fn finish_asof_joins(
             .iter()
             .filter(|column| column.role == ColumnRole::Key || column.role == ColumnRole::Hidden && !alone);
         let identity: Vec<Expr> = identity.map(|column| scope.reference(item, &column.name)).collect();
+        parts.has_global_limit = true;
+        if returns_rows {
+            windowing.partition = identity;
+            continue;
+        }
         apply_default_order(parts, &[], &identity);
         let mut rows = Aggregation::new(scope, keys.clone(), &[])?;
         let own = |column: &Expr| scope.resolve(column).is_some_and(|(of, _)| of.qualifier == item.qualifier);

@@ -49,7 +49,7 @@ impl Lowering<'_> {
         };
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &[])?;
         let calls = RefCell::new(Vec::new());
-        let mut outer = |expr: &mut Expr| {
+        let mut outer = |expr: &mut Expr, is_listed: bool| {
             if contains_aggregate(expr) {
                 return Err(at_expr(
                     error!(GroupingError, "INTERP cannot be used together with aggregate functions")
@@ -57,10 +57,10 @@ impl Lowering<'_> {
                     expr,
                 ));
             }
-            replace_exprs(expr, &|candidate| lower_point_expr(candidate, &mut calls.borrow_mut()));
+            replace_exprs(expr, &|candidate| lower_point_expr(candidate, &mut calls.borrow_mut(), is_listed, scope));
             aggregation.rewrite_references(expr, &mut |column| column)
         };
-        list.iter_mut().try_for_each(|listed| outer(&mut listed.expr))?;
+        list.iter_mut().try_for_each(|listed| outer(&mut listed.expr, true))?;
         let listed = calls.borrow().len();
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         let mut having = parts.select.having.take();
@@ -69,7 +69,7 @@ impl Lowering<'_> {
             .into_iter()
             .filter(|expr| !is_output(expr, &names))
             .chain(&mut having)
-            .try_for_each(outer)?;
+            .try_for_each(|expr| outer(expr, false))?;
         let (calls, groups) = (calls.into_inner(), aggregation.groups.len());
         if calls.is_empty() {
             fail!(SyntaxError, "RANGE requires INTERP in the select list");
@@ -106,10 +106,17 @@ fn lower_range_bound(written: &Expr, key: &Expr) -> Result<Expr> {
 /// appended to `calls`. Returns `None` for other expressions.
 ///
 /// The pseudo-columns `_irowts_origin` and `_isfilled` describe the query's first INTERP call.
-fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>) -> Option<Expr> {
+fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>, is_listed: bool, scope: &Scope) -> Option<Expr> {
     if let Some(args) = interp_arguments(expr) {
-        calls.push(args.into_iter().cloned().collect());
-        return Some(build::column(&format!("_e{}", 2 * calls.len() - 1)));
+        // Each call of the select list has its own FILL value, which equal calls in other clauses share.
+        let is_equal = |known: &Vec<Expr>| {
+            known.iter().map(|arg| scope.normalize(arg)).eq(args.iter().map(|arg| scope.normalize(arg)))
+        };
+        let at = calls.iter().position(is_equal).filter(|_| !is_listed).unwrap_or(calls.len());
+        if at == calls.len() {
+            calls.push(args.into_iter().cloned().collect());
+        }
+        return Some(build::column(&format!("_e{}", 2 * at + 1)));
     }
     let Expr::Identifier(ident) = expr else { return None };
     let (point, origin) = (build::column(WINDOW_START), build::column("_e0"));

@@ -16,7 +16,7 @@ use sql_context::error::to_datafusion;
 use sql_functions::floats::{nearest_literal, rounds_twice};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::numeric::parse_literal;
-use sql_functions::pg::{conversion, to_nanosecond_timestamp, with_element_type};
+use sql_functions::pg::{as_timestamp, conversion, iso8601_function, to_nanosecond_timestamp, with_element_type};
 use sql_functions::window::to_ticks;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
@@ -145,9 +145,21 @@ impl Coercer<'_> {
             _ => 0,
         };
         for arg in call.args.iter_mut().take(times) {
-            if self.arrow_type(arg).is_some_and(|of| of.is_integer()) {
-                *arg = self.ticks_to_timestamp(std::mem::take(arg));
-            }
+            *arg = match (self.arrow_type(arg), std::mem::take(arg)) {
+                (Some(of), ticks) if of.is_integer() => self.ticks_to_timestamp(ticks),
+                (Some(of), text) if of.is_string() && self.context.tdengine_functions => {
+                    as_timestamp(self.context.precision().unit()).call(vec![text])
+                }
+                (Some(of), text) if of.is_string() => {
+                    conversion(text, PgType::TIMESTAMPTZ, PgType::TIMESTAMPTZ.arrow())
+                }
+                (_, time) => time,
+            };
+        }
+        if call.name() == "to_iso8601"
+            && let Some(DataType::Timestamp(unit, _)) = call.args.first().map(|time| self.time_type(time))
+        {
+            call.func = Arc::new(iso8601_function(unit));
         }
         call
     }

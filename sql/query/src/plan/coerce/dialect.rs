@@ -75,7 +75,7 @@ impl Coercer<'_> {
 
     /// Returns the timestamp type whose unit (ms, µs or ns) applies when `time` is converted to or from an integer. An
     /// expression that reads columns keeps its own unit. A constant uses the database's.
-    fn time_type(&self, time: &Expr) -> DataType {
+    pub(super) fn time_type(&self, time: &Expr) -> DataType {
         match self.arrow_type(time).unwrap_or(DataType::Null) {
             DataType::Timestamp(_, zone) if !time.any_column_refs() => {
                 DataType::Timestamp(self.context.precision().unit(), zone)

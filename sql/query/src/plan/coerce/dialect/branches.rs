@@ -17,6 +17,7 @@ impl Coercer<'_> {
         let is_value = |member: &Expr| !member.as_literal().is_some_and(ScalarValue::is_null);
         if self.context.tdengine_results
             && let Expr::InList(list) = &mut expr
+            && !list.negated
             && list.list.iter().any(is_value)
         {
             list.list.retain(is_value);

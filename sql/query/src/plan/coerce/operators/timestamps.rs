@@ -65,6 +65,9 @@ impl Coercer<'_> {
             {
                 Ok(expr)
             }
+            Some(of) if of.arrow.is_string() && self.context.tdengine_functions => {
+                Ok(as_timestamp(unit).call(vec![expr]))
+            }
             Some(of) if of.arrow.is_integer() => Ok(from_ticks(expr, &DataType::Timestamp(tick_unit, Some(zone)))),
             Some(ExprType { arrow: DataType::Timestamp(unit, None), .. }) => Ok(self.to_timestamptz(expr, unit)),
             // DataFusion would truncate a computed time to the coarser unit, whereas a literal is compared exactly.
