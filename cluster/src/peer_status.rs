@@ -29,6 +29,9 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// version.
 const MISSED_POLLS_MAX: u32 = 3;
 
+/// What joins the release of the time zone rules to the version in a [`Hello`], whose fields cannot change.
+const TZDATA_SEPARATOR: &str = "+tzdata.";
+
 /// A clock reading: a monotonic instant, and the wall-clock time at that instant in milliseconds since the epoch.
 pub(crate) type ClockReading = (Instant, i64);
 
@@ -37,9 +40,24 @@ pub(crate) type ClockReading = (Instant, i64);
 struct PeerInfo {
     received_at: Instant,
     version: String,
+    tzdata_version: Option<String>,
     level: u32,
     /// The time that the dnode reported. `None` if it runs the first release, which does not report its clock.
     clock: Option<ClockReading>,
+}
+
+impl PeerInfo {
+    /// Records a greeting that was sent at about `sent_at`.
+    fn new(hello: &Hello, sent_at: Instant) -> Self {
+        let mut versions = hello.version.split(TZDATA_SEPARATOR).map(str::to_owned);
+        Self {
+            received_at: Instant::now(),
+            version: versions.next().unwrap_or_default(),
+            tzdata_version: versions.next(),
+            level: hello.level,
+            clock: Some((sent_at, hello.now_ms)),
+        }
+    }
 }
 
 /// Returns the dnodes other than `own` that have joined the cluster.
@@ -74,7 +92,8 @@ impl PeerMonitor {
 
     /// Returns this dnode's version, feature level and current time, as reported to its peers.
     pub(crate) fn hello(&self) -> Hello {
-        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let mut version = env!("CARGO_PKG_VERSION").to_owned();
+        version.extend(self.context.world.tzdata_version.map(|tzdata| format!("{TZDATA_SEPARATOR}{tzdata}")));
         Hello { version, level: self.context.world.feature_level, now_ms: self.context.world.clock.now_ms() }
     }
 
@@ -113,16 +132,13 @@ impl PeerMonitor {
         };
         let begun = Instant::now();
         match ask(Request::Hello).await? {
-            Ok(Response::Hello(Hello { version, level, now_ms })) => {
-                let at = Instant::now();
-                let clock = Some((begun + at.duration_since(begun) / 2, now_ms));
-                Some(PeerInfo { received_at: at, version, level, clock })
-            }
+            Ok(Response::Hello(hello)) => Some(PeerInfo::new(&hello, begun + begun.elapsed() / 2)),
             // A dnode of the first release does not understand this request, but it does answer a status request.
             Err(unreachable) if !unreachable.sent => match ask(Request::Status).await? {
                 Ok(Response::Status(_)) => {
                     let version = feature_level::version(feature_level::FIRST).unwrap_or_default().to_owned();
-                    Some(PeerInfo { received_at: Instant::now(), version, level: feature_level::FIRST, clock: None })
+                    let hello = Hello { version, level: feature_level::FIRST, now_ms: 0 };
+                    Some(PeerInfo { clock: None, ..PeerInfo::new(&hello, begun) })
                 }
                 _ => None,
             },
@@ -138,9 +154,7 @@ impl PeerMonitor {
     /// Returns a dnode's last poll response if it arrived at or after `since`.
     fn peer_info_since(&self, dnode: DnodeId, since: Option<Instant>) -> Option<PeerInfo> {
         if dnode == self.context.dnode() {
-            let Hello { version, level, now_ms } = self.hello();
-            let at = Instant::now();
-            return Some(PeerInfo { received_at: at, version, level, clock: Some((at, now_ms)) });
+            return Some(PeerInfo::new(&self.hello(), Instant::now()));
         }
         let said = self.reports.lock().get(&dnode).cloned()?;
         (Some(said.received_at) >= since).then_some(said)
@@ -206,6 +220,20 @@ impl PeerMonitor {
             Some((peer.id, "level", message))
         };
         joined_peers(catalog, self.context.dnode()).filter_map(wrong).collect()
+    }
+
+    /// Returns an alert for each dnode that has other time zone rules than this one.
+    pub(crate) fn tzdata_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
+        let compare = |peer: &Dnode| {
+            let (own, other) = (self.context.world.tzdata_version?, self.recent_peer_info(peer.id)?.tzdata_version?);
+            let message = format!(
+                "dnode {} has the time zone rules {other}, but this dnode has {own}, so local times can differ. Give \
+                 all dnodes the same version and tzdata_dir",
+                peer.id.0
+            );
+            (own != other).then_some((peer.id, "tzdata", message))
+        };
+        joined_peers(catalog, self.context.dnode()).filter_map(compare).collect()
     }
 
     /// Returns the versions of this dnode and of all dnodes that have responded recently.

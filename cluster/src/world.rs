@@ -182,6 +182,8 @@ pub struct World {
     /// The newest feature level that this version supports ([`model::feature_level`]). Tests lower it to simulate an
     /// older dnode.
     pub feature_level: u32,
+    /// The release of the time zone rules with which this dnode runs queries.
+    pub tzdata_version: Option<&'static str>,
 }
 
 impl World {
@@ -196,6 +198,7 @@ impl World {
             objects: None,
             sources: None,
             feature_level: model::feature_level::NEWEST,
+            tzdata_version: None,
         }
     }
 }

@@ -201,6 +201,9 @@ settings! {
     query_partitions: usize = std::thread::available_parallelism().map_or(2, usize::from);
     /// The number of rows that a query processes at a time, up to 8192. 0 derives it from query_memory_bytes.
     query_batch_rows: usize = 0;
+    /// A folder with compiled time zone rules and their tzdata.zi, such as /usr/share/zoneinfo. It is read at startup.
+    /// Empty means the built-in rules.
+    tzdata_dir: String = String::new();
     /// The host:port at which other dnodes reach this one (its advertised address). Empty means rpc_listen. It is
     /// stored in the catalog when the dnode creates or joins its cluster.
     endpoint: String = String::new();

@@ -29,6 +29,7 @@ use crate::size::percent_of;
 use crate::wire::registry::SessionRegistry;
 use crate::wire::{self, Encryption, EngineBackend, ServerPhase, WireState};
 use crate::{http, prometheus, stdio};
+use syntax::pgvalue::tzdata;
 
 /// The signals that stop a server.
 const STOP_SIGNALS: [SignalKind; 2] = [SignalKind::interrupt(), SignalKind::terminate()];
@@ -312,7 +313,11 @@ pub(crate) async fn force_metadata_recovery(config: Config, gone: &[u32]) -> Res
 fn production_environment(config: &Config, network: Arc<WireNetwork>) -> Result<World, StartError> {
     let sources = crate::client::PgSourceConnector::new(&config.replica_passfile)
         .map_err(|reason| StartError::Other(format!("replica_passfile: {reason}")))?;
-    Ok(World { sources: Some(Arc::new(sources)), ..World::real(network) })
+    if !config.tzdata_dir.is_empty() {
+        tzdata::load_folder(config.tzdata_dir.as_ref())
+            .map_err(|reason| StartError::Other(format!("tzdata_dir: {reason}")))?;
+    }
+    Ok(World { sources: Some(Arc::new(sources)), tzdata_version: Some(tzdata::version()), ..World::real(network) })
 }
 
 /// Returns the settings of the query planner, including its shares of the memory budget. It also deletes old temporary

@@ -28,3 +28,4 @@ mod shell;
 mod tls;
 mod validation;
 mod wire;
+mod zone_rules;

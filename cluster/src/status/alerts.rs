@@ -115,6 +115,7 @@ impl StatusReporter {
             let catalog = self.context.catalog();
             let mut problems = self.peers.feature_level_alerts(&catalog);
             problems.extend(self.clock.clock_alerts());
+            problems.extend(self.peers.tzdata_alerts(&catalog));
             problems.extend(self.unsynced_alerts());
             let lost_quorums = super::quorum::describe_lost_quorums(&self.context, &self.peers.unreachable_dnodes());
             problems.extend(lost_quorums.map(|message| (self.context.dnode(), "quorum", message)));

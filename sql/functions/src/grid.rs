@@ -453,12 +453,12 @@ fn check_lengths(width: i128, offset: i128, sliding: i128) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use chrono_tz::Tz;
     use proptest::prelude::*;
+    use syntax::pgvalue::tzdata::NamedZone;
 
     use super::*;
 
-    fn windows(width: &str, offset: &str, sliding: &str, zone: Tz) -> IntervalWindows {
+    fn windows(width: &str, offset: &str, sliding: &str, zone: NamedZone) -> IntervalWindows {
         IntervalWindows::parse(width, offset, sliding, zone.name(), TimeUnit::Millisecond)
             .expect("the lengths go together")
     }
@@ -470,24 +470,24 @@ mod tests {
     /// Covers days on which midnight is skipped or occurs twice, and a day that is skipped entirely.
     #[test]
     fn days_start_at_their_first_instant() {
-        let day = |zone: Tz, at: &str| {
+        let day = |zone: NamedZone, at: &str| {
             let windows = windows("1d", "", "", zone);
             let start = windows.floor(utc(at)).expect("inside the calendar");
             let shown = |tick| DateTime::from_timestamp_millis(tick).expect("inside the calendar").to_rfc3339();
             format!("{} {}", shown(start), shown(windows.end(start).expect("inside the calendar")))
         };
         // 00:00 to 01:00 is skipped on 2024-03-10 and occurs twice on 2024-11-03.
-        let havana = chrono_tz::America::Havana;
+        let havana = NamedZone::find("America/Havana").expect("a zone");
         assert_eq!(day(havana, "2024-03-10T12:00:00Z"), "2024-03-10T05:00:00+00:00 2024-03-11T04:00:00+00:00");
         assert_eq!(day(havana, "2024-03-10T04:59:59Z"), "2024-03-09T05:00:00+00:00 2024-03-10T05:00:00+00:00");
         assert_eq!(day(havana, "2024-11-03T05:30:00Z"), "2024-11-03T04:00:00+00:00 2024-11-04T05:00:00+00:00");
         assert_eq!(day(havana, "2024-11-03T04:30:00Z"), "2024-11-03T04:00:00+00:00 2024-11-04T05:00:00+00:00");
         // 23:00 to 24:00 occurred twice on 2018-02-17, and 00:00 to 01:00 was skipped on 2018-11-04.
-        let paulo = chrono_tz::America::Sao_Paulo;
+        let paulo = NamedZone::find("America/Sao_Paulo").expect("a zone");
         assert_eq!(day(paulo, "2018-02-18T02:30:00Z"), "2018-02-17T02:00:00+00:00 2018-02-18T03:00:00+00:00");
         assert_eq!(day(paulo, "2018-11-04T03:00:00Z"), "2018-11-04T03:00:00+00:00 2018-11-05T02:00:00+00:00");
         // 2011-12-30 was skipped.
-        let apia = chrono_tz::Pacific::Apia;
+        let apia = NamedZone::find("Pacific/Apia").expect("a zone");
         assert_eq!(day(apia, "2011-12-30T09:59:59Z"), "2011-12-29T10:00:00+00:00 2011-12-30T10:00:00+00:00");
         assert_eq!(day(apia, "2011-12-30T10:00:00Z"), "2011-12-30T10:00:00+00:00 2011-12-31T10:00:00+00:00");
     }
@@ -519,7 +519,7 @@ mod tests {
         /// overlap.
         #[test]
         fn windows_cover_every_instant(
-            zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),
+            zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
             (width, offset, sliding) in lengths(),
             second in -2_000_000_000i64..2_200_000_000,
         ) {
@@ -548,7 +548,7 @@ mod tests {
         /// The grid sent to storage defines the same windows as `Windows` does.
         #[test]
         fn storage_has_the_same_windows(
-            zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),
+            zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
             (width, offset, sliding) in lengths(),
             second in -2_000_000_000i64..2_200_000_000,
             days in prop::collection::vec(0i64..400, 1..8),
@@ -570,11 +570,12 @@ mod tests {
         /// A local day starts at the first instant that has its date or a later one.
         #[test]
         fn day_windows_match_local_dates(
-            zone in prop::sample::select(chrono_tz::TZ_VARIANTS.to_vec()),
+            zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
             second in -2_000_000_000i64..2_200_000_000,
         ) {
             let windows = windows("1d", "", "", zone);
             let start = windows.floor(second * 1000).expect("inside the calendar");
+            let zone = TimeZone::Named(zone);
             let date = |tick: i64| DateTime::from_timestamp_millis(tick).expect("a time").with_timezone(&zone).date_naive();
             prop_assert!(date(start - 1) < date(start));
             prop_assert!(date(second * 1000) <= date(start), "rows of a later date");

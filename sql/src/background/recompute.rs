@@ -9,17 +9,20 @@ use datafusion::arrow::compute::take_arrays;
 use datafusion::arrow::row::{RowConverter, Rows, SortField};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
+use model::replication::pair::HashRange;
+use model::scan::RowStream;
 use model::schema::{Column, Relation};
-use model::stream::Stream;
-use model::watch::StreamClaim;
+use model::stream::{Stream, StreamDefinition};
+use model::watch::{StreamClaim, WatchAction};
 use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
 use model::{Error, Name, Result, SqlState, TimeRange, error, fail};
 use sqlparser::ast;
 
 use super::regions::{KeyValue, Region, TableKey};
-use crate::commands::streams::now_ms;
 use crate::commands::streams::shape::QueryShape;
 use crate::commands::streams::source::{from_table, open_owner_session};
+use crate::commands::streams::zone_rules::Seam;
+use crate::commands::streams::{now_ms, zone_rules};
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::row_query::numbered_items;
 use crate::statement::{Engine, StatementContext};
@@ -178,17 +181,79 @@ impl Recomputer {
         batches.iter().try_fold(None, |newest, batch| Ok(newest.max(to_ticks(batch.column(0))?.iter().flatten().max())))
     }
 
+    /// Returns the time before which the windows that start are final.
+    fn final_before(&self) -> i64 {
+        let now_ms = now_ms() - self.context.engine.plane.clock_lead_ms();
+        let complete = self.stream.source_cutoff(now_ms).saturating_add(self.shape.grid.slack);
+        complete.max(self.stream.definition.since.unwrap_or(i64::MIN))
+    }
+
     /// Returns the starts of the windows that are not final, and that the target keeps.
     fn changeable_starts(&self) -> TimeRange {
         let (Stream { database, target, definition }, plane) = (&self.stream, &self.context.engine.plane);
-        let now_ms = now_ms() - plane.clock_lead_ms();
-        let complete = self.stream.source_cutoff(now_ms).saturating_add(self.shape.grid.slack);
-        let kept = plane.catalog().retention_cutoff(database, target.suid, now_ms);
-        TimeRange { min: complete.max(kept).max(definition.since.unwrap_or(i64::MIN)), max: i64::MAX }
+        let kept = plane.catalog().retention_cutoff(database, target.suid, now_ms() - plane.clock_lead_ms());
+        let final_before = self.final_before();
+        let first = Seam::find(&definition.query, final_before).map_or(final_before, |seam| seam.first_start);
+        TimeRange { min: first.max(kept), max: i64::MAX }
+    }
+
+    /// Marks the stored windows that are not final as changed, if they were computed with other time zone rules.
+    ///
+    /// # Errors
+    ///
+    /// 40001 after that, because it alters the stream.
+    pub(crate) async fn adopt_zone_rules(&self) -> Result<()> {
+        let (stream, plane) = (&self.stream, &self.context.engine.plane);
+        let catalog = plane.catalog();
+        if !zone_rules::are_outdated(&stream.definition.query, &catalog) {
+            return Ok(());
+        }
+        let (grid, final_before) = (&self.shape.grid, self.final_before());
+        let last_final = self.find_stored_start("max", ast::BinaryOperator::Lt, final_before).await?;
+        let first_open = self.find_stored_start("min", ast::BinaryOperator::GtEq, final_before).await?;
+        let last_open = self.find_stored_start("max", ast::BinaryOperator::GtEq, final_before).await?;
+        if let Some((min, last)) = first_open.zip(last_open) {
+            let stored = TimeRange {
+                min: min.saturating_sub(grid.extent.overlap),
+                max: last.saturating_add(grid.extent.length),
+            };
+            stream.source_client(plane)?.send(&[HashRange::ALL], WatchAction::Invalidate(stored)).await?;
+        }
+        let mut definition = StreamDefinition::clone(&stream.definition);
+        let seam = Seam::find(&definition.query, final_before)
+            .or_else(|| grid.find_seam(last_final, final_before, first_open, stream.database.options.precision));
+        zone_rules::record(&mut definition.query, &catalog, seam);
+        crate::commands::streams::control::store(plane.as_ref(), stream, Some(definition)).await?;
+        fail!(SerializationFailure, "{} has new time zone rules", stream.describe())
+    }
+
+    /// Returns the `min` or `max` of the target's times that compare with `bound` as `operator` says.
+    async fn find_stored_start(
+        &self,
+        function: &str,
+        operator: ast::BinaryOperator,
+        bound: i64,
+    ) -> Result<Option<i64>> {
+        let start = build::column(&self.stream.target.columns[0].name);
+        let condition = build::binary(start.clone(), operator, build::number(bound));
+        let batches: Vec<_> =
+            self.read_target(vec![build::call(function, vec![start])], Some(condition)).await?.try_collect().await?;
+        batches.iter().try_fold(None, |found, batch| Ok(found.or(to_ticks(batch.column(0))?.iter().flatten().next())))
+    }
+
+    async fn read_target(&self, outputs: Vec<ast::Expr>, selection: Option<ast::Expr>) -> Result<RowStream> {
+        let from = from_table(&self.stream.database.name, &self.stream.target.name, "target");
+        let select = ast::Select { projection: numbered_items(outputs), from, selection, ..build::empty_select() };
+        let planning = self.context.plan_context().with_read_access(ReadAccess::Unchecked);
+        Box::pin(self.context.stream_in_context(select, Vec::new(), planning)).await
     }
 
     async fn compute(&self, region: &Region, results: &mut Results) -> Result<()> {
-        let (mut select, times) = (self.shape.select.clone(), self.shape.grid.contained_rows(region.starts));
+        let (mut select, mut times) = (self.shape.select.clone(), self.shape.grid.contained_rows(region.starts));
+        if let Some(seam) = Seam::find(&self.stream.definition.query, self.final_before()) {
+            let upstream = self.context.engine.plane.catalog().stream(self.stream.definition.source);
+            times.min = times.min.max(seam.first_source_row(upstream));
+        }
         if let Some(condition) =
             region.condition(&self.source, times, self.key.as_ref().map(|key| key.source_name.as_str()))
         {
@@ -269,14 +334,8 @@ impl Recomputer {
     async fn compare_with_target(&self, claim: &StreamClaim, region: &Region, results: &mut Results) -> Result<()> {
         let (target, suid) = (&self.stream.target, self.stream.target.suid);
         let names = ["tbname"].into_iter().chain(target.columns.iter().map(|column| column.name.as_str()));
-        let select = ast::Select {
-            projection: numbered_items(names.map(build::column).collect()),
-            from: from_table(&self.stream.database.name, &target.name, "target"),
-            selection: region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str())),
-            ..build::empty_select()
-        };
-        let planning = self.context.plan_context().with_read_access(ReadAccess::Unchecked);
-        let mut batches = Box::pin(self.context.stream_in_context(select, Vec::new(), planning)).await?;
+        let condition = region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str()));
+        let mut batches = self.read_target(names.map(build::column).collect(), condition).await?;
         let positions: Vec<usize> = (2..=target.columns.len()).collect();
         while let Some(batch) = batches.try_next().await? {
             let values = self.convert(batch.columns(), &positions, &target.columns[1..])?;

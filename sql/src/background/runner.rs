@@ -86,6 +86,9 @@ impl Runner {
             self.stream.check_current(&catalog)?;
             let current = catalog.stream(self.stream.target.suid).unwrap_or_else(|| self.stream.clone());
             let recomputer = Box::pin(Recomputer::new(&engine, current)).await?;
+            if self.stream.definition.trigger != Trigger::Manual {
+                Box::pin(recomputer.adopt_zone_rules()).await?;
+            }
             self.limits.reads_all_tables = recomputer.key.as_ref().is_none_or(|key| key.tag.is_some());
             loop {
                 let has_caught_up = match self.find_work(&claim, &recomputer).await? {
@@ -140,6 +143,7 @@ impl Runner {
         recomputer: &Recomputer,
         mut backlog: Backlog,
     ) -> Result<bool> {
+        Box::pin(recomputer.adopt_zone_rules()).await?;
         let _permit = self.pool.rounds.acquire().await.map_err(Error::internal)?;
         let (started, grid) = (Instant::now(), &recomputer.shape.grid);
         backlog.slice = grid.widen_slice(backlog.slice).intersect(self.limits.due);

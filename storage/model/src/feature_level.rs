@@ -88,6 +88,8 @@ levels! {
     STATEMENT_STATISTICS "0.3.0",
     /// Lookups of child tables by the value of a tag, with the request `ScanRequest::TagLookup`.
     TAG_LOOKUPS "0.3.0",
+    /// Every runner of a stream records the time zone rules with which it computes windows.
+    ZONE_RULES "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -229,6 +229,7 @@ impl Dnode {
                 objects: Some(self.store.clone()),
                 sources: self.sources.clone(),
                 feature_level: model::feature_level::NEWEST,
+                tzdata_version: None,
             },
             self.settings.clone(),
         );

@@ -96,7 +96,8 @@ async fn run_sql(
     let client = client?;
     let zone = client.parameter("tz").unwrap_or("UTC");
     let format = RowFormat {
-        zone: zone.parse().map_err(|_| error!(InvalidParameterValue, "unknown time zone {}", quote_input(zone)))?,
+        zone: syntax::pgvalue::TimeZone::from_name(zone)
+            .ok_or_else(|| error!(InvalidParameterValue, "unknown time zone {}", quote_input(zone)))?,
         as_objects: matches!(client.parameter("row_with_meta"), Some("true" | "1")),
     };
     let mut body = BodyReader::new(&client, body, SQL_BYTES_MAX)?.read_to_end().await?;

@@ -6,9 +6,9 @@ use arrow::datatypes::{
     TimestampSecondType,
 };
 use chrono::SecondsFormat;
-use chrono_tz::Tz;
 use model::Result;
 use syntax::pgtype::{OutputColumn, PgType};
+use syntax::pgvalue::TimeZone;
 
 use crate::http::response::{ResponseWriter, TextRows};
 
@@ -18,7 +18,7 @@ const UNLIMITED_LENGTH: i32 = 65_517;
 /// The options of a request that shape its rows.
 #[derive(Clone, Copy)]
 pub(super) struct RowFormat {
-    pub(super) zone: Tz,
+    pub(super) zone: TimeZone,
     /// Whether a row is an object with the names of its columns, rather than an array.
     pub(super) as_objects: bool,
 }

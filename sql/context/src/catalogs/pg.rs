@@ -214,15 +214,13 @@ fn tablespaces(rows: &mut RowsBuilder) {
 
 fn timezones(context: &CatalogContext, rows: &mut RowsBuilder) {
     let now_s = context.now_us.div_euclid(1_000_000);
-    let now = chrono::DateTime::from_timestamp(now_s, 0).unwrap_or_default();
-    for tz in chrono_tz::TZ_VARIANTS {
+    for tz in syntax::pgvalue::tzdata::NamedZone::all() {
         let zone = syntax::pgvalue::TimeZone::Named(tz);
-        let saving = chrono_tz::OffsetComponents::dst_offset(now.with_timezone(&tz).offset());
         rows.add([
             ("name", tz.name().into()),
             ("abbrev", zone.abbreviation_at(now_s).into()),
             ("utc_offset", (i64::from(zone.offset_at(now_s)) * 1_000_000).into()),
-            ("is_dst", (!saving.is_zero()).into()),
+            ("is_dst", tz.is_dst_at(now_s).into()),
         ]);
     }
 }

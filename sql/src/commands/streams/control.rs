@@ -141,7 +141,7 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
 }
 
 /// Replaces or removes the definition of a stream, and keeps its target.
-pub(super) async fn store(plane: &dyn DataPlane, stream: &Stream, definition: Option<StreamDefinition>) -> Result<()> {
+pub(crate) async fn store(plane: &dyn DataPlane, stream: &Stream, definition: Option<StreamDefinition>) -> Result<()> {
     let mut target = Relation::clone(&stream.target);
     target.set_stream(definition);
     let edit = RelationEdit { relations: vec![target], ..RelationEdit::default() };
@@ -179,7 +179,12 @@ pub(super) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Resu
         std::iter::successors(Some(stream.clone()), |last| catalog.stream(last.definition.source).filter(is_running))
             .collect();
     for stream in chain.iter().rev() {
-        wait_for_runner(plane, stream).await?;
+        let Err(error) = wait_for_runner(plane, stream).await else { continue };
+        // The runner alters a stream to record new time zone rules.
+        let catalog = plane.catalog();
+        let may_have_adopted = error.state() == model::SqlState::SerializationFailure
+            && super::zone_rules::are_outdated(&stream.definition.query, &catalog);
+        wait_for_runner(plane, &catalog.stream(stream.target.suid).filter(|_| may_have_adopted).ok_or(error)?).await?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use model::{Precision, Result, TimeRange, error, fail};
 use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 
 use super::source::refuse;
+use super::zone_rules::Seam;
 use super::{cast_to_time, evaluate, evaluate_time};
 use crate::statement::StatementContext;
 use sql_functions::grid::IntervalWindows;
@@ -17,7 +18,7 @@ use syntax::pgvalue::TimeZone;
 const OVERLAPPING_WINDOWS_MAX: i64 = 100;
 const DAY_MS: i64 = 86_400_000;
 /// More than daylight saving time moves a clock.
-const CLOCK_CHANGE_MS: i64 = 3 * 3_600_000;
+pub(super) const CLOCK_CHANGE_MS: i64 = 3 * 3_600_000;
 
 /// The windows of a stream.
 pub(crate) struct Grid {
@@ -150,6 +151,37 @@ impl Grid {
             self.windows.as_ref().filter(|_| self.extent.overlap == 0).and_then(|windows| windows.end(starts.max));
         let max = end.map_or(starts.max.saturating_add(self.extent.length - 1), |end| end - 1);
         TimeRange { min: starts.min.saturating_sub(self.slack), max }
+    }
+
+    /// Finds the end of the final windows in a target that was computed with other time zone rules. `last_final` and
+    /// `first_open` are the stored starts on either side of `final_before`.
+    pub(crate) fn find_seam(
+        &self,
+        last_final: Option<i64>,
+        final_before: i64,
+        first_open: Option<i64>,
+        precision: Precision,
+    ) -> Option<Seam> {
+        let (day, clock_change) = (precision.ms_to_ticks(DAY_MS), precision.ms_to_ticks(CLOCK_CHANGE_MS));
+        let WindowExtent { length, step, overlap } = self.extent;
+        if step < day && self.slack == 0 {
+            return None;
+        }
+        let step_max = if overlap == 0 { length } else { step + clock_change };
+        let is_next = |open: &i64| {
+            open.saturating_sub(final_before) < step.min(28 * day)
+                || last_final.is_some_and(|last| open - last <= step_max)
+        };
+        // Without a stored successor, the last final window is taken to be as long as the nearest one of the new rules.
+        let estimate_end = |last: i64| match &self.windows {
+            Some(windows) => {
+                windows.floor(last + clock_change).and_then(|start| Some(last + windows.next(start)? - start))
+            }
+            None => (step < 28 * day).then_some(last + step),
+        };
+        let first_row = first_open.filter(is_next).or_else(|| estimate_end(last_final?))?;
+        let first_start = (first_row - step_max).max(last_final.unwrap_or(i64::MIN)) + 1;
+        (first_row >= final_before).then_some(Seam { first_row, first_start })
     }
 
     /// Widens a round's slice, so that the next round does not compute the same windows again.

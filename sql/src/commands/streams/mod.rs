@@ -5,7 +5,7 @@
 //! [`crate::background`] runs the streams.
 
 pub(crate) mod consume;
-mod control;
+pub(crate) mod control;
 mod create;
 pub(crate) mod dependents;
 pub(crate) mod grid;
@@ -14,6 +14,7 @@ pub(crate) mod source;
 mod taken_rows;
 mod target;
 pub(crate) mod topics;
+pub(crate) mod zone_rules;
 
 use datafusion::common::ScalarValue;
 use model::catalog::Database;

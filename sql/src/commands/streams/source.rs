@@ -13,6 +13,7 @@ use model::stream::SourceQuery;
 use model::{Error, Result, error};
 use sqlparser::ast::{self, Expr, SelectItem, SetExpr, TableFactor};
 
+use super::zone_rules;
 use crate::statement::resolve::{self, TableOrView};
 use crate::statement::{Engine, Login, StatementContext};
 use sql_context::access::Need;
@@ -99,7 +100,7 @@ impl BoundSource {
             }
         };
         let settings = context.settings();
-        let query = SourceQuery {
+        let mut query = SourceQuery {
             statement: context.text.trim().to_owned(),
             text: text.to_owned(),
             database: found.database.name.clone(),
@@ -112,6 +113,10 @@ impl BoundSource {
                 .filter_map(|name| Some(((*name).to_owned(), settings.get(name)?.to_owned())))
                 .collect(),
         };
+        let catalog = context.plane().catalog();
+        if zone_rules::are_outdated(&query, &catalog) {
+            zone_rules::record(&mut query, &catalog, None);
+        }
         let planned = plan(context, select).await?;
         let is_volatile = |node: &LogicalPlan| Ok(node.expressions().iter().any(|expr| expr.is_volatile()));
         if planned.context.embeds_now() || planned.plan.exists(is_volatile).unwrap_or(true) {

@@ -314,8 +314,9 @@ mod tests {
 
     #[test]
     fn handles_daylight_saving_gaps_and_overlaps() {
-        let berlin =
-            |text| read(text, Precision::Milli, TimeZone::Named(chrono_tz::Tz::Europe__Berlin)).expect("a time") / 1000;
+        let berlin = |text| {
+            read(text, Precision::Milli, TimeZone::parse("Europe/Berlin").expect("a zone")).expect("a time") / 1000
+        };
         assert_eq!(berlin("2024-01-01 00:00:00"), 1_704_063_600);
         // 02:30 does not exist on 31 March 2024. PostgreSQL returns 03:30 daylight saving time.
         assert_eq!(berlin("2024-03-31 02:30:00"), berlin("2024-03-31 03:30:00"));

@@ -1,8 +1,6 @@
 //! PostgreSQL's default time zone abbreviations. Some, such as `CET`, are also names in the tz database, where they
 //! observe daylight saving time. Next to a timestamp, they denote the same offset all year.
 
-use chrono_tz::Tz;
-
 use super::zone::TimeZone;
 
 /// Offsets in minutes east of UTC, each with the abbreviations that denote it.
@@ -46,42 +44,42 @@ const FIXED_ABBREVIATIONS: &[(i32, &str)] = &[
 ];
 
 /// Abbreviations whose offset has changed over the years, each with the zone whose rules it follows.
-const ZONE_ABBREVIATIONS: &[(Tz, &str)] = &[
-    (Tz::America__Argentina__Buenos_Aires, "ARST ART"),
-    (Tz::America__Asuncion, "PYT"),
-    (Tz::America__Caracas, "VET"),
-    (Tz::America__Guyana, "GYT"),
-    (Tz::America__Santiago, "CLT"),
-    (Tz::Antarctica__Davis, "DAVT"),
-    (Tz::Antarctica__Mawson, "MAWT"),
-    (Tz::Asia__Anadyr, "ANAST ANAT"),
-    (Tz::Asia__Ashgabat, "TMT"),
-    (Tz::Asia__Baku, "AZST AZT"),
-    (Tz::Asia__Bishkek, "KGT"),
-    (Tz::Asia__Colombo, "LKT"),
-    (Tz::Asia__Irkutsk, "IRKST IRKT"),
-    (Tz::Asia__Kamchatka, "PETST PETT"),
-    (Tz::Asia__Krasnoyarsk, "KRAST KRAT"),
-    (Tz::Asia__Magadan, "MAGST MAGT"),
-    (Tz::Asia__Novosibirsk, "NOVST NOVT"),
-    (Tz::Asia__Omsk, "OMSST OMST"),
-    (Tz::Asia__Singapore, "SGT"),
-    (Tz::Asia__Tbilisi, "GEST GET"),
-    (Tz::Asia__Ulaanbaatar, "ULAT"),
-    (Tz::Asia__Vladivostok, "VLAST VLAT"),
-    (Tz::Asia__Yakutsk, "YAKST YAKT"),
-    (Tz::Asia__Yekaterinburg, "YEKT"),
-    (Tz::Asia__Yerevan, "AMST"),
-    (Tz::Atlantic__Stanley, "FKST FKT"),
-    (Tz::Australia__Lord_Howe, "LHDT"),
-    (Tz::Europe__Volgograd, "VOLT"),
-    (Tz::Indian__Chagos, "IOT"),
-    (Tz::Pacific__Easter, "EASST EAST"),
-    (Tz::Pacific__Fakaofo, "TKT"),
-    (Tz::Pacific__Kiritimati, "LINT"),
-    (Tz::Pacific__Kosrae, "KOST"),
-    (Tz::Pacific__Niue, "NUT"),
-    (Tz::Pacific__Rarotonga, "CKT"),
+const ZONE_ABBREVIATIONS: &[(&str, &str)] = &[
+    ("America/Argentina/Buenos_Aires", "ARST ART"),
+    ("America/Asuncion", "PYT"),
+    ("America/Caracas", "VET"),
+    ("America/Guyana", "GYT"),
+    ("America/Santiago", "CLT"),
+    ("Antarctica/Davis", "DAVT"),
+    ("Antarctica/Mawson", "MAWT"),
+    ("Asia/Anadyr", "ANAST ANAT"),
+    ("Asia/Ashgabat", "TMT"),
+    ("Asia/Baku", "AZST AZT"),
+    ("Asia/Bishkek", "KGT"),
+    ("Asia/Colombo", "LKT"),
+    ("Asia/Irkutsk", "IRKST IRKT"),
+    ("Asia/Kamchatka", "PETST PETT"),
+    ("Asia/Krasnoyarsk", "KRAST KRAT"),
+    ("Asia/Magadan", "MAGST MAGT"),
+    ("Asia/Novosibirsk", "NOVST NOVT"),
+    ("Asia/Omsk", "OMSST OMST"),
+    ("Asia/Singapore", "SGT"),
+    ("Asia/Tbilisi", "GEST GET"),
+    ("Asia/Ulaanbaatar", "ULAT"),
+    ("Asia/Vladivostok", "VLAST VLAT"),
+    ("Asia/Yakutsk", "YAKST YAKT"),
+    ("Asia/Yekaterinburg", "YEKT"),
+    ("Asia/Yerevan", "AMST"),
+    ("Atlantic/Stanley", "FKST FKT"),
+    ("Australia/Lord_Howe", "LHDT"),
+    ("Europe/Volgograd", "VOLT"),
+    ("Indian/Chagos", "IOT"),
+    ("Pacific/Easter", "EASST EAST"),
+    ("Pacific/Fakaofo", "TKT"),
+    ("Pacific/Kiritimati", "LINT"),
+    ("Pacific/Kosrae", "KOST"),
+    ("Pacific/Niue", "NUT"),
+    ("Pacific/Rarotonga", "CKT"),
 ];
 
 impl TimeZone {
@@ -93,7 +91,9 @@ impl TimeZone {
             Some((0, _)) => Some(Self::UTC),
             Some((minutes, _)) => Some(Self::Fixed(minutes * 60)),
             None if is_among("MSK") => Some(Self::MoscowStandard),
-            None => ZONE_ABBREVIATIONS.iter().find(|(_, names)| is_among(names)).map(|(tz, _)| Self::Named(*tz)),
+            None => {
+                ZONE_ABBREVIATIONS.iter().find(|(_, names)| is_among(names)).and_then(|(zone, _)| Self::from_name(zone))
+            }
         }
     }
 }

@@ -24,6 +24,7 @@ mod small_ints;
 mod tests;
 mod ticks;
 mod time;
+pub mod tzdata;
 mod zone;
 mod zone_rule;
 

@@ -4,21 +4,19 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-use chrono::{DateTime, FixedOffset, MappedLocalTime, NaiveDate, NaiveDateTime, Offset, TimeZone as _};
-use chrono_tz::{Tz, TzOffset};
+use chrono::{FixedOffset, MappedLocalTime, NaiveDate, NaiveDateTime, Offset};
 use model::{Error, Result, error};
 
-use super::calendar::Date;
 use super::datetime_fields::DateTimeParser;
 use super::time::DAY_S;
+use super::tzdata::NamedZone;
 use super::zone_rule::{self, ZoneRule};
 use super::{IntervalQualifier, IntervalStyle};
 use crate::pgtype::PgType;
 
 /// The maximum UTC offset in seconds. Arrow and chrono require offsets of less than a day.
 pub(super) const OFFSET_SECONDS_MAX: i32 = 86_399;
-/// The end of chrono-tz's transition tables, 2100-01-01, in seconds since the Unix epoch.
-const TABLES_END_S: i64 = 4_102_444_800;
+
 /// The period from 2011-03-27 to 2014-10-26, when Moscow standard time was UTC+4 instead of UTC+3.
 const MOSCOW_PLUS_FOUR_S: Range<i64> = 1_301_180_400..1_414_274_400;
 
@@ -26,7 +24,7 @@ const MOSCOW_PLUS_FOUR_S: Range<i64> = 1_301_180_400..1_414_274_400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeZone {
     /// A zone from the tz database.
-    Named(Tz),
+    Named(NamedZone),
     /// A fixed offset in seconds east of UTC, less than a day.
     Fixed(i32),
     /// A POSIX rule with daylight saving time.
@@ -38,7 +36,7 @@ pub enum TimeZone {
 
 impl TimeZone {
     /// UTC, printed as `UTC`.
-    pub const UTC: Self = Self::Named(Tz::UTC);
+    pub const UTC: Self = Self::Named(NamedZone::UTC);
 
     /// Parses a time zone as `SET TimeZone` does. The text is one of:
     ///
@@ -119,8 +117,7 @@ impl TimeZone {
     /// Looks up a zone in the tz database by name, ignoring case.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        let any_case = || chrono_tz::TZ_VARIANTS.iter().find(|tz| tz.name().eq_ignore_ascii_case(name)).copied();
-        name.parse().ok().or_else(any_case).map(Self::Named)
+        NamedZone::find(name).map(Self::Named)
     }
 
     /// Returns the name that `SHOW TimeZone` prints. [`TimeZone::parse`] accepts it.
@@ -174,9 +171,8 @@ impl TimeZone {
     #[must_use]
     pub fn offset_at(self, epoch_s: i64) -> i32 {
         match self {
-            Self::Named(Tz::UTC) => 0,
             Self::Fixed(east) => east,
-            Self::Named(tz) => look_up_offset(tz, epoch_s).fix().local_minus_utc(),
+            Self::Named(zone) => zone.period_at(epoch_s).map_or(0, |period| period.ut_offset()),
             Self::Rule(rule) => rule.period_at(epoch_s).east_s,
             Self::MoscowStandard => 3600 * (3 + i32::from(MOSCOW_PLUS_FOUR_S.contains(&epoch_s))),
         }
@@ -187,7 +183,9 @@ impl TimeZone {
     pub fn abbreviation_at(self, epoch_s: i64) -> String {
         match self {
             Self::Fixed(east) => offset_text(east),
-            Self::Named(tz) => look_up_offset(tz, epoch_s).to_string(),
+            Self::Named(zone) => {
+                zone.period_at(epoch_s).map_or("UTC", |period| period.time_zone_designation()).to_owned()
+            }
             Self::Rule(rule) => rule.period_at(epoch_s).abbreviation().to_owned(),
             Self::MoscowStandard => self.name(),
         }
@@ -198,7 +196,9 @@ impl TimeZone {
     #[must_use]
     pub fn local_to_epoch(self, local_s: i64) -> i64 {
         let offset = self.local_offsets(local_s).latest();
-        local_s.saturating_sub(offset.unwrap_or_else(|| self.offset_at(local_s.saturating_sub(DAY_S))).into())
+        // An abbreviation already has its new meaning in the gap.
+        let outside_gap = local_s.saturating_add(if self == Self::MoscowStandard { DAY_S } else { -DAY_S });
+        local_s.saturating_sub(offset.unwrap_or_else(|| self.offset_at(outside_gap)).into())
     }
 
     /// Returns the UTC offsets that can apply to the wall-clock time `local_s`. Usually there is one. A time that a
@@ -283,21 +283,6 @@ fn unknown_zone(name: &str) -> Error {
     error!(InvalidParameterValue, "time zone \"{name}\" not recognized")
 }
 
-/// Looks up an offset in the tz database. After the end of its tables, the last rules continue to apply.
-fn look_up_offset(tz: Tz, mut epoch_s: i64) -> TzOffset {
-    if epoch_s >= TABLES_END_S {
-        // All permanent rules refer to days from March on, so any year whose March starts on the same weekday gives the
-        // same result.
-        let march = |year| Date::first_of_month(year, 3).days;
-        let own_march = march(Date::from_days(epoch_s / DAY_S).year);
-        let days_back = (2088..2100).map(|year| own_march - march(year)).find(|days| days % 7 == 0);
-        epoch_s -= days_back.unwrap_or(0) * DAY_S;
-    }
-    // chrono's range of years starts later than Marigraph's.
-    let at = DateTime::from_timestamp(epoch_s.max(-8_000_000_000_000), 0).unwrap_or_default();
-    tz.offset_from_utc_datetime(&at.naive_utc())
-}
-
 /// Formats an offset such as `+03` or `-05:30`.
 pub(super) fn offset_text(seconds: i32) -> String {
     let (sign, seconds) = if seconds < 0 { ('-', -seconds) } else { ('+', seconds) };
@@ -317,6 +302,8 @@ fn interval_text(text: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use chrono::TimeZone as _;
+
     use super::*;
 
     /// Each case has the offset in seconds east that PostgreSQL 15 uses, or `None` if it rejects the zone.

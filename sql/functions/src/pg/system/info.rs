@@ -41,6 +41,7 @@ fn session_functions() -> Vec<RowFunction> {
         }),
         RowFunction::new("current_setting", "t?b", PgType::TEXT, current_setting),
         RowFunction::new("set_config", "ttb", PgType::TEXT, set_config).non_strict().volatile(),
+        RowFunction::new("tzdata_version", "", PgType::TEXT, |_, _| Ok(syntax::pgvalue::tzdata::version().into())),
         RowFunction::new("pg_backend_pid", "", PgType::INT4, |call, _| Ok(call.context()?.backend.into())),
         RowFunction::new("pg_cancel_backend", "i", PgType::BOOL, |call, args| signal_backend(call, args, false))
             .volatile(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr::Placeholder;
@@ -18,7 +18,7 @@ use crate::plan::types::ExprType;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::time::datetime_ops::DatetimeOperator;
-use sql_functions::pg::zone_function;
+use sql_functions::pg::{as_timestamp, zone_function};
 use sql_functions::window::from_ticks;
 use syntax::literal::{self, LiteralContext};
 use syntax::pgvalue::{TimeZone, timestamp_scalar, unit_nanos};
@@ -136,13 +136,13 @@ impl Coercer<'_> {
     /// Converts a timestamp without time zone to one with a zone, interpreting it in the session's time zone.
     pub(in crate::plan::coerce) fn to_timestamptz(&self, expr: Expr, unit: TimeUnit) -> Expr {
         if let Expr::Placeholder(_) = &expr
-            && matches!(self.context.timezone, TimeZone::Named(_) | TimeZone::Fixed(_))
+            && matches!(self.context.timezone, TimeZone::UTC | TimeZone::Fixed(_))
         {
             // Use casts for a parameter, because type inference can look through them.
             let local = DataType::Timestamp(unit, Some(self.context.timezone.arrow_name().into()));
             return cast_to(cast_to(expr, local), DataType::Timestamp(unit, Some("UTC".into())));
         }
-        // Do not use a cast here, because Arrow rejects local times that the zone skips or repeats.
+        // Do not use a cast here, because Arrow has its own rules, and rejects skipped or repeated local times.
         let wall = cast_to(expr, DataType::Timestamp(unit, None));
         self.at_session_zone(wall)
     }

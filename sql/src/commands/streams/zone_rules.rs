@@ -1,0 +1,77 @@
+//! Records the time zone rules with which a stream's windows were computed.
+//!
+//! New rules can move the bounds of local days. The windows that are not final are then computed again, and a [`Seam`]
+//! joins them to the final ones. The record is among the stored settings of the query, where older versions ignore it.
+
+use model::stream::{SourceQuery, Stream};
+use model::{Catalog, feature_level};
+use syntax::pgvalue::{TimeZone, tzdata};
+
+use super::grid::CLOCK_CHANGE_MS;
+
+const VERSION_SETTING: &str = "marigraph.tzdata_version";
+const SEAM_SETTING: &str = "marigraph.tzdata_seam";
+
+/// The place where final windows of earlier rules end. The window after it is longer or shorter than usual.
+#[derive(Clone, Copy)]
+pub(crate) struct Seam {
+    /// The first time that no final window contains.
+    pub(crate) first_row: i64,
+    /// The earliest start of a window that may contain that time. Final windows start before it.
+    pub(crate) first_start: i64,
+}
+
+impl Seam {
+    /// Returns the recorded seam, if the windows that start before `final_before` still end at it.
+    pub(crate) fn find(query: &SourceQuery, final_before: i64) -> Option<Self> {
+        Self::parse(query).filter(|seam| (seam.first_start..=seam.first_row).contains(&final_before))
+    }
+
+    fn parse(query: &SourceQuery) -> Option<Self> {
+        let (first_start, first_row) = find_setting(query, SEAM_SETTING)?.split_once(' ')?;
+        Some(Self { first_start: first_start.parse().ok()?, first_row: first_row.parse().ok()? })
+    }
+
+    /// Returns the time of the first source row after the seam. If the source is the target of `upstream`, its rows are
+    /// the starts of windows, which the new rules move too.
+    pub(crate) fn first_source_row(self, upstream: Option<Stream>) -> i64 {
+        let Some(upstream) = upstream.filter(|upstream| uses_named_zone(&upstream.definition.query)) else {
+            return self.first_row;
+        };
+        let clock_change = upstream.database.options.precision.ms_to_ticks(CLOCK_CHANGE_MS);
+        match Self::parse(&upstream.definition.query) {
+            _ if upstream.definition.window.step <= clock_change => self.first_row,
+            Some(seam) if seam.first_row > self.first_row => self.first_row,
+            Some(seam) if seam.first_row == self.first_row => seam.first_start,
+            _ => self.first_row - clock_change,
+        }
+    }
+}
+
+fn find_setting<'q>(query: &'q SourceQuery, name: &str) -> Option<&'q str> {
+    query.settings.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+}
+
+/// Names the rules in use. Until all dnodes are upgraded, one of them can run the stream with other rules unnoticed.
+fn describe_rules(catalog: &Catalog) -> String {
+    format!("{}{}", tzdata::version(), if catalog.level < feature_level::ZONE_RULES { " or older" } else { "" })
+}
+
+/// Returns whether a query uses a zone of the tz database, and has not recorded the present rules.
+pub(crate) fn are_outdated(query: &SourceQuery, catalog: &Catalog) -> bool {
+    uses_named_zone(query) && find_setting(query, VERSION_SETTING) != Some(&describe_rules(catalog))
+}
+
+fn uses_named_zone(query: &SourceQuery) -> bool {
+    let mut names = query.text.split(['\'', '"']).chain(find_setting(query, "timezone"));
+    names.any(|name| TimeZone::from_name(name).is_some_and(|zone| zone != TimeZone::UTC))
+}
+
+/// Records the present rules.
+pub(crate) fn record(query: &mut SourceQuery, catalog: &Catalog, seam: Option<Seam>) {
+    query.settings.retain(|(name, _)| name != VERSION_SETTING && name != SEAM_SETTING);
+    query.settings.push((VERSION_SETTING.to_owned(), describe_rules(catalog)));
+    query
+        .settings
+        .extend(seam.map(|seam| (SEAM_SETTING.to_owned(), format!("{} {}", seam.first_start, seam.first_row))));
+}
