@@ -331,6 +331,14 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
         // DataFusion's versions affect only the first match.
         "array_remove" => Some(call("pg_array_remove", args()?)),
         "array_replace" => Some(call("array_replace_all", args()?)),
+        // The operator gives an untyped operand the type of the other.
+        "array_cat" => {
+            let [left, right] = <[Expr; 2]>::try_from(args()?).ok()?;
+            let is_untyped =
+                |operand| syntax::build::is_placeholder(operand) || syntax::build::as_string_literal(operand).is_some();
+            (is_untyped(&left) != is_untyped(&right))
+                .then(|| syntax::build::binary(left, BinaryOperator::StringConcat, right))
+        }
         "string_agg" => aggregates::string_agg(function),
         "array_agg" => Some(aggregates::collect_values(function)),
         "to_number" => fold_to_number(&args()?),

@@ -34,9 +34,10 @@ pub mod types;
 mod views;
 pub(crate) mod workarounds;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{Field, FieldRef, SchemaRef};
+use arrow::datatypes::{Field, FieldRef, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::common::ScalarValue;
 use datafusion::execution::TaskContext;
@@ -68,6 +69,7 @@ use semantics::{frame_offsets, lateral, outer_aggregates, sequence_calls};
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::QuerySlot;
 use sql_context::memory::{PARTITIONS_MIN, PlannerSettings, SqlMemory};
+use syntax::build;
 use syntax::pgtype::PgType;
 use views::ViewColumnCache;
 
@@ -440,7 +442,14 @@ impl Planner {
         if values.is_empty() {
             return Ok(planned.plan.clone());
         }
-        let plan = planned.plan.clone().with_param_values(values).map_err(from_datafusion)?;
+        let mut plan = planned.plan.clone();
+        if values
+            .iter()
+            .any(|value| matches!(value, ScalarValue::Int64(Some(number)) if i32::try_from(*number).is_ok()))
+        {
+            plan = coerce::bigint_parameters::cast_bigint_parameters(plan).map_err(from_datafusion)?;
+        }
+        let plan = plan.with_param_values(values).map_err(from_datafusion)?;
         // Coerce again, because a parameter that is compared with a timestamp has only now become a literal.
         coerce_with_references(plan, &planned.context).map_err(from_datafusion)
     }

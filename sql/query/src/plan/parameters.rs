@@ -7,7 +7,7 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::arrow::datatypes::DataType;
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Case, InList, Placeholder};
@@ -17,6 +17,7 @@ use sqlparser::ast;
 
 use super::types::ExprType;
 use crate::tree::{PlanTree, Tree};
+use sql_functions::pg::json_operators;
 use syntax::build::fold_ident;
 use syntax::pgtype::PgType;
 use syntax::visit::{Visit, Visitor};
@@ -26,6 +27,9 @@ pub(super) struct ParameterTypes(Vec<Option<PgType>>);
 
 /// A group of function names, with the zero-based position and the type of each argument.
 type ArgumentTypes = (&'static [&'static str], &'static [(usize, PgType)]);
+
+const TEXT_ARRAY: PgType =
+    PgType { oid: PgType::TEXT.array, name: "_text", len: -1, array: 0, element: PgType::TEXT.oid };
 
 /// Function arguments whose type does not depend on the other arguments. Text arguments are omitted, because text is
 /// the default.
@@ -60,14 +64,33 @@ const FIXED_ARGUMENT_TYPES: &[ArgumentTypes] = &[
     (&["make_timestamp", "make_timestamptz"], &[(3, PgType::INT4), (4, PgType::INT4), (5, PgType::FLOAT8)]),
     (&["timezone", "time_bucket"], &[(1, PgType::TIMESTAMPTZ)]),
     (&["timetruncate"], &[(0, PgType::TIMESTAMPTZ)]),
+    (&["bool_and", "bool_or", "every"], &[(0, PgType::BOOL)]),
+    (&["encode", "sha224", "sha256", "sha384", "sha512", "convert_from"], &[(0, PgType::BYTEA)]),
+    (&["jsonb_strip_nulls", "jsonb_pretty", "jsonb_typeof", "jsonb_array_length"], &[(0, PgType::JSONB)]),
+    (&["json_strip_nulls", "json_typeof", "json_array_length"], &[(0, PgType::JSON)]),
+    (&["jsonb_set", "jsonb_insert"], &[(0, PgType::JSONB), (1, TEXT_ARRAY), (2, PgType::JSONB), (3, PgType::BOOL)]),
+    (
+        &["pg_json_path", "pg_json_path_text", "pg_json_has_any", "pg_json_has_all", "pg_jsonb_without_path"],
+        &[(1, TEXT_ARRAY)],
+    ),
     (&["current_setting"], &[(1, PgType::BOOL)]),
     (&["setval"], &[(1, PgType::INT8), (2, PgType::BOOL)]),
     (&["set_config"], &[(2, PgType::BOOL)]),
 ];
 
 /// Functions whose arguments and result all have the same type.
-const SAME_TYPE_FUNCTIONS: [&str; 8] =
-    ["coalesce", "nullif", "greatest", "least", "nvl", "ifnull", "make_array", "pg_time_between"];
+const SAME_TYPE_FUNCTIONS: [&str; 9] =
+    ["age", "coalesce", "nullif", "greatest", "least", "nvl", "ifnull", "make_array", "pg_time_between"];
+
+/// Returns the position of the array, if a function starts with an array and an element in either order.
+fn array_argument(function: &str) -> Option<usize> {
+    match function {
+        "array_append" | "array_position" | "array_positions" | "pg_array_remove" | "array_remove_all"
+        | "array_replace_all" => Some(0),
+        "array_prepend" => Some(1),
+        _ => None,
+    }
+}
 
 /// Returns the zero-based index of the parameter `$n`.
 fn parse_index(id: &str) -> Option<usize> {
@@ -167,6 +190,9 @@ impl Visitor for SyntaxInference<'_> {
                     self.0.record(parameter_index(count), PgType::INT4);
                 }
             }
+            ast::Expr::Floor { expr, .. } | ast::Expr::Ceil { expr, .. } => {
+                self.0.record(parameter_index(expr), PgType::FLOAT8)
+            }
             ast::Expr::Function(function) => self.infer_arguments(function),
             _ => {}
         }
@@ -181,9 +207,12 @@ impl SyntaxInference<'_> {
         let of = args.iter().find_map(|arg| match arg {
             ast::Expr::Value(value) if matches!(value.value, ast::Value::Number(..)) => Some(PgType::INT4),
             ast::Expr::Cast { data_type, .. } => PgType::from_name(&data_type.to_string()),
+            ast::Expr::TypedString(typed) => PgType::from_name(&typed.data_type.to_string()),
+            ast::Expr::Interval(_) => Some(PgType::INTERVAL),
             _ => None,
         });
         let Some(of) = of else { return };
+        let of = if matches!(of, PgType::INTERVAL | PgType::DATE) { PgType::TIMESTAMPTZ } else { of };
         for (at, arg) in args.iter().enumerate() {
             let step = at == 2 && matches!(of, PgType::TIMESTAMPTZ | PgType::TIMESTAMP);
             self.0.record(parameter_index(arg), if step { PgType::INTERVAL } else { of });
@@ -348,6 +377,16 @@ impl PlanInference<'_> {
                     let member_type = self.type_of(array).and_then(|array| PgType::from_oid(array.element));
                     self.record(member, member_type);
                 }
+            }
+            Expr::ScalarFunction(call)
+                if let Some(at) = array_argument(call.name())
+                    && call.args.len() > 1 =>
+            {
+                let element = self.type_of(&call.args[at]).and_then(|array| PgType::from_oid(array.element));
+                self.record(&call.args[at], self.comparison_type(&call.args[1 - at]).and_then(PgType::array_type));
+                self.record(&call.args[1 - at], element);
+                let third = if call.name() == "array_position" { Some(PgType::INT4) } else { element };
+                call.args[2..].iter().for_each(|arg| self.record(arg, third));
             }
             Expr::ScalarFunction(call) if SAME_TYPE_FUNCTIONS.contains(&call.name()) => {
                 self.infer_same_type(call.args.iter())

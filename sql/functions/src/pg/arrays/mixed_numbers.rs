@@ -14,9 +14,9 @@ use datafusion::logical_expr::{
 use super::with_element_type;
 
 /// The names of DataFusion's functions that take both an array and a single element. They are wrapped so that one of
-/// the two can be NUMERIC and the other an integer.
-pub(crate) const ELEMENT_FUNCTIONS: [&str; 5] =
-    ["array_append", "array_prepend", "array_position", "array_positions", "array_replace_all"];
+/// the two can be NUMERIC and the other an integer, or a quoted literal. `nullif` takes a literal beside an array.
+pub(crate) const ELEMENT_FUNCTIONS: [&str; 6] =
+    ["nullif", "array_append", "array_prepend", "array_position", "array_positions", "array_replace_all"];
 
 /// Wraps `inner` so that it accepts a mix of numeric and integer arguments.
 pub(crate) fn accept_mixed_numbers(inner: Arc<ScalarUDF>) -> ScalarUDF {
@@ -50,8 +50,11 @@ impl ScalarUDFImpl for MixedNumbers {
 
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
         let numeric = given.iter().map(base_type).find(DataType::is_decimal);
+        let array = given.iter().find(|of| matches!(of, DataType::List(_)));
+        let literal = array.map(|array| if self.name() == "nullif" { array.clone() } else { base_type(array) });
         let field = |of: &DataType| {
-            let element = numeric.as_ref().filter(|_| base_type(of).is_numeric());
+            let of = literal.as_ref().filter(|to| of.is_string() && !to.is_null()).unwrap_or(of);
+            let element = numeric.as_ref().filter(|_| array.is_some() && base_type(of).is_numeric());
             Arc::new(Field::new("", element.map_or_else(|| of.clone(), |to| with_element_type(of, to)), true))
         };
         let fields = fields_with_udf(&given.iter().map(field).collect::<Vec<_>>(), self.inner.as_ref())?;

@@ -65,10 +65,26 @@ impl Coercer<'_> {
     /// Converts numbers and arrays of numbers to a common element type. DataFusion's choice would add trailing zeros to
     /// numerics.
     pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
-        let args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
+        let mut args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
         let Some(types) = args.iter().map(|arg| self.expr_type(arg)).collect::<Option<Vec<_>>>() else {
             return Ok(args);
         };
+        if let Some(array) = types.iter().find(|of| {
+            list_ndims(&of.arrow) == 1 && !base_type(&of.arrow).is_string() && !base_type(&of.arrow).is_null()
+        }) && let Some(at) =
+            args.iter().position(|arg| matches!(arg, Expr::Literal(ScalarValue::Utf8(Some(_)), None)))
+        {
+            args[at] = self.convert(
+                std::mem::take(&mut args[at]),
+                &types[at],
+                &ExprType::from_arrow(base_type(&array.arrow)),
+            )?;
+            return if self.arrow_type(&args[at]) == Some(DataType::Utf8) {
+                Ok(args)
+            } else {
+                self.unify_elements(args)
+            };
+        }
         let elements: Vec<ExprType> = types.iter().map(|of| ExprType::from_arrow(base_type(&of.arrow))).collect();
         let Some(element) = common_type("", &elements).ok().filter(|of| of.arrow.is_numeric()) else { return Ok(args) };
         let convert = |(arg, from): (Expr, ExprType)| match from.is_unknown() {
@@ -133,11 +149,13 @@ impl Coercer<'_> {
         Some(declared)
     }
 
-    /// Parses a literal in braces as an array of the same type as the other operand, `beside`.
+    /// Gives a literal in braces or an untyped parameter the type of the other operand, the array `beside`.
     pub(super) fn parse_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
         let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));
         match self.expr_type(beside) {
-            Some(array) if has_braces => self.convert(operand, &ExprType::unknown(), &array),
+            Some(array) if has_braces || matches!(&operand, Expr::Placeholder(open) if open.field.is_none()) => {
+                self.convert(operand, &ExprType::unknown(), &array)
+            }
             _ => Ok(operand),
         }
     }

@@ -22,6 +22,7 @@
 //! Start reading at [`coerce`].
 
 mod arrays;
+pub(super) mod bigint_parameters;
 mod bytea;
 mod casts;
 mod dialect;
@@ -45,11 +46,11 @@ mod zeros;
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
-use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
+use datafusion::logical_expr::expr::{Placeholder, ScalarFunction, WindowFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
@@ -433,6 +434,19 @@ fn coerce_number_literal(value: ScalarValue, metadata: Option<FieldMetadata>) ->
     match better {
         Some(better) => Transformed::yes(Expr::Literal(better, metadata)),
         None => Transformed::no(Expr::Literal(value, metadata)),
+    }
+}
+
+/// Returns whether `expr` is a division, a remainder or a cast, before or after coercion.
+pub(super) fn is_division_or_cast(expr: &Expr) -> bool {
+    let divides = |op| matches!(op, Operator::Divide | Operator::Modulo);
+    match expr {
+        Expr::BinaryExpr(binary) => divides(binary.op),
+        Expr::ScalarFunction(call) => {
+            let steps = chain::steps_of(call).unwrap_or_else(|| vec![Arc::clone(&call.func)]);
+            is_conversion(&call.func) || steps.iter().filter_map(|step| operators::operator_of(step)).any(divides)
+        }
+        other => matches!(other, Expr::Cast(_)),
     }
 }
 

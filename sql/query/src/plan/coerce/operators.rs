@@ -308,12 +308,15 @@ impl Coercer<'_> {
             return Err(undefined_operator(&left.1, "||", &right.1));
         }
         let shown = |(expr, of): (Expr, ExprType)| {
-            if other(&of) || of.pg == PgType::BPCHAR { call(text_function(), vec![expr]) } else { expr }
+            if of.is_unknown() && matches!(expr, Expr::Placeholder(_)) {
+                return self.convert(expr, &of, &ExprType::from_arrow(DataType::Utf8));
+            }
+            Ok(if other(&of) || of.pg == PgType::BPCHAR { call(text_function(), vec![expr]) } else { expr })
         };
         if !text(&left.1) && !other(&left.1) || !text(&right.1) && !other(&right.1) {
             return Ok(binary(left.0, Operator::StringConcat, right.0));
         }
-        let (left, right) = (shown(left), shown(right));
+        let (left, right) = (shown(left)?, shown(right)?);
         if [&left, &right].into_iter().all(|side| self.arrow_type(side) == Some(DataType::Utf8)) {
             return Ok(call(&TEXTCAT, vec![left, right]));
         }
@@ -499,6 +502,11 @@ impl Coercer<'_> {
         let [Some(expr_type), Some(low_type), Some(high_type)] = types else {
             return Ok(Expr::Between(Between::new(expr, negated, low, high)));
         };
+        if matches!(*expr, Expr::Placeholder(_)) && expr_type.is_unknown() && !low_type.is_unknown() {
+            // The first comparison types the parameter, and the second one sees that type.
+            let typed = self.convert(*expr, &expr_type, &low_type)?;
+            return self.coerce_between(Between::new(Box::new(typed), negated, low, high));
+        }
         let zoned = matches!(expr_type.arrow, DataType::Timestamp(_, Some(_)));
         if zoned {
             let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
