@@ -10,6 +10,7 @@
 //! Start reading at [`rewrite_as_joins`].
 
 mod domain;
+mod guarded;
 mod outer_joins;
 mod predicates;
 mod retype;
@@ -159,7 +160,10 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
                 filtered = true;
                 &of.input
             }
-            LogicalPlan::SubqueryAlias(of) => &of.input,
+            // DataFusion loses the columns of a correlated condition that lies below an alias.
+            LogicalPlan::SubqueryAlias(of) if outer_columns(&of.input).is_ok_and(|columns| columns.is_empty()) => {
+                &of.input
+            }
             LogicalPlan::TableScan(_) => return aggregates == aggregated,
             _ => return false,
         }

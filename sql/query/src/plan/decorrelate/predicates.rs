@@ -17,7 +17,7 @@ use datafusion::logical_expr::expr::{
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
-use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator, Subquery, lit, when};
+use datafusion::logical_expr::{BinaryExpr, Expr, Filter, JoinType, LogicalPlan, Operator, Subquery, lit, when};
 
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
 use crate::tree::{PlanTree, Tree};
@@ -47,6 +47,7 @@ pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
         let names = NamePreserver::new(&node);
         let node = node.rewrite_exprs(|expr| {
             let name = names.save(&expr);
+            let expr = super::guarded::copy_guards(expr, &speller.schema)?;
             let spelled =
                 if condition { speller.rewrite_condition(expr, true)? } else { speller.rewrite_value(expr)? };
             Ok(Transformed::yes(name.restore(spelled)))
@@ -74,7 +75,7 @@ fn aggregate_subquery(query: &Subquery, aggregates: Vec<Expr>, value: impl Fn(&[
     Ok(Expr::ScalarSubquery(to_subquery(plan)))
 }
 
-fn to_subquery(plan: LogicalPlan) -> Subquery {
+pub(super) fn to_subquery(plan: LogicalPlan) -> Subquery {
     let outer_ref_columns = plan.all_out_ref_exprs();
     Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }
 }

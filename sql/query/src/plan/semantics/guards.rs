@@ -4,21 +4,30 @@
 //! with an operand that can fail therefore becomes one function of the columns that it reads. That function reports an
 //! error only for a row that the other operands leave undecided, in whichever order they stand.
 
+use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
-use datafusion::arrow::compute::{and_kleene, cast, or_kleene};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use datafusion::common::{Column, DFSchema, Result};
+use arrow::array::{Array, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::{and_kleene, cast, or_kleene};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, DataFusionError, Result};
+use datafusion::logical_expr::execution_props::ExecutionProps;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::utils::{merge_schema, split_binary_owned, split_conjunction};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
+use datafusion::logical_expr::{
+    BinaryExpr, ColumnarValue, Expr, ExprSchemable, LogicalPlan, Operator, ReturnFieldArgs, ScalarFunctionArgs,
+    ScalarUDF, ScalarUDFImpl, Signature, Volatility, when,
+};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 
 use crate::plan::runtime::shared_states::has_subquery;
 use crate::plan::scans::all_nodes;
 use crate::plan::workarounds::in_lists::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
+use sql_context::memory::query_context::check_cancelled;
+use sql_functions::pg::{AS_NULLABLE, NORMALIZE_FLOAT};
 
 /// Returns whether [`guard_plan`] would change a plan.
 pub(crate) fn is_needed(plan: &LogicalPlan) -> bool {
@@ -44,6 +53,45 @@ fn can_fail(expr: &Expr) -> bool {
         _ => false,
     };
     expr.exists(|part| Ok(is_fallible(part))).unwrap_or(true)
+}
+
+/// Makes the numeric arguments of aggregates see only the rows that pass their FILTER, in an analyzed plan.
+pub(crate) fn guard_arguments(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if all_nodes(&plan, |node| !matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_))) {
+        return Ok(plan);
+    }
+    plan.rewrite_nodes_up(|node| {
+        let schema = match &node {
+            LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => Arc::clone(node.inputs()[0].schema()),
+            _ => return Ok(Transformed::no(node)),
+        };
+        let guard = |mut part: Expr| {
+            let Some(filter) = find_filter(&part).cloned() else { return Ok(Transformed::no(part)) };
+            let args = match &mut part {
+                Expr::AggregateFunction(call) => &mut call.params.args,
+                Expr::WindowFunction(call) => &mut call.params.args,
+                _ => return Ok(Transformed::no(part)),
+            };
+            for arg in args {
+                if can_fail(arg) && arg.any_column_refs() && arg.get_type(&schema)?.is_numeric() {
+                    *arg = when(filter.clone(), arg.clone()).end()?;
+                }
+            }
+            Ok(Transformed::yes(part))
+        };
+        rewrite_expressions(node, |part| find_filter(part).is_some(), |expr| expr.transform_up(guard))
+    })
+    .data()
+}
+
+/// Returns the FILTER of a call, if it may be evaluated twice.
+fn find_filter(call: &Expr) -> Option<&Expr> {
+    let filter = match call {
+        Expr::AggregateFunction(call) => call.params.filter.as_deref(),
+        Expr::WindowFunction(call) => call.params.filter.as_deref(),
+        _ => None,
+    };
+    filter.filter(|filter| !filter.is_volatile() && !has_subquery(filter))
 }
 
 /// Guards the operands of AND and OR throughout an optimized plan.
@@ -116,7 +164,8 @@ struct GuardedChain {
     /// The chain as EXPLAIN shows it.
     name: String,
     kind: ChainKind,
-    /// The operands, which read a batch of the arguments. Those that cannot fail come first.
+    /// The operands, which read a batch of the arguments. Those that cannot fail come first, unless the chain has side
+    /// effects.
     operands: Vec<Arc<dyn PhysicalExpr>>,
     infallible_count: usize,
     arguments: SchemaRef,
@@ -129,8 +178,10 @@ impl GuardedChain {
         let (name, is_nullable) = (format!("guarded[{chain}]"), chain.nullable(schema)?);
         let volatility = if chain.is_volatile() { Volatility::Volatile } else { Volatility::Stable };
         let (mut args, mut fields) = (Vec::new(), Vec::new());
-        let chain = chain.transform_up(|part| {
-            if !matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) {
+        let chain = chain.transform_down(|part| {
+            // An asynchronous function runs in an operator of its own.
+            let is_async = matches!(&part, Expr::ScalarFunction(call) if call.func.as_async().is_some());
+            if !is_async && !matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) {
                 return Ok(Transformed::no(part));
             }
             let at = args.iter().position(|known| *known == part).unwrap_or(args.len());
@@ -143,8 +194,9 @@ impl GuardedChain {
         let arguments = Arc::new(Schema::new(fields));
         let schema = DFSchema::try_from(Arc::clone(&arguments))?;
         let operator = if kind == ChainKind::Or { Operator::Or } else { Operator::And };
-        let (fallible, infallible): (Vec<_>, Vec<_>) =
-            split_binary_owned(chain.data, operator).into_iter().partition(can_fail);
+        let (fallible, infallible): (Vec<_>, Vec<_>) = split_binary_owned(chain.data, operator)
+            .into_iter()
+            .partition(|operand| volatility == Volatility::Volatile || can_fail(operand));
         let infallible_count = infallible.len();
         let compile = |operand| {
             let operand = guard_value(operand, &schema, props)?.data;
