@@ -57,7 +57,7 @@ impl Call<'_> {
 }
 
 /// Returns the session's time zone from the query's options.
-pub(crate) fn zone(options: &ConfigOptions) -> Result<TimeZone> {
+pub fn zone(options: &ConfigOptions) -> Result<TimeZone> {
     match &options.execution.time_zone {
         Some(name) => TimeZone::from_arrow_name(name).map_err(to_datafusion),
         None => Ok(TimeZone::UTC),

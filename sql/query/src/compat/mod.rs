@@ -20,7 +20,7 @@ mod series;
 mod subqueries;
 mod tables;
 mod ties;
-mod windows;
+pub(crate) mod windows;
 
 use std::ops::ControlFlow;
 

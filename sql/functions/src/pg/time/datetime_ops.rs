@@ -251,7 +251,7 @@ fn shift_timestamps(
 
 /// Adds the interval `by` to the timestamp `ticks`, which has `per` units per second (1000 for milliseconds). Months
 /// and days are added in the local time of `zone`, and the time part is added as an absolute duration.
-pub(crate) fn add_interval(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Result<i64> {
+pub fn add_interval(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i64) -> Result<i64> {
     let overflow = || out_of_range("timestamp");
     if is_infinite(ticks) {
         return Ok(ticks);

@@ -10,7 +10,9 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, Sca
 use super::datetime_ops::{DAY_NS, INTERVAL, to_intervals};
 use crate::invoke_on_arrays;
 
-fn length_nanos(of: IntervalMonthDayNano) -> i128 {
+/// Returns the length by which an interval is compared.
+#[must_use]
+pub fn length_nanos(of: IntervalMonthDayNano) -> i128 {
     (i128::from(of.months) * 30 + i128::from(of.days)) * i128::from(DAY_NS) + i128::from(of.nanoseconds)
 }
 

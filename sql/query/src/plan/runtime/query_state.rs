@@ -12,7 +12,7 @@ use chrono::{DateTime, Utc};
 use datafusion::catalog::{CatalogProviderList, Session};
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::config::{ConfigOptions, TableOptions};
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{FunctionRegistry, TaskContext};
@@ -189,8 +189,11 @@ impl Session for QueryState {
     fn optimize(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         let plan = crate::plan::decorrelate::rewrite_as_joins(plan.clone(), &self.props.alias_generator)?;
         let plan = crate::plan::semantics::nested::split_deep_subqueries(plan, &self.props.alias_generator)?;
+        let plan = crate::plan::semantics::range_frames::convert_keys(plan)?;
         let analyzed = self.shared.analyzer().execute_and_check(plan, self.config.options(), |_, _| {})?;
-        let analyzed = crate::plan::semantics::frame_exclusion::apply(analyzed)?;
+        let analyzed = crate::plan::semantics::guards::guard_arguments(analyzed)?;
+        let zone = sql_functions::pg::scalar::zone(self.config.options())?;
+        let analyzed = crate::plan::semantics::frame_exclusion::apply(analyzed, zone)?;
         let analyzed = crate::plan::rules::series::stream_constant_series(analyzed, self)?;
         let plan = self.shared.optimizer().optimize(analyzed, self, |_, _| {})?;
         if self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {

@@ -1,31 +1,41 @@
-//! Window frames with EXCLUDE, which DataFusion lacks.
+//! Window frames with EXCLUDE, or with the bounds of a [`LocalFrame`], which DataFusion lacks.
 //!
-//! Such a call is planned as an ordinary one, with a marker among its partition keys. Once its types are final, it
+//! Such a call is planned as an ordinary one, with EXCLUDE as a partition key. Once its types are final, it
 //! becomes a function that receives the whole frame of each row and leaves out the excluded rows.
 
+use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray};
-use datafusion::arrow::compute::{filter, partition};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Int64Type, Schema};
+use arrow::array::{ArrayRef, AsArray};
+use arrow::compute::{filter, partition};
+use arrow::datatypes::{Field, FieldRef, Int64Type, Schema};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{NullTreatment, WindowFunction};
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, WindowFunctionDefinition, lit};
+use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
+use datafusion::logical_expr::{
+    Accumulator, Expr, ExprSchemable, LogicalPlan, PartitionEvaluator, Signature, Volatility, WindowFunctionDefinition,
+    WindowUDF, WindowUDFImpl, lit,
+};
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use datafusion::physical_expr::expressions::{Column, Literal};
 use model::error;
 
+use super::local_frames::LocalFrame;
+use crate::compat::windows::EXCLUSION_KEY;
 use crate::plan::scans::all_nodes;
 use crate::plan::workarounds::in_lists::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
-
-/// The start of the constant partition key that marks a frame with EXCLUDE. `current`, `group` or `ties` follows.
-pub(crate) const EXCLUSION_KEY: &str = "\u{1}exclude ";
+use sql_context::error::to_datafusion;
+use sql_context::memory::query_context::check_cancelled;
+use syntax::pgvalue::TimeZone;
 
 /// The rows that EXCLUDE removes from a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Exclusion {
+    NoOthers,
     CurrentRow,
     /// The current row and its peers.
     Group,
@@ -42,12 +52,8 @@ fn parse_marker(key: &Expr) -> Option<Exclusion> {
     }
 }
 
-fn is_marked(expr: &Expr) -> bool {
-    matches!(expr, Expr::WindowFunction(call) if call.params.partition_by.iter().any(|key| parse_marker(key).is_some()))
-}
-
-/// Replaces the marked window function calls of an analyzed plan.
-pub(crate) fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Replaces the window function calls of an analyzed plan that have such frames.
+pub(crate) fn apply(plan: LogicalPlan, zone: TimeZone) -> Result<LogicalPlan> {
     if all_nodes(&plan, |node| !matches!(node, LogicalPlan::Window(_))) {
         return Ok(plan);
     }
@@ -55,43 +61,60 @@ pub(crate) fn apply(plan: LogicalPlan) -> Result<LogicalPlan> {
         let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
         let schema = Arc::clone(window.input.schema());
         let replace = |part| match part {
-            Expr::WindowFunction(call) => replace_call(*call, &schema).map(|call| Transformed::yes(call.into())),
+            Expr::WindowFunction(call) => replace_call(*call, &schema, zone).map(|call| Transformed::yes(call.into())),
             other => Ok(Transformed::no(other)),
         };
-        rewrite_expressions(node, is_marked, |expr| expr.transform_up(replace))
+        rewrite_expressions(node, |part| matches!(part, Expr::WindowFunction(_)), |expr| expr.transform_up(replace))
     })
     .data()
 }
 
-fn replace_call(mut call: WindowFunction, schema: &DFSchema) -> Result<WindowFunction> {
+fn replace_call(mut call: WindowFunction, schema: &DFSchema, zone: TimeZone) -> Result<WindowFunction> {
+    let local_frame = LocalFrame::new(&call.params, schema, zone);
+    let exclusion =
+        call.params.partition_by.iter().find_map(parse_marker).or(local_frame.and(Some(Exclusion::NoOthers)));
+    let Some(exclusion) = exclusion else { return Ok(call) };
     let result = Expr::from(call.clone()).to_field(schema)?.1;
     let params = &mut call.params;
-    let Some(exclusion) = params.partition_by.iter().find_map(parse_marker) else { return Ok(call) };
     params.partition_by.retain(|key| parse_marker(key).is_none());
     let is_aggregate = matches!(call.fun, WindowFunctionDefinition::AggregateUDF(_));
     if !is_aggregate && !matches!(call.fun.name(), "first_value" | "last_value" | "nth_value") {
         // The other functions do not depend on the frame.
         return Ok(call);
     }
-    if params.null_treatment == Some(NullTreatment::IgnoreNulls) || params.distinct {
-        return Err(to_datafusion(error!(
-            FeatureNotSupported,
-            "EXCLUDE is not supported with IGNORE NULLS or DISTINCT"
-        )));
-    }
+    let (is_distinct, skips_nulls) =
+        (std::mem::take(&mut params.distinct), params.null_treatment.take() == Some(NullTreatment::IgnoreNulls));
     params.args.push(params.filter.take().map_or(lit(true), |filter| *filter));
     let signature = Signature::variadic_any(Volatility::Immutable);
-    call.fun = WindowUDF::from(ExcludingFunction { inner: call.fun, exclusion, result, signature }).into();
+    call.fun = Arc::new(WindowUDF::from(ExcludingFunction {
+        inner: call.fun,
+        exclusion,
+        local_frame,
+        is_distinct,
+        skips_nulls,
+        result,
+        signature,
+    }))
+    .into();
     Ok(call)
 }
 
 /// Applies `inner` to frames without their excluded rows. Its arguments are those of `inner`, and then the FILTER.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct ExcludingFunction {
     inner: WindowFunctionDefinition,
     exclusion: Exclusion,
+    local_frame: Option<LocalFrame>,
+    is_distinct: bool,
+    skips_nulls: bool,
     result: FieldRef,
     signature: Signature,
+}
+
+impl Hash for ExcludingFunction {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.inner.hash(state);
+    }
 }
 
 impl WindowUDFImpl for ExcludingFunction {
@@ -122,12 +145,24 @@ impl WindowUDFImpl for ExcludingFunction {
                     AggregateExprBuilder::new(Arc::clone(function), arguments)
                         .schema(schema)
                         .alias(function.name())
+                        .with_distinct(self.is_distinct)
+                        .with_ignore_nulls(self.skips_nulls)
                         .build()?,
                 )
             }
             WindowFunctionDefinition::WindowUDF(_) => None,
         };
-        Ok(Box::new(ExcludingEvaluator { function: self.clone(), aggregate, arity, row: 0, peer_groups: Vec::new() }))
+        let slides = aggregate.as_ref().filter(|_| self.exclusion == Exclusion::NoOthers);
+        let sliding = slides.and_then(|aggregate| aggregate.create_sliding_accumulator().ok());
+        Ok(Box::new(ExcludingEvaluator {
+            function: self.clone(),
+            aggregate,
+            sliding,
+            arity,
+            row: 0,
+            frame: 0..0,
+            peer_groups: Vec::new(),
+        }))
     }
 }
 
@@ -136,8 +171,12 @@ impl WindowUDFImpl for ExcludingFunction {
 struct ExcludingEvaluator {
     function: ExcludingFunction,
     aggregate: Option<AggregateFunctionExpr>,
+    /// The aggregate of `frame`, if it can follow that from row to row.
+    sliding: Option<Box<dyn Accumulator>>,
     arity: usize,
     row: usize,
+    /// The frame of the previous row.
+    frame: Range<usize>,
     peer_groups: Vec<Range<usize>>,
 }
 
@@ -149,6 +188,7 @@ impl ExcludingEvaluator {
         let peers =
             self.peer_groups.get(self.peer_groups.partition_point(|peers| peers.end <= self.row)).unwrap_or(frame);
         let (excluded, kept) = match self.function.exclusion {
+            Exclusion::NoOthers => (&own, own.clone()),
             Exclusion::CurrentRow => (&own, 0..0),
             Exclusion::Group => (peers, 0..0),
             Exclusion::Ties => (peers, own.clone()),
@@ -159,7 +199,7 @@ impl ExcludingEvaluator {
 
     /// Evaluates `first_value`, `last_value` or `nth_value`.
     fn pick_value(&self, args: &[ArrayRef], parts: [Range<usize>; 3]) -> Result<ScalarValue> {
-        let mut rows = parts.into_iter().flatten();
+        let mut rows = parts.into_iter().flatten().filter(|row| !self.function.skips_nulls || args[0].is_valid(*row));
         let row = match (self.function.inner.name(), args) {
             ("last_value", _) => rows.next_back(),
             (_, [_, numbers]) => {
@@ -193,18 +233,31 @@ impl PartitionEvaluator for ExcludingEvaluator {
         if self.row == 0 && !order.is_empty() {
             self.peer_groups = partition(order)?.ranges();
         }
-        let parts = self.split_frame(frame);
-        let value = match &self.aggregate {
-            Some(aggregate) => {
+        let frame = match self.function.local_frame.zip(order.first()) {
+            Some((local, times)) => local.correct(&sql_functions::to_numbers(times)?, self.row, frame, &self.frame)?,
+            None => frame.clone(),
+        };
+        let (parts, previous) = (self.split_frame(&frame), std::mem::replace(&mut self.frame, frame.clone()));
+        let read_rows = |rows: Range<usize>| {
+            let is_included = is_included.slice(rows.start, rows.len());
+            args.iter()
+                .map(|arg| filter(&arg.slice(rows.start, rows.len()), &is_included))
+                .collect::<Result<Vec<_>, _>>()
+        };
+        let value = match (&mut self.sliding, &self.aggregate) {
+            (Some(accumulator), Some(aggregate)) => {
+                accumulator.update_batch(&read_rows(previous.end.max(frame.start)..frame.end)?)?;
+                accumulator.retract_batch(&read_rows(previous.start..previous.end.min(frame.start))?)?;
+                if frame.is_empty() { aggregate.create_accumulator()?.evaluate() } else { accumulator.evaluate() }
+            }
+            (None, Some(aggregate)) => {
                 let mut accumulator = aggregate.create_accumulator()?;
                 for part in parts.into_iter().filter(|part| !part.is_empty()) {
-                    let is_included = is_included.slice(part.start, part.len());
-                    let values = args.iter().map(|arg| filter(&arg.slice(part.start, part.len()), &is_included));
-                    accumulator.update_batch(&values.collect::<Result<Vec<_>, _>>()?)?;
+                    accumulator.update_batch(&read_rows(part)?)?;
                 }
                 accumulator.evaluate()
             }
-            None => self.pick_value(args, parts),
+            (_, None) => self.pick_value(args, parts),
         };
         self.row += 1;
         value

@@ -4,6 +4,8 @@ pub(crate) mod frame_exclusion;
 pub(crate) mod frame_offsets;
 pub(crate) mod guards;
 pub(crate) mod lateral;
+mod local_frames;
 pub(crate) mod nested;
 pub(crate) mod outer_aggregates;
+pub(super) mod range_frames;
 pub(crate) mod sequence_calls;
