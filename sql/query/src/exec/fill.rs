@@ -7,12 +7,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, RecordBatch, UInt64Array,
-};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, UInt64Array};
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::compute::{cast, concat, concat_batches, partition, take};
-use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, Int64Type, SchemaRef, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -33,6 +31,7 @@ use model::{TimeRange, error};
 
 use super::boilerplate::plan_methods;
 use super::gapfill::{Buckets, GapFill};
+use super::interpolation::{self, LinePoint, Rounding};
 use sql_context::error::to_datafusion;
 use sql_functions::floats;
 use sql_functions::grid::{IntervalWindows, parse_duration_ticks};
@@ -207,25 +206,15 @@ fn merge_grid(grid: &[i64], starts: &[i64]) -> (Vec<i64>, Vec<Option<u64>>) {
 /// Interpolates linearly between the nearest non-null values. The result is NULL where there is no such value on one
 /// side.
 fn interpolate_linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) -> Result<ArrayRef> {
-    let values = floats::cast_nearest(column, &DataType::Float64)?;
-    let values = values.as_primitive::<Float64Type>();
-    let at = |row: Option<u64>| {
-        let row = usize::try_from(row?).ok()?;
-        values.is_valid(row).then(|| values.value(row))
-    };
-    let mut lines: Vec<Option<f64>> = vec![None; source.len()];
-    let mut left: Option<(usize, f64)> = None;
-    for (point, row) in source.iter().enumerate() {
-        let Some(value) = at(*row) else { continue };
-        if let Some((from, before)) = left {
-            let span = (ticks[point] - ticks[from]) as f64;
-            for (line, tick) in lines[from + 1..point].iter_mut().zip(&ticks[from + 1..point]) {
-                *line = Some(before + (value - before) * ((tick - ticks[from]) as f64 / span));
-            }
+    let mut points = vec![None; source.len()];
+    let mut left = None;
+    for (to, row) in source.iter().enumerate() {
+        let Some(row) = row.map(|row| row as usize).filter(|row| column.is_valid(*row)) else { continue };
+        if let Some((from, before)) = left.replace((to, row)) {
+            (from + 1..to).for_each(|at| points[at] = Some(LinePoint::new([before, row], ticks, [from, at, to])));
         }
-        left = Some((point, value));
     }
-    let lines = cast(&Float64Array::from(lines), column.data_type())?;
+    let lines = interpolation::interpolate(column, points, Rounding::Fill)?;
     let own = take(column, &UInt64Array::from(source.to_vec()), None)?;
     let has_row: BooleanArray = source.iter().map(|row| Some(row.is_some())).collect();
     Ok(zip(&has_row, &own, &lines)?)

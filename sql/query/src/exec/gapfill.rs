@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, UInt64Array};
+use arrow::array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, UInt64Array};
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{cast, take};
-use arrow::datatypes::{Float64Type, Int64Type, IntervalMonthDayNano, SchemaRef};
+use arrow::datatypes::{Int64Type, IntervalMonthDayNano, SchemaRef};
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use model::{TimeRange, error};
 
 use super::fill::{FILLED_ROWS_MAX, too_many_rows_error};
+use super::interpolation::{self, LinePoint, Rounding};
 use sql_context::error::to_datafusion;
 use sql_context::memory::query_context::check_cancelled;
 use sql_functions::to_numbers;
@@ -58,19 +59,15 @@ fn interpolate(values: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Res
     if !data_type.is_numeric() {
         return Err(to_datafusion(error!(UndefinedFunction, "interpolate requires a numeric argument")));
     }
-    let doubles = to_numbers::<Float64Type>(values)?;
+
     let present: Vec<usize> = (0..source.len()).filter(|at| source[*at].is_some()).collect();
-    let mut lines = vec![None; source.len()];
-    for ends in present.windows(2).filter(|ends| ends.iter().all(|end| doubles.is_valid(*end))) {
+    let mut points = vec![None; source.len()];
+    for ends in present.windows(2) {
         let (from, to) = (ends[0], ends[1]);
-        let since = |at: usize| starts[at].abs_diff(starts[from]) as f64;
-        for (line, at) in lines[from..to].iter_mut().zip(from..) {
-            let value = doubles.value(from) + (doubles.value(to) - doubles.value(from)) * since(at) / since(to);
-            *line = Some(if data_type.is_integer() { value.round() } else { value });
-        }
+        (from + 1..to).for_each(|at| points[at] = Some(LinePoint::new([from, to], starts, [from, at, to])));
     }
     let has_rows: BooleanArray = source.iter().map(|row| Some(row.is_some())).collect();
-    Ok(zip(&has_rows, values, &cast(&Float64Array::from(lines), data_type)?)?)
+    Ok(zip(&has_rows, values, &interpolation::interpolate(values, points, Rounding::Gapfill)?)?)
 }
 
 /// The buckets of a `time_bucket` call. They are found by evaluating the call, so they always match the groups of the

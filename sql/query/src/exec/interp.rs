@@ -7,13 +7,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, UInt32Array, new_null_array};
+use arrow::array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::{cast, filter_record_batch, interleave, take_arrays};
-use arrow::datatypes::{Float64Type, Int64Type, SchemaRef};
+use arrow::datatypes::{Int64Type, SchemaRef};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue};
 
 use super::fill::FillParams;
+use super::interpolation::{self, LinePoint, Rounding};
 use sql_functions::to_numbers;
 use syntax::parser::markers::FillMode;
 
@@ -117,19 +118,14 @@ fn build_value_column(
     mode: FillMode,
 ) -> Result<ArrayRef> {
     let of = samples[FIRSTS].data_type();
-    let is_boolean = *of == DataType::Boolean;
-    let lines = if mode == FillMode::Linear && (of.is_numeric() || is_boolean) {
-        let doubles = [to_numbers::<Float64Type>(samples[FIRSTS])?, to_numbers::<Float64Type>(samples[LASTS])?];
-        let at = |(array, row): (usize, usize)| doubles[array].is_valid(row).then(|| doubles[array].value(row));
-        let line = |(found, point): (&PointSource, &i64)| {
+    let lines = if mode == FillMode::Linear && (of.is_numeric() || *of == DataType::Boolean) {
+        let locate = |(found, time): (&PointSource, &i64)| {
             let PointSource::Line(from, to) = found else { return None };
-            let (low, high) = (at(from.location)?, at(to.location)?);
-            if is_boolean {
-                return Some(low.min(high));
-            }
-            Some(low + (high - low) * point.abs_diff(from.time) as f64 / to.time.abs_diff(from.time) as f64)
+            let rows = [from.location, to.location].map(|(array, row)| array * samples[FIRSTS].len() + row);
+            Some(LinePoint { rows, elapsed: time.abs_diff(from.time), span: to.time.abs_diff(from.time) })
         };
-        cast(&found.iter().zip(grid).map(line).collect::<Float64Array>(), of)?
+        let values = arrow::compute::concat(&[samples[FIRSTS], samples[LASTS]])?;
+        interpolation::interpolate(&values, found.iter().zip(grid).map(locate).collect(), Rounding::Interp)?
     } else {
         new_null_array(of, grid.len())
     };

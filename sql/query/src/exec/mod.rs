@@ -11,6 +11,7 @@ pub(crate) mod fused;
 pub mod gapfill;
 pub(crate) mod grouping_sets;
 mod interp;
+mod interpolation;
 pub(crate) mod join_filter;
 mod key_runs;
 pub(crate) mod local_aggregate;

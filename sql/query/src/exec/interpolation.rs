@@ -1,0 +1,63 @@
+//! Linear interpolation, for FILL, INTERP and `interpolate`.
+
+use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Decimal128Type, Float64Type};
+use datafusion::common::Result;
+
+use sql_functions::to_numbers;
+
+/// A point on the line between the values of two rows.
+#[derive(Clone, Copy)]
+pub(super) struct LinePoint {
+    pub(super) rows: [usize; 2],
+    /// The time from the first row to the point.
+    pub(super) elapsed: u64,
+    /// The time from the first row to the second.
+    pub(super) span: u64,
+}
+
+impl LinePoint {
+    /// Returns the point at `times[at]`, between `rows` at `times[from]` and `times[to]`.
+    pub(super) fn new(rows: [usize; 2], times: &[i64], [from, at, to]: [usize; 3]) -> Self {
+        Self { rows, elapsed: times[at].abs_diff(times[from]), span: times[to].abs_diff(times[from]) }
+    }
+}
+
+/// The feature that interpolates. `Gapfill` rounds integers, and the others truncate them.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Rounding {
+    Fill,
+    Interp,
+    Gapfill,
+}
+
+/// Returns the value at each point, in the type of `values`. It is NULL unless both rows have a value.
+pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rounding: Rounding) -> Result<ArrayRef> {
+    let data_type = values.data_type();
+    let points =
+        points.into_iter().map(|point| point.filter(|point| point.rows.iter().all(|row| values.is_valid(*row))));
+    // A double cannot hold every bigint.
+    if data_type.is_integer() {
+        let integers = cast(values, &DataType::Decimal128(38, 0))?;
+        let compute = |point: LinePoint| {
+            let [from, to] = point.rows.map(|row| integers.as_primitive::<Decimal128Type>().value(row));
+            let (elapsed, span) = (i128::from(point.elapsed), i128::from(point.span));
+            let total = from.checked_mul(span - elapsed)?.checked_add(to.checked_mul(elapsed)?)?;
+            (total + if rounding == Rounding::Gapfill { total.signum() * (span / 2) } else { 0 }).checked_div(span)
+        };
+        let results: Decimal128Array = points.map(|point| point.and_then(compute)).collect();
+        return Ok(cast(&results.with_precision_and_scale(38, 0)?, data_type)?);
+    }
+    let doubles = to_numbers::<Float64Type>(values)?;
+    let compute = |point: LinePoint| {
+        let ([from, to], elapsed, span) =
+            (point.rows.map(|row| doubles.value(row)), point.elapsed as f64, point.span as f64);
+        match rounding {
+            _ if *data_type == DataType::Boolean => from.min(to),
+            Rounding::Fill => from + (to - from) * (elapsed / span),
+            Rounding::Interp | Rounding::Gapfill => from + (to - from) * elapsed / span,
+        }
+    };
+    Ok(cast(&points.map(|point| point.map(compute)).collect::<Float64Array>(), data_type)?)
+}
