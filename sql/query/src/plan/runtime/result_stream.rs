@@ -107,10 +107,15 @@ pub(in crate::plan) fn spawn_stream(
             // The semaphore is never closed.
             let turn = wait_for_reader(Arc::clone(&turns).acquire_owned(), &slot).await.ok();
             let Some(batch) = stream.next().await else { break };
+            let has_failed = batch.is_err();
             let waiting = QueuedBatch::new(batch, turn, &memory).await;
             match wait_for_reader(sender.reserve(), &slot).await {
                 Ok(place) => place.send(waiting),
                 Err(_) => break,
+            }
+            // An operator that has failed must not be polled again.
+            if has_failed {
+                break;
             }
         }
     });
