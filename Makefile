@@ -93,8 +93,8 @@ quick: setup          ## Checks formatting and structure, and runs the unit test
 	$(CARGO_TEST) --workspace --test tidy
 	@for crate in $$(scripts/changed-crates $(BASE)); do $(MAKE) --no-print-directory unit CRATE=$$crate || exit; done
 
-random: setup-test    ## Checks STATEMENTS (100000) random queries from SEED (a new one) on; ORACLE=postgres or optimizer chooses one of the two.
-	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(CARGO_TEST) --workspace --test cli --test extended -- random:: --nocapture
+random: setup-test    ## Checks STATEMENTS (100000) random queries from SEED (a new one) on, in each MODE; ORACLE=postgres or optimizer chooses one of the two.
+	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(CARGO_TEST) --workspace --test cli --test extended -- random::$(MODE) --nocapture
 
 # cluster, pair, store or stream; empty means all.
 KIND    ?=

@@ -1,5 +1,5 @@
 //! Runs every script under `cases/` against one server. Those under `cases/tdengine/` also run against three dnodes
-//! (`…@3`). `BLESS=1` writes the server's results into the scripts.
+//! (`…@3`). `BLESS=1` writes the server's results into the scripts. `SETTINGS="a=1 b=2"` configures the one server.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -31,7 +31,7 @@ fn main() {
         }
         let (server, runtime, data) = (server.clone(), runtime.clone(), folder.path().join("data"));
         trials.push(Trial::test(name.clone(), move || {
-            let server = server.get_or_init(|| Arc::new(runtime.block_on(Server::start(&data, &Options::default()))));
+            let server = server.get_or_init(|| Arc::new(runtime.block_on(Server::start(&data, &read_options()))));
             runtime.block_on(run_script(server, &script, &name, 1))
         }));
     }
@@ -40,6 +40,10 @@ fn main() {
     drop((server, cluster));
     drop(folder);
     conclusion.exit();
+}
+
+fn read_options() -> Options {
+    std::env::var("SETTINGS").unwrap_or_default().split_whitespace().fold(Options::default(), Options::set)
 }
 
 fn find_scripts(folder: &Path) -> Vec<PathBuf> {

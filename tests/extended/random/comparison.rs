@@ -3,8 +3,14 @@
 use tests::grammar::Query;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
+/// The SQLSTATE of a number that is out of range.
+const OVERFLOW: &str = "22003";
+
+/// The failpoint `query.spill_early` refuses memory at random, also while an operator reads back what it has spilled.
+const MEMORY_RETRIES_MAX: usize = 8;
+
 /// The rows, or the SQLSTATE and the message of the error.
-type QueryResult = Result<Vec<String>, String>;
+pub(super) type QueryResult = Result<Vec<String>, String>;
 
 /// The outcome of a comparison with one oracle.
 pub(super) enum Verdict {
@@ -19,6 +25,16 @@ pub(super) enum Verdict {
 
 /// Runs a query and returns its normalized rows, sorted unless the query orders them.
 pub(super) async fn fetch_result(client: &Client, query: &Query) -> QueryResult {
+    for _ in 0..MEMORY_RETRIES_MAX {
+        match run_query(client, query).await {
+            Err(error) if error.starts_with("53200") => {}
+            result => return result,
+        }
+    }
+    run_query(client, query).await
+}
+
+async fn run_query(client: &Client, query: &Query) -> QueryResult {
     let messages = client.simple_query(&query.sql).await.map_err(|error| {
         let error = error.as_db_error().unwrap_or_else(|| panic!("the connection is lost: {error}\n{}", query.sql));
         format!("{} {}", error.code().code(), error.message())
@@ -36,7 +52,7 @@ pub(super) async fn fetch_result(client: &Client, query: &Query) -> QueryResult 
 }
 
 /// Rounds numbers to twelve digits, because the servers print quotients and averages with different lengths.
-fn normalize(cell: Option<&str>) -> String {
+pub(super) fn normalize(cell: Option<&str>) -> String {
     let Some(cell) = cell else { return "NULL".to_owned() };
     match cell.parse::<f64>().and_then(|number| format!("{:.11e}", number + 0.0).parse::<f64>()) {
         Ok(number) => number.to_string(),
@@ -50,6 +66,10 @@ pub(super) fn compare_results(actual: &QueryResult, expected: &QueryResult) -> V
     match (actual, expected) {
         (Err(error), _) if is_internal(error) => Verdict::Failed(error.clone()),
         (_, Err(error)) if is_internal(error) => Verdict::Failed(format!("in the oracle: {error}")),
+        (Err(actual), Err(expected)) if actual.starts_with(OVERFLOW) && expected.starts_with(OVERFLOW) => {
+            Verdict::Equal
+        }
+        (Ok(_), Err(error)) if error.starts_with(OVERFLOW) => Verdict::Failed(format!("expected {error}")),
         (Err(error), _) => Verdict::Rejected(error.clone()),
         (_, Err(error)) => Verdict::Skipped(error.clone()),
         (Ok(actual), Ok(expected)) if actual == expected => Verdict::Equal,

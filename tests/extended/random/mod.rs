@@ -4,9 +4,11 @@
 
 mod comparison;
 mod latest;
+mod parameters;
 mod report;
 
 use std::cell::RefCell;
+use std::ops::Range;
 
 use tests::grammar::{self, Query, schema};
 use tests::postgres::Postgres;
@@ -22,7 +24,7 @@ const ZONES: [&str; 3] = ["UTC", "Asia/Kolkata", "America/New_York"];
 /// its rows.
 const DATABASES: [(&str, &str, [bool; 2]); 3] = [
     ("in_memory", "VGROUPS 2", [false, false]),
-    ("on_disk", "VGROUPS 3", [false, true]),
+    ("on_disk", "VGROUPS 3 DURATION 1h", [false, true]),
     ("mixed", "VGROUPS 1 CACHEMODEL 'both'", [true, false]),
 ];
 
@@ -127,18 +129,60 @@ fn read_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
+/// Returns the seeds to check: `count` of them, unless the environment asks for others.
+fn read_seeds(count: u64) -> Range<u64> {
+    let (first, count) = (read_number("SEED", 0), read_number("STATEMENTS", count));
+    println!("SEED={first} STATEMENTS={count}");
+    first..first + count
+}
+
+/// Fixes the number of partitions, on which plans depend. Each partition needs its share of the memory budget.
+fn with_partitions(count: usize) -> Options {
+    let options = Options::default().set(&format!("query_partitions={count}"));
+    if count > 2 { options.set("memory=32GiB") } else { options }
+}
+
 #[tokio::test]
-async fn queries_match_both_oracles() {
+async fn ordinary_queries() {
+    check_queries(&with_partitions(2), read_seeds(1000), grammar::generate).await;
+}
+
+#[tokio::test]
+async fn edge_cases() {
+    check_queries(&with_partitions(2), read_seeds(300), grammar::generate_edge_case).await;
+}
+
+#[tokio::test]
+async fn tiny_batches_and_early_spills() {
+    let failpoints = "aggregate.emit_early=return;query.spill_early=10%return";
+    let options = with_partitions(4).set("query_batch_rows=2").env("FAILPOINTS", failpoints);
+    let generate = |seed| if seed % 4 == 0 { grammar::generate(seed) } else { grammar::generate_tag_groups(seed) };
+    check_queries(&options, read_seeds(600), generate).await;
+}
+
+#[tokio::test]
+async fn many_partitions() {
+    for count in [16, 64] {
+        check_queries(&with_partitions(count).set("query_batch_rows=4"), read_seeds(50), grammar::generate).await;
+    }
+}
+
+#[tokio::test]
+async fn many_partitions_with_little_memory() {
+    let options = Options::default().set("query_partitions=64").set("query_memory_bytes=36MiB");
+    // Each of these queries takes as long as hundreds of the others.
+    let Range { start, end } = read_seeds(1000);
+    check_queries(&options, start..start + (end - start).div_ceil(500), grammar::generate_large_sort).await;
+}
+
+async fn check_queries(options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let oracle = std::env::var("ORACLE").unwrap_or_default();
     assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
-    let (first, count) = (read_number("SEED", 0), read_number("STATEMENTS", 1000));
-    println!("SEED={first} STATEMENTS={count}");
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    // Plans depend on the number of partitions, which must not vary with the machine.
-    let server = Server::start(folder.path(), &Options::default().set("query_partitions=2")).await;
+    let server = Server::start(folder.path(), options).await;
     load_databases(&server).await;
     let postgres = if oracle == "optimizer" { None } else { Some(start_postgres().await) };
-    let (seeds, report) = (RefCell::new(first..first + count), RefCell::new(Report::default()));
+    let (seeds, report) = (RefCell::new(seeds), RefCell::new(Report::default()));
     let connect = async |optimizer: bool| {
         let settings = format!("SET statement_timeout = '60s'; SET optimizer = {optimizer}");
         with_setup(server.connect("postgres").await, &settings).await
@@ -152,7 +196,7 @@ async fn queries_match_both_oracles() {
             setup: String::new(),
         };
         for seed in std::iter::from_fn(|| seeds.borrow_mut().next()) {
-            let query = grammar::generate(seed);
+            let query = generate(seed);
             let verdicts = checker.check(seed, &query).await;
             report.borrow_mut().record(&format!("SEED={seed} {};\n{};", checker.setup, query.sql), verdicts);
         }

@@ -22,8 +22,8 @@ impl Grammar {
     pub(super) fn leaf(&mut self, of: Type, scope: &[String]) -> String {
         match self.below(8) {
             0 => format!("NULL::{}", of.name()),
-            1 | 2 => self.pick(of.literals()).to_owned(),
-            _ if scope.is_empty() => self.pick(of.literals()).to_owned(),
+            1 | 2 => self.constant(of),
+            _ if scope.is_empty() => self.constant(of),
             _ => of.column(&scope[self.below(scope.len())]),
         }
     }

@@ -5,13 +5,18 @@
 
 mod aggregates;
 mod conditions;
+mod edges;
 mod expressions;
 mod json;
+mod parameters;
 mod queries;
 pub mod schema;
 mod series;
 mod sources;
 mod types;
+
+pub use edges::{generate_edge_case, generate_large_sort};
+pub use parameters::{Statement, generate_with_parameters};
 
 /// A query with this many tables gets no more subqueries in expressions, because their planning time grows quickly.
 const TABLES_MAX: usize = 3;
@@ -29,10 +34,17 @@ pub struct Query {
 /// Returns the query of a seed, over the tables of [`schema`].
 #[must_use]
 pub fn generate(seed: u64) -> Query {
-    let mut grammar = Grammar { state: seed, alias_count: 0, is_ordered: false };
+    let mut grammar = Grammar::new(seed);
     let is_tdengine = grammar.below(4) == 0;
     let sql = if is_tdengine { grammar.series_query() } else { grammar.query() };
     Query { sql, is_ordered: grammar.is_ordered, is_tdengine }
+}
+
+/// Returns a query that groups by tags and times.
+#[must_use]
+pub fn generate_tag_groups(seed: u64) -> Query {
+    let mut grammar = Grammar::new(seed);
+    Query { sql: grammar.tag_groups(), is_ordered: grammar.is_ordered, is_tdengine: false }
 }
 
 /// Returns a random number below `bound`, and advances the state of a splitmix64 generator.
@@ -50,9 +62,15 @@ struct Grammar {
     /// The number of table aliases in the query.
     alias_count: usize,
     is_ordered: bool,
+    /// The type and the value of each parameter, if parameters replace literals.
+    parameters: Option<Vec<(types::Type, &'static str)>>,
 }
 
 impl Grammar {
+    const fn new(seed: u64) -> Self {
+        Self { state: seed, alias_count: 0, is_ordered: false, parameters: None }
+    }
+
     /// Returns a random number below `bound`.
     fn below(&mut self, bound: usize) -> usize {
         random_below(&mut self.state, bound)

@@ -1,0 +1,66 @@
+//! Tests that statements with untyped parameters are described, answered and stored as in PostgreSQL.
+
+use tests::raw::{self, RawClient};
+use tests::{Server, grammar};
+
+use super::comparison::{QueryResult, compare_results, normalize};
+use super::report::Report;
+use super::{ZONES, load_databases, may_hit_postgres_bug, read_seeds, start_postgres, with_partitions};
+
+/// Returns the described types of the parameters, and then the rows that the statement returns or leaves in `w`.
+fn run_statement(client: &mut RawClient, sql: &str, values: &[&str]) -> QueryResult {
+    let messages = [
+        raw::parse("", sql, &[]),
+        raw::describe(b'S', ""),
+        raw::bind("", "", values),
+        raw::execute("", 0),
+        raw::sync(),
+    ];
+    let mut responses = client.exchange(&messages.concat());
+    if sql.starts_with("INSERT") || sql.starts_with("UPDATE") {
+        responses.extend(client.query("SELECT * FROM w; DELETE FROM w; INSERT INTO w SELECT * FROM x"));
+    }
+    let mut lines = Vec::new();
+    for response in responses {
+        match response.split_once(' ') {
+            Some(("error", error)) => return Err(error.to_owned()),
+            Some(("parameters", _)) => lines.push(response),
+            Some(("row", row)) => {
+                lines.push(row.split('|').map(|cell| normalize(Some(cell))).collect::<Vec<_>>().join("|"))
+            }
+            _ => {}
+        }
+    }
+    lines[1..].sort_unstable();
+    Ok(lines)
+}
+
+#[tokio::test]
+async fn untyped_parameters() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let (server, postgres) = (Server::start(folder.path(), &with_partitions(2)).await, start_postgres().await);
+    load_databases(&server).await;
+    let mut clients = [RawClient::connect(server.port, "mixed"), RawClient::connect(postgres.port, "postgres")];
+    for client in &mut clients {
+        client.query("CREATE TABLE w (LIKE x); INSERT INTO w SELECT * FROM x");
+    }
+    let mut report = Report::default();
+    for seed in read_seeds(300) {
+        let grammar::Statement { bare_sql: mut sql, cast_sql, values } = grammar::generate_with_parameters(seed);
+        if may_hit_postgres_bug(&grammar::Query { sql: sql.clone(), is_ordered: true, is_tdengine: false }) {
+            continue;
+        }
+        let zone = format!("SET timezone = '{}'", ZONES[(seed % 3) as usize]);
+        for client in &mut clients {
+            client.query(&zone);
+        }
+        let [ours, oracle] = &mut clients;
+        let expected = run_statement(oracle, &sql, &values).or_else(|_| {
+            sql = cast_sql;
+            run_statement(oracle, &sql, &values)
+        });
+        let verdict = compare_results(&run_statement(ours, &sql, &values), &expected);
+        report.record(&format!("SEED={seed} {zone};\n{sql}; -- {values:?}"), vec![("postgres", verdict)]);
+    }
+    report.finish();
+}
