@@ -1,8 +1,8 @@
-//! Tests queries whose data fits in their memory or can spill, and which must therefore not fail with 53200.
+//! Tests that queries with little memory give right answers, and fail only if they cannot spill.
 
 use tempfile::TempDir;
 use tests::fixtures::statements::{query_lines, run};
-use tests::{Options, Server, column};
+use tests::{Options, Server, column, sqlstate};
 use tokio_postgres::Client;
 
 /// Starts a server whose super table `m` has `rows` rows in one vgroup, dealt out to `tables` child tables.
@@ -50,4 +50,13 @@ async fn a_condition_concatenates_many_tags() {
     let (_folder, _server, client) = start_with_rows(&Options::default().set("memory=256MiB"), 5000, 5000).await;
     let sql = format!("SELECT k FROM m WHERE {} = repeat(md5('7'), 18)", ["site"; 18].join(" || "));
     assert_eq!(column(&client, &sql).await, ["7"]);
+}
+
+#[tokio::test]
+async fn a_nested_loop_join_that_cannot_spill_says_so() {
+    let options = Options::default().set("query_memory_bytes=16MiB").set("query_partitions=2");
+    let (_folder, _server, client) = start_with_rows(&options, 10, 20_000).await;
+    let wide = "(SELECT repeat(s, 64) AS s FROM m GROUP BY m.s)";
+    let sql = format!("SELECT count(*) FROM {wide} a JOIN {wide} b ON a.s < b.s");
+    assert_eq!(sqlstate(&client, &sql).await, "53200");
 }

@@ -18,7 +18,7 @@ use super::asof_join;
 use super::runtime::planner_pool::CancellableRule;
 use super::workarounds::{
     duplicates, dynamic_filters, equal_literals, false_orders, filters, in_lists, lost_orders, merge_joins, merges,
-    offsets, per_row, pinned_filters, top_k,
+    nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
 };
 use rule_wrapper::{PhysicalRule, Rule};
 
@@ -104,6 +104,7 @@ impl RuleSet {
         let rules = rules
             .map(asof_join::preserve_outer_joins)
             .map(in_lists::prevent_unsafe_merges)
+            .map(null_keys::spell_out_null_equality)
             .map(equal_literals::remove_metadata)
             .map(pinned_filters::pin_conditions)
             .map(|rule| if self == Self::Required { rule } else { widening_casts::narrow_literals(rule) });
@@ -139,6 +140,7 @@ impl RuleSet {
             rules.push(Arc::new(streaming_windows::FinalizeInputsRule));
             rules.push(Arc::new(crate::exec::partition_window::PartitionWindowRule));
             rules.push(Arc::new(coalesce::CoalesceCrossJoinRule));
+            rules.push(Arc::new(nested_loops::NestedLoopSpillRule));
         }
         if self == Self::All {
             rules.push(Arc::new(crate::exec::rank::SortedRankRule));

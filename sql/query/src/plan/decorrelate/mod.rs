@@ -20,13 +20,12 @@ use std::sync::Arc;
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, JoinConstraint, NullEquality, Result, ScalarValue};
-use datafusion::functions::expr_fn::coalesce;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
     BinaryExpr, Distinct, Expr, ExprSchemable as _, Filter, Join, JoinType, LogicalPlan, LogicalPlanBuilder, Operator,
-    Subquery, lit,
+    Subquery, lit, when,
 };
 
 use crate::exec::end_rows::SeriesEnd;
@@ -398,7 +397,7 @@ impl<'a> SubqueryJoiner<'a> {
 ///
 /// A nullable key is compared as `key IS NULL` and `coalesce(key, default)`. DataFusion's null-equality option is not
 /// used, because it would also apply to ordinary equalities that the optimizer moves into the join.
-fn null_safe_join(
+pub(super) fn null_safe_join(
     left: Arc<LogicalPlan>,
     right: Arc<LogicalPlan>,
     pairs: Vec<(Expr, Expr)>,
@@ -412,9 +411,9 @@ fn null_safe_join(
         }
         if one.nullable(left.schema())? || other.nullable(right.schema())? {
             let any = Expr::Literal(ScalarValue::new_default(&one.get_type(left.schema())?)?, None);
-            let known = |side: Expr| coalesce(vec![side, any.clone()]);
+            let known = |side: Expr| when(side.clone().is_not_null(), side).otherwise(any.clone());
             on.push((one.clone().is_null(), other.clone().is_null()));
-            on.push((known(one), known(other)));
+            on.push((known(one)?, known(other)?));
         } else {
             on.push((one, other));
         }

@@ -13,6 +13,8 @@ pub(crate) mod in_lists;
 pub(crate) mod lost_orders;
 pub(crate) mod merge_joins;
 pub(crate) mod merges;
+pub(super) mod nested_loops;
+pub(super) mod null_keys;
 pub(crate) mod offsets;
 pub(crate) mod per_row;
 pub(crate) mod pinned_filters;
