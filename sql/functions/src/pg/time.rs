@@ -11,6 +11,7 @@ pub(crate) mod extract;
 pub(crate) mod infinity;
 pub mod interval_compare;
 pub(crate) mod precision;
+pub mod ticks;
 mod truncate;
 
 use std::sync::{Arc, LazyLock};

@@ -124,6 +124,12 @@ pub(super) fn infer_parameter_types(expr: &ast::Expr, column: Option<PgType>, ty
                 record_type(at, Some(cast), types);
             }
         }
+        // In `$1 + 1000`, the number counts ticks.
+        ast::Expr::BinaryOp { left, op: ast::BinaryOperator::Plus | ast::BinaryOperator::Minus, right }
+            if column == Some(PgType::TIMESTAMPTZ) && right.to_string().parse::<i64>().is_ok() =>
+        {
+            infer_parameter_types(left, column, types);
+        }
         _ => find_open_parameters(expr).into_iter().flatten().for_each(|at| record_type(at, column, types)),
     }
 }

@@ -20,12 +20,12 @@ use sql_context::error::to_datafusion;
 use sql_functions::chain;
 use sql_functions::checked::{self, checked};
 use sql_functions::concatenation::TEXTCAT;
+use sql_functions::pg::time::ticks::TICK_INTERVAL;
 use sql_functions::pg::time::{datetime_ops, interval_compare};
 use sql_functions::pg::{
     difference, json_operators, number_negation, numeric, ordering_key, regexp_like_function, text_function,
 };
 use syntax::pgtype::PgType;
-use syntax::pgvalue::unit_nanos;
 
 /// Returns the operator that `function` implements, if it is one of our operator functions.
 pub(super) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
@@ -369,10 +369,11 @@ impl Coercer<'_> {
         if category(left_type.pg) == 'N' && category(right_type.pg) == 'N' {
             return self.number_arithmetic((left, left_arrow), op, (right, right_arrow));
         }
-        if let (DataType::Timestamp(unit, _), Some(n)) = (&left_arrow, as_integer_literal(&right))
+        if let DataType::Timestamp(unit, _) = &left_arrow
+            && right_arrow.is_integer()
             && matches!(op, Operator::Plus | Operator::Minus)
         {
-            return Ok(self.tick_arithmetic(left, op, n, *unit));
+            return Ok(self.tick_arithmetic(left, op, right, *unit));
         }
         if let Some(function) = datetime_ops::operator(&left_arrow, op, &right_arrow) {
             return Ok(call(function, vec![narrow_literal(left), narrow_literal(right)]));
@@ -398,10 +399,8 @@ impl Coercer<'_> {
             return Ok(call(difference(), vec![left, right]));
         }
         let known = |of: &ExprType| !matches!(category(of.pg), 'U' | 'A');
-        let ticks = matches!(left_arrow, DataType::Timestamp(..))
-            && right_arrow.is_integer()
-            && matches!(op, Operator::Plus | Operator::Minus);
-        if known(&left_type) && known(&right_type) && !ticks {
+
+        if known(&left_type) && known(&right_type) {
             return Err(undefined_operator(&left_type, operator_symbol(op), &right_type));
         }
         Ok(binary(left, op, right))
@@ -459,11 +458,13 @@ impl Coercer<'_> {
         Ok(call(function, vec![integer_to_decimal(left), integer_to_decimal(right)]))
     }
 
-    /// Builds an expression such as `ts + 1000`, which shifts a timestamp by `n` of its own units (ms, µs or ns).
-    fn tick_arithmetic(&self, left: Expr, op: Operator, n: i64, unit: TimeUnit) -> Expr {
-        let nanos =
-            i64::try_from(i128::from(n) * i128::from(unit_nanos(self.tick_unit(&left, unit)))).unwrap_or(i64::MAX);
-        let length = Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None);
+    /// Builds an expression such as `ts + 1000`, which shifts a timestamp by a number of ticks.
+    fn tick_arithmetic(&self, left: Expr, op: Operator, ticks: Expr, unit: TimeUnit) -> Expr {
+        let tick = self.shift_nanos(&left, unit);
+        let length = match as_integer_literal(&ticks).and_then(|ticks| ticks.checked_mul(tick)) {
+            Some(nanos) => Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None),
+            None => call(&TICK_INTERVAL, vec![ticks, Expr::Literal(tick.into(), None)]),
+        };
         let interval = DataType::Interval(datafusion::arrow::datatypes::IntervalUnit::MonthDayNano);
         let zoned = DataType::Timestamp(unit, Some(Arc::from("UTC")));
         match datetime_ops::operator(&zoned, op, &interval) {

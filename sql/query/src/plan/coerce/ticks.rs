@@ -9,6 +9,7 @@ use model::Precision;
 use super::Coercer;
 use crate::tables::layout::TABLE_OID;
 use sql_context::catalogs::names::relation_oid;
+use syntax::pgvalue::unit_nanos;
 
 impl Coercer<'_> {
     /// Returns whether `time` is a timestamp in microseconds whose ticks are milliseconds.
@@ -28,6 +29,15 @@ impl Coercer<'_> {
     /// Returns the unit of the ticks of `time`, a timestamp that is stored in `unit`.
     pub(super) fn tick_unit(&self, time: &Expr, unit: TimeUnit) -> TimeUnit {
         if self.has_coarser_ticks(time) { TimeUnit::Millisecond } else { unit }
+    }
+
+    /// Returns the length of a tick that is added to `time`. Constants such as `now()` have no precision of their own.
+    pub(super) fn shift_nanos(&self, time: &Expr, unit: TimeUnit) -> i64 {
+        if !super::lists::varies_by_row(time) {
+            return self.context.precision().nanos_per_tick();
+        }
+        let of_tables = self.context.table_precision.common.map_or(1, Precision::nanos_per_tick);
+        unit_nanos(self.tick_unit(time, unit)).max(of_tables)
     }
 
     /// Returns `arrow`, the type of `time`, with the unit of its ticks.
