@@ -53,6 +53,8 @@ async fn a_rollup_counts_each_row_once_when_the_rules_change() {
             "INSERT INTO m SELECT timestamptz '2026-12-01' + g * interval '1 hour', 1 FROM generate_series(0, 239) g",
             "CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT date_trunc('day', ts) AS d, count(*) AS n FROM m GROUP BY 1",
             "CREATE MATERIALIZED VIEW chained WITH (continuous) AS SELECT date_trunc('day', d) AS d, sum(n) AS n FROM days GROUP BY 1",
+            "CREATE MATERIALIZED VIEW pairs WITH (continuous) AS SELECT _wstart AS d, count(*) AS n FROM m INTERVAL(2d) SLIDING(1d)",
+            "ALTER STREAM pairs SET (since = '2026-12-05')",
             "REFRESH MATERIALIZED VIEW chained",
             "ALTER STREAM chained SET (since = '2026-12-05')",
             "ALTER STREAM days SET (since = '2026-12-05')",
@@ -69,5 +71,10 @@ async fn a_rollup_counts_each_row_once_when_the_rules_change() {
         wait_for(&client, windows, format!("8:24 8:24 8:24 8:24 {open}")).await;
         run(&client, "REFRESH MATERIALIZED VIEW chained").await;
         assert_eq!(column(&client, "SELECT sum(n) FROM chained").await, ["240"]);
+        run(&client, "REFRESH MATERIALIZED VIEW pairs").await;
+        assert_eq!(
+            column(&client, "SELECT n FROM pairs WHERE d BETWEEN '2026-12-03' AND '2026-12-07'").await,
+            ["48"; 4]
+        );
     }
 }

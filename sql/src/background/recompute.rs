@@ -193,7 +193,8 @@ impl Recomputer {
         let (Stream { database, target, definition }, plane) = (&self.stream, &self.context.engine.plane);
         let kept = plane.catalog().retention_cutoff(database, target.suid, now_ms() - plane.clock_lead_ms());
         let final_before = self.final_before();
-        let first = Seam::find(&definition.query, final_before).map_or(final_before, |seam| seam.first_start);
+        let first =
+            Seam::find(&definition.query, final_before).map_or(final_before, |seam| seam.first_window(&self.stream));
         TimeRange { min: first.max(kept), max: i64::MAX }
     }
 
@@ -250,7 +251,9 @@ impl Recomputer {
 
     async fn compute(&self, region: &Region, results: &mut Results) -> Result<()> {
         let (mut select, mut times) = (self.shape.select.clone(), self.shape.grid.contained_rows(region.starts));
-        if let Some(seam) = Seam::find(&self.stream.definition.query, self.final_before()) {
+        if let Some(seam) = Seam::find(&self.stream.definition.query, self.final_before())
+            && self.shape.grid.extent.overlap == 0
+        {
             let upstream = self.context.engine.plane.catalog().stream(self.stream.definition.source);
             times.min = times.min.max(seam.first_source_row(upstream));
         }

@@ -32,6 +32,15 @@ impl Seam {
         Some(Self { first_start: first_start.parse().ok()?, first_row: first_row.parse().ok()? })
     }
 
+    /// Returns the earliest start of a window after the seam. Sliding windows overlap anyway, so none is inserted to fill
+    /// a gap.
+    pub(crate) fn first_window(self, stream: &Stream) -> i64 {
+        match stream.definition.window.overlap {
+            0 => self.first_start,
+            _ => self.first_row - stream.database.options.precision.ms_to_ticks(CLOCK_CHANGE_MS),
+        }
+    }
+
     /// Returns the time of the first source row after the seam. If the source is the target of `upstream`, its rows are
     /// the starts of windows, which the new rules move too.
     pub(crate) fn first_source_row(self, upstream: Option<Stream>) -> i64 {
