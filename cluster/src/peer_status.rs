@@ -29,7 +29,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// version.
 const MISSED_POLLS_MAX: u32 = 3;
 
-/// What joins the release of the time zone rules to the version in a [`Hello`], whose fields cannot change.
+/// Joins the release of the time zone rules to the version in a [`Hello`], whose fields cannot change.
 const TZDATA_SEPARATOR: &str = "+tzdata.";
 
 /// A clock reading: a monotonic instant, and the wall-clock time at that instant in milliseconds since the epoch.

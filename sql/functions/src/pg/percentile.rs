@@ -9,6 +9,7 @@ use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Float64Type, I
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
+use model::types::interval::length_nanos;
 
 use super::batch_function::BatchFunction;
 use super::time::datetime_ops::{out_of_range, scale_interval, to_intervals};
@@ -99,9 +100,7 @@ fn check_fractions(fractions: &ArrayRef) -> Result<Float64Array> {
 /// Sorts values, and drops the NULLs.
 fn sort_values(values: &ArrayRef, descending: bool) -> Result<ArrayRef> {
     let keys = match values.as_primitive_opt::<IntervalMonthDayNanoType>() {
-        Some(intervals) => {
-            Arc::new(intervals.unary::<_, Decimal128Type>(|interval| super::series::interval_nanos(&interval)))
-        }
+        Some(intervals) => Arc::new(intervals.unary::<_, Decimal128Type>(length_nanos)),
         None => Arc::clone(values),
     };
     let order = sort_to_indices(&keys, Some(SortOptions { descending, nulls_first: false }), None)?;

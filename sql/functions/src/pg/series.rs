@@ -22,6 +22,7 @@ use chrono::{Months, TimeDelta};
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
+use model::types::interval::length_nanos;
 
 use super::batch_function::BatchFunction;
 use super::casts::text::value_settings;
@@ -359,15 +360,9 @@ fn argument_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
     Ok(Arc::new(values?))
 }
 
-/// Returns the length by which PostgreSQL compares an interval, counting 30 days per month and 24 hours per day.
-pub(super) fn interval_nanos(interval: &IntervalMonthDayNano) -> i128 {
-    (i128::from(interval.months) * 30 + i128::from(interval.days)) * 86_400_000_000_000
-        + i128::from(interval.nanoseconds)
-}
-
 /// Compares an interval with zero.
 pub(super) fn interval_sign(step: &IntervalMonthDayNano) -> std::cmp::Ordering {
-    interval_nanos(step).cmp(&0)
+    length_nanos(*step).cmp(&0)
 }
 
 /// Returns the timestamp one step after `now`, or `None` if there is none. Months and then days are added in local

@@ -6,15 +6,10 @@ use arrow::array::{Array, Decimal128Array, IntervalMonthDayNanoArray};
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::Result;
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use model::types::interval::length_nanos;
 
-use super::datetime_ops::{DAY_NS, INTERVAL, to_intervals};
+use super::datetime_ops::{INTERVAL, to_intervals};
 use crate::invoke_on_arrays;
-
-/// Returns the length by which an interval is compared.
-#[must_use]
-pub fn length_nanos(of: IntervalMonthDayNano) -> i128 {
-    (i128::from(of.months) * 30 + i128::from(of.days)) * i128::from(DAY_NS) + i128::from(of.nanoseconds)
-}
 
 /// The function `interval_length(interval)`, which returns the length in nanoseconds.
 #[derive(Debug, PartialEq, Eq, Hash)]

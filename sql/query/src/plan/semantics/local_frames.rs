@@ -14,7 +14,7 @@ use syntax::pgvalue::{TimeZone, unit_nanos};
 /// The offsets of a frame over timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LocalFrame {
-    /// What is added to a row's time to get the start and the end of its frame, if they have offsets.
+    /// The distances from a row's time to the start and the end of its frame, if they have offsets.
     offsets: [Option<IntervalMonthDayNano>; 2],
     zone: TimeZone,
     ticks_per_second: i64,

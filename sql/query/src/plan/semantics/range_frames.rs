@@ -11,11 +11,12 @@ use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Window, WindowFrameBound, WindowFrameUnits, cast};
+use model::types::interval::length_nanos;
 
 use crate::plan::scans::all_nodes;
 use crate::plan::workarounds::in_lists::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
-use sql_functions::pg::time::interval_compare::{length_function, length_nanos};
+use sql_functions::pg::time::interval_compare::length_function;
 
 /// Converts the keys of the RANGE frames in a plan that has not been analyzed yet.
 pub(crate) fn convert_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
