@@ -41,6 +41,7 @@ mod pushdown;
 mod query_memory;
 mod quorum_recovery;
 mod random;
+mod recovery_methods;
 mod released;
 mod remote_wal;
 mod replication;

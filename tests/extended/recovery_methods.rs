@@ -1,0 +1,164 @@
+//! Takes the recovery fixture through every recovery method. After each of its steps the server is killed, and its
+//! replacement runs the next step.
+//!
+//! `STORE_URL` selects an empty S3 prefix instead of a folder. `STEP` runs only the step with that index.
+
+use tests::Server;
+use tests::fixtures::cluster::Cluster;
+use tests::fixtures::pair::wait_caught_up;
+use tests::fixtures::recovery::{SETUP, STEPS, Step};
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::{now, run, run_each, wait_for_row};
+
+#[derive(Clone, Copy, Debug)]
+enum Method {
+    Restart,
+    Backup,
+    PointInTime,
+    Standby,
+    RemoteWal,
+    SyncPair,
+}
+
+/// One loss of a server, and its recovery.
+struct Drill<'a> {
+    site: &'a Site,
+    method: Method,
+    /// The name of the replacement's data directory.
+    name: String,
+    url: String,
+}
+
+impl Drill<'_> {
+    async fn start_replacement(&self, setting: Option<&str>) -> Server {
+        let key = self.site.write_key();
+        self.site.start(&self.name, &[key.as_str()].into_iter().chain(setting).collect::<Vec<_>>()).await
+    }
+
+    /// Protects `d`. Returns the second server, if the method has one running in advance.
+    async fn protect(&self, primary: &Server) -> Option<Server> {
+        let (client, url) = (primary.connect("d").await, &self.url);
+        match self.method {
+            Method::PointInTime | Method::Standby => {
+                run(&client, &format!("ALTER DATABASE d WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1")).await;
+                wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+            }
+            Method::RemoteWal => {
+                run(&client, &format!("ALTER DATABASE d WAL_REMOTE '' ; ALTER DATABASE d WAL_REMOTE '{url}' LINGER 10"))
+                    .await
+            }
+            Method::Restart | Method::Backup | Method::SyncPair => {}
+        }
+        let follow = match self.method {
+            Method::Standby => format!("RESTORE CLUSTER FROM '{url}' FOLLOW"),
+            Method::SyncPair => {
+                format!("CREATE REPLICA FROM '127.0.0.1:{}' DATABASE d WITH (MODE = 'sync', USERS)", primary.port)
+            }
+            _ => return None,
+        };
+        let second = self.start_replacement(None).await;
+        run(&second.connect("postgres").await, &follow).await;
+        if let Method::SyncPair = self.method {
+            wait_caught_up(&[second.connect("d").await]).await;
+        }
+        Some(second)
+    }
+
+    /// Runs a step, kills the primary as soon as the method promises to have it, and returns the replacement.
+    async fn run(&self, mut primary: Server, step: &Step) -> Server {
+        let (second, client, url) = (self.protect(&primary).await, primary.connect("d").await, &self.url);
+        run_each(&client, step.changes).await;
+        let recovery = match self.method {
+            Method::Restart | Method::RemoteWal => String::new(),
+            Method::SyncPair => "TAKE OVER FORCE; DROP REPLICA ALL FORCE".to_owned(),
+            Method::Backup => {
+                run(&client, &format!("BACKUP CLUSTER TO '{url}'")).await;
+                format!("RESTORE CLUSTER FROM '{url}'")
+            }
+            Method::PointInTime | Method::Standby => {
+                let time = now(&client).await;
+                // A change of privileges ends the archive's current segment.
+                run(&client, "GRANT CONNECT ON DATABASE d TO tenant").await;
+                match second {
+                    Some(_) => "PROMOTE STANDBY".to_owned(),
+                    None => format!("RESTORE CLUSTER FROM '{url}' TO TIMESTAMP '{time}'"),
+                }
+            }
+        };
+        primary.kill();
+        let replacement = match (second, self.method) {
+            (Some(second), _) => second,
+            (_, Method::Restart) => self.site.start("first", &[]).await,
+            (_, Method::RemoteWal) => self.start_replacement(Some(&format!("recover_from={url}"))).await,
+            _ => self.start_replacement(None).await,
+        };
+        run_each(&replacement.connect("postgres").await, &recovery).await;
+        replacement
+    }
+}
+
+async fn create_database(server: &Server, replicas: usize) {
+    run(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS 2 REPLICA {replicas}")).await;
+    run_each(&server.connect("d").await, SETUP).await;
+}
+
+async fn verify(server: &Server, steps: &[Step]) {
+    for step in steps {
+        step.verify(&server.connect("d").await).await;
+    }
+}
+
+async fn check_method(method: Method) {
+    let site = Site::new();
+    let store = std::env::var("STORE_URL").unwrap_or_else(|_| site.url());
+    let steps = std::env::var("STEP").map_or(STEPS, |at| &STEPS[at.parse().expect("an index")..][..1]);
+    let mut server = site.start("first", &[&site.write_key()]).await;
+    create_database(&server, 1).await;
+    for (at, step) in steps.iter().enumerate() {
+        let name = format!("{method:?}{at}");
+        server = Drill { site: &site, method, url: format!("{store}/{name}"), name }.run(server, step).await;
+        verify(&server, &steps[..=at]).await;
+    }
+}
+
+#[tokio::test]
+async fn restart() {
+    check_method(Method::Restart).await;
+}
+
+#[tokio::test]
+async fn backup() {
+    check_method(Method::Backup).await;
+}
+
+#[tokio::test]
+async fn point_in_time() {
+    check_method(Method::PointInTime).await;
+}
+
+#[tokio::test]
+async fn standby() {
+    check_method(Method::Standby).await;
+}
+
+#[tokio::test]
+async fn remote_wal() {
+    check_method(Method::RemoteWal).await;
+}
+
+#[tokio::test]
+async fn sync_pair() {
+    check_method(Method::SyncPair).await;
+}
+
+#[tokio::test]
+async fn failover() {
+    let mut cluster = Cluster::start(3).await;
+    create_database(&cluster.servers[0], 3).await;
+    for (at, step) in STEPS.iter().enumerate() {
+        run_each(&cluster.servers[at % 3].connect("d").await, step.changes).await;
+        cluster.servers[at % 3].kill();
+        verify(&cluster.servers[(at + 1) % 3], &STEPS[..=at]).await;
+        cluster.servers[at % 3] = cluster.start_dnode(at % 3).await;
+    }
+}
