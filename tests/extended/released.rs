@@ -91,8 +91,8 @@ const ANSWERS: &str = include_str!("../data/released/7503629/answers.txt");
 
 /// Runs `restore` on a new cluster, with `URL` replaced by the URL of the released object store, and compares the
 /// results of `databases`.
-async fn check_restore(restore: &str, answers: &str, databases: &[&str]) {
-    let released = root().join("tests/data/released/7503629");
+async fn check_restore(version: &str, restore: &str, answers: &str, databases: &[&str]) {
+    let released = root().join("tests/data/released").join(version);
     let (store, data) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     unpack(&released.join("store.tar.zst"), store.path());
     let options = Options::default().set(&format!("backup_dir={}", store.path().display()));
@@ -105,13 +105,13 @@ async fn check_restore(restore: &str, answers: &str, databases: &[&str]) {
 #[tokio::test]
 async fn second_release_backup_is_restored() {
     // The backup is older than the last writes to `b.r`. This is what the release itself restores from it.
-    let answers = ANSWERS.replace("2000500.0000000002\nr2|9|1666|-4165833|\n", "3125625.0000000005\n");
-    check_restore("RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
+    let answers = ANSWERS.replace("2000500\nr2|9|1666|-4165833|\n", "3125625\n");
+    check_restore("7503629", "RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
 }
 
 #[tokio::test]
 async fn second_release_wal_archive_is_restored() {
-    check_restore("RESTORE DATABASE b FROM 'URL/log'", ANSWERS, &["b"]).await;
+    check_restore("7503629", "RESTORE DATABASE b FROM 'URL/log'", ANSWERS, &["b"]).await;
 }
 
 #[tokio::test]
@@ -124,4 +124,18 @@ async fn released_serial_column_has_a_sequence() {
     let changes = "CREATE SCHEMA s; ALTER TABLE sites SET SCHEMA s; SELECT setval('s.sites_id_seq', 900000)";
     run_each(&client, changes).await;
     assert_eq!(tests::column(&client, "INSERT INTO s.sites DEFAULT VALUES RETURNING id").await, ["900001"]);
+}
+
+#[tokio::test]
+async fn third_release_directories_open() {
+    check_directory("73df31a", "clean.tar.zst").await;
+    check_directory("73df31a", "killed.tar.zst").await;
+}
+
+#[tokio::test]
+async fn third_release_store_is_restored() {
+    let answers = include_str!("../data/released/73df31a/answers.txt");
+    check_restore("73df31a", "RESTORE DATABASE b FROM 'URL/log'", answers, &["b"]).await;
+    let answers = answers.replace("2000500\nr2|9|1666|-4165833|\n", "3125625\n");
+    check_restore("73df31a", "RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
 }
