@@ -57,7 +57,7 @@ impl Halt {
     /// Returns whether the only problem is that the disk is full.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Disk { error, .. } if error.kind() == io::ErrorKind::StorageFull)
+        matches!(self, Self::Disk { error, .. } if is_out_of_space(error))
     }
 
     /// Creates an error for damaged data at `place`.
@@ -81,4 +81,9 @@ impl From<Halt> for io::Error {
         };
         Self::new(kind, halt)
     }
+}
+
+/// Returns whether a write has failed because of a full disk or a quota.
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use super::{LogFile, LogFiles};
-use crate::halt::Halt;
+use crate::halt::{Halt, is_out_of_space};
 
 /// The name of the file that reserves disk space.
 const RESERVE: &str = "reserve";
@@ -130,7 +130,7 @@ fn create_reserve(path: &Path, bytes: u64) -> io::Result<()> {
     let unfinished = path.with_extension("new");
     File::create(&unfinished)?;
     match resize(&unfinished, bytes) {
-        Err(fault) if fault.kind() == ErrorKind::StorageFull => std::fs::remove_file(unfinished).and(Err(fault)),
+        Err(fault) if is_out_of_space(&fault) => std::fs::remove_file(unfinished).and(Err(fault)),
         // If the file system does not support preallocation, the file stays empty.
         kept => std::fs::rename(unfinished, path).and(kept),
     }
@@ -169,7 +169,7 @@ fn retry_while_full<T>(space: &DiskSpace, mut work: impl FnMut() -> io::Result<T
     let mut told = false;
     loop {
         match work() {
-            Err(fault) if fault.kind() == ErrorKind::StorageFull && space.retry_when_full.load(Ordering::Acquire) => {
+            Err(fault) if is_out_of_space(&fault) && space.retry_when_full.load(Ordering::Acquire) => {
                 if !std::mem::replace(&mut told, true) {
                     tracing::warn!("disk is full: the write-ahead log is waiting for free space");
                 }
@@ -268,7 +268,10 @@ mod tests {
     impl LogFile for FullDiskFile {
         fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
             let left = self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| left.checked_sub(1));
-            left.map_or(Ok(()), |_| Err(ErrorKind::StorageFull.into()))
+            left.map_or(
+                Ok(()),
+                |left| Err([ErrorKind::QuotaExceeded, ErrorKind::StorageFull][left as usize % 2].into()),
+            )
         }
 
         fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<()> {

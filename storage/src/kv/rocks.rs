@@ -36,12 +36,8 @@ const META_BUFFER_BYTES_MIN: usize = 1 << 20;
 /// The disk space that RocksDB preallocates for its write-ahead log and its MANIFEST, which hold only a few KB. The
 /// default takes 13 MB per vnode, which prevents a start on a full disk.
 const PREALLOCATION_BYTES: usize = 1 << 20;
-/// The minimum for RocksDB's limit on the open files of one vnode. It applies even if the process has a low file
-/// descriptor limit.
-const OPEN_FILES_MIN: u64 = 256;
-/// One vnode may keep `limit / OPEN_FILES_DIVISOR` files open, but at least [`OPEN_FILES_MIN`]. `limit` is the
-/// process's file descriptor limit. If it is high, reads of old data need not reopen their files.
-const OPEN_FILES_DIVISOR: u64 = 256;
+/// The lowest limit of open files that RocksDB accepts.
+const OPEN_FILES_MIN: u64 = 20;
 
 /// The maximum time that opening a store waits for its previous instance to finish closing.
 const CLOSING_WAIT: Duration = Duration::from_secs(10);
@@ -136,7 +132,7 @@ impl RocksShared {
         options.set_manifest_preallocation_size(PREALLOCATION_BYTES);
         options.set_max_total_wal_size(PREALLOCATION_BYTES as u64);
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        options.set_max_open_files((limit / OPEN_FILES_DIVISOR).clamp(OPEN_FILES_MIN, 1 << 16) as i32);
+        options.set_max_open_files(allot_open_files(limit, self.open.dirs.lock().len()) as i32);
         // Each shard has its own part of that limit. The default of 64 shards closes files long before the limit is
         // reached.
         options.set_table_cache_num_shard_bits(1);
@@ -298,7 +294,7 @@ fn to_halt(place: &str, error: &rocksdb::Error) -> Halt {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => Halt::corrupt(format!("{place}: {error}")),
         // RocksDB reports a full disk only in the message text.
-        _ if error.as_ref().contains("No space left on device") => {
+        _ if ["no space left", "quota exceeded"].iter().any(|text| error.as_ref().to_lowercase().contains(text)) => {
             Halt::disk(place, std::io::Error::new(std::io::ErrorKind::StorageFull, error.to_string()))
         }
         _ => Halt::disk(place, std::io::Error::other(error.to_string())),
@@ -489,5 +485,26 @@ impl BlockStore for RocksStore {
         let files = rocksdb::properties::TOTAL_SST_FILES_SIZE.as_str();
         let memtable = rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES.as_str();
         of(files, false) + of(files, true) + of(memtable, true)
+    }
+}
+
+/// Returns how many files a vnode may keep open, given the process's limit and the number of vnodes that are open.
+///
+/// A share cannot be lowered later, so each takes only a small part of what the others have left. Half of the limit
+/// remains for sockets and the WAL.
+fn allot_open_files(limit: u64, open_vnodes: usize) -> u64 {
+    let wanted = (limit / 256).clamp(256, 1 << 16);
+    let share = |left: u64| (left / 32).clamp(OPEN_FILES_MIN, wanted);
+    share((0..open_vnodes).fold(limit / 2, |left, _| left.saturating_sub(share(left))))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn vnodes_share_the_limit_of_open_files() {
+        for (limit, vnodes) in [(1024, 24), (4096, 64), (65_536, 256)] {
+            assert!((0..vnodes).map(|open| super::allot_open_files(limit, open)).sum::<u64>() < limit * 2 / 3);
+        }
+        assert_eq!(super::allot_open_files(1 << 20, 10), 4096);
     }
 }
