@@ -98,7 +98,11 @@ impl Throttle {
 pub(crate) fn local_io_error(path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
     let path = path.display().to_string();
     move |fault| {
-        let state = if fault.kind() == ErrorKind::StorageFull { SqlState::DiskFull } else { SqlState::IoError };
+        let state = if matches!(fault.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            SqlState::DiskFull
+        } else {
+            SqlState::IoError
+        };
         Error::new(state, format!("I/O error on local file {path}: {fault}"))
     }
 }
@@ -107,6 +111,12 @@ impl Archive {
     /// Lists the backup blobs that are in the object store.
     pub async fn list_blobs(&self) -> Result<BlobIndex> {
         Ok(BlobIndex { sizes: self.list("piece", "").await?.into_iter().collect(), ..BlobIndex::default() })
+    }
+
+    /// Lists the backup blobs that can be read without thawing them. A new backup may reuse only these.
+    pub async fn list_readable_blobs(&self) -> Result<BlobIndex> {
+        let sizes = self.objects.list_readable("piece").await.map_err(self.store_error("list objects in"))?;
+        Ok(BlobIndex { sizes: sizes.into_iter().collect(), ..BlobIndex::default() })
     }
 
     /// Stores `content` as a blob of a backup. Skips the upload if `known` already lists it.

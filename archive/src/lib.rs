@@ -67,6 +67,8 @@ pub use timeline::{ArchiveSegment, LogRange};
 
 /// The maximum number of concurrent requests for small objects from one reader.
 const REQUESTS_MAX: usize = 64;
+/// The end of the message for an object that exists but cannot be read now.
+const FROZEN_OBJECT: &str = "was archived to a storage class such as Glacier, and cannot be read until it is thawed";
 
 /// A handle to an object store that holds backups and WAL archives, with the encryption key if there is one.
 ///
@@ -144,7 +146,13 @@ impl Archive {
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>> {
-        let found = self.objects.get(name).await.map_err(self.store_error("read from"))?;
+        let found = self.objects.get(name).await.map_err(|fault| match fault.kind() {
+            ErrorKind::ResourceBusy if !self.objects.is_file_system() => {
+                error!(ObjectNotInPrerequisiteState, "{}/{name} {FROZEN_OBJECT}", self.url)
+                    .with_hint("Thaw the objects with your provider's restore request, and remove the lifecycle rule")
+            }
+            _ => self.store_error("read from")(fault),
+        })?;
         if found.is_none() {
             self.check_present().await?;
         }

@@ -15,6 +15,9 @@ use model::Result;
 use crate::blobs::local_io_error;
 use crate::{Archive, Blob, REQUESTS_MAX, run_blocking};
 
+/// The delays before a blob is requested again.
+const RETRY_DELAYS_MS: [u64; 4] = [250, 500, 1000, 2000];
+
 /// A reader for a sequence of blobs that prefetches up to a limit in bytes.
 pub struct ReadAhead<'a> {
     archive: &'a Archive,
@@ -46,7 +49,7 @@ impl ReadAhead<'_> {
             let archive = self.archive;
             self.waiting.pop_front();
             self.requested_bytes += piece.bytes;
-            self.requests.push_back(async move { (piece.bytes, archive.read_blob(piece).await) }.boxed());
+            self.requests.push_back(async move { (piece.bytes, read_with_retries(archive, piece).await) }.boxed());
         }
         let (bytes, content) = self.requests.next().await.expect("the caller reads no more blobs than it has listed");
         self.requested_bytes -= bytes;
@@ -81,4 +84,17 @@ impl ReadAhead<'_> {
         }
         Ok(())
     }
+}
+
+/// Reads a blob through a short outage. After an error, a restore downloads the whole vgroup again.
+async fn read_with_retries(archive: &Archive, blob: &Blob) -> Result<Bytes> {
+    for delay_ms in RETRY_DELAYS_MS {
+        match archive.read_blob(blob).await {
+            Err(error) if error.state() == model::SqlState::IoError => {
+                tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await
+            }
+            read => return read,
+        }
+    }
+    archive.read_blob(blob).await
 }

@@ -41,7 +41,7 @@ impl Archive {
                 first.cut = first.cut.min(link.cut);
             }
         }
-        let (mut known, mut remote) = (self.list_blobs().await?, false);
+        let (mut known, mut remote) = (self.list_readable_blobs().await?, false);
         for (link, name) in links.into_values() {
             let numbers = record_damage(
                 self.segments_after_base(link).await,
@@ -58,7 +58,8 @@ impl Archive {
                 let what = format!("writes to \"{name}\" before {}", format_time_ms(cut.moment.ended_ms));
                 cut.stretches.iter().for_each(|stretch| require_blobs(&mut needed, &stretch.log, &what));
             }
-            known.sizes.extend(self.list(&timeline::folder(link.timeline), "").await?);
+            let entries = self.objects.list_readable(&timeline::folder(link.timeline)).await;
+            known.sizes.extend(entries.map_err(self.store_error("list objects in"))?);
         }
         let what = "the owner record of the remote WAL";
         if record_damage(self.list_owners().await, what, &mut wrong)?.is_some_and(|all| all.is_empty() && remote) {
@@ -81,7 +82,7 @@ impl Archive {
 
 fn record_damage<T>(read: Result<T>, what: &str, wrong: &mut Vec<String>) -> Result<Option<T>> {
     match read {
-        Err(error) if error.state() == SqlState::DataCorrupted => {
+        Err(error) if error.state() == SqlState::DataCorrupted || error.to_string().ends_with(crate::FROZEN_OBJECT) => {
             wrong.push(format!("{error}: {what}"));
             Ok(None)
         }

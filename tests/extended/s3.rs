@@ -243,3 +243,68 @@ async fn refused_connection_is_reported() {
     let said = String::from_utf8_lossy(&output.expect("it runs").stderr).into_owned();
     assert!(said.contains("Connection refused"), "{said}");
 }
+
+#[tokio::test]
+async fn frozen_blobs_are_reported_and_uploaded_again() {
+    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let (_server, client) = s3.start_database(&site, "").await;
+    run(&client, &format!("FLUSH DATABASE d; {BACKUP}")).await;
+    s3.set_rule(|head| match head.starts_with("GET /bucket/a/piece/") {
+        true => RequestAction::Reject(403, "<Code>InvalidObjectState</Code>"),
+        false => RequestAction::Serve,
+    });
+    let verified =
+        Command::new(tests::binary()).args(["backup", "verify", URL]).envs(environment(&s3.endpoint)).spawn();
+    assert_eq!(exit_code(verified.expect("it starts")).await, Some(1));
+    let restore = format!("RESTORE DATABASE d FROM '{URL}' AS copy");
+    assert_eq!(sqlstate(&client, &restore).await, "55000");
+    s3.objects
+        .lock()
+        .unwrap()
+        .iter_mut()
+        .filter(|(name, _)| name.contains("/piece/"))
+        .for_each(|(_, bytes)| bytes.fill(0));
+    run(&client, BACKUP).await;
+    s3.set_rule(SERVE_ALL);
+    run(&client, &restore).await;
+}
+
+#[tokio::test]
+async fn an_unanswered_upload_is_repeated() {
+    static UPLOADS: AtomicUsize = AtomicUsize::new(0);
+    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let (_server, client) = s3.start_database(&site, &format!("WAL_REMOTE '{URL}'")).await;
+    s3.set_rule(|head| match head.contains("if-none-match") && UPLOADS.fetch_add(1, Ordering::Relaxed) == 0 {
+        true => RequestAction::Hold,
+        false => RequestAction::Serve,
+    });
+    write_rows(&client, 11, 20).await;
+    assert_eq!(s3.held.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn a_read_outlasts_throttling() {
+    static READS: AtomicUsize = AtomicUsize::new(0);
+    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let (_server, client) = s3.start_database(&site, "").await;
+    run(&client, BACKUP).await;
+    s3.set_rule(|head| {
+        let is_blob = head.starts_with("GET /bucket/a/piece/") && !head.contains("range:");
+        match is_blob && READS.fetch_add(1, Ordering::Relaxed) < 20 {
+            true => RequestAction::Reject(503, "<Code>SlowDown</Code>"),
+            false => RequestAction::Serve,
+        }
+    });
+    let verified =
+        Command::new(tests::binary()).args(["backup", "verify", URL, "--read"]).envs(environment(&s3.endpoint)).spawn();
+    assert_eq!(exit_code(verified.expect("it starts")).await, Some(0));
+}
+
+#[tokio::test]
+async fn a_list_with_keys_of_other_folders_is_rejected() {
+    const LIST: &str = "<ListBucketResult><Contents><Key>b/backup/x/manifest</Key><Size>1</Size>\
+        <LastModified>2024-01-01T00:00:00Z</LastModified></Contents></ListBucketResult>";
+    let (site, s3) = (Site::new(), S3Server::start(|_| RequestAction::Reject(200, LIST)).await);
+    let (_server, client) = s3.start_database(&site, "").await;
+    assert_eq!(sqlstate(&client, &format!("SHOW BACKUPS FROM '{URL}'")).await, "58030");
+}

@@ -4,6 +4,7 @@
 //! S3 implementations differ in what they support and require. If one rejects a request for such a reason, the bucket
 //! switches to an alternative request and keeps using it.
 
+use std::collections::HashSet;
 use std::error::Error as StdError;
 use std::io::{self, ErrorKind};
 use std::sync::OnceLock;
@@ -11,14 +12,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use model::{Result, error};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum};
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpRequestBody, ReqwestConnector};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::signer::Signer;
-use object_store::{ClientConfigKey, ClientOptions, Error, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{
+    ClientConfigKey, ClientOptions, Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
+};
 
 use super::ObjectStorage;
 
@@ -34,6 +37,15 @@ const CREDENTIAL_SOURCES: [&[Setting]; 5] = [
 
 /// The number of retries for one request. The caller handles longer outages and reports them while they last.
 const RETRIES: u32 = 4;
+/// A request without a response is sent again after this time, unless it uploads more than [`HEDGED_BYTES_MAX`].
+const HEDGE_DELAY: Duration = Duration::from_secs(2);
+const HEDGED_BYTES_MAX: usize = 1 << 20;
+/// By default, lifecycle rules move only objects of at least this size to another storage class.
+const TRANSITION_BYTES_MIN: u64 = 128 << 10;
+/// The number of old objects on either side of that size whose storage class is checked.
+const SAMPLED_OBJECTS: usize = 32;
+/// The error code for an object that must be thawed before it can be read.
+const FROZEN_CODE: &str = "InvalidObjectState";
 
 /// An object store under a prefix in an S3 bucket.
 pub(super) struct S3Store {
@@ -89,7 +101,51 @@ impl S3Store {
         })
     }
 
+    /// Lists the objects under `folder` after the name `after`. Their locations are relative to the prefix.
+    async fn list_objects(&self, folder: &str, after: &str) -> io::Result<Vec<ObjectMeta>> {
+        let (folder, offset) = (self.full_path(folder), self.full_path(after));
+        // SeaweedFS lists other folders if the offset is outside this one.
+        let found = if after.is_empty() {
+            self.s3.list(Some(&folder))
+        } else {
+            self.s3.list_with_offset(Some(&folder), &offset)
+        };
+        let mut objects: Vec<ObjectMeta> = found.try_collect().await.map_err(to_io_error)?;
+        for ObjectMeta { location, .. } in &mut objects {
+            if !location.prefix_matches(&folder) {
+                return Err(io::Error::other(format!(
+                    "the list of {folder}/ contains {location}, which is outside it"
+                )));
+            }
+            *location = location.parts().skip(self.prefix.parts().count()).collect();
+        }
+        Ok(objects)
+    }
+
+    fn full_path(&self, name: &str) -> Path {
+        self.prefix.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    /// Returns those of the objects that must be thawed. It reads a byte of each, because a list has no storage class.
+    async fn find_frozen(&self, paths: Vec<Path>) -> HashSet<Path> {
+        let probe = |path: Path| async move {
+            let read = hedge(|| self.store.get_range(&path, 0..1)).await;
+            read.is_err_and(|error| response_contains(&error, &[FROZEN_CODE])).then_some(path)
+        };
+        futures::stream::iter(paths)
+            .map(probe)
+            .buffer_unordered(crate::REQUESTS_MAX)
+            .filter_map(std::future::ready)
+            .collect()
+            .await
+    }
+
     async fn upload(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
+        let send = || self.send_upload(name, bytes.clone(), mode.clone());
+        if bytes.len() <= HEDGED_BYTES_MAX { hedge(send).await } else { send().await }
+    }
+
+    async fn send_upload(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), Error> {
         let path = Path::from(name);
         if self.checksummed.get().is_none() {
             match self.store.put_opts(&path, bytes.clone().into(), mode.clone().into()).await {
@@ -110,7 +166,7 @@ impl S3Store {
     /// Deletes one object with a presigned HTTP `DELETE` request. The `object_store` crate only sends the bulk request
     /// `DeleteObjects`, which some servers reject.
     async fn delete_single(&self, client: &HttpClient, name: &str) -> io::Result<()> {
-        let path: Path = self.prefix.parts().chain(Path::from(name).parts()).collect();
+        let path = self.full_path(name);
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = "DELETE".parse().map_err(io::Error::other)?;
         let url =
@@ -136,6 +192,20 @@ impl S3Store {
             };
             return Err(io::Error::new(kind, format!("DELETE of {path} failed with status {status}: {body}")));
         }
+    }
+}
+
+/// Sends a request, repeats it once if it is slow, and returns the first response. One lost request would otherwise cost
+/// the whole timeout.
+async fn hedge<F: Future>(send: impl Fn() -> F) -> F::Output {
+    let repeated = async {
+        tokio::time::sleep(HEDGE_DELAY).await;
+        send().await
+    };
+    tokio::select! {
+        biased;
+        response = send() => response,
+        response = repeated => response,
     }
 }
 
@@ -178,6 +248,7 @@ fn response_contains(error: &Error, words: &[&str]) -> bool {
 
 fn to_io_error(error: Error) -> io::Error {
     let kind = match error {
+        _ if response_contains(&error, &[FROZEN_CODE]) => ErrorKind::ResourceBusy,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
     };
@@ -205,7 +276,8 @@ impl ObjectStorage for S3Store {
     }
 
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
-        match self.store.get(&name.into()).await {
+        let path = name.into();
+        match hedge(|| self.store.get(&path)).await {
             // Any other 404 is about the bucket, or comes from a proxy.
             Err(error @ Error::NotFound { .. }) if response_contains(&error, &["NoSuchKey"]) => Ok(None),
             found => found.map_err(to_io_error)?.bytes().await.map(Some).map_err(to_io_error),
@@ -213,8 +285,28 @@ impl ObjectStorage for S3Store {
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
-        let found = self.store.list_with_offset(Some(&folder.into()), &after.max(folder).into());
-        found.map_ok(|object| (object.location.to_string(), object.size)).try_collect().await.map_err(to_io_error)
+        Ok(self
+            .list_objects(folder, after)
+            .await?
+            .into_iter()
+            .map(|object| (object.location.into(), object.size))
+            .collect())
+    }
+
+    async fn list_readable(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        let mut objects = self.list_objects(folder, "").await?;
+        // Lifecycle rules go by age, so the others are checked only if one of the oldest is frozen.
+        objects.sort_by_key(|object| object.last_modified);
+        let oldest = |is_large| {
+            objects.iter().filter(move |object| (object.size >= TRANSITION_BYTES_MIN) == is_large).take(SAMPLED_OBJECTS)
+        };
+        let sample = oldest(true).chain(oldest(false)).map(|object| object.location.clone()).collect();
+        if !self.find_frozen(sample).await.is_empty() {
+            let all = objects.iter().map(|object| object.location.clone()).collect();
+            let frozen = self.find_frozen(all).await;
+            objects.retain(|object| !frozen.contains(&object.location));
+        }
+        Ok(objects.into_iter().map(|object| (object.location.into(), object.size)).collect())
     }
 
     async fn remove(&self, name: &str) -> io::Result<()> {

@@ -61,7 +61,7 @@ impl BackupService {
         let (_, backup) = backups(&catalog).find(|(id, _)| *id == attempt.transaction).ok_or_else(lost)?;
         let archive = self.stores.open_store(&backup.options.url)?;
         archive.join_backup(&backup.id).await?;
-        let known = if backup.options.full { BlobIndex::default() } else { archive.list_blobs().await? };
+        let known = if backup.options.full { BlobIndex::default() } else { archive.list_readable_blobs().await? };
         // Upload the logs first. They cannot be purged until then, and the files may take hours.
         let mut pending = Vec::with_capacity(reaches.len());
         for reach in reaches {
