@@ -22,6 +22,10 @@ use crate::raft::types::{ApplyResult, Member};
 use crate::world::spawn_task;
 use crate::{Settings, World, mnode};
 
+/// The starts of the messages with which a dnode outside the caller's cluster rejects it. Peers compare them.
+pub(crate) const NOT_JOINED: &str = "this dnode has not joined a cluster yet";
+pub(crate) const OTHER_CLUSTER: &str = "this dnode does not belong to cluster";
+
 /// A problem to alert on: the affected dnode, the kind of alert and the message.
 pub(crate) type AlertCondition = (DnodeId, &'static str, String);
 

@@ -31,6 +31,12 @@ fn count_voters(table: &str, role: &str) -> String {
     format!("SELECT count(*) FROM information_schema.{table} WHERE {role} IN ('leader', 'follower')")
 }
 
+/// Runs `marigraph restore` on the third dnode.
+fn recover_metadata(data: &Path, port: u16) -> Result<String, String> {
+    let (data, listen) = (format!("--data-dir={}", data.display()), format!("--rpc-listen=127.0.0.1:{port}"));
+    tests::fixtures::cluster::run_cli(&["restore", "--gone=1", "--gone=2", &data, &listen])
+}
+
 /// Starts three dnodes, and waits until all of them vote.
 async fn start_dnodes(folder: &Path, ports: [u16; 3]) -> (Vec<Server>, [PathBuf; 3], [Options; 3]) {
     let options = ports.map(|port| Options::default().dnode(port, (port != ports[0]).then_some(ports[0])));
@@ -96,13 +102,11 @@ async fn single_dnode_recovers_after_permanent_loss_of_majority() {
     assert_eq!(login_error(last, "root").await.as_deref(), Some("57P03"));
     assert_eq!(last.stop().await.code(), Some(0), "{}", last.log());
 
-    let restored = Command::new(binary())
-        .args(["restore", "--gone", "1", "--gone", "2", "--data-dir"])
-        .arg(&data[2])
-        .args(["--rpc-listen", &format!("127.0.0.1:{}", ports[2])])
-        .output()
-        .expect("it can be run");
-    assert!(restored.status.success(), "{restored:?}");
+    // A dnode with other TLS settings accepts connections and answers nothing.
+    let listener = std::net::TcpListener::bind(("127.0.0.1", ports[0])).expect("the port is free");
+    assert!(recover_metadata(&data[2], ports[2]).expect_err("a refusal").contains("still running"));
+    drop(listener);
+    recover_metadata(&data[2], ports[2]).expect("the metadata is recovered");
     *last = Server::start(&data[2], &options[2]).await;
     let client = last.connect("postgres").await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'offline' AND dnode_id < 3", 2)
@@ -116,4 +120,16 @@ async fn single_dnode_recovers_after_permanent_loss_of_majority() {
         .await
         .expect("done");
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes", 1).await;
+}
+
+#[tokio::test]
+async fn intact_dnodes_ignore_a_new_cluster_at_the_address_of_a_peer() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let (servers, data, options) = start_dnodes(folder.path(), [free_port(), free_port(), free_port()]).await;
+    drop(servers);
+    let _empty = Server::start(&folder.path().join("empty"), &options[0]).await;
+    let second = Server::spawn(&data[1], &options[1]);
+    wait_for_unhealthy(&second, &["\"empty\":false", "dnode 3"]).await;
+    let third = Server::start(&data[2], &options[2]).await;
+    wait_for(&third.connect("postgres").await, &count_voters("ins_mnodes", "role"), 2).await;
 }

@@ -4,7 +4,7 @@ use model::{Result, error};
 
 use super::MembershipService;
 use crate::catalog::ROOT;
-use crate::context::{declared_lost_error, dropped_error};
+use crate::context::{NOT_JOINED, OTHER_CLUSTER, declared_lost_error, dropped_error};
 use crate::identity::{ABANDONED_UUID, Identity};
 use crate::peers::Caller;
 
@@ -40,10 +40,10 @@ impl MembershipService {
         let own = self.context.identity();
         let refused = |why: String| Err(error!(InsufficientPrivilege, "{why}"));
         if own.cluster_id == 0 {
-            return refused("this dnode has not joined a cluster yet".to_owned());
+            return refused(NOT_JOINED.to_owned());
         }
         if caller.cluster_id != own.cluster_id {
-            return refused(format!("this dnode does not belong to cluster {:016x}", caller.cluster_id));
+            return refused(format!("{} {:016x}", OTHER_CLUSTER, caller.cluster_id));
         }
         let catalog = self.context.catalog();
         let known = catalog.dnodes.contains_key(&caller.dnode);

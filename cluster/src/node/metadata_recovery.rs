@@ -143,7 +143,10 @@ async fn probe_log(world: &World, replica: u64, member: &Member) -> LogProbe {
         }
         Ok(Ok(Response::Failed(refusal))) => LogProbe::Failed(model::Error::from(refusal).to_string()),
         Ok(Ok(other)) => LogProbe::Failed(format!("{other:?}")),
-        _ => LogProbe::Unreachable,
+        _ => match tokio::time::timeout(RESPONSE_TIMEOUT, world.network.is_listening(&member.endpoint)).await {
+            Ok(true) => LogProbe::Failed("it accepts connections but no requests; check rpc_tls_dir".to_owned()),
+            _ => LogProbe::Unreachable,
+        },
     }
 }
 

@@ -157,7 +157,11 @@ impl Node {
             // Use the membership in the log, because the catalog may not be applied yet.
             for peer in self.context.mnode.other_members() {
                 let Some(error) = self.probe_rejection(&peer).await else { continue };
-                if error.state() == SqlState::InsufficientPrivilege {
+                // A peer that has lost its data has no say about this dnode.
+                let is_foreign = [context::NOT_JOINED, context::OTHER_CLUSTER]
+                    .iter()
+                    .any(|start| error.to_string().starts_with(start));
+                if error.state() == SqlState::InsufficientPrivilege && !is_foreign {
                     let why = format!("{} rejected this dnode: {}", peer.endpoint, format_with_hint(&error));
                     return StartError::NotJoined(why);
                 }

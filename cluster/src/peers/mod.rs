@@ -418,6 +418,11 @@ pub trait Network: Send + Sync {
         request: Request,
     ) -> BoxFuture<'a, std::result::Result<Response, Unreachable>>;
 
+    /// Returns whether `endpoint` accepts connections, even if requests to it fail, as with wrong TLS settings.
+    fn is_listening<'a>(&'a self, _endpoint: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
+
     /// Sends a heartbeat like [`Network::call`], but may delay it a few milliseconds to batch it with others for the
     /// same dnode.
     fn send_heartbeat<'a>(

@@ -53,8 +53,9 @@ async fn health(State(site): State<HttpState>) -> impl IntoResponse {
     let (code, body) = match site.components.get() {
         Some(pages) => health_status(pages),
         None => {
-            let reason = site.startup.reason();
-            (StatusCode::SERVICE_UNAVAILABLE, json!({"status": "starting", "version": VERSION, "reason": reason}))
+            let (reason, is_empty) = (site.startup.reason(), !site.config.data_dir.join("mnode").exists());
+            let body = json!({"status": "starting", "version": VERSION, "reason": reason, "empty": is_empty});
+            (StatusCode::SERVICE_UNAVAILABLE, body)
         }
     };
     (code, [(header::CONTENT_TYPE, "application/json")], body.to_string())

@@ -136,6 +136,10 @@ impl WireNetwork {
 }
 
 impl Network for WireNetwork {
+    fn is_listening<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move { tokio::net::TcpStream::connect(endpoint).await.is_ok() })
+    }
+
     fn call<'a>(&'a self, endpoint: &'a str, request: Request) -> BoxFuture<'a, Result<Response, Unreachable>> {
         Box::pin(async move {
             if endpoint == self.own_endpoint {
