@@ -92,6 +92,8 @@ pub struct Settings {
     /// A remote WAL gets a new base backup once its newest write is this many seconds newer than its last base backup.
     /// This limits how much log a recovery must replay.
     pub remote_base_s: u64,
+    /// Whether PROMOTE STANDBY makes the old primary stop serving.
+    pub promotion_fences: bool,
     /// The URL of a lost cluster's remote WAL. A dnode that starts with an empty data directory recovers the databases
     /// from it and becomes its writer. Empty disables this.
     pub recover_from: String,
@@ -148,6 +150,7 @@ impl Default for Settings {
             archive_log_bytes: 4 << 30,
             replica_deletes_max: 1_000_000,
             remote_base_s: 600,
+            promotion_fences: true,
             recover_from: String::new(),
             balance: true,
             balance_bytes: 10 << 30,

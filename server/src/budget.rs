@@ -177,6 +177,7 @@ impl Config {
             archive_log_bytes: self.archive_log_bytes,
             replica_deletes_max: self.replica_deletes_max,
             remote_base_s: self.remote_base_interval,
+            promotion_fences: self.promotion_fences != 0,
             recover_from: self.recover_from.clone(),
             support_vnodes: self.support_vnodes,
             heartbeat_ms: self.heartbeat_ms,

@@ -260,6 +260,8 @@ settings! {
     /// The number of seconds of writes after which a remote WAL gets a new base backup. `recover_from` replays the log
     /// written since the last one, so this affects the recovery time.
     remote_base_interval: u64 = Settings::default().remote_base_s;
+    /// 1 if PROMOTE STANDBY on this server makes the old primary stop serving. Use 0 to rehearse a promotion.
+    promotion_fences: u32 = 1;
     /// The URL of the object storage from whose remote WAL this server recovers, taking over from the previous owner.
     /// It is used only with an empty data directory.
     recover_from: String = String::new();
@@ -388,6 +390,7 @@ impl Config {
             ("http_plain_logins", self.http_plain_logins),
             ("may_found", self.may_found),
             ("metrics_login", self.metrics_login),
+            ("promotion_fences", self.promotion_fences),
         ] {
             wrong(switch <= 1, &format!("{name} must be 0 or 1"));
         }

@@ -11,6 +11,7 @@ mod column_types;
 mod disk_space;
 mod drills;
 mod durability;
+mod fencing;
 mod final_segments;
 mod follower_reads;
 mod import_http;

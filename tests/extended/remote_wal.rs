@@ -108,7 +108,7 @@ async fn fenced_owner_never_acknowledges_writes() {
     let stale = old.connect("postgres").await;
     assert_eq!(sqlstate(&stale, &insert_sql(5)).await, "55006");
     assert_eq!(sqlstate(&stale, "CREATE VIEW d.w AS SELECT 1").await, "55006");
-    assert_eq!(sqlstate(&stale, "DROP DATABASE d").await, "55000");
+    assert_eq!(sqlstate(&stale, "DROP DATABASE d").await, "55006");
     assert_eq!(sqlstate(&stale, &format!("CREATE DATABASE e WAL_REMOTE '{}'", site.url())).await, "55006");
 
     heir.kill();

@@ -130,6 +130,7 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
 fn after_change(catalog: &Catalog, next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<()> {
     streams::after_change(catalog, next, change, stamp_ms)?;
     recovery::after_change(catalog, next, stamp_ms);
+    next.successors.retain(|url, _| next.recovery.archives.values().any(|archive| archive.url == *url));
     streams::after_restores(catalog, next, stamp_ms)?;
     recovery::remote_wal::check(catalog, next)?;
     presets::after_change(catalog, next, stamp_ms);

@@ -76,10 +76,15 @@ impl ChangeExecutor {
             .await
     }
 
-    /// Returns the current catalog if this dnode accepts writes. Fails on a standby and during a shutdown.
+    /// Returns the current catalog if this dnode accepts writes. Fails on a standby, in a replaced cluster and
+    /// during a shutdown.
     pub(crate) fn writable_catalog(&self) -> Result<Arc<Catalog>> {
         self.context.check_running()?;
-        Some(self.context.catalog()).filter(|catalog| !catalog.is_standby()).ok_or_else(standby::read_only_error)
+        let catalog = self.context.catalog();
+        if catalog.is_standby() {
+            return Err(standby::read_only_error());
+        }
+        catalog.fenced_error().map_or(Ok(catalog), Err)
     }
 
     /// Applies a write in this cluster, and waits for the database's remote WAL if it has one. Any check or wait that a

@@ -51,6 +51,7 @@ enum RecoveryJob {
     Audit(DatabaseId),
     ReleaseDropLock(DatabaseId),
     RegisterShutdownAuthor,
+    WatchSuccessors,
     CheckStores,
     RestoreReplicas(u64),
     RestoreDeadline(u64),
@@ -133,7 +134,11 @@ impl JobRunner {
         if self.context.mnode.is_leader() {
             jobs.extend(backups(catalog).map(|(id, _)| RecoveryJob::Backup(id)));
             jobs.extend(restores(catalog).map(|(id, _)| RecoveryJob::RestoreDeadline(id)));
-            jobs.extend(catalog.backup_schedules.values().map(|schedule| RecoveryJob::Schedule(schedule.id)));
+            // A restore prefers the cluster with the newest backup, which must not be a replaced one.
+            if catalog.successors.is_empty() {
+                jobs.extend(catalog.backup_schedules.values().map(|schedule| RecoveryJob::Schedule(schedule.id)));
+            }
+            jobs.extend((!catalog.recovery.archives.is_empty()).then_some(RecoveryJob::WatchSuccessors));
             jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Archive));
             jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Audit));
             jobs.extend(catalog.is_standby().then_some(RecoveryJob::Standby));
@@ -148,6 +153,7 @@ impl JobRunner {
             RecoveryJob::Audit(database) => ArchiveAudit::new(&self.archiver, database).run().await,
             RecoveryJob::ReleaseDropLock(database) => self.drops.release_abandoned_lock(database).await,
             RecoveryJob::RegisterShutdownAuthor => self.archiver.register_shutdown_author().await,
+            RecoveryJob::WatchSuccessors => self.stores.watch_successors().await,
             RecoveryJob::CheckStores => self.stores.monitor_stores().await,
             RecoveryJob::RestoreReplicas(transaction) => self.restores.restore_replicas(transaction).await,
             RecoveryJob::RestoreDeadline(transaction) => self.restores.enforce_deadline(transaction).await,

@@ -4,6 +4,7 @@
 //! then on a missing marker or a missing key is an error, until the operator starts over.
 
 pub(crate) mod cache;
+mod fencing;
 pub(crate) mod selection;
 
 use std::collections::BTreeSet;
@@ -143,7 +144,11 @@ impl ObjectStores {
     pub(crate) async fn check_store_owner(&self, archive: &Archive) -> Result<OwnerRecord> {
         match archive.list_owners().await?.pop() {
             Some(last) if last.cluster == self.context.catalog().cluster_id => Ok(last),
-            Some(heir) => Err(fenced_error(archive, heir)),
+            Some(heir) => {
+                // If this fails, it is recorded after the next check.
+                let _ = self.record_successor(archive.url(), Some(heir.cluster)).await;
+                Err(fenced_error(archive, heir))
+            }
             None => Err(error!(IoError, "the remote WAL is missing from {}", archive.url())
                 .with_hint("Mount the object store. If it was emptied, set WAL_REMOTE to '' and back to the URL")),
         }

@@ -172,8 +172,10 @@ impl StandbyFollower {
             let way_out = "The object store may have newer data. Use PROMOTE STANDBY FORCE to promote without it";
             catalog = self.restores.catch_up_standby().await.map_err(|error| error.with_hint(way_out))?;
         }
-        let Standby { databases: followed, error: trouble, .. } =
+        let Standby { databases: followed, error: trouble, options, cluster, .. } =
             catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
+        let is_fenced =
+            self.context.settings.promotion_fences && self.stores.fence_source(&options.url, *cluster).await;
         self.router.apply_recovery_change(RecoveryChange::Promote).await?;
         let notes =
             followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", format_time_ms(own.until_ms)));
@@ -193,7 +195,8 @@ impl StandbyFollower {
             notes
                 .push("this cluster has no backup schedule: a standby does not copy its source's schedules".to_owned());
         }
-        notes.push("make sure that the old cluster stays down".to_owned());
+        let risk = if is_fenced { "it accepts writes until it reads the object store" } else { "it was not fenced" };
+        notes.push(format!("make sure that the old cluster stays down: {risk}"));
         Ok(notes)
     }
 }

@@ -120,6 +120,11 @@ impl StatusReporter {
             let lost_quorums = super::quorum::describe_lost_quorums(&self.context, &self.peers.unreachable_dnodes());
             problems.extend(lost_quorums.map(|message| (self.context.dnode(), "quorum", message)));
             problems.extend(self.lock_alert());
+            problems.extend(
+                catalog
+                    .fenced_error()
+                    .map(|why| (self.context.dnode(), "fenced", crate::context::format_with_hint(&why))),
+            );
             let raised = self.process_alerts.lock().clone().into_iter();
             problems.extend(raised.filter_map(|(name, message)| Some((self.context.dnode(), name, message?))));
             problems.extend(super::security::security_alerts(&self.context, &catalog));

@@ -175,7 +175,7 @@ impl WalArchiver {
         let is_old = |(_, newest_ms): (i64, i64)| {
             (now_ms - newest_ms).abs() >= BASE_BACKUP_INTERVAL_MS || is_long(own.until_ms - newest_ms)
         };
-        let due = own.segments > 0 && own.bases_ms.is_none_or(is_old);
+        let due = own.segments > 0 && own.bases_ms.is_none_or(is_old) && catalog.successors.is_empty();
         let tried = last.as_ref().is_some_and(|of| {
             (of.timeline, of.bases_ms) == (own.timeline, own.bases_ms)
                 && of.started_at.elapsed() < BASE_BACKUP_RETRY_DELAY

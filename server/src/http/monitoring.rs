@@ -47,8 +47,8 @@ async fn authorize_metrics(State(site): State<HttpState>, mut parts: Parts) -> H
 }
 
 /// Handles `/health`. Returns 200 while serving, and 503 while starting or stopping, while the mnode group has no
-/// leader, or after a failure that needs a restart. It uses only local state, so it responds even if other dnodes do
-/// not.
+/// leader, once the cluster is fenced, or after a failure that needs a restart. It uses only local state, so it responds
+/// even if other dnodes do not.
 async fn health(State(site): State<HttpState>) -> impl IntoResponse {
     let (code, body) = match site.components.get() {
         Some(pages) => health_status(pages),
@@ -64,10 +64,12 @@ async fn health(State(site): State<HttpState>) -> impl IntoResponse {
 /// Returns the status code and the body of `/health` for a dnode that has started.
 fn health_status(pages: &ServerComponents) -> (StatusCode, serde_json::Value) {
     let own = pages.node.gauges();
+    let fenced = pages.engine.plane().catalog().fenced_error().map(|why| why.to_string());
     let stopping = *pages.phase.borrow() > ServerPhase::Serving;
     let (code, word) = match () {
         () if stopping => (StatusCode::SERVICE_UNAVAILABLE, "stopping"),
         () if own.failure.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "failed"),
+        () if fenced.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "fenced"),
         () if own.leaderless.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "no leader"),
         () => (StatusCode::OK, "ok"),
     };
@@ -80,7 +82,7 @@ fn health_status(pages: &ServerComponents) -> (StatusCode, serde_json::Value) {
         "vnodes_broken": own.broken.len(),
         "broken": own.broken,
         "failure": own.failure,
-        "reason": own.leaderless,
+        "reason": fenced.or(own.leaderless),
     });
     (code, body)
 }

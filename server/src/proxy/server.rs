@@ -148,11 +148,10 @@ impl ServerConnection {
         if code == expected { Ok(data) } else { Err(connection_error("unexpected message during authentication")) }
     }
 
-    /// Fails if the server has lost contact with its cluster. Such a server still gives superusers a read-only session,
-    /// and reveals the problem only in a warning (57P03) at the first statement. An empty query is sent to trigger that
-    /// warning.
+    /// Fails if the server is fenced or has lost contact with its cluster. Such a server may still open a read-only
+    /// session, and reveals the problem only in a warning (57P03) at the first statement. An empty query triggers it.
     async fn check_leader(&mut self) -> Result<(), ClientError> {
-        if self.is_on("default_transaction_read_only") && !self.is_standby() {
+        if self.is_on("default_transaction_read_only") {
             frontend::query("", self.buffer()).map_err(connection_error)?;
             self.until_ready().await?;
         }

@@ -60,6 +60,8 @@ pub enum ReadOnlyReason {
     Standby,
     /// The mnode group, which replicates the catalog, has had no leader since the session started.
     Leaderless,
+    /// Another cluster has replaced this one. It poses as a standby, so that clients look for a primary elsewhere.
+    Fenced,
 }
 
 /// The facts about a transaction that determine whether its isolation level, read-only mode and deferrable mode can
@@ -105,7 +107,7 @@ impl Settings {
     pub fn get(&self, name: &str) -> Option<&str> {
         let key = definitions::lowercase(name);
         if let (Some(_), "transaction_read_only" | "default_transaction_read_only")
-        | (Some(ReadOnlyReason::Standby), "in_hot_standby") = (self.read_only_reason, &*key)
+        | (Some(ReadOnlyReason::Standby | ReadOnlyReason::Fenced), "in_hot_standby") = (self.read_only_reason, &*key)
         {
             return Some("on");
         }

@@ -51,7 +51,7 @@ impl StatementContext {
             Some(error) => return Err(error.clone()),
         };
         let restraint = txn::read_only::read_only_reason(&*engine.plane, leaderless.is_some());
-        let notices = leaderless.into_iter().map(|why| Notice {
+        let notices = leaderless.or_else(|| engine.plane.catalog().fenced_error()).into_iter().map(|why| Notice {
             severity: "WARNING",
             code: "57P03",
             message: format!(

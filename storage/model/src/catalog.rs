@@ -99,6 +99,8 @@ pub struct Catalog {
     /// The feature level at which the cluster was created, or 0 if that was below
     /// [`crate::feature_level::HTTP_LOGINS`].
     pub founding_level: u32,
+    /// The ids of the clusters that have replaced this one, by the URL of the object store that says so.
+    pub successors: BTreeMap<String, u64>,
 }
 
 /// The ids to assign to the next objects that are created.

@@ -90,6 +90,9 @@ levels! {
     TAG_LOOKUPS "0.3.0",
     /// Every runner of a stream records the time zone rules with which it computes windows.
     ZONE_RULES "0.4.0",
+    /// The catalog records that the cluster was replaced. In a pair, DDL waits for a synchronous sink, and collectors'
+    /// columns of different types are both kept.
+    TAKEOVERS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

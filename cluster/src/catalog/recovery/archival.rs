@@ -36,6 +36,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i6
             authors.push(*author);
             authors.drain(..authors.len().saturating_sub(STOP_AUTHORS_MAX));
         }
+        ArchivalChange::Replaced(url, Some(successor)) => _ = catalog.successors.insert(url.clone(), *successor),
+        ArchivalChange::Replaced(url, None) => _ = catalog.successors.remove(url),
         ArchivalChange::FollowSuccessor(cluster) => standby::switch_source(catalog, *cluster)?,
     }
     Ok(())

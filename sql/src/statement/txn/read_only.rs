@@ -9,11 +9,15 @@ use crate::statement::StatementContext;
 use sql_context::settings::ReadOnlyReason;
 use syntax::statement::{Statement, UnimplementedStatement};
 
-/// Returns why a session must be read-only now, if at all: the cluster is a standby, or the mnode group has had no
-/// leader since the session began. Sessions that began earlier may keep writing, because vgroups do not need that
-/// leader.
+/// Returns why a session must be read-only now, if at all: the cluster is fenced or a standby, or the mnode group has
+/// had no leader since the session began. Sessions that began earlier may keep writing, because vgroups do not need
+/// that leader.
 pub(crate) fn read_only_reason(plane: &dyn DataPlane, began_leaderless: bool) -> Option<ReadOnlyReason> {
-    if plane.catalog().is_standby() {
+    let catalog = plane.catalog();
+    if !catalog.successors.is_empty() {
+        return Some(ReadOnlyReason::Fenced);
+    }
+    if catalog.is_standby() {
         return Some(ReadOnlyReason::Standby);
     }
     (began_leaderless && plane.no_leader_error().is_some()).then_some(ReadOnlyReason::Leaderless)
@@ -48,6 +52,8 @@ impl StatementContext {
         match self.settings.read_only_reason() {
             None => Err(error),
             Some(_) if is_administrative(statement) => Ok(()),
+            Some(ReadOnlyReason::Fenced) if matches!(statement, Statement::AlterDatabase { .. }) => Ok(()),
+            Some(ReadOnlyReason::Fenced) => Err(self.plane().catalog().fenced_error().unwrap_or(error)),
             Some(ReadOnlyReason::Standby) => {
                 Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable"))
             }

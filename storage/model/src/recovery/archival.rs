@@ -73,10 +73,22 @@ pub enum ArchivalChange {
     RegisterStopAuthor(DnodeId, u64),
     /// Switches a standby to the cluster with this id. That cluster has taken over the old primary's remote WAL.
     FollowSuccessor(u64),
+    /// Records the cluster that has replaced this one according to the object store at this URL, or that none has.
+    Replaced(String, Option<u64>),
 }
 
 impl From<ArchivalChange> for RecoveryChange {
     fn from(change: ArchivalChange) -> Self {
         Self::Archival(change)
+    }
+}
+
+impl crate::catalog::Catalog {
+    /// Returns error 55006 if another cluster has replaced this one, which must then serve no clients.
+    #[must_use]
+    pub fn fenced_error(&self) -> Option<crate::Error> {
+        let (url, successor) = self.successors.first_key_value()?;
+        Some(crate::error!(ObjectInUse, "cluster {successor:016x} has taken over from this one, according to {url}")
+.with_hint("Connect to that cluster, and stop this one. To keep using this one, end its archives in that store"))
     }
 }
