@@ -13,6 +13,7 @@
 //! log/<timeline>/entries/<number>/<hash>  a blob with log entries of that segment
 //! log/<timeline>/idle                     the time until which nothing was written after the last segment
 //! owner/<number>                          the cluster that may acknowledge writes to the remote WAL; never overwritten
+//! diverged/<timeline>                     the source has lost entries that this timeline holds
 //! promoted/<id>                           the standby that has replaced this cluster
 //! restoring/<backup>/<random>             lease of a restore that is reading this backup and its log
 //! deleting                                lease of a delete that is removing blobs

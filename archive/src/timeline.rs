@@ -244,6 +244,18 @@ impl Archive {
         self.write(&format!("{}/idle", folder(timeline)), &(cut, until_ms)).await
     }
 
+    /// Records that the source lacks some of what the timeline held at this segment. A standby that has replayed the
+    /// timeline must then keep its copy. The record outlives the timeline.
+    pub async fn record_divergence(&self, timeline: u64, cut: u64) -> Result<()> {
+        self.write(&format!("diverged/{timeline:016x}"), &cut).await
+    }
+
+    /// Returns whether the source has lost entries of the timeline, and has not continued it since. `end` is its last
+    /// segment, which may only mark the end.
+    pub async fn has_diverged(&self, end: TimelinePosition) -> Result<bool> {
+        Ok(self.read::<u64>(&format!("diverged/{:016x}", end.timeline)).await?.is_some_and(|cut| end.cut <= cut + 1))
+    }
+
     async fn read_idle_note(&self, timeline: u64) -> Result<Option<(u64, i64)>> {
         match self.read(&format!("{}/idle", folder(timeline))).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(None),

@@ -3,11 +3,12 @@
 //! drops the other dnodes.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use tests::fixtures::cluster::wait_until_settled;
 use tests::fixtures::http::http_get;
-use tests::{Options, Server, binary, column, ensure, eventually, free_port, wait_for};
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::{run_each, wait_for_row};
+use tests::{Options, Server, column, ensure, eventually, free_port, wait_for};
 use tokio_postgres::NoTls;
 
 /// Waits until `/health` returns 503 with all of `says` in its body.
@@ -132,4 +133,50 @@ async fn intact_dnodes_ignore_a_new_cluster_at_the_address_of_a_peer() {
     wait_for_unhealthy(&second, &["\"empty\":false", "dnode 3"]).await;
     let third = Server::start(&data[2], &options[2]).await;
     wait_for(&third.connect("postgres").await, &count_voters("ins_mnodes", "role"), 2).await;
+}
+
+/// Lets the third dnode miss a row and the statement `missed`, loses the others, and recovers its metadata. Returns that
+/// dnode and a standby that has everything.
+async fn lose_quorum_behind_the_archive(site: &Site, missed: &str) -> [Server; 2] {
+    let (mut servers, standby) = (site.start_three_dnodes().await, site.start("standby", &[]).await);
+    let (client, copy) = (servers[0].connect("postgres").await, standby.connect("postgres").await);
+    run_each(&client, "CREATE DATABASE d REPLICA 3 VGROUPS 1; CREATE TABLE d.t (id serial PRIMARY KEY)").await;
+    site.enable_archive(&client).await;
+    run_each(&copy, "RESTORE CLUSTER FROM '' FOLLOW WITH (REPLICA = 1)").await;
+    let endpoint = column(&client, "SELECT endpoint FROM information_schema.ins_dnodes WHERE id = 3").await.remove(0);
+    let port = endpoint["127.0.0.1:".len()..].parse().expect("a port");
+    servers[2].stop().await;
+    run_each(&client, &format!("{missed}; INSERT INTO d.t DEFAULT VALUES")).await;
+    wait_for(&copy, "SELECT count(*) FROM d.t", 1).await;
+    drop(servers);
+    recover_metadata(&site.path("dnode3"), port).expect("the metadata is recovered");
+    let options = Options::default().dnode(port, None).set(&format!("backup_dir={}", site.path("store").display()));
+    let survivor = Server::start(&site.path("dnode3"), &options).await;
+    let offline = "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'offline' AND dnode_id < 3";
+    wait_for(&survivor.connect("postgres").await, offline, 2).await;
+    [survivor, standby]
+}
+
+#[tokio::test]
+async fn the_survivor_receives_the_archived_rows() {
+    let site = Site::new();
+    let servers = lose_quorum_behind_the_archive(&site, "").await;
+    run_each(&servers[0].connect("d").await, "RESTORE VGROUP 2, 3 ACCEPT DATA LOSS; INSERT INTO t DEFAULT VALUES")
+        .await;
+    for server in &servers {
+        wait_for(&server.connect("d").await, "SELECT count(*) FROM t", 2).await;
+    }
+}
+
+#[tokio::test]
+async fn a_standby_keeps_the_rows_that_its_source_gives_up() {
+    let site = Site::new();
+    let [survivor, standby] = lose_quorum_behind_the_archive(&site, "CREATE TABLE d.newer (v int)").await;
+    let (client, copy) = (survivor.connect("d").await, standby.connect("d").await);
+    assert_eq!(tests::sqlstate(&client, "RESTORE VGROUP 3 ACCEPT DATA LOSS").await, "55000");
+    run_each(&client, "ALTER DATABASE d WAL_ARCHIVE ''; RESTORE VGROUP 2, 3 ACCEPT DATA LOSS").await;
+    site.enable_archive(&client).await;
+    wait_for_row(&copy, "SHOW ALERTS", "keeps its copy").await;
+    run_each(&copy, "PROMOTE STANDBY").await;
+    assert_eq!(column(&copy, "SELECT count(*) FROM t").await, ["1"]);
 }

@@ -1,6 +1,7 @@
 //! Executes DDL and writes through the router. It also records a restore point before each destructive statement, and
 //! waits for the database's remote WAL if it has one.
 
+mod archive_replay;
 mod ddl;
 mod destructive;
 mod quorum_recovery;

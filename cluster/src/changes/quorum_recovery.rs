@@ -11,17 +11,18 @@ use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica, Vgroup};
 use model::{DnodeId, Result, VgroupId, error, feature_level};
 
 use super::ChangeExecutor;
+use super::archive_replay::ArchiveReplay;
 use crate::catalog::quorum_recovery::{all_replicas, format_dnode, format_dnodes, missing_quorum_dnodes};
 use crate::context::raft_member;
 use crate::peers::{RaftCall, Request, Response};
 use crate::raft::decode_log_end;
-use crate::raft::types::{LogId, Member, log_id};
+use crate::raft::types::{LogId, Member};
 
 /// The timeout for a dnode to report the state of its replica.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the 55000 error that explains why a vgroup cannot be restored.
-fn cannot_restore(id: VgroupId, why: &str, hint: String) -> model::Error {
+pub(super) fn cannot_restore(id: VgroupId, why: &str, hint: String) -> model::Error {
     error!(ObjectNotInPrerequisiteState, "cannot restore vgroup {}: {why}", id.0).with_hint(hint)
 }
 
@@ -52,6 +53,9 @@ impl ChangeExecutor {
         }
         let replica = self.most_recent_replica(&catalog, own, &replicas, &absent).await?;
         self.raise_feature_level(&catalog).await?;
+        if let Some(&survivor) = replicas.iter().find(|place| place.id == replica) {
+            Box::pin(ArchiveReplay { changes: self, catalog: &catalog, vgroup: own, survivor }.run()).await?;
+        }
         self.router.commit_change(CatalogChange::Outlive { vgroup: id, replica }).await
     }
 
@@ -109,15 +113,29 @@ impl ChangeExecutor {
     /// Returns the id of the last entry in a replica's log: `Some(None)` if the log is empty, and `None` if the replica
     /// did not respond.
     async fn fetch_last_log_id(&self, catalog: &Catalog, group: VgroupId, of: &Replica) -> Option<Option<LogId>> {
+        let standing =
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.call_replica(catalog, group, of, RaftCall::Standing)).await;
+        decode_log_end(&standing.ok()?.ok()?).ok()
+    }
+
+    /// Sends a Raft request to a replica on this or another dnode.
+    pub(super) async fn call_replica(
+        &self,
+        catalog: &Catalog,
+        group: VgroupId,
+        of: &Replica,
+        call: RaftCall,
+    ) -> std::io::Result<Vec<u8>> {
+        let silent =
+            || std::io::Error::other(format!("the replica on {} does not answer", format_dnode(catalog, of.dnode)));
         if of.dnode == self.context.dnode() {
-            let own = self.vnodes.replica(group).filter(|own| own.group.replica == of.id)?;
-            return Some(own.group.last_position().map(log_id));
+            let own = self.vnodes.replica(group).filter(|own| own.group.replica == of.id).ok_or_else(silent)?;
+            return own.group.handle_call(call).await;
         }
-        let endpoint = &catalog.dnodes.get(&of.dnode)?.endpoint;
-        let standing = Request::Raft { group, replica: of.id, call: RaftCall::Standing };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, self.context.world.network.call(endpoint, standing)).await {
-            Ok(Ok(Response::Raft(bytes))) => decode_log_end(&bytes).ok(),
-            _ => None,
+        let endpoint = &catalog.dnodes.get(&of.dnode).ok_or_else(silent)?.endpoint;
+        match self.context.world.network.call(endpoint, Request::Raft { group, replica: of.id, call }).await {
+            Ok(Response::Raft(bytes)) => Ok(bytes),
+            _ => Err(silent()),
         }
     }
 

@@ -5,6 +5,7 @@ mod config;
 mod force_membership;
 pub(crate) mod group;
 mod leader_transfer;
+pub(crate) mod log_repair;
 pub(crate) mod log_store;
 pub(crate) mod machine;
 pub(crate) mod network;

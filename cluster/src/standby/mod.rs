@@ -315,7 +315,19 @@ impl StandbyStep<'_> {
                 Err(error) => return Err(error),
             },
             None if followed.backup == manifest.id => return Ok(true),
-            None => {}
+            None => {
+                // Other vgroups mean that an operator has replaced the database.
+                let is_same = base.slice.vgroups.iter().any(|vgroup| followed.sources.contains(&vgroup.id));
+                if let Some(link) = followed.link.filter(|_| is_same)
+                    && self.archive.has_diverged(link).await?
+                {
+                    self.problems.push(format!(
+                        "the source has lost writes to database \"{name}\" that this standby has, so it keeps its copy \
+                         and no longer follows: promote it, or save those rows and set up a new standby"
+                    ));
+                    return self.replay_without_base_backup(name, followed).await;
+                }
+            }
         }
         self.start_restore(manifest, base).await
     }

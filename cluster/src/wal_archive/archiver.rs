@@ -150,6 +150,7 @@ impl WalArchiver {
                 Err(RoundError::Failed(error)) if error.state() == SqlState::SerializationFailure => {}
                 Err(RoundError::Gap(reason)) => {
                     self.reject_older_copy(database, own, &reason).await?;
+                    self.record_divergence(own, &reason).await?;
                     tracing::error!(%database, reason, "the WAL archive has a gap; starting a new timeline");
                     round
                         .record_event(ArchiveEvent::Gap { reason, timeline: self.context.world.randomness.id() })

@@ -53,7 +53,16 @@ fn encode_log_blob(records: &[Record]) -> Vec<u8> {
 }
 
 /// Decodes the entries of a log blob. Raft's internal entries are returned as `None`.
-pub(crate) fn decode_log_blob(mut piece: Bytes) -> impl Iterator<Item = Result<(Position, Option<Entry>), Halt>> {
+pub(crate) fn decode_log_blob(piece: Bytes) -> impl Iterator<Item = Result<(Position, Option<Entry>), Halt>> {
+    split_log_blob(piece).map(|record| {
+        let (position, bytes) = record?;
+        let entry = (!bytes.is_empty()).then(|| entry::decode(bytes)).transpose();
+        Ok((position, entry.map_err(|why| Halt::corrupt(format!("archived entry {position}: {why}")))?))
+    })
+}
+
+/// Returns the entries of a log blob as the log stores them. Raft's internal entries are empty.
+pub(crate) fn split_log_blob(mut piece: Bytes) -> impl Iterator<Item = Result<(Position, Bytes), Halt>> {
     let take = |piece: &mut Bytes| {
         let mut number = || piece.try_get_u64_le().ok();
         let position = Position { term: number()?, node: number()?, index: number()? };
@@ -61,11 +70,7 @@ pub(crate) fn decode_log_blob(mut piece: Bytes) -> impl Iterator<Item = Result<(
         let padded = length.checked_next_multiple_of(8).filter(|padded| *padded <= piece.len())?;
         Some((position, piece.split_to(padded).slice(..length)))
     };
-    let next = move |piece: &mut Bytes| {
-        let (position, bytes) = take(piece).ok_or_else(|| Halt::corrupt("an archived WAL blob is truncated"))?;
-        let entry = (!bytes.is_empty()).then(|| entry::decode(bytes)).transpose();
-        Ok((position, entry.map_err(|why| Halt::corrupt(format!("archived entry {position}: {why}")))?))
-    };
+    let next = move |piece: &mut Bytes| take(piece).ok_or_else(|| Halt::corrupt("an archived WAL blob is truncated"));
     std::iter::from_fn(move || piece.has_remaining().then(|| next(&mut piece)))
 }
 

@@ -96,6 +96,18 @@ impl WalArchiver {
             .with_hint("Run `marigraph serve --recover-from` with an empty data directory to recover all data"))
     }
 
+    /// Warns standbys if the reason for a gap is that this cluster has lost archived entries.
+    async fn record_divergence(&self, own: &ArchiveState, gap: &str) -> Result<()> {
+        if !gap.ends_with(LOST_ENTRIES_SUFFIX) || own.segments <= 1 {
+            return Ok(());
+        }
+        let (archive, known) = (
+            self.stores.open_store(&own.url)?,
+            TimelinePosition { timeline: own.timeline, cut: own.segments - 1, edited: 0 },
+        );
+        archive.record_divergence(own.timeline, *archive.segments_after(known).await?.end()).await
+    }
+
     /// Awaits `round`, one attempt to write an archive segment, and marks the archive as failing if it fails or takes
     /// too long. A slow attempt is not cancelled, because the next would have even more to upload.
     async fn monitor_round(&self, own: &ArchiveState, round: impl Future<Output = Result<()>>) -> Result<()> {

@@ -35,7 +35,7 @@ pub(crate) struct RemoteWal {
     rounds: Mutex<BTreeMap<DatabaseId, Arc<GroupCommit>>>,
     drops: Arc<DropCoordinator>,
     archiver: Arc<WalArchiver>,
-    stores: Arc<ObjectStores>,
+    pub(crate) stores: Arc<ObjectStores>,
     tasks: Arc<TaskClient>,
     router: Arc<Router>,
     context: Arc<DnodeContext>,
