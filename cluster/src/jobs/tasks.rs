@@ -69,6 +69,9 @@ impl TaskHandler for JobRunner {
                     self.source.export_page(vgroup, *pull).await.map(TaskResponse::Given)
                 }
                 RecoveryTask::AwaitSink(vgroup) => self.source.await_sink_position(vgroup).await.map(done),
+                RecoveryTask::AwaitDefinitions(link, index) => {
+                    self.links.definition_acks.await_local(link, index).await.map(done)
+                }
                 RecoveryTask::Pairing(vgroup) => self.links.report_link_state(vgroup).await,
                 RecoveryTask::AdvanceClock(vgroup, version) => {
                     self.links.advance_vgroup_clock(vgroup, version).await.map(done)

@@ -26,6 +26,7 @@ use crate::peer_service::PeerService;
 use crate::peer_status::PeerMonitor;
 use crate::plane::Plane;
 use crate::replication::ReplicationService;
+use crate::replication::definition_acks::DefinitionAcks;
 use crate::replication::links::LinkManager;
 use crate::replication::protocol::PartnerClient;
 use crate::replication::schema::SchemaSync;
@@ -173,6 +174,7 @@ fn create_replication(core: &CoreServices) -> Arc<ReplicationService> {
     let partner = PartnerClient::new(&core.context);
     let schemas = SchemaSync::new(&core.context, &core.router, &core.changes, &partner);
     let links = Arc::new(LinkManager {
+        definition_acks: DefinitionAcks::new(&core.context, &core.tasks),
         context: core.context.clone(),
         clock: core.clock.clone(),
         vnodes: core.vnodes.clone(),

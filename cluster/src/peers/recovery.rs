@@ -72,6 +72,8 @@ pub enum RecoveryTask {
     /// Asks the leader of a vgroup to advance its logical clock, from which changes get their versions, to this value
     /// (ACCEPT CLOCK LEAD).
     AdvanceClock(VgroupId, u64),
+    /// Asks a dnode to respond once the sink of this link has acknowledged the catalog with this index.
+    AwaitDefinitions(u64, u64),
 }
 
 /// A request from a replicating cluster for the next batch (page) of changes from one vgroup of its source.

@@ -76,7 +76,7 @@ impl DataPlane for Plane {
     }
 
     fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        Box::pin(self.changes.define(change))
+        Box::pin(self.links.define(change))
     }
 
     fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {

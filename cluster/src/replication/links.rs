@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::{join_all, try_join_all};
-use model::catalog::Vgroup;
+use model::catalog::{CatalogChange, CatalogOutcome, Vgroup};
 use model::command::Operation;
 use model::lock::WriteGuard;
 use model::replication::pair::{Direction, ReplicationOp};
@@ -14,6 +14,7 @@ use model::{Catalog, DatabaseId, Error, Result, VgroupId, error};
 use storage::entry::Item;
 use storage::vnode::ReplicationState;
 
+use super::definition_acks::{DefinitionAcks, find_replicated_database};
 use super::format_error_line;
 use super::protocol::{LogHead, PartnerClient};
 use super::schema::SchemaSync;
@@ -34,6 +35,7 @@ use crate::vnodes::VnodeManager;
 /// Client writes also pass through it. It rejects writes to plain tables that the partner cluster owns. If replication
 /// is synchronous, it waits for the sink to confirm each write.
 pub(crate) struct LinkManager {
+    pub(crate) definition_acks: DefinitionAcks,
     pub(crate) schemas: Arc<SchemaSync>,
     pub(crate) partner: Arc<PartnerClient>,
     pub(crate) changes: Arc<ChangeExecutor>,
@@ -143,6 +145,16 @@ impl LinkManager {
         .collect()
     }
 
+    /// Executes a client's catalog change, and waits for the sink if the link is synchronous.
+    pub(crate) async fn define(&self, change: CatalogChange) -> Result<CatalogOutcome> {
+        let database = find_replicated_database(&self.context.catalog(), &change);
+        let outcome = self.changes.define(change).await?;
+        if let Some(database) = database {
+            self.definition_acks.await_sink(database).await?;
+        }
+        Ok(outcome)
+    }
+
     /// Executes a client's write. In a replicated database, also checks that this cluster owns the plain tables
     /// involved, and waits for the sink if the link is synchronous.
     pub(crate) async fn write(&self, batch: WriteBatch) -> Result<Outcome> {
@@ -200,7 +212,7 @@ pub(super) fn read_link_state(
 }
 
 /// Returns the 40003 error for a write that was applied locally but may not have reached the sink.
-fn unconfirmed_write_error(sink: &str, why: &Error) -> Error {
+pub(super) fn unconfirmed_write_error(sink: &str, why: &Error) -> Error {
     error!(StatementCompletionUnknown, "the write was applied in this cluster, but may not have reached {sink}")
         .with_detail(format_error_line(why))
         .with_hint("It is replicated when the link recovers. If the sink is lost, run TAKE OVER FORCE to stop waiting")

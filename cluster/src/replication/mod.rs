@@ -16,6 +16,7 @@
 mod backlog;
 mod clock_lead;
 mod commands;
+pub(crate) mod definition_acks;
 mod discovery;
 mod erasures;
 mod lifetimes;

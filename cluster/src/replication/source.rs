@@ -112,6 +112,7 @@ impl ReplicationSource {
         if catalog.outbound(subscribed_database(&catalog, link)?.id).is_some_and(|outbound| outbound.mode != mode) {
             self.changes.change_replication(ReplicationChange::Mode(link, mode)).await?;
         }
+        self.links.definition_acks.record(link, known);
         self.links.resume_sync(subscribed_database(&catalog, link)?).await?;
         let Ok(catalog) =
             tokio::time::timeout(LONG_POLL_TIMEOUT, self.context.await_catalog(|now| now.index > known)).await

@@ -48,9 +48,14 @@ fn select_databases(catalog: &Catalog, names: &[String]) -> Result<Vec<Arc<Datab
     Ok(pairs.keys().filter_map(|id| catalog.database_by_id(*id).cloned()).collect())
 }
 
-/// Returns the plain tables that a takeover moves to this cluster. Temporary tables stay with their sessions.
+/// Returns the plain tables that a takeover moves to this cluster. Temporary and uncommitted tables stay with
+/// their sessions: the other cluster may have committed one, and this one would drop it as abandoned.
 fn unowned_tables(catalog: &Catalog, database: DatabaseId) -> Vec<(Suid, Ownership)> {
-    let is_temporary = |suid| catalog.relation(suid).is_some_and(|(_, table)| is_temporary_schema(table.schema_name()));
+    let is_temporary = |suid| {
+        catalog
+            .relation(suid)
+            .is_some_and(|(_, table)| is_temporary_schema(table.schema_name()) || table.owner().is_some())
+    };
     catalog
         .ownerships(database)
         .filter(|(suid, record)| record.role != TableRole::Original && !is_temporary(*suid))

@@ -187,7 +187,7 @@ impl TableRestorer<'_> {
         if let Some(RestoreMapping { target, .. }) = known.filter(|_| is_super) {
             let change = RelationChange::Rename(table.new_name.clone());
             self.service
-                .changes
+                .links
                 .define(CatalogChange::AlterRelation { suid: target.suid, version: target.version, change })
                 .await?;
         }
