@@ -1,6 +1,7 @@
 //! Tests replication between two clusters: rows, deletes, tags, schema and users, the errors of invalid links, and the
 //! guarantees of `sync` mode.
 
+mod conflicts;
 mod lifecycle;
 mod restarts;
 mod takeovers;

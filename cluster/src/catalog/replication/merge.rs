@@ -12,11 +12,13 @@ use model::replication::{RelationMapping, SourceSchemaChange};
 use model::schema::{Relation, RelationKind};
 use model::{Catalog, DatabaseId, Error, Result, Suid};
 
+use super::column_conflicts::rename_conflicts;
 use super::modification_times::{self, RelationVersion};
 use super::partners::partner_mut;
 use super::properties::PropertyMerge;
 use super::schema_mapping::{self, conflict_error};
 use super::{database_of_link, inbound_mut, lineage, link_ended_error, ownership};
+use crate::catalog::moves::record_alert;
 use crate::catalog::{database, database_mut, relation};
 
 /// The result of merging the source cluster's definition of a relation with the local one, ready to be stored in the
@@ -29,6 +31,8 @@ struct MergedRelation {
     old_name: String,
     relation: Relation,
     dates: RelationDates,
+    /// The new names of the columns that were in conflict.
+    renamed: Vec<String>,
 }
 
 /// The state of one schema merge in progress.
@@ -146,10 +150,14 @@ impl<'a> SchemaMerger<'a> {
         let is_copy = self.catalog.ownership(self.database, own.suid).role != TableRole::Original;
         let properties = PropertyMerge::new(own, theirs, &twin.columns, is_copy);
         let (local, remote) = properties.as_ref().map_or((own, theirs), |prepared| (&prepared.own, &prepared.theirs));
-        let mut merged = schema_mapping::merge_relation(local, remote, &mut twin.columns, is_later)?;
-        let (here, there) = (modification_times::for_relation(self.catalog, local), self.source_times(remote));
-        let (here, there) =
-            (RelationVersion { relation: local, dates: &here }, RelationVersion { relation: remote, dates: &there });
+        let mut here = (local.clone(), modification_times::for_relation(self.catalog, local));
+        let mut there = (remote.clone(), self.source_times(remote));
+        let renamed = match self.catalog.level {
+            model::feature_level::TAKEOVERS.. => rename_conflicts(&mut here, &mut there, &twin.columns),
+            _ => Vec::new(),
+        };
+        let mut merged = schema_mapping::merge_relation(&here.0, &there.0, &mut twin.columns, is_later)?;
+        let [here, there] = [&here, &there].map(|(relation, dates)| RelationVersion { relation, dates });
         let dates = modification_times::resolve(&mut merged, here, there, &twin.columns);
         if let Some(properties) = properties {
             properties.finish(&mut merged, &twin.columns);
@@ -159,7 +167,14 @@ impl<'a> SchemaMerger<'a> {
         let is_changed = Relation { version: own.version, altered_ms: own.altered_ms, ..merged.clone() } != *own;
         merged.version = own.version + u32::from(is_changed);
         twin.version = theirs.version;
-        Ok(MergedRelation { source: theirs.suid, mapping: twin, old_name: own.name.clone(), relation: merged, dates })
+        Ok(MergedRelation {
+            source: theirs.suid,
+            mapping: twin,
+            old_name: own.name.clone(),
+            relation: merged,
+            dates,
+            renamed,
+        })
     }
 
     fn create(&mut self, theirs: &Relation, stamp_ms: i64) -> Result<MergedRelation> {
@@ -172,10 +187,26 @@ impl<'a> SchemaMerger<'a> {
             partner_mut(self.catalog, self.database)?.tables.insert(relation.suid, record);
         }
         let (twin, old_name) = (RelationMapping { version: theirs.version, ..twin }, theirs.name.clone());
-        Ok(MergedRelation { source: theirs.suid, mapping: twin, old_name, relation, dates: self.source_times(theirs) })
+        Ok(MergedRelation {
+            source: theirs.suid,
+            mapping: twin,
+            old_name,
+            relation,
+            dates: self.source_times(theirs),
+            renamed: Vec::new(),
+        })
     }
 
-    fn store(&mut self, MergedRelation { source, mapping: twin, relation, dates, .. }: MergedRelation) -> Result<()> {
+    fn store(
+        &mut self,
+        MergedRelation { source, mapping: twin, relation, dates, renamed, .. }: MergedRelation,
+    ) -> Result<()> {
+        for column in renamed {
+            let message =
+                format!("the sites gave a column of \"{}\" two types: one is now \"{column}\"", relation.name);
+            let dnode = self.catalog.dnodes.keys().next().copied().unwrap_or_default();
+            record_alert(self.catalog, dnode, "renamed", message, relation.altered_ms);
+        }
         modification_times::store(self.catalog, relation.suid, dates);
         database_mut(self.catalog, self.database)?.relations.insert(relation.name.clone(), Arc::new(relation));
         self.mappings.insert(source, twin);

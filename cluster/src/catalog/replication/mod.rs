@@ -4,6 +4,7 @@
 pub(crate) mod abandoned;
 pub(crate) mod access;
 pub(super) mod access_times;
+mod column_conflicts;
 pub(crate) mod definitions;
 pub(crate) mod lifetimes;
 pub(crate) mod lineage;

@@ -2,6 +2,7 @@
 
 use model::access::Privileges;
 use model::lock::LockMode;
+use model::replication::partner::TableRole;
 use model::schema::namespace::split_name;
 use model::write::{Change, Tables, WriteBatch};
 use model::{Result, TimeRange, error};
@@ -74,7 +75,11 @@ async fn add_referencing_tables(context: &StatementContext, tables: &mut Vec<Pla
     while let Some(parent) = tables.get(next).cloned() {
         next += 1;
         for (child, _) in parent.database.references_to(&parent.relation) {
-            if tables.iter().any(|table| table.relation.suid == child.suid) {
+            // Once a diverged table is empty, it gets its original's rows, which the other copies reference.
+            let role = |suid| context.plane().catalog().ownership(parent.database.id, suid).role;
+            let is_refilled =
+                role(parent.relation.suid) == TableRole::Diverged && role(child.suid) != TableRole::Original;
+            if is_refilled || tables.iter().any(|table| table.relation.suid == child.suid) {
                 continue;
             }
             if !cascade {
