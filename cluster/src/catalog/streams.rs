@@ -6,13 +6,11 @@ use std::sync::Arc;
 use model::catalog::integrity::IntegrityChange;
 use model::catalog::{CatalogChange, Database, RelationChange};
 use model::options::FsyncPolicy;
-use model::stream::{Stream, StreamDefinition, WATCHERS_PER_TABLE_MAX};
-use model::{Catalog, Result, Suid, error, fail};
+use model::stream::{Annotation, CHAIN_MAX, Stream, StreamDefinition, WATCHERS_PER_TABLE_MAX};
+use model::{Catalog, Result, Suid, error, fail, feature_level};
 
 /// The most streams and topics in a cluster.
 const READERS_MAX: usize = 1024;
-/// The most streams that read each other's targets in a row.
-const CHAIN_MAX: usize = 8;
 
 /// Rejects a change that would break a stream or topic, and updates the streams that it affects.
 pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<()> {
@@ -79,6 +77,13 @@ fn update(catalog: &mut Catalog, stream: &Stream, must_restart: bool, last_epoch
         definition.expired_before = Some(stream.source_cutoff(stamp_ms));
     }
     if must_restart {
+        // Version 0.3 adopted tables without looking for older results.
+        if catalog.level >= feature_level::STREAM_STATE
+            && !definition.fills_history
+            && definition.query.annotation::<bool>(Annotation::NeedsBorder).is_none()
+        {
+            definition.query.annotate(Annotation::NeedsBorder, true);
+        }
         definition.restart();
     }
     if definition.epoch == 0 {
@@ -106,12 +111,11 @@ fn check_new_stream(catalog: &Catalog, new: &Stream) -> Result<()> {
     if all.iter().filter(|other| other.definition.source == source.suid).count() > WATCHERS_PER_TABLE_MAX {
         fail!(ProgramLimitExceeded, "a table can have at most {WATCHERS_PER_TABLE_MAX} streams");
     }
-    let chain =
-        |last: &Stream| std::iter::successors(Some(last.clone()), |stream| catalog.stream(stream.definition.source));
-    if chain(new).take(CHAIN_MAX + 1).any(|stream| stream.definition.source == new.target.suid) {
+
+    if new.chain(catalog).any(|stream| stream.definition.source == new.target.suid) {
         fail!(FeatureNotSupported, "{} would read its own results", new.describe());
     }
-    if all.iter().any(|last| chain(last).nth(CHAIN_MAX).is_some()) {
+    if all.iter().any(|last| last.chain(catalog).nth(CHAIN_MAX).is_some()) {
         fail!(ProgramLimitExceeded, "a chain can have at most {CHAIN_MAX} streams");
     }
     Ok(())
@@ -121,6 +125,17 @@ fn check_alteration(catalog: &Catalog, suid: Suid, change: &RelationChange) -> R
     use RelationChange::{Comment, DropColumn, DropTag, ModifyColumn, ModifyTag, Rename, RenameColumn, RenameTag};
     let Some((_, table)) = catalog.relation(suid) else { return Ok(()) };
     let (streams, topics) = catalog.readers(suid);
+    if let Some(view) = catalog.stream(suid).filter(|writer| writer.definition.kind == StreamKind::View)
+        && matches!(change, RelationChange::AddColumn(_) | Rename(_))
+    {
+        return Err(error!(
+            DependentObjectsStillExist,
+            "cannot alter table {} because {} depends on it",
+            table.name,
+            view.describe()
+        )
+        .with_hint("Use CREATE OR REPLACE MATERIALIZED VIEW, or ALTER MATERIALIZED VIEW … RENAME TO."));
+    }
     let mut topics = topics.iter().map(|topic| (format!("topic {}", topic.record.name), &*topic.query));
     let dependent = match (change, catalog.stream(suid)) {
         (Comment(_) | ModifyColumn(_) | ModifyTag(_), _) => None,

@@ -190,6 +190,7 @@ impl TableRestorer<'_> {
                 .links
                 .define(CatalogChange::AlterRelation { suid: target.suid, version: target.version, change })
                 .await?;
+            self.restore_border(target.suid).await?;
         }
         self.notes.push(format!(
             "restored {rows} rows into table \"{}\" of database \"{}\"",
@@ -199,6 +200,22 @@ impl TableRestorer<'_> {
             self.notes.push(format!("{expired} restored rows are older than KEEP allows, and expire immediately"));
         }
         Ok(())
+    }
+
+    /// Records which results are final, if the restored table was the target of a stream.
+    async fn restore_border(&mut self, suid: model::Suid) -> Result<()> {
+        let (catalog, saved) = (self.service.context.catalog(), Arc::new(self.slice.database.clone()));
+        let Some((source, (database, restored))) = saved.relations.get(&self.table.name).zip(catalog.relation(suid))
+        else {
+            return Ok(());
+        };
+        let border = model::stream::Stream::of_target(&saved, source).map(|stream| stream.border_at(self.reached_ms));
+        let mut table = Relation::clone(restored);
+        table.detach_stream(border.or(source.final_before()), catalog.database_level(database.id));
+        if table == **restored {
+            return Ok(());
+        }
+        self.service.links.define(CatalogChange::put_relation(database.id, table)).await.map(drop)
     }
 
     /// Finds the table in the backup, creates the relation that receives its rows, and returns how their columns

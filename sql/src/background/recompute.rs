@@ -22,7 +22,7 @@ use super::regions::{KeyValue, Region, TableKey};
 use crate::commands::streams::shape::QueryShape;
 use crate::commands::streams::source::{from_table, open_owner_session};
 use crate::commands::streams::zone_rules::Seam;
-use crate::commands::streams::{now_ms, zone_rules};
+use crate::commands::streams::{control, now_ms, zone_rules};
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::row_query::numbered_items;
 use crate::statement::{Engine, StatementContext};
@@ -170,15 +170,9 @@ impl Recomputer {
 
     /// Returns the time of the source's newest row, if that is later than `after`.
     pub(crate) async fn find_newest_row(&self, after: i64) -> Result<Option<i64>> {
-        let time = build::column(&self.source.columns[0].name);
-        let select = ast::Select {
-            projection: numbered_items(vec![build::call("max", vec![time.clone()])]),
-            from: self.shape.select.from.clone(),
-            selection: Some(build::binary(time, ast::BinaryOperator::Gt, build::number(after))),
-            ..build::empty_select()
-        };
-        let batches = Box::pin(self.context.run_internal(select, Vec::new())).await?;
-        batches.iter().try_fold(None, |newest, batch| Ok(newest.max(to_ticks(batch.column(0))?.iter().flatten().max())))
+        let is_later =
+            build::binary(build::column(&self.source.columns[0].name), ast::BinaryOperator::Gt, build::number(after));
+        Ok(self.shape.find_row_times(&self.context, Some(is_later)).await?.map(|times| times.max))
     }
 
     /// Returns the time before which the windows that start are final.
@@ -198,21 +192,36 @@ impl Recomputer {
         TimeRange { min: first.max(kept), max: i64::MAX }
     }
 
-    /// Marks the stored windows that are not final as changed, if they were computed with other time zone rules.
+    /// Decides which windows are final, if the stream has a new source or new time zone rules.
     ///
     /// # Errors
     ///
     /// 40001 after that, because it alters the stream.
-    pub(crate) async fn adopt_zone_rules(&self) -> Result<()> {
+    pub(crate) async fn settle_border(&self) -> Result<()> {
+        if self.stream.definition.query.annotation(Annotation::NeedsBorder) != Some(true) {
+            return self.adopt_zone_rules().await;
+        }
+        let mut definition = StreamDefinition::clone(&self.stream.definition);
+        let border = self.target().find_border(&self.shape).await?;
+        if border > definition.final_before() {
+            definition.expired_before = border;
+        }
+        definition.query.annotate(Annotation::NeedsBorder, false);
+        control::store(self.context.plane(), &self.stream, Some(definition)).await?;
+        fail!(SerializationFailure, "{} has a new border", self.stream.describe())
+    }
+
+    /// Marks the stored windows that are not final as changed, if they were computed with other time zone rules.
+    async fn adopt_zone_rules(&self) -> Result<()> {
         let (stream, plane) = (&self.stream, &self.context.engine.plane);
         let catalog = plane.catalog();
         if !zone_rules::are_outdated(&stream.definition.query, &catalog) {
             return Ok(());
         }
         let (grid, final_before) = (&self.shape.grid, self.final_before());
-        let last_final = self.find_stored_start("max", ast::BinaryOperator::Lt, final_before).await?;
-        let first_open = self.find_stored_start("min", ast::BinaryOperator::GtEq, final_before).await?;
-        let last_open = self.find_stored_start("max", ast::BinaryOperator::GtEq, final_before).await?;
+        let last_final = self.target().find_last_before(final_before).await?;
+        let first_open = self.target().find_start("min", ast::BinaryOperator::GtEq, final_before).await?;
+        let last_open = self.target().find_start("max", ast::BinaryOperator::GtEq, final_before).await?;
         if let Some((min, last)) = first_open.zip(last_open) {
             let stored = TimeRange {
                 min: min.saturating_sub(grid.extent.overlap),
@@ -224,29 +233,12 @@ impl Recomputer {
         let seam = Seam::find(&definition.query, final_before)
             .or_else(|| grid.find_seam(last_final, final_before, first_open, stream.database.options.precision));
         zone_rules::record(&mut definition.query, &catalog, seam);
-        crate::commands::streams::control::store(plane.as_ref(), stream, Some(definition)).await?;
+        control::store(plane.as_ref(), stream, Some(definition)).await?;
         fail!(SerializationFailure, "{} has new time zone rules", stream.describe())
     }
 
-    /// Returns the `min` or `max` of the target's times that compare with `bound` as `operator` says.
-    async fn find_stored_start(
-        &self,
-        function: &str,
-        operator: ast::BinaryOperator,
-        bound: i64,
-    ) -> Result<Option<i64>> {
-        let start = build::column(&self.stream.target.columns[0].name);
-        let condition = build::binary(start.clone(), operator, build::number(bound));
-        let batches: Vec<_> =
-            self.read_target(vec![build::call(function, vec![start])], Some(condition)).await?.try_collect().await?;
-        batches.iter().try_fold(None, |found, batch| Ok(found.or(to_ticks(batch.column(0))?.iter().flatten().next())))
-    }
-
-    async fn read_target(&self, outputs: Vec<ast::Expr>, selection: Option<ast::Expr>) -> Result<RowStream> {
-        let from = from_table(&self.stream.database.name, &self.stream.target.name, "target");
-        let select = ast::Select { projection: numbered_items(outputs), from, selection, ..build::empty_select() };
-        let planning = self.context.plan_context().with_read_access(ReadAccess::Unchecked);
-        Box::pin(self.context.stream_in_context(select, Vec::new(), planning)).await
+    fn target(&self) -> TargetReader<'_> {
+        TargetReader { context: &self.context, database: &self.stream.database, target: &self.stream.target }
     }
 
     async fn compute(&self, region: &Region, results: &mut Results) -> Result<()> {
@@ -338,7 +330,7 @@ impl Recomputer {
         let (target, suid) = (&self.stream.target, self.stream.target.suid);
         let names = ["tbname"].into_iter().chain(target.columns.iter().map(|column| column.name.as_str()));
         let condition = region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str()));
-        let mut batches = self.read_target(names.map(build::column).collect(), condition).await?;
+        let mut batches = self.target().read(names.map(build::column).collect(), condition).await?;
         let positions: Vec<usize> = (2..=target.columns.len()).collect();
         while let Some(batch) = batches.try_next().await? {
             let values = self.convert(batch.columns(), &positions, &target.columns[1..])?;

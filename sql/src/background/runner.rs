@@ -87,7 +87,7 @@ impl Runner {
             let current = catalog.stream(self.stream.target.suid).unwrap_or_else(|| self.stream.clone());
             let recomputer = Box::pin(Recomputer::new(&engine, current)).await?;
             if self.stream.definition.trigger != Trigger::Manual {
-                Box::pin(recomputer.adopt_zone_rules()).await?;
+                Box::pin(recomputer.settle_border()).await?;
             }
             self.limits.reads_all_tables = recomputer.key.as_ref().is_none_or(|key| key.tag.is_some());
             loop {
@@ -143,7 +143,7 @@ impl Runner {
         recomputer: &Recomputer,
         mut backlog: Backlog,
     ) -> Result<bool> {
-        Box::pin(recomputer.adopt_zone_rules()).await?;
+        Box::pin(recomputer.settle_border()).await?;
         let _permit = self.pool.rounds.acquire().await.map_err(Error::internal)?;
         let (started, grid) = (Instant::now(), &recomputer.shape.grid);
         backlog.slice = grid.widen_slice(backlog.slice).intersect(self.limits.due);

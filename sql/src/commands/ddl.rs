@@ -22,7 +22,7 @@ use super::objects::dependents::DropSet;
 use super::objects::{self, SchemaObject};
 use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
-use crate::statement::stream_checks::check_database_drop;
+use crate::statement::stream_checks::{check_database_drop, check_final_windows};
 use crate::values::Notice;
 use column_types::{relation_kind, resolve_column_types, send_table_notices};
 use lifetime::set_lifetime;
@@ -309,6 +309,10 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
         }
     }
     for batch in &batches {
+        batch
+            .changes
+            .iter()
+            .try_for_each(|change| check_final_windows(&context.plane().catalog(), change.suid(), None))?;
         sql_context::access::tags::check_write(context.plane(), &context.current_user(), batch).await?;
     }
     for batch in batches {

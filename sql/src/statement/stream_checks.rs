@@ -2,14 +2,17 @@
 
 use model::access::Privileges;
 use model::catalog::Database;
-use model::schema::Table;
-use model::{Catalog, Result, error, fail};
+use model::schema::{Relation, Table};
+use model::write::{Keys, RowBatch};
+use model::{Catalog, Error, Result, Suid, error, fail};
 
 use super::resolve::{ResolvedObject, TableOrView};
+use crate::statement::wall_clock_us;
 use sql_context::access::Need;
 
-/// Rejects a statement that would write a stream's target, or use a topic as a table.
-pub(super) fn check_use(need: Need, found: &ResolvedObject) -> Result<()> {
+/// Rejects a statement that would write a stream's target, or use a topic as a table. The target's owner may change
+/// rows, subject to [`check_final_windows`].
+pub(super) fn check_use(need: Need, found: &ResolvedObject, owns: impl Fn(&Relation) -> bool) -> Result<()> {
     let (table, is_child) = match &found.object {
         TableOrView::Table(Table::Relation(table)) => (table, false),
         TableOrView::Table(Table::Child(child)) => (&child.parent, true),
@@ -23,23 +26,40 @@ pub(super) fn check_use(need: Need, found: &ResolvedObject) -> Result<()> {
         Need::Alter | Need::Drop => is_child,
         Need::Nothing => false,
     };
-    match table.stream().filter(|_| is_write) {
-        Some(stream) => fail!(
-            WrongObjectType,
-            "cannot change table \"{}\": {} {} writes it",
-            table.name,
-            stream.kind.noun(),
-            stream.name
-        ),
-        None => Ok(()),
+    let changes_rows = matches!(need, Need::Any(wanted) if wanted != Privileges::TRUNCATE);
+    if is_write && table.stream().is_some() && !(changes_rows && owns(table)) {
+        return Err(target_error(table));
     }
+    Ok(())
+}
+
+/// Rejects a change of a stream's target, unless it has `keys` and all are the starts of final windows.
+pub(crate) fn check_final_windows(catalog: &Catalog, suid: Suid, keys: Option<&[i64]>) -> Result<()> {
+    let Some(stream) = catalog.stream(suid) else { return Ok(()) };
+    let border = stream.border_at(wall_clock_us() / 1000);
+    if keys.is_some_and(|keys| keys.iter().all(|key| *key < border)) {
+        Ok(())
+    } else {
+        Err(target_error(&stream.target))
+    }
+}
+
+/// Returns the timestamps of the rows of a time series.
+pub(crate) fn given_keys(rows: &RowBatch) -> Option<&[i64]> {
+    if let Keys::Given(keys) = &rows.keys { Some(keys) } else { None }
+}
+
+fn target_error(table: &Relation) -> Error {
+    let writer = table.stream().map(|stream| format!("{} {}", stream.kind.noun(), stream.name)).unwrap_or_default();
+    error!(WrongObjectType, "cannot change table \"{}\": {writer} writes it", table.name)
+        .with_hint("Its owner can insert, update and delete the rows of final windows.")
 }
 
 /// Rejects a statement for ordinary views if the view with this stored name is materialized.
 pub(crate) fn check_not_materialized(database: &Database, name: &str) -> Result<()> {
     database.materialized_table(name).map_or(Ok(()), |_| {
         Err(error!(WrongObjectType, "\"{name}\" is a materialized view")
-            .with_hint("Use DROP MATERIALIZED VIEW. To rename or redefine it, create it again."))
+            .with_hint("Use CREATE OR REPLACE, ALTER or DROP MATERIALIZED VIEW."))
     })
 }
 

@@ -596,6 +596,12 @@ pub enum CatalogChange {
 }
 
 impl CatalogChange {
+    /// Returns the change that creates or replaces one relation.
+    #[must_use]
+    pub fn put_relation(database: DatabaseId, relation: Relation) -> Self {
+        Self::PutRelations { database, edit: RelationEdit { relations: vec![relation], ..RelationEdit::default() } }
+    }
+
     /// Returns the change with the owner of the objects that it creates, if the cluster of `catalog` records owners.
     #[must_use]
     pub fn with_creator(self, creator: &str, catalog: &Catalog) -> Self {

@@ -93,6 +93,9 @@ levels! {
     /// The catalog records that the cluster was replaced. In a pair, DDL waits for a synchronous sink, and collectors'
     /// columns of different types are both kept.
     TAKEOVERS "0.4.0",
+    /// Targets keep the border of their final windows, streams have annotations, and topics list their consumer groups.
+    /// Streams and groups replicate in a pair.
+    STREAM_STATE "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -3,6 +3,8 @@
 //! A stream is a property of its target table, and a topic is a relation without rows. Both therefore have an owner,
 //! and are backed up like tables. Their progress is not in the catalog: see [`crate::watch`].
 
+mod annotations;
+
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,10 @@ use crate::schema::property::Property;
 use crate::watch::WatcherId;
 use crate::{Catalog, Name, Result, Suid, Value, error};
 
+pub use annotations::Annotation;
+
+/// The most streams that read each other's targets in a row.
+pub const CHAIN_MAX: usize = 8;
 /// The most streams and consumer groups that read one table.
 pub const WATCHERS_PER_TABLE_MAX: usize = 16;
 /// A window becomes final this long before its first row expires, because the clocks of dnodes differ.
@@ -139,7 +145,8 @@ pub struct StreamDefinition {
     pub naming: ChildNaming,
     /// The user's limit in ticks: windows that start before it are final.
     pub since: Option<i64>,
-    /// The source's retention cutoff in ticks, at the last time when its KEEP was lengthened.
+    /// The tick before which the source may lack rows: its retention cutoff when its KEEP was last lengthened, or the
+    /// border of an adopted table.
     pub expired_before: Option<i64>,
     /// The source's KEEP, by which the catalog notices a change.
     pub source_keep_ms: i64,
@@ -160,6 +167,12 @@ impl StreamDefinition {
         self.since.max(self.expired_before)
     }
 
+    /// Returns whether the results come from the other site of a pair, which runs the stream.
+    #[must_use]
+    pub fn is_passive(&self) -> bool {
+        self.query.annotation(Annotation::IsPassive) == Some(true)
+    }
+
     /// Checks that the source keeps its rows until their window has closed.
     ///
     /// # Errors
@@ -173,6 +186,14 @@ impl StreamDefinition {
             .with_hint("Raise KEEP, or read the results of a stream with shorter windows."))
     }
 
+    /// Makes the stream read another table. Results that are older than all its rows become final.
+    pub fn attach(&mut self, database: &Database, source: &Relation) {
+        (self.source, self.query.database, self.query.table) =
+            (source.suid, database.name.clone(), source.name.clone());
+        self.query.annotate(Annotation::NeedsBorder, true);
+        self.restart();
+    }
+
     /// Makes the stream compute all windows again, once this definition is stored.
     pub const fn restart(&mut self) {
         (self.epoch, self.fills_history) = (0, true);
@@ -182,8 +203,24 @@ impl StreamDefinition {
 impl Relation {
     /// Sets or removes the stream that writes this table.
     pub fn set_stream(&mut self, definition: Option<StreamDefinition>) {
-        self.properties.retain(|property| !matches!(property, Property::Stream(_)));
+        self.properties.retain(|property| !matches!(property, Property::Stream(_) | Property::FinalBefore(_)));
         self.properties.extend(definition.map(|definition| Property::Stream(definition.into())));
+    }
+
+    /// Makes this an ordinary table whose results before the tick `border` stay final, if the feature level allows that.
+    pub fn detach_stream(&mut self, border: Option<i64>, level: u32) {
+        self.set_stream(None);
+        self.properties.extend(border.map(Property::FinalBefore).filter(|property| property.level() <= level));
+    }
+
+    /// Returns the tick before which the results in this present or former target are final.
+    #[must_use]
+    pub fn final_before(&self) -> Option<i64> {
+        self.properties.iter().find_map(|property| match property {
+            Property::Stream(stream) => stream.final_before(),
+            Property::FinalBefore(border) => Some(*border),
+            _ => None,
+        })
     }
 }
 
@@ -247,6 +284,17 @@ impl Stream {
             return Err(error!(SerializationFailure, "{} was altered or dropped", self.describe()));
         }
         self.source(catalog).map(drop)
+    }
+
+    /// Returns the tick before which windows are final at this time, for any reason.
+    #[must_use]
+    pub fn border_at(&self, now_ms: i64) -> i64 {
+        self.source_cutoff(now_ms).max(self.definition.since.unwrap_or(i64::MIN))
+    }
+
+    /// Returns this stream and those whose results reach it, the nearest first.
+    pub fn chain(&self, catalog: &Catalog) -> impl Iterator<Item = Self> {
+        std::iter::successors(Some(self.clone()), |last| catalog.stream(last.definition.source)).take(CHAIN_MAX + 1)
     }
 
     /// Returns the tick before which rows of the source may have expired.

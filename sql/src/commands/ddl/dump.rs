@@ -1,11 +1,15 @@
 //! Recreates a time series from the definition that [`sql_context::catalogs::pg::dump`] put into a dump.
 
+use model::catalog::CatalogChange;
+use model::schema::Relation;
 use model::{Result, error, fail};
 
 use super::{create_children, create_table};
 use crate::statement::{StatementContext, resolve};
+use sql_context::access::Need;
 use syntax::parser::parse_statement;
 use syntax::parser::split::split;
+use syntax::statement::streams::{StreamAction, StreamStatement};
 use syntax::statement::{CreateTable, DumpedTimeSeries, ParserOptions, Statement};
 
 /// Creates a dumped super table with its child tables, or a dumped normal table.
@@ -33,6 +37,17 @@ pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: 
                     child.using.stable = table.clone();
                 }
                 create_children(context, children).await?;
+            }
+            Statement::Stream(ref statement)
+                if let StreamStatement::Control { action: StreamAction::SetSince(ticks, _), .. } = &**statement =>
+            {
+                let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
+                let mut target = Relation::clone(found.relation()?);
+                target.detach_stream(
+                    ticks.to_string().parse().ok(),
+                    context.plane().catalog().database_level(database.id),
+                );
+                context.plane().change_catalog(CatalogChange::put_relation(database.id, target)).await?;
             }
             _ => fail!(InvalidTableDefinition, "the definition of a dumped time series can only create tables"),
         }

@@ -33,7 +33,8 @@ pub(super) async fn try_range_delete(
     let Modification { table, condition, .. } = target.statement;
     let is_referenced = || !target.table.database.references_to(&target.relation).is_empty();
     let needs_rows = !target.relation.is_time_series() && (condition.is_some() || is_referenced());
-    if needs_rows || !is_simple_delete(context, target.statement) {
+    // Only the rows of a target tell whether their windows are final.
+    if needs_rows || target.relation.stream().is_some() || !is_simple_delete(context, target.statement) {
         return Ok(None);
     }
     context.lock_table_exclusive(&target.relation).await?;

@@ -96,7 +96,7 @@ fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> 
 }
 
 /// Gives a view a new name or query. It also gets a new id, because replication assumes that views never change.
-pub(super) fn replace(edit: &mut RelationEdit, old: &View, name: String, query: String) {
+pub(crate) fn replace(edit: &mut RelationEdit, old: &View, name: String, query: String) {
     edit.dropped.push(old.suid);
     edit.replaced_views.insert(name.clone(), old.suid);
     edit.views.push(View { suid: Suid::NEW, name, query, created_ms: old.created_ms });

@@ -12,7 +12,7 @@ use model::stream::{Stream, StreamDefinition, StreamKind, Trigger};
 use model::watch::{PollOptions, WatchAction};
 use model::{DataPlane, Error, Result, TimeRange, error, fail};
 
-use super::{choose_by_database, evaluate_time, now_ms};
+use super::{alter, choose_by_database, evaluate_time, now_ms};
 use crate::commands::objects::dependents::DropSet;
 use crate::commands::objects::{self, SchemaObject};
 use crate::statement::StatementContext;
@@ -119,22 +119,15 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
                 let candidate = catalog.database(database).filter(|database| database.options.precision == precision);
                 let source =
                     candidate.and_then(|database| database.relations.get(table)).filter(|table| table.is_time_series());
-                definition.source =
-                    source.ok_or_else(|| error!(UndefinedTable, "source {database}.{table} does not exist"))?.suid;
-                definition.restart();
+                let (database, source) = candidate
+                    .zip(source)
+                    .ok_or_else(|| error!(UndefinedTable, "source {database}.{table} does not exist"))?;
+                definition.attach(database, source);
             }
             definition.is_paused = false;
         }
         StreamAction::SetSince(time, is_forced) => {
-            definition.since = evaluate_time(context, Some(time), precision).await?;
-            if *is_forced {
-                definition.expired_before = definition.expired_before.min(definition.since);
-            } else if definition.since < definition.expired_before {
-                context.warn("01000", "windows beyond the source's former KEEP stay final; FORCE recomputes them");
-            }
-            if definition.final_before() < stream.definition.final_before() {
-                definition.restart();
-            }
+            definition = Box::pin(alter::set_since(context, stream, time, *is_forced)).await?
         }
     }
     store(&*plane, stream, Some(definition)).await
@@ -143,9 +136,11 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
 /// Replaces or removes the definition of a stream, and keeps its target.
 pub(crate) async fn store(plane: &dyn DataPlane, stream: &Stream, definition: Option<StreamDefinition>) -> Result<()> {
     let mut target = Relation::clone(&stream.target);
-    target.set_stream(definition);
-    let edit = RelationEdit { relations: vec![target], ..RelationEdit::default() };
-    plane.change_catalog(CatalogChange::PutRelations { database: stream.database.id, edit }).await.map(|_| ())
+    match definition {
+        Some(_) => target.set_stream(definition),
+        None => target.detach_stream(target.final_before(), plane.catalog().database_level(stream.database.id)),
+    }
+    plane.change_catalog(CatalogChange::put_relation(stream.database.id, target)).await.map(|_| ())
 }
 
 /// Drops a stream. The target of CREATE STREAM stays as an ordinary table.
@@ -175,16 +170,13 @@ pub(super) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Resu
     let is_running = |stream: &Stream| {
         !stream.definition.is_paused && stream.definition.trigger != Trigger::Manual && stream.source(&catalog).is_ok()
     };
-    let chain: Vec<Stream> =
-        std::iter::successors(Some(stream.clone()), |last| catalog.stream(last.definition.source).filter(is_running))
-            .collect();
-    for stream in chain.iter().rev() {
-        let Err(error) = wait_for_runner(plane, stream).await else { continue };
-        // The runner alters a stream to record new time zone rules.
-        let catalog = plane.catalog();
-        let may_have_adopted = error.state() == model::SqlState::SerializationFailure
-            && super::zone_rules::are_outdated(&stream.definition.query, &catalog);
-        wait_for_runner(plane, &catalog.stream(stream.target.suid).filter(|_| may_have_adopted).ok_or(error)?).await?;
+    let upstream: Vec<Stream> = stream.chain(&catalog).skip(1).take_while(is_running).collect();
+    for mut stream in upstream.into_iter().rev().chain([stream.clone()]) {
+        // The runner itself alters a stream when it settles the border of the final windows.
+        while let Err(error) = wait_for_runner(plane, &stream).await {
+            let altered = plane.catalog().stream(stream.target.suid).filter(|now| now.definition != stream.definition);
+            stream = altered.filter(|_| error.state() == model::SqlState::SerializationFailure).ok_or(error)?;
+        }
     }
     Ok(())
 }

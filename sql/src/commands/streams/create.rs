@@ -1,13 +1,11 @@
 //! Runs CREATE STREAM, CREATE TSMA and CREATE MATERIALIZED VIEW.
 
-use model::access::Object;
-use model::catalog::relations::RelationEdit;
-use model::catalog::{CatalogChange, Database, View};
+use model::catalog::{CatalogChange, Database};
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
-use model::schema::{Relation, RelationKind};
 use model::stream::{ChildNaming, Stream, StreamDefinition, StreamKind, Trigger};
 use model::{Result, SqlState, Suid, error, fail};
 
+use super::adoption::{self, Adoption};
 use super::shape::{QueryShape, Windowing};
 use super::source::{BoundSource, is_wildcard, parse_select, refuse, source_name};
 use super::target::TargetSchema;
@@ -27,11 +25,12 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     check_feature_level(&catalog, &database)?;
     let (name, table) = match create.kind {
         StreamKind::View if is_temporary_schema(split_name(&stored).0) => return Err(refuse("a temporary schema")),
-        StreamKind::View => (stored.clone(), format!("_mv_{}", stored.replace('.', "_"))),
+        StreamKind::View => (stored.clone(), adoption::choose_view_table(&database, &stored)),
         _ => objects::check_time_series_schema(split_name(&stored).0).map(|()| (create.name.name.clone(), stored))?,
     };
     if let Some(other) =
         catalog.streams().iter().find(|other| other.database.id == database.id && other.definition.name == name)
+        && !adoption::may_replace(&create, &table, other)
     {
         let state = if create.kind == StreamKind::View { SqlState::DuplicateTable } else { SqlState::DuplicateObject };
         let exists = model::Error::new(state, format!("{} \"{name}\" already exists", other.definition.kind.noun()));
@@ -40,14 +39,7 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     if create.is_recursive {
         inherit_functions(context, &mut create).await?;
     }
-    let mut source = BoundSource::bind(context, &create.query).await?;
-    if parse_select(&source.query.text)?.projection.iter().any(is_wildcard) {
-        if source.query.reads_view {
-            return Err(refuse("* of a materialized view"));
-        }
-        source.query.columns =
-            source.table.columns.iter().chain(&source.table.tags).map(|column| column.name.clone()).collect();
-    }
+    let source = bind_source(context, &create).await?;
     let shape = QueryShape::analyze(context, &source.query, &source.database, &source.table).await?;
     let definition = StreamDefinition {
         name,
@@ -65,15 +57,30 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         ..StreamDefinition::default()
     };
     check_definition(&definition, &database, &source, &shape)?;
-    topics::check_watcher_limit(&context.engine.plane, &source.database, &source.table).await?;
+    if database.relations.get(&table).is_none_or(|target| target.stream().is_none()) {
+        topics::check_watcher_limit(&context.engine.plane, &source.database, &source.table).await?;
+    }
     let schema = TargetSchema::derive(context, &create, &source, &shape, &table).await?;
-    let edit = plan_edit(context, &database, schema, definition)?;
+    let edit =
+        Box::pin(Adoption { context, database: &database, shape: &shape, schema, definition }.plan_edit()).await?;
     let is_new = edit.relations[0].suid == Suid::NEW;
     context.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
     let mut streams = context.engine.plane.catalog().streams().into_iter();
     let stream = streams.find(|stream| stream.database.id == database.id && stream.target.name == table);
     start(context, &create, &stream.ok_or_else(|| error!(SerializationFailure, "the stream was dropped"))?, is_new)
         .await
+}
+
+async fn bind_source(context: &StatementContext, create: &CreateStream) -> Result<BoundSource> {
+    let mut source = BoundSource::bind(context, &create.query).await?;
+    if parse_select(&source.query.text)?.projection.iter().any(is_wildcard) {
+        if source.query.reads_view {
+            return Err(refuse("* of a materialized view"));
+        }
+        source.query.columns =
+            source.table.columns.iter().chain(&source.table.tags).map(|column| column.name.clone()).collect();
+    }
+    Ok(source)
 }
 
 /// Makes the vnodes record changes, and waits for the history if the statement asks for that.
@@ -150,48 +157,4 @@ fn check_definition(
         }
     }
     Ok(())
-}
-
-/// Creates the target and its view, or adopts those that a dropped stream, a dump or the other site of a pair has left.
-fn plan_edit(
-    context: &mut StatementContext,
-    database: &Database,
-    schema: TargetSchema,
-    definition: StreamDefinition,
-) -> Result<RelationEdit> {
-    let (mut edit, name) = (RelationEdit::default(), &schema.table.name);
-    let mut target = match database.relations.get(name) {
-        Some(existing) => {
-            if !context
-                .plane()
-                .catalog()
-                .principal(&context.current_user())
-                .owns(database.id, &Object::Relation(existing.suid))
-            {
-                fail!(InsufficientPrivilege, "must be owner of table {name}");
-            }
-            if let Some(other) = existing.stream() {
-                fail!(DuplicateTable, "table \"{name}\" is already the target of {} {}", other.kind.noun(), other.name);
-            }
-            schema.check_adoptable(existing)?;
-            context.notice("00000", format!("table \"{name}\" already exists: computed windows will replace its rows"));
-            Relation::clone(existing)
-        }
-        None if database.options.single_stable && database.tables().any(|table| table.kind == RelationKind::Super) => {
-            fail!(
-                InvalidTableDefinition,
-                "SINGLE_STABLE 1 leaves no room for the target in database \"{}\"",
-                database.name
-            )
-        }
-        None => objects::check_name_free(database, name).map(|()| schema.table)?,
-    };
-    let has_view = target.suid != Suid::NEW && database.views.contains_key(&definition.name);
-    if definition.kind == StreamKind::View && !has_view {
-        objects::check_name_free(database, &definition.name)?;
-        edit.views.push(View { suid: Suid::NEW, name: definition.name.clone(), query: schema.view, created_ms: 0 });
-    }
-    target.set_stream(Some(definition));
-    edit.relations.push(target);
-    Ok(edit)
 }

@@ -57,6 +57,11 @@ impl Dependents {
 
     /// Drops them. This must come before the tables are dropped.
     pub(crate) async fn drop_all(self, context: &mut StatementContext) -> Result<()> {
+        for suid in &self.dropped {
+            if let Some(stream) = context.engine.plane.catalog().stream(*suid) {
+                super::alter::warn_about_drop(context, &stream).await;
+            }
+        }
         for suid in self.topics {
             context.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
         }

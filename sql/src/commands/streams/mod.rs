@@ -4,6 +4,9 @@
 //! ordinary query engine, and a topic returns those rows. Start reading at [`create`] and [`consume`].
 //! [`crate::background`] runs the streams.
 
+mod adoption;
+mod alter;
+pub(crate) mod border;
 pub(crate) mod consume;
 pub(crate) mod control;
 mod create;
@@ -53,6 +56,13 @@ fn check_feature_level(catalog: &Catalog, database: &Database) -> Result<()> {
     match catalog.database_level(database.id) {
         feature_level::STREAMS.. => Ok(()),
         _ => Err(feature_level::upgrade_required("has no streams or topics")),
+    }
+}
+
+pub(crate) fn check_stream_state(context: &StatementContext) -> Result<()> {
+    match context.plane().catalog().level {
+        feature_level::STREAM_STATE.. => Ok(()),
+        _ => Err(feature_level::upgrade_required("cannot run this stream")),
     }
 }
 

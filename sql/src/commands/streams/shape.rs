@@ -1,16 +1,20 @@
 //! Finds the windows and the grouping keys of a stream's query, and which of its columns holds what.
 
-use model::Result;
 use model::catalog::Database;
 use model::schema::{Relation, RelationKind};
-use model::stream::SourceQuery;
+use model::stream::{Annotation, SourceQuery};
+use model::{Precision, Result, TimeRange};
 use sqlparser::ast::{self, Expr, GroupByExpr, SelectItem};
 
+use super::border::format_ticks;
 use super::grid::{Grid, list_arguments};
 use super::source::{column_name, is_wildcard, load_select, refuse};
 use crate::statement::StatementContext;
+use crate::statement::internal_queries::to_ticks;
+use crate::statement::row_query::numbered_items;
 use syntax::build::{self, fold_ident, fold_name_parts};
 use syntax::parser::markers::Markers;
+use syntax::visit::visit_expressions_mut;
 
 /// The only tag of a target whose query has no grouping keys.
 const CONSTANT_TAG: &str = "group_id";
@@ -36,6 +40,8 @@ pub(crate) struct QueryShape {
     pub(crate) tags: Vec<usize>,
     pub(super) windowing: Windowing,
     pub(crate) grid: Grid,
+    /// The call that computes the start of a bucket.
+    bucket: Option<ast::Function>,
 }
 
 impl QueryShape {
@@ -47,13 +53,14 @@ impl QueryShape {
     ) -> Result<Self> {
         let (mut select, precision) = (load_select(query, database, source)?, database.options.precision);
         expand_wildcards(&mut select, query, source);
+        bind_hidden_aliases(&mut select, query, source);
         let mut unmarked = select.clone();
         let clauses = Markers::take(&mut unmarked).unwrap_or_default();
         let GroupByExpr::Expressions(grouped, _) = &unmarked.group_by else { return Err(refuse("GROUP BY ALL")) };
         let mut keys: Vec<Expr> =
             clauses.partition.iter().chain(grouped).map(|key| resolve_key(key, &select, source)).collect();
-        let bucket = keys.iter().find_map(|key| as_bucket(key, source));
-        let (windowing, start, grid) = match (clauses.interval, bucket) {
+        let bucket = keys.iter().find_map(|key| as_bucket(key, source)).filter(|_| clauses.interval.is_none());
+        let (windowing, start, grid) = match (clauses.interval, bucket.clone()) {
             (Some(width), _) => {
                 let grid = Grid::of_interval(width, &clauses, context.settings().zone(), precision)?;
                 (Windowing::Interval, Expr::Identifier("_wstart".into()), grid)
@@ -81,8 +88,48 @@ impl QueryShape {
             select.projection.push(build::aliased_item(build::number(0), CONSTANT_TAG));
         }
         let values = (0..written_columns).filter(|at| *at != start && !tags.contains(at));
-        let columns = [start].into_iter().chain(values).collect();
-        Ok(Self { select, written_columns, columns, tags, windowing, grid })
+        let mut columns: Vec<usize> = [start].into_iter().chain(values).collect();
+        if let Some(order) = query.annotation::<String>(Annotation::ColumnOrder) {
+            let derived = [columns.clone(), tags.clone()].concat();
+            let arranged = order.split(' ').filter_map(|at| derived.get(at.parse::<usize>().ok()?));
+            columns.iter_mut().chain(&mut tags).zip(arranged).for_each(|(place, at)| *place = *at);
+        }
+        Ok(Self { select, written_columns, columns, tags, windowing, grid, bucket })
+    }
+
+    /// Returns the start of the earliest window that contains a time.
+    pub(super) async fn find_window_start(
+        &self,
+        context: &StatementContext,
+        tick: i64,
+        precision: Precision,
+    ) -> Result<i64> {
+        let Some(mut bucket) = self.bucket.clone() else {
+            return Ok(self.grid.closed_at(tick).map_or(tick, |closed| closed.max + 1));
+        };
+        *list_arguments(&mut bucket)[1] = super::cast_to_time(build::text(&format_ticks(tick, precision)));
+        Ok(super::evaluate_time(context, Some(&Expr::Function(bucket)), precision).await?.unwrap_or(tick))
+    }
+
+    /// Returns the times of the first and the last of the source's rows that satisfy a condition.
+    pub(crate) async fn find_row_times(
+        &self,
+        context: &StatementContext,
+        selection: Option<Expr>,
+    ) -> Result<Option<TimeRange>> {
+        let ends = ["min", "max"].map(|function| build::call(function, vec![Expr::Identifier("_rowts".into())]));
+        let select = ast::Select {
+            projection: numbered_items(ends.into()),
+            from: self.select.from.clone(),
+            selection,
+            ..build::empty_select()
+        };
+        let mut times = Vec::new();
+        for column in Box::pin(context.run_internal(select, Vec::new())).await?.iter().flat_map(|batch| batch.columns())
+        {
+            times.extend(to_ticks(column)?.iter().flatten());
+        }
+        Ok((!times.is_empty()).then(|| TimeRange::covering(times)))
     }
 
     /// Returns the source's column that the result has unchanged at this position.
@@ -102,6 +149,33 @@ fn expand_wildcards(select: &mut ast::Select, query: &SourceQuery, source: &Rela
     select.projection = std::mem::take(&mut select.projection).into_iter().flat_map(expand).collect();
 }
 
+/// Spells out the aliases in GROUP BY and HAVING that a newer column of the source would hide.
+fn bind_hidden_aliases(select: &mut ast::Select, query: &SourceQuery, source: &Relation) {
+    let is_new = |name: &String| !query.columns.contains(name) && source.column(name).or(source.tag(name)).is_some();
+    let bind = |expr: &mut Expr| {
+        if let Some(aliased) =
+            column_name(expr).filter(is_new).and_then(|name| item_expr(find_named_item(&select.projection, &name)?))
+        {
+            *expr = aliased.clone();
+        }
+        std::ops::ControlFlow::<()>::Continue(())
+    };
+    if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
+        keys.iter_mut().for_each(|key| _ = visit_expressions_mut(key, bind));
+    }
+    let _ = visit_expressions_mut(&mut select.having, bind);
+}
+
+fn find_named_item<'a>(items: &'a [SelectItem], name: &str) -> Option<&'a SelectItem> {
+    items.iter().find(|item| match item {
+        SelectItem::ExprWithAlias { alias, .. } => fold_ident(alias) == name,
+        SelectItem::UnnamedExpr(Expr::Function(call)) => {
+            fold_name_parts(&call.name).last().is_some_and(|last| last == name)
+        }
+        _ => false,
+    })
+}
+
 const fn item_expr(item: &SelectItem) -> Option<&Expr> {
     if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item { Some(expr) } else { None }
 }
@@ -110,11 +184,7 @@ const fn item_expr(item: &SelectItem) -> Option<&Expr> {
 fn resolve_key(key: &Expr, select: &ast::Select, source: &Relation) -> Expr {
     let item = match column_name(key) {
         Some(name) if name == "tbname" || source.column(&name).or(source.tag(&name)).is_some() => None,
-        Some(name) => select.projection.iter().find(|item| match item {
-            SelectItem::ExprWithAlias { alias, .. } => fold_ident(alias) == name,
-            SelectItem::UnnamedExpr(Expr::Function(call)) => fold_name_parts(&call.name).last() == Some(&name),
-            _ => false,
-        }),
+        Some(name) => find_named_item(&select.projection, &name),
         None => key.to_string().parse::<usize>().ok().and_then(|number| select.projection.get(number.checked_sub(1)?)),
     };
     item.and_then(item_expr).unwrap_or(key).clone()

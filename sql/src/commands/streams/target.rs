@@ -71,15 +71,29 @@ impl TargetSchema {
         })
     }
 
-    /// Checks that an existing table can be the target. Columns and tags are matched by position.
-    pub(super) fn check_adoptable(&self, existing: &Relation) -> Result<()> {
-        let is_same = |(a, b): (&Column, &Column)| {
-            a.data_type == b.data_type || (a.data_type.is_plain_text() && b.data_type.is_plain_text())
+    /// Checks that an existing table can be the target. Returns the index among the derived ones for each of its columns
+    /// and tags. They are matched by name if the table has all the names, and otherwise by position.
+    pub(super) fn match_columns(&self, existing: &Relation) -> Result<Vec<usize>> {
+        let wanted: Vec<&Column> = self.table.columns.iter().chain(&self.table.tags).collect();
+        let arrange = |found: &[Column], indices: std::ops::Range<usize>| {
+            let by_name = found.iter().map(|column| indices.clone().find(|at| wanted[*at].name == column.name));
+            by_name.collect::<Option<Vec<_>>>().unwrap_or_else(|| indices.collect())
         };
-        let fits =
-            |wanted: &[Column], found: &[Column]| wanted.len() == found.len() && wanted.iter().zip(found).all(is_same);
-        if fits(&self.table.columns, &existing.columns) && fits(&self.table.tags, &existing.tags) {
-            return Ok(());
+        let is_same = |a: DataType, b: DataType| a == b || (a.is_plain_text() && b.is_plain_text());
+        let count = self.table.columns.len();
+        if (count, self.table.tags.len()) == (existing.columns.len(), existing.tags.len()) {
+            let order =
+                [vec![0], arrange(&existing.columns[1..], 1..count), arrange(&existing.tags, count..wanted.len())]
+                    .concat();
+            if existing
+                .columns
+                .iter()
+                .chain(&existing.tags)
+                .zip(&order)
+                .all(|(found, at)| is_same(found.data_type, wanted[*at].data_type))
+            {
+                return Ok(order);
+            }
         }
         let list = |columns: &[Column]| {
             columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect::<Vec<_>>().join(", ")

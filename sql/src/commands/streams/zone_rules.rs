@@ -1,16 +1,13 @@
 //! Records the time zone rules with which a stream's windows were computed.
 //!
 //! New rules can move the bounds of local days. The windows that are not final are then computed again, and a [`Seam`]
-//! joins them to the final ones. The record is among the stored settings of the query, where older versions ignore it.
+//! joins them to the final ones.
 
-use model::stream::{SourceQuery, Stream};
+use model::stream::{Annotation, SourceQuery, Stream};
 use model::{Catalog, feature_level};
 use syntax::pgvalue::{TimeZone, tzdata};
 
 use super::grid::CLOCK_CHANGE_MS;
-
-const VERSION_SETTING: &str = "marigraph.tzdata_version";
-const SEAM_SETTING: &str = "marigraph.tzdata_seam";
 
 /// The place where final windows of earlier rules end. The window after it is longer or shorter than usual.
 #[derive(Clone, Copy)]
@@ -28,7 +25,8 @@ impl Seam {
     }
 
     fn parse(query: &SourceQuery) -> Option<Self> {
-        let (first_start, first_row) = find_setting(query, SEAM_SETTING)?.split_once(' ')?;
+        let text: String = query.annotation(Annotation::ZoneSeam)?;
+        let (first_start, first_row) = text.split_once(' ')?;
         Some(Self { first_start: first_start.parse().ok()?, first_row: first_row.parse().ok()? })
     }
 
@@ -68,7 +66,7 @@ fn describe_rules(catalog: &Catalog) -> String {
 
 /// Returns whether a query uses a zone of the tz database, and has not recorded the present rules.
 pub(crate) fn are_outdated(query: &SourceQuery, catalog: &Catalog) -> bool {
-    uses_named_zone(query) && find_setting(query, VERSION_SETTING) != Some(&describe_rules(catalog))
+    uses_named_zone(query) && query.annotation(Annotation::ZoneRules) != Some(describe_rules(catalog))
 }
 
 fn uses_named_zone(query: &SourceQuery) -> bool {
@@ -78,9 +76,9 @@ fn uses_named_zone(query: &SourceQuery) -> bool {
 
 /// Records the present rules.
 pub(crate) fn record(query: &mut SourceQuery, catalog: &Catalog, seam: Option<Seam>) {
-    query.settings.retain(|(name, _)| name != VERSION_SETTING && name != SEAM_SETTING);
-    query.settings.push((VERSION_SETTING.to_owned(), describe_rules(catalog)));
-    query
-        .settings
-        .extend(seam.map(|seam| (SEAM_SETTING.to_owned(), format!("{} {}", seam.first_start, seam.first_row))));
+    query.annotate(Annotation::ZoneRules, describe_rules(catalog));
+    match seam {
+        Some(seam) => query.annotate(Annotation::ZoneSeam, format!("{} {}", seam.first_start, seam.first_row)),
+        None => query.remove_annotation(Annotation::ZoneSeam),
+    }
 }

@@ -84,7 +84,9 @@ impl Authorizer<'_> {
             }
             (condition, _) => found.conditions.extend(condition?),
         }
-        check_use(need, &found)?;
+        check_use(need, &found, |table| {
+            self.plane.catalog().principal(&self.user).owns(found.database.id, &Object::Relation(table.suid))
+        })?;
         Ok(Some(found))
     }
 

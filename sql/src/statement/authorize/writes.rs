@@ -9,6 +9,7 @@ use sqlparser::ast::SelectItem;
 use super::Authorizer;
 use super::column_reads::ColumnFinder;
 use crate::statement::resolve::ResolvedObject;
+use crate::statement::stream_checks::{check_final_windows, given_keys};
 use crate::values::group_by_database;
 use sql_context::access::{Need, tags};
 use syntax::insert::InsertBatch;
@@ -67,19 +68,24 @@ impl Authorizer<'_> {
         Ok(())
     }
 
-    /// Returns whether the user may insert into only some child tables of one of these relations.
+    /// Returns whether the user may insert into only some child tables or windows of one of these relations.
     pub(crate) fn has_insert_condition(&self, relations: impl Iterator<Item = Suid>) -> Result<bool> {
         let (catalog, mut has_condition) = (self.plane.catalog(), false);
         for (database, table) in relations.filter_map(|suid| catalog.relation(suid)) {
+            has_condition |= table.stream().is_some();
             has_condition |= table.kind == RelationKind::Super
                 && self.check_relation(Need::Any(Privileges::INSERT), database, table.suid, &table.name)?.is_some();
         }
         Ok(has_condition)
     }
 
-    /// Checks that new rows go only to child tables within the user's conditions.
+    /// Checks that new rows go only to child tables within the user's conditions, and only to a target's final windows.
     pub(crate) async fn check_inserted_tags(&self, batches: &[InsertBatch]) -> Result<()> {
         if self.has_insert_condition(batches.iter().map(|batch| batch.rows.suid))? {
+            let catalog = self.plane.catalog();
+            batches
+                .iter()
+                .try_for_each(|batch| check_final_windows(&catalog, batch.rows.suid, given_keys(&batch.rows)))?;
             for write in group_by_database(batches.to_vec()) {
                 Box::pin(tags::check_write(self.plane, &self.user, &write)).await?;
             }

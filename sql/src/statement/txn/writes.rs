@@ -6,6 +6,7 @@ use model::{Result, SqlState};
 
 use crate::statement::StatementContext;
 use crate::statement::constraints::CheckTime;
+use crate::statement::stream_checks::{check_final_windows, given_keys};
 use sql_context::plain_table::PlainTable;
 
 /// The most attempts at a write whose locks keep getting lost.
@@ -38,6 +39,15 @@ impl StatementContext {
     /// Writes a batch and returns the counts of what it changed. In a transaction, only buffers the batch and returns
     /// zero counts.
     pub(crate) async fn write(&mut self, mut batch: model::write::WriteBatch) -> Result<model::write::Effect> {
+        let catalog = self.plane().catalog();
+        for change in &batch.changes {
+            let keys = match change {
+                Change::Rows(rows) => given_keys(rows),
+                Change::DeleteKeys { keys, .. } => Some(&keys[..]),
+                _ => None,
+            };
+            check_final_windows(&catalog, change.suid(), keys)?;
+        }
         if self.transaction.is_open() {
             self.create_buffered_children(&mut batch).await?;
             self.transaction.buffer_write(batch)?;

@@ -24,6 +24,8 @@ pub struct CreateStream {
     pub name: TableName,
     /// Whether an existing stream of this name is no error.
     pub if_not_exists: bool,
+    /// Whether it replaces a materialized view of this name, and keeps its final results.
+    pub or_replace: bool,
     /// The table after INTO, or else the name.
     pub target: TableName,
     /// The query.

@@ -62,6 +62,9 @@ async fn write_definition(context: &CatalogContext, database: &Arc<Database>, ta
     if table.kind != RelationKind::Super {
         return Ok(definition);
     }
+    if let Some(border) = table.final_before() {
+        definition += &format!(";\nALTER STREAM {} SET (since = {border})", quote_with(&table.name, "`"));
+    }
     let tags: Vec<_> = ChildTable::hidden_tags().into_iter().chain(table.tags.iter().cloned()).collect();
     let request = TagsRequest {
         tags: tags.iter().map(|tag| tag.id).collect(),

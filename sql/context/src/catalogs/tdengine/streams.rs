@@ -9,6 +9,7 @@ use model::{Error, Result};
 use super::stream_status::{StreamStatus, lag_ms, list_groups};
 use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
 use crate::catalogs::{CatalogContext, visibility};
+use syntax::statement::Statement;
 
 fn time_cell(database: &Database, ticks: Option<i64>) -> Cell {
     // An open start is shown as the epoch, because psycopg fails on `-infinity`.
@@ -46,7 +47,7 @@ pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder
             ("stream_name", (&definition.name).into()),
             ("create_time", timestamp_cell(definition.created_ms)),
             ("stream_id", stream.target.suid.0.to_string().into()),
-            ("sql", (&query.statement).into()),
+            ("sql", format_statement(stream).into()),
             ("status", status.state.name().into()),
             ("source_db", source_database.into()),
             ("target_db", (&stream.database.name).into()),
@@ -62,6 +63,33 @@ pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder
             ("last_error_time", status.failure.map_or(Cell::Null, |failure| timestamp_cell(failure.time_ms))),
         ]);
     }
+}
+
+/// Returns the CREATE statement. That of a materialized view gets its present name and `since`.
+fn format_statement(stream: &model::stream::Stream) -> String {
+    let (definition, query) = (&stream.definition, &stream.definition.query);
+    let is_altered = definition.final_before().is_some() || query.annotation::<i64>(Annotation::RevisedMs).is_some();
+    if definition.kind == StreamKind::View
+        && is_altered
+        && let Ok(Statement::Stream(statement)) = syntax::parser::parse_statement(&query.statement, &Default::default())
+        && let StreamStatement::Create(create) = *statement
+    {
+        let list = |prefix: &str, items: Vec<String>| {
+            if items.is_empty() { String::new() } else { format!("{prefix} ({})", items.join(", ")) }
+        };
+        let continuous = (definition.trigger != Trigger::Manual).then(|| "continuous".to_owned());
+        let options =
+            continuous.into_iter().chain(definition.final_before().map(|ticks| format!("since = {ticks}"))).collect();
+        let name = definition.name.split('.').map(quote_if_needed).collect::<Vec<_>>().join(".");
+        let columns = create.columns.iter().map(|column| quote_if_needed(column)).collect();
+        return format!(
+            "CREATE MATERIALIZED VIEW {name}{}{} AS {}",
+            list("", columns),
+            list(" WITH", options),
+            query.text
+        );
+    }
+    query.statement.clone()
 }
 
 /// Adds the rows of `pg_matviews`.

@@ -17,7 +17,8 @@ const DEFINITION_BYTES_MAX: usize = 64 << 10;
 
 /// Returns whether these tokens start a statement for [`statement`].
 pub(in crate::parser) fn is_stream_statement<'a>(tokens: impl IntoIterator<Item = &'a TokenWithSpan>) -> bool {
-    let mut tokens = tokens.into_iter().filter(|token| !is_word(token, "RECURSIVE"));
+    let mut tokens =
+        tokens.into_iter().filter(|token| !["RECURSIVE", "OR", "REPLACE"].iter().any(|word| is_word(token, word)));
     let mut is_next = |words: &[&str]| tokens.next().is_some_and(|token| words.iter().any(|word| is_word(token, word)));
     is_next(&["CREATE", "ALTER", "DROP", "PAUSE", "STOP", "RESUME", "START", "REFRESH", "RECALCULATE"])
         && is_next(&["STREAM", "TSMA", "MATERIALIZED", "TOPIC", "CONSUMER"])

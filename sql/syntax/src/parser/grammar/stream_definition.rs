@@ -19,10 +19,18 @@ const UNSUPPORTED_CLAUSES: &[&str] =
 
 /// Parses what follows CREATE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<CreateStream> {
+    let or_replace = cursor.is(2, "MATERIALIZED") && cursor.eat_all(&["OR", "REPLACE"]);
     let is_recursive = cursor.is(1, "TSMA") && cursor.eat("RECURSIVE");
     let (kind, if_not_exists, name) = (stream_kind(cursor)?, cursor.if_not_exists(), cursor.table()?);
-    let mut create =
-        CreateStream { kind, if_not_exists, target: name.clone(), name, is_recursive, ..CreateStream::default() };
+    let mut create = CreateStream {
+        kind,
+        if_not_exists,
+        target: name.clone(),
+        name,
+        is_recursive,
+        or_replace,
+        ..CreateStream::default()
+    };
     match kind {
         StreamKind::Stream if cursor.is(0, "INTERVAL") => stream_with_window_first(cursor, &mut create)?,
         StreamKind::Stream => stream(cursor, &mut create)?,
