@@ -20,6 +20,7 @@ pub(crate) mod relation_edit;
 pub(crate) mod replication;
 mod serial;
 pub(crate) mod split;
+mod stream_bindings;
 mod streams;
 mod users;
 

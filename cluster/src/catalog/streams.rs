@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::stream_bindings;
 use model::catalog::integrity::IntegrityChange;
 use model::catalog::{CatalogChange, Database, RelationChange};
 use model::options::FsyncPolicy;
@@ -26,6 +27,9 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &Catalo
             }
         }
         _ => {}
+    }
+    if catalog.level >= feature_level::STREAM_STATE {
+        stream_bindings::rebind(old, catalog, change, stamp_ms)?;
     }
     for stream in catalog.streams() {
         if stream.definition.epoch == 0 {
@@ -89,6 +93,11 @@ fn update(catalog: &mut Catalog, stream: &Stream, must_restart: bool, last_epoch
     if definition.epoch == 0 {
         definition.epoch = stamp_ms.max(last_epoch + 1);
     }
+    store(catalog, stream, definition)
+}
+
+/// Replaces the definition of a stream.
+pub(super) fn store(catalog: &mut Catalog, stream: &Stream, definition: StreamDefinition) -> Result<()> {
     if let Some(target) = super::database_mut(catalog, stream.database.id)?.relations.get_mut(&stream.target.name) {
         let target = Arc::make_mut(target);
         target.set_stream(Some(definition));

@@ -49,13 +49,23 @@ pub(crate) struct Runner {
     /// When the open windows of MAX_DELAY are computed next.
     next_early_results: Instant,
     failures: u32,
+    /// The index of the catalog with which the query was last analyzed.
+    catalog_index: u64,
 }
 
 impl Runner {
     pub(crate) fn new(pool: Arc<RunnerPool>, stream: Stream) -> Self {
         let limits =
             SliceLimits { due: TimeRange::ALL, rows: ROUND_RESULTS_MAX, reads_all_tables: true, is_newest_first: true };
-        Self { pool, stream, limits, next_round: Instant::now(), next_early_results: Instant::now(), failures: 0 }
+        Self {
+            pool,
+            stream,
+            limits,
+            next_round: Instant::now(),
+            next_early_results: Instant::now(),
+            failures: 0,
+            catalog_index: 0,
+        }
     }
 
     /// Runs until the task is aborted.
@@ -66,7 +76,9 @@ impl Runner {
             if error.state() == SqlState::OutOfMemory {
                 self.limits.rows = (self.limits.rows / 4).max(*ROUND_ROWS.start());
             }
-            if self.failures >= TRANSIENT_FAILURES_MAX || !is_transient(&error) {
+            // A table may have been renamed under the query.
+            let is_outdated = self.pool.engine.plane.catalog().index != self.catalog_index;
+            if self.failures >= TRANSIENT_FAILURES_MAX || !(is_outdated || is_transient(&error)) {
                 // If this fails too, the status is `unavailable`.
                 let _ = self.stream.report(&self.pool.engine.plane, Some(error)).await;
             }
@@ -83,6 +95,7 @@ impl Runner {
         loop {
             // Names, owners and options may change while the definition stays the same.
             let catalog = engine.plane.catalog();
+            self.catalog_index = catalog.index;
             self.stream.check_current(&catalog)?;
             let current = catalog.stream(self.stream.target.suid).unwrap_or_else(|| self.stream.clone());
             let recomputer = Box::pin(Recomputer::new(&engine, current)).await?;

@@ -26,6 +26,15 @@ pub(crate) async fn rename_database(context: &mut StatementContext, old: &str, n
     for view in foreign_views(&catalog, old, &new) {
         context.notice("00000", format!("view {view} still refers to the old database name \"{old}\""));
     }
+    for stream in context.plane().catalog().streams() {
+        if stream.database.id != database.id && database.relations.get_by_suid(stream.definition.source).is_some() {
+            let (what, home) = (stream.describe(), &stream.database.name);
+            context.notice(
+                "00000",
+                format!("{what} in \"{home}\" now reads \"{new}\"; ALTER STREAM … SET SOURCE changes that"),
+            );
+        }
+    }
     for name in [&mut context.database, &mut context.login_database].into_iter().filter(|name| *name == old) {
         name.clone_from(&new);
     }

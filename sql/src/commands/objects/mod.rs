@@ -67,6 +67,10 @@ impl SchemaObject {
 
     async fn authorize(&self, context: &StatementContext, need: Need, database: &Database) -> Result<()> {
         context.authorizer().require(need, database, self.access_object(), self.name()).await?;
+        // A materialized view can be renamed like any other.
+        if need == Need::Alter && context.plane().catalog().level >= feature_level::STREAM_STATE {
+            return Ok(());
+        }
         check_not_materialized(database, self.name())
     }
 

@@ -1,12 +1,21 @@
 //! Derives the new definitions for ALTER STREAM, and warns about their effects on final windows.
 
-use model::Result;
+use model::access::Privileges;
+use model::schema::namespace::PUBLIC;
+use model::stream::{Annotation, Stream, StreamDefinition, StreamKind};
+use model::{Precision, Result, fail};
 use sqlparser::ast::Expr;
+use std::sync::Arc;
 
 use super::border::{TargetReader, format_ticks};
 use super::shape::QueryShape;
 use super::source::open_owner_session;
 use super::{evaluate_time, now_ms};
+use crate::commands::objects;
+use crate::commands::objects::SchemaObject;
+use crate::statement::{StatementContext, resolve};
+use sql_context::access::Need;
+use syntax::statement::{ObjectAction, TableName};
 
 pub(super) async fn set_since(
     context: &mut StatementContext,
@@ -74,4 +83,45 @@ pub(super) async fn warn_about_drop(context: &mut StatementContext, stream: &Str
             &format!("dropping {what} destroys its final results up to {last}, and ROLLBACK does not bring them back"),
         );
     }
+}
+
+/// Renames a stream. Its target keeps its name.
+pub(super) async fn rename(context: &mut StatementContext, stream: &Stream, name: &str) -> Result<()> {
+    let (database, mut definition) = (&stream.database, StreamDefinition::clone(&stream.definition));
+    if database.relations.values().filter_map(|table| table.stream()).any(|other| other.name == name) {
+        fail!(DuplicateObject, "a stream or materialized view named \"{name}\" already exists");
+    }
+    if let Some(view) = database.views.get(&definition.name).filter(|_| definition.kind == StreamKind::View) {
+        // The catalog renames the stream along with its view.
+        return objects::alter(
+            context,
+            database,
+            &SchemaObject::View(Arc::clone(view)),
+            ObjectAction::Rename(name.to_owned()),
+        )
+        .await;
+    }
+    definition.name = objects::qualify_new_name(PUBLIC, name)?;
+    definition.query.annotate(Annotation::RevisedMs, now_ms());
+    super::control::store(context.plane(), stream, Some(definition)).await
+}
+
+pub(super) async fn set_source(
+    context: &StatementContext,
+    stream: &Stream,
+    name: &TableName,
+) -> Result<StreamDefinition> {
+    super::check_stream_state(context)?;
+    let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::SELECT)).await?;
+    let (source, mut definition) = (found.relation()?, StreamDefinition::clone(&stream.definition));
+    if !source.is_time_series() || found.database.options.precision != stream.database.options.precision {
+        fail!(FeatureNotSupported, "the source must be a time series with the PRECISION of the target");
+    }
+    definition.attach(&found.database, source);
+    definition.query.child = (source.name != name.name).then(|| name.name.clone());
+    definition.query.annotate(Annotation::RevisedMs, now_ms());
+    let owner = open_owner_session(&context.engine, &stream.database, &stream.target, &definition.query).await?;
+    super::source::plan(&owner, QueryShape::analyze(&owner, &definition.query, &found.database, source).await?.select)
+        .await?;
+    Ok(definition)
 }

@@ -111,6 +111,8 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
                 .send(&[HashRange::ALL], WatchAction::Invalidate(TimeRange { min, max }))
                 .await;
         }
+        StreamAction::Rename(name) => return Box::pin(alter::rename(context, stream, name)).await,
+        StreamAction::SetSource(name) => definition = Box::pin(alter::set_source(context, stream, name)).await?,
         StreamAction::Pause => definition.is_paused = true,
         StreamAction::Resume => {
             let catalog = plane.catalog();

@@ -33,6 +33,33 @@ impl Dependents {
         behavior: Option<DropBehavior>,
     ) -> Result<()> {
         let catalog = context.engine.plane.catalog();
+        for stream in catalog.streams() {
+            let child = stream.definition.query.child.as_ref().filter(|child| names.contains_key(*child));
+            if let Some(child) = child.filter(|_| database.relations.get_by_suid(stream.definition.source).is_some()) {
+                context.notice(
+                    "00000",
+                    check_cascade(
+                        &format!("table {child}"),
+                        &stream.describe(),
+                        behavior == Some(DropBehavior::Cascade),
+                    )?,
+                );
+                self.targets.insert(stream.target.suid);
+            }
+        }
+        for topic in catalog.topics().iter().filter(|topic| topic.database.id == database.id) {
+            if let Some(child) = topic.query.child.as_ref().filter(|child| names.contains_key(*child)) {
+                context.notice(
+                    "00000",
+                    check_cascade(
+                        &format!("table {child}"),
+                        &format!("topic {}", topic.record.name),
+                        behavior == Some(DropBehavior::Cascade),
+                    )?,
+                );
+                self.topics.insert(topic.record.suid);
+            }
+        }
         for (name, noun) in names {
             let table = if *noun == "view" { database.materialized_table(name) } else { database.relations.get(name) };
             let Some(table) = table.filter(|table| table.is_time_series() && self.dropped.insert(table.suid)) else {

@@ -65,6 +65,10 @@ pub enum StreamAction {
     Recalculate(Box<[Option<Expr>; 2]>),
     /// ALTER … SET (since = …), and whether it has FORCE.
     SetSince(Box<Expr>, bool),
+    /// ALTER … RENAME TO.
+    Rename(String),
+    /// ALTER … SET SOURCE.
+    SetSource(TableName),
     /// DROP.
     Drop(Option<DropBehavior>),
 }
@@ -121,8 +125,13 @@ impl StreamStatement {
                 (StreamAction::Recalculate(_), _) => "RECALCULATE STREAM",
                 (StreamAction::Refresh, StreamKind::View) => "REFRESH MATERIALIZED VIEW",
                 (StreamAction::Refresh, _) => "REFRESH STREAM",
-                (StreamAction::SetSince(..), StreamKind::View) => "ALTER MATERIALIZED VIEW",
-                (StreamAction::SetSince(..), _) => "ALTER STREAM",
+                (
+                    StreamAction::SetSince(..) | StreamAction::Rename(_) | StreamAction::SetSource(_),
+                    StreamKind::View,
+                ) => "ALTER MATERIALIZED VIEW",
+                (StreamAction::SetSince(..) | StreamAction::Rename(_) | StreamAction::SetSource(_), _) => {
+                    "ALTER STREAM"
+                }
                 (StreamAction::Drop(_), StreamKind::Stream) => "DROP STREAM",
                 (StreamAction::Drop(_), StreamKind::Tsma) => "DROP TSMA",
                 (StreamAction::Drop(_), StreamKind::View) => "DROP MATERIALIZED VIEW",

@@ -69,9 +69,11 @@ fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
             let mut bound = |word| cursor.eat(word).then(|| cursor.expr()).transpose();
             StreamAction::Recalculate(Box::new([bound("FROM")?, bound("TO")?]))
         }
-        _ if kind == StreamKind::View && cursor.is(0, "OWNER") => {
+        _ if kind == StreamKind::View && (cursor.is(0, "OWNER") || cursor.is(1, "SCHEMA")) => {
             return super::objects::alter_action(cursor, ObjectKind::View, names[0].clone(), if_exists);
         }
+        _ if cursor.eat_all(&["RENAME", "TO"]) => StreamAction::Rename(cursor.identifier()?),
+        _ if cursor.eat_all(&["SET", "SOURCE"]) => StreamAction::SetSource(cursor.table()?),
         _ if cursor.is(2, "SINCE") && cursor.eat("SET") => {
             let time = in_parentheses(cursor, |cursor| {
                 cursor.skip();
@@ -80,7 +82,11 @@ fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
             })?;
             StreamAction::SetSince(Box::new(time), cursor.eat("FORCE"))
         }
-        _ => return Err(cursor.unsupported(&format!("altering a {} other than by SET (since = …)", kind.noun()))),
+        _ => {
+            return Err(cursor
+                .unsupported(&format!("altering a {} other than by SET or RENAME TO", kind.noun()))
+                .with_hint("CREATE OR REPLACE MATERIALIZED VIEW can add columns."));
+        }
     };
     Ok(StreamStatement::Control { kind, names, if_exists, action }.into())
 }

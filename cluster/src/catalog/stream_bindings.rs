@@ -1,0 +1,50 @@
+//! Keeps streams bound to the right view, source and privileges while those change.
+
+use model::Result;
+use model::stream::Stream;
+use std::borrow::Cow;
+
+use super::streams::store;
+
+/// Updates the definitions that `change` affects. It has turned `old` into `catalog`.
+pub(super) fn rebind(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<()> {
+    for stream in catalog.streams() {
+        let mut definition = Cow::Borrowed(&*stream.definition);
+        if let Some(name) = find_new_view_name(old, change, &stream) {
+            definition.to_mut().name.clone_from(name);
+            definition.to_mut().query.annotate(Annotation::RevisedMs, stamp_ms);
+        }
+        if let Some((database, source)) = find_restored_source(old, catalog, &stream) {
+            definition.to_mut().attach(database, source);
+        }
+        if let Cow::Owned(definition) = definition {
+            store(catalog, &stream, definition)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name that a change gives to a materialized view, also by renaming its schema.
+fn find_new_view_name<'a>(old: &Catalog, change: &'a CatalogChange, stream: &Stream) -> Option<&'a String> {
+    let (CatalogChange::PutRelations { edit, .. }, StreamKind::View) = (change, stream.definition.kind) else {
+        return None;
+    };
+    let view = old.database_by_id(stream.database.id)?.views.get(&stream.definition.name)?;
+    edit.replaced_views
+        .iter()
+        .find(|(name, replaced)| **replaced == view.suid && **name != view.name)
+        .map(|(name, _)| name)
+}
+
+/// Returns a restored copy of the source, if its database was just renamed to the name under which the stream reads it.
+fn find_restored_source<'a>(
+    old: &Catalog,
+    catalog: &'a Catalog,
+    stream: &Stream,
+) -> Option<(&'a Database, &'a Relation)> {
+    let database = catalog.database(&stream.definition.query.database)?;
+    old.database_by_id(database.id).filter(|before| before.name != database.name)?;
+    let (home, source) = stream.source(catalog).ok()?;
+    let copy = database.relations.get(&source.name).filter(|copy| copy.created_ms == source.created_ms)?;
+    (home.id != stream.database.id && home.id != database.id).then_some((database, copy))
+}
