@@ -17,8 +17,35 @@ pub(super) fn rebind(old: &Catalog, catalog: &mut Catalog, change: &CatalogChang
         if let Some((database, source)) = find_restored_source(old, catalog, &stream) {
             definition.to_mut().attach(database, source);
         }
+        if definition.query.annotation::<u32>(Annotation::OwnerCondition).is_none()
+            && let Some(digest) = catalog.digest_owner_condition(stream.target.suid, definition.source)
+        {
+            definition.to_mut().query.annotate(Annotation::OwnerCondition, digest);
+        }
         if let Cow::Owned(definition) = definition {
             store(catalog, &stream, definition)?;
+        }
+    }
+    if matches!(change, CatalogChange::Access(_)) {
+        catalog.topics().iter().try_for_each(|topic| pin_topic_condition(old, catalog, topic))?;
+    }
+    Ok(())
+}
+
+/// Records a tenant's condition when its topic gets another owner.
+fn pin_topic_condition(old: &Catalog, catalog: &mut Catalog, topic: &Topic) -> Result<()> {
+    let (database, suid) = (topic.database.id, topic.record.suid);
+    if old.access.owner(database, &Object::Relation(suid)) != catalog.access.owner(database, &Object::Relation(suid))
+        && topic.query.annotation::<u32>(Annotation::OwnerCondition).is_none()
+        && let Some(digest @ 1..) = topic.source().ok().and_then(|source| old.digest_owner_condition(suid, source.suid))
+        && let Some(record) =
+            super::database_mut(catalog, database)?.relations.get_mut(&topic.record.name).map(Arc::make_mut)
+    {
+        record.version += 1;
+        for property in &mut record.properties {
+            if let Property::Topic(query) = property {
+                Arc::make_mut(query).annotate(Annotation::OwnerCondition, digest);
+            }
         }
     }
     Ok(())

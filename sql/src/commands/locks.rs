@@ -23,7 +23,17 @@ pub(crate) async fn lock_tables(context: &mut StatementContext, statement: &Lock
         Some(_) => changing,
     };
     for name in &statement.tables {
-        resolve::table(context.plane(), &context.name_scope(), name, Need::Any(wanted)).await?;
+        let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(wanted)).await?;
+        // pg_dump sets this, and locks each table that it dumps.
+        if !found.conditions.is_empty() && context.settings().get("row_security") == Some("off") {
+            context.warn(
+                "01000",
+                &format!(
+                    "a condition on tags hides rows of \"{}\" from this user, so a dump of it is incomplete",
+                    name.name
+                ),
+            );
+        }
         if let Some(mode) = statement.mode {
             let query = table_query(context, name, None).await?;
             Box::pin(context.lock_tables_of(&query, wanted, mode, !statement.nowait)).await?;

@@ -4,6 +4,7 @@
 //! and are backed up like tables. Their progress is not in the catalog: see [`crate::watch`].
 
 mod annotations;
+mod owner_condition;
 
 use std::sync::Arc;
 
@@ -201,6 +202,13 @@ impl StreamDefinition {
 }
 
 impl Relation {
+    /// Returns the consumer groups of a topic.
+    pub fn groups(&self) -> impl Iterator<Item = &ConsumerGroup> {
+        self.properties
+            .iter()
+            .filter_map(|property| if let Property::Group(group) = property { Some(group) } else { None })
+    }
+
     /// Sets or removes the stream that writes this table.
     pub fn set_stream(&mut self, definition: Option<StreamDefinition>) {
         self.properties.retain(|property| !matches!(property, Property::Stream(_) | Property::FinalBefore(_)));
@@ -283,7 +291,25 @@ impl Stream {
         if catalog.relation(self.target.suid).and_then(|(_, target)| target.stream()) != Some(&self.definition) {
             return Err(error!(SerializationFailure, "{} was altered or dropped", self.describe()));
         }
-        self.source(catalog).map(drop)
+        self.check_source(catalog)
+    }
+
+    /// Checks that the source exists, and that the owner sees the part of it from which the results were computed.
+    ///
+    /// # Errors
+    ///
+    /// 55000 otherwise.
+    pub fn check_source(&self, catalog: &Catalog) -> Result<()> {
+        self.source(catalog)?;
+        if catalog.has_new_condition(self.target.suid, &self.definition.query, self.definition.source) {
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "{} is suspended: its owner's condition on tags has changed",
+                self.describe()
+            )
+            .with_hint("Undo that change, or accept it with RECALCULATE STREAM."));
+        }
+        Ok(())
     }
 
     /// Returns the tick before which windows are final at this time, for any reason.
@@ -305,6 +331,17 @@ impl Stream {
     }
 }
 
+/// A consumer group as the catalog knows it. Its position is in the vnodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerGroup {
+    /// The name.
+    pub name: String,
+    /// The user who created it, unless that happened under version 0.3.
+    pub owner: Option<String>,
+    /// Whether it is a group of the other site of a pair.
+    pub is_remote: bool,
+}
+
 /// A topic with its database, which also holds its source.
 #[derive(Clone, Debug)]
 pub struct Topic {
@@ -317,6 +354,22 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// Checks that the topic shows no other rows than under its former owner.
+    ///
+    /// # Errors
+    ///
+    /// 55000 if it would, or as [`Self::source`].
+    pub fn check_source(&self, catalog: &Catalog) -> Result<()> {
+        if catalog.has_new_condition(self.record.suid, &self.query, self.source()?.suid) {
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "topic {} is suspended: its new owner has another condition on tags", self.record.name
+            )
+            .with_hint("Give it to a user with the former condition, or drop it and create it again."));
+        }
+        Ok(())
+    }
+
     /// Returns the source. It is found by name, because the sites of a pair give it different ids.
     ///
     /// # Errors
@@ -330,6 +383,12 @@ impl Topic {
 }
 
 impl Database {
+    /// Returns the table whose tags the conditions on a relation test: a topic's source, or else the relation itself.
+    #[must_use]
+    pub fn tagged_table<'a>(&'a self, relation: &'a Relation) -> &'a Relation {
+        relation.topic().and_then(|query| self.relations.get(&query.table)).map_or(relation, |source| source)
+    }
+
     /// Returns the table that holds the rows of the materialized view with this stored name.
     #[must_use]
     pub fn materialized_table(&self, view: &str) -> Option<&Arc<Relation>> {

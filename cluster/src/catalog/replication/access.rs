@@ -198,7 +198,14 @@ impl AclMerger<'_> {
         let mut object = theirs.translate(|suid| Some(self.mappings.get(&suid)?.local))?;
         let (mut entry, mut is_incomplete) = (entry.clone(), false);
         if let (Object::Relation(suid) | Object::Sequence(suid, _), AclEntry::Grant(_, grant)) = (theirs, &mut entry) {
-            let columns = &self.mappings.get(suid)?.columns;
+            let mut mapping = self.mappings.get(suid)?;
+            if let Some(topic) =
+                self.database.relations.get_by_suid(mapping.local).filter(|record| record.topic().is_some())
+            {
+                mapping =
+                    self.mappings.values().find(|source| source.local == self.database.tagged_table(topic).suid)?;
+            }
+            let columns = &mapping.columns;
             if let Object::Sequence(_, column) = &mut object {
                 *column = *columns.get(column)?;
             }

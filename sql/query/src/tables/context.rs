@@ -88,6 +88,8 @@ pub enum ReadAccess {
     /// The same, except for the reference to this table that [`mark_write_target`] has marked. The session has
     /// authorized that one, for the child tables that satisfy the condition.
     WriteTarget(Suid, Option<TagCondition>),
+    /// SELECT on each, and only for the child tables that satisfy this condition too.
+    Narrowed(TagCondition),
     /// None yet, because the query defines a view. Child tables outside the user's conditions stay hidden.
     Deferred,
     /// None, because the server has written the query, or only wants to know its columns.

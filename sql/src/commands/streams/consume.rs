@@ -17,7 +17,7 @@ use sqlparser::ast;
 use super::grid::Grid;
 use super::source::{load_select, open_owner_session};
 use super::taken_rows::{BatchId, TakenRowsPlane};
-use super::{now_ms, topics};
+use super::{groups, now_ms, topics};
 use crate::statement::{StatementContext, wall_clock_us};
 use crate::values::{BoundParameters, Description, Outcome, Rows, declared_or_text};
 use sql_context::access::Need;
@@ -69,16 +69,16 @@ pub(crate) async fn run(
         fail!(InvalidParameterValue, "the name of a consumer group must have 1 to {GROUP_NAME_BYTES_MAX} bytes");
     }
     let consumer = Consumer::open(context, consume, &group).await?;
-    if !after.is_empty() {
-        let batch = BatchId::parse(&after)
-            .ok_or_else(|| error!(InvalidParameterValue, "AFTER needs a value of the column _batch"))?;
-        if !consumer.try_send(batch, WatchAction::Confirm(batch.round)).await? {
-            context.notice(
-                "00000",
-                "this batch is no longer current: unless it was confirmed before, its rows are delivered again"
-                    .to_owned(),
-            );
-        }
+    let invalid = || error!(InvalidParameterValue, "AFTER needs a value of the column _batch");
+    let after = (!after.is_empty()).then(|| BatchId::parse(&after).ok_or_else(invalid)).transpose()?;
+    consumer.join(context, &group, consume.is_from_earliest, after.is_some()).await?;
+    if let Some(batch) = after
+        && !consumer.try_send(batch, WatchAction::Confirm(batch.round)).await?
+    {
+        context.notice(
+            "00000",
+            "this batch is no longer current: unless it was confirmed before, its rows are delivered again".to_owned(),
+        );
     }
     consumer.fetch(consume).await.map(Outcome::Rows)
 }
@@ -89,6 +89,8 @@ struct Consumer {
     group: WatchClient,
     /// The session in which the topic's query runs.
     owner: StatementContext,
+    /// Applies the consumer's own condition on tags, if it has one.
+    access: ReadAccess,
 }
 
 impl Consumer {
@@ -104,8 +106,19 @@ impl Consumer {
             .authorizer()
             .require(Need::Any(Privileges::SELECT), database, Object::Relation(record.suid), &record.name)
             .await?;
+        let catalog = context.plane().catalog();
+        topic.check_source(&catalog)?;
+        let access = match catalog.principal(&context.current_user()).permission(
+            Privileges::SELECT,
+            database.id,
+            &Object::Relation(record.suid),
+        ) {
+            Permission::Full => ReadAccess::Checked,
+            Permission::Conditional(condition) => ReadAccess::Narrowed(condition),
+            Permission::Denied => fail!(InsufficientPrivilege, "permission denied for topic {}", record.name),
+        };
         let owner = open_owner_session(&context.engine, database, record, query).await?;
-        Ok(Self { group: topic.group_client(&context.engine.plane, group)?, topic, owner })
+        Ok(Self { group: topic.group_client(&context.engine.plane, group)?, topic, owner, access })
     }
 
     /// Returns `false` if another consumer was faster.
@@ -125,6 +138,7 @@ impl Consumer {
         let kind = ast::OrderByKind::Expressions(vec![build::ordered(ast::Expr::Identifier("_rowts".into()), true)]);
         let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
         let mut context = self.owner.committed_context();
+        context.read_access = self.access.clone();
         context.follower_read = batch.map(|batch| FollowerRead {
             staleness: Duration::ZERO,
             plane: Arc::new(TakenRowsPlane { group: self.group.clone(), batch }),
@@ -134,11 +148,10 @@ impl Consumer {
 
     /// Waits for a batch with rows. An empty result means that all older rows are confirmed or lent to a consumer.
     async fn fetch(&self, consume: &Consume) -> Result<Rows> {
-        let (deadline_ms, mut is_first) = (now_ms() + consume.wait_ms, true);
+        let deadline_ms = now_ms() + consume.wait_ms;
         let mut drained = Vec::new();
         loop {
-            let (is_late, mut vgroups) =
-                (now_ms() >= deadline_ms, self.poll(consume, std::mem::take(&mut is_first)).await?);
+            let (is_late, mut vgroups) = (now_ms() >= deadline_ms, self.poll().await?);
             vgroups.retain(|(hashes, state)| {
                 state.slice.is_some() && state.lease_end_ms <= now_ms() && !drained.contains(hashes)
             });
@@ -174,21 +187,52 @@ impl Consumer {
         }
     }
 
-    /// Returns the group's state in each vgroup. The first poll of a statement creates the group where it is missing.
-    async fn poll(&self, consume: &Consume, may_create: bool) -> Result<Vec<(HashRange, WatcherSummary)>> {
-        let options = PollOptions { delay: None, slice: Some(BATCH_LIMITS) };
-        let mut vgroups = self.group.poll(HashRange::ALL, options).await?;
+    /// Checks that the user may use the group, and creates it where it is missing. `has_consumed` is set if the client
+    /// has received a batch before.
+    async fn join(
+        &self,
+        context: &mut StatementContext,
+        name: &str,
+        is_from_earliest: bool,
+        has_consumed: bool,
+    ) -> Result<()> {
+        let (plane, topic, user) = (&self.group.plane, &self.topic, context.current_user());
+        let vgroups = self.group.poll(HashRange::ALL, PollOptions::default()).await?;
         let missing = vgroups.iter().filter(|(_, state)| state.is_none()).count();
-        if may_create && missing > 0 {
-            if missing == vgroups.len() {
-                topics::check_watcher_limit(&self.group.plane, &self.topic.database, self.topic.source()?).await?;
-            }
-            let window = Grid::of_rows(self.topic.database.options.precision).extent;
-            self.group
-                .send(&[HashRange::ALL], WatchAction::Begin { epoch: 0, window, has_history: consume.is_from_earliest })
-                .await?;
-            vgroups = self.group.poll(HashRange::ALL, options).await?;
+        let catalog = if missing > 0 { plane.refresh().await? } else { plane.catalog() };
+        let known = groups::find(&catalog, topic, name);
+        let owner = known.as_ref().map_or((missing > 0).then(|| user.clone()), |group| group.owner.clone());
+        groups::authorize(&catalog, &user, topic, name, owner.as_deref())?;
+        if missing == vgroups.len() {
+            topics::check_watcher_limit(plane, &topic.database, topic.source()?).await?;
         }
+        if missing > 0 {
+            let is_resumed = has_consumed || known.is_some();
+            if is_resumed {
+                context.notice(
+                    "00000",
+                    format!("this cluster has no position for group \"{name}\": all stored rows are delivered"),
+                );
+            }
+            let window = Grid::of_rows(topic.database.options.precision).extent;
+            self.group
+                .send(
+                    &[HashRange::ALL],
+                    WatchAction::Begin { epoch: 0, window, has_history: is_from_earliest || is_resumed },
+                )
+                .await?;
+        }
+        if known.is_some_and(|group| !group.is_remote) {
+            return Ok(());
+        }
+        // This comes last, because it also waits until a remote WAL has the position.
+        groups::store(&**plane, topic, name, Some(ConsumerGroup { name: name.to_owned(), owner, is_remote: false }))
+            .await
+    }
+
+    /// Returns the group's state in each vgroup.
+    async fn poll(&self) -> Result<Vec<(HashRange, WatcherSummary)>> {
+        let vgroups = self.group.poll(HashRange::ALL, PollOptions { delay: None, slice: Some(BATCH_LIMITS) }).await?;
         let states = vgroups.into_iter().map(|(vgroup, state)| Some((vgroup.hashes(), state?))).collect::<Option<_>>();
         states.ok_or_else(|| error!(UndefinedObject, "the topic or the consumer group was dropped"))
     }

@@ -107,9 +107,14 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
             if min > max {
                 fail!(InvalidParameterValue, "FROM must not be later than TO");
             }
-            return stream.begin(&plane).await?[0]
+            stream.begin(&plane).await?[0]
                 .send(&[HashRange::ALL], WatchAction::Invalidate(TimeRange { min, max }))
-                .await;
+                .await?;
+            if stream.check_source(&plane.catalog()).is_ok() {
+                return Ok(());
+            }
+            // The catalog records the present one.
+            definition.query.remove_annotation(Annotation::OwnerCondition);
         }
         StreamAction::Rename(name) => return Box::pin(alter::rename(context, stream, name)).await,
         StreamAction::SetSource(name) => definition = Box::pin(alter::set_source(context, stream, name)).await?,
@@ -127,6 +132,11 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
                 definition.attach(database, source);
             }
             definition.is_paused = false;
+            if stream.source(&catalog).is_ok()
+                && let Err(why) = stream.check_source(&catalog)
+            {
+                context.warn("01000", &why.to_string());
+            }
         }
         StreamAction::SetSince(time, is_forced) => {
             definition = Box::pin(alter::set_since(context, stream, time, *is_forced)).await?

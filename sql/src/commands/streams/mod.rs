@@ -12,6 +12,7 @@ pub(crate) mod control;
 mod create;
 pub(crate) mod dependents;
 pub(crate) mod grid;
+mod groups;
 pub(crate) mod shape;
 pub(crate) mod source;
 mod taken_rows;
@@ -62,7 +63,7 @@ fn check_feature_level(catalog: &Catalog, database: &Database) -> Result<()> {
 pub(crate) fn check_stream_state(context: &StatementContext) -> Result<()> {
     match context.plane().catalog().level {
         feature_level::STREAM_STATE.. => Ok(()),
-        _ => Err(feature_level::upgrade_required("cannot run this stream")),
+        _ => Err(feature_level::upgrade_required("cannot do this with a stream or topic")),
     }
 }
 

@@ -15,7 +15,7 @@ use model::{DataPlane, Error, Result, error, fail};
 
 use super::control::skip_or_fail;
 use super::source::{BoundSource, parse_select};
-use super::{check_feature_level, choose_by_database};
+use super::{check_feature_level, choose_by_database, groups};
 use crate::commands::objects;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
@@ -80,14 +80,21 @@ pub(super) async fn drop(
         return skip_or_fail(context, if_exists, undefined_topic(name));
     };
     let (plane, suid) = (Arc::clone(&context.engine.plane), topic.record.suid);
-    context.authorizer().require(Need::Drop, &topic.database, Object::Relation(suid), &name.name).await?;
+    let (catalog, user) = (plane.catalog(), context.current_user());
+    let known = group.as_ref().and_then(|group| groups::find(&catalog, &topic, group));
+    if !known.iter().flat_map(|group| &group.owner).any(|owner| catalog.principal(&user).is_member_of(owner)) {
+        context.authorizer().require(Need::Drop, &topic.database, Object::Relation(suid), &name.name).await?;
+    }
     let Some(group) = group else {
         return plane.change_catalog(CatalogChange::DropRelation { suid }).await.map(|_| ());
     };
     let client = topic.group_client(&plane, &group)?;
-    if client.poll(HashRange::ALL, PollOptions::default()).await?.iter().all(|(_, summary)| summary.is_none()) {
+    if known.is_none()
+        && client.poll(HashRange::ALL, PollOptions::default()).await?.iter().all(|(_, summary)| summary.is_none())
+    {
         return skip_or_fail(context, if_exists, error!(UndefinedObject, "consumer group \"{group}\" does not exist"));
     }
+    groups::store(&*plane, &topic, &group, None).await?;
     client.send(&[HashRange::ALL], WatchAction::End(0)).await
 }
 

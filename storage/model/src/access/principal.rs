@@ -104,7 +104,7 @@ impl Principal<'_> {
     /// Returns the [`Self::permission`] that the user would have without default access.
     #[must_use]
     pub fn granted_permission(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> Permission {
-        if self.owns(database, object) || self.held(database, object).overlaps(wanted) {
+        if self.owns(database, object) || self.held(database, object).with(self.built_in()).overlaps(wanted) {
             return Permission::Full;
         }
         // As in TDengine, a condition on a table narrows the grants on its database.
@@ -118,6 +118,12 @@ impl Principal<'_> {
             _ if self.inherited(database, object).overlaps(inheritable) => Permission::Full,
             _ => Permission::Denied,
         }
+    }
+
+    /// Returns whether the user has a privilege on a whole object other than through `d.*` or a built-in role.
+    #[must_use]
+    pub fn has_directly(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> bool {
+        !self.is_restricted() || self.owns(database, object) || self.held(database, object).overlaps(wanted)
     }
 
     /// Returns whether the user has both a grant on a whole database and a condition on one of its tables.
@@ -143,13 +149,19 @@ impl Principal<'_> {
         self.grants(database, object).map(|grant| grant.privileges).fold(Privileges::NONE, Privileges::with)
     }
 
-    /// Returns the privileges that come from grants on something that contains the object, and from built-in roles.
+    /// Returns the privileges that come from grants on something that contains the object.
     fn inherited(&self, database: DatabaseId, object: &Object) -> Privileges {
         let everywhere = self.grantees.iter().filter_map(|grantee| Some(self.access.roles.get(*grantee)?.everywhere));
         let mut held = everywhere.fold(self.held(database, &Object::Contents), Privileges::with);
         if let Object::Sequence(table, _) = object {
             held = held.with(self.held(database, &Object::Relation(*table)).within(Privileges::USAGE));
         }
+        held
+    }
+
+    /// Returns the privileges that come from built-in roles. No condition narrows them.
+    fn built_in(&self) -> Privileges {
+        let mut held = Privileges::NONE;
         if self.roles.contains(READ_ALL_DATA) {
             held = held.with(Privileges::SELECT);
         }

@@ -43,6 +43,8 @@ pub enum Property {
     Topic(Arc<crate::stream::SourceQuery>),
     /// The table was the target of a stream whose windows before this tick were final. A stream that adopts it keeps them.
     FinalBefore(i64),
+    /// A consumer group of this topic.
+    Group(crate::stream::ConsumerGroup),
 }
 
 impl Property {
@@ -52,7 +54,7 @@ impl Property {
         match self {
             Self::Schema | Self::Sequence(_) => feature_level::SCHEMAS,
             Self::Stream(_) | Self::Topic(_) => feature_level::STREAMS,
-            Self::FinalBefore(_) => feature_level::STREAM_STATE,
+            Self::FinalBefore(_) | Self::Group(_) => feature_level::STREAM_STATE,
             _ => feature_level::TABLE_PROPERTIES,
         }
     }
@@ -72,7 +74,7 @@ impl Property {
             Self::HiddenColumn(column) => vec![&mut column.id],
             Self::Sequence(sequence) => vec![&mut sequence.column],
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
-            Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) => Vec::new(),
+            Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
         }
     }
 

@@ -93,7 +93,11 @@ fn add_database_grants(context: &CatalogContext, database: &Database, rows: &mut
         };
         for (grantee, grant) in list_grants(context, database, object) {
             let conditional = grant.conditional.iter().map(|(condition, held)| {
-                (record.map(|table| tags::format(condition, table, database.options.precision)), *held)
+                (
+                    record
+                        .map(|table| tags::format(condition, database.tagged_table(table), database.options.precision)),
+                    *held,
+                )
             });
             for (condition, held) in std::iter::once((None, grant.privileges)).chain(conditional) {
                 for privilege in name_privileges(held, object) {

@@ -88,7 +88,7 @@ impl StreamStatus {
         if plane.catalog().is_standby() {
             return unknown(StreamState::Standby, None);
         }
-        if let Err(error) = stream.source(&plane.catalog()) {
+        if let Err(error) = stream.check_source(&plane.catalog()) {
             return unknown(StreamState::Suspended, Some(error));
         }
         let status = tokio::time::timeout(FETCH_TIMEOUT, Self::ask_vnodes(plane, stream, now_ms)).await;

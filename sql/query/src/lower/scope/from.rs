@@ -148,7 +148,8 @@ impl Lowering<'_> {
         match resolved {
             ResolvedTable::View(database, view, query) => {
                 let owner = self.names.catalog.access.owner(database.id, &Object::Relation(view.suid));
-                let (query, outs) = self.lower_view(&database.name, owner, &query)?;
+                let tenant = self.find_tenant(&database, &view);
+                let (query, outs) = self.lower_view(&database.name, tenant.as_deref().unwrap_or(owner), &query)?;
                 let outs = apply_column_aliases(outs, &mut alias)?;
 
                 let factor = TableFactor::Derived {

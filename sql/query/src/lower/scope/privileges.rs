@@ -1,6 +1,7 @@
 //! Checks the SELECT privilege for each reference to a table or view. Inside a view, the owner's privileges count.
 
-use model::access::{Object, Privileges, TagCondition};
+use model::access::{Object, Permission, Privileges, TagCondition};
+use model::catalog::{Database, View};
 use model::{Result, fail};
 use sqlparser::ast::ObjectName;
 
@@ -23,6 +24,7 @@ impl Lowering<'_> {
             }
             ResolvedTable::Relation(database, relation) => (database, relation.suid, &relation.name),
             ResolvedTable::Child(database, child) => (database, child.parent.suid, &child.name),
+            ResolvedTable::View(database, view, _) if self.find_tenant(database, view).is_some() => return Ok(None),
             ResolvedTable::View(database, view, _) if database.views.contains_key(&view.name) => {
                 (database, view.suid, &view.name)
             }
@@ -38,14 +40,30 @@ impl Lowering<'_> {
                 }
                 return Ok(condition.clone());
             }
-            ReadAccess::Checked | ReadAccess::Deferred | ReadAccess::WriteTarget(..) => {}
+            ReadAccess::Checked | ReadAccess::Narrowed(_) | ReadAccess::Deferred | ReadAccess::WriteTarget(..) => {}
         }
-        let condition =
+        let mut condition =
             self.access_check().require(Need::Any(Privileges::SELECT), database, &Object::Relation(suid), name)?;
+        if let ReadAccess::Narrowed(further) = &self.context.read_access {
+            condition = Some(TagCondition::All(condition.into_iter().chain([further.clone()]).collect()));
+        }
         if let ResolvedTable::Child(_, child) = table {
             check_child(condition.as_ref(), child)?;
         }
         Ok(condition)
+    }
+
+    /// Returns the reader of a materialized view, if it has a condition on the view's table and no grant on the whole view.
+    /// It then reads the view with its own privileges.
+    pub(crate) fn find_tenant(&self, database: &Database, view: &View) -> Option<String> {
+        let AccessCheck { catalog, user, .. } = self.access_check();
+        let principal = catalog.principal(user);
+        if principal.has_directly(Privileges::SELECT, database.id, &Object::Relation(view.suid)) {
+            return None;
+        }
+        let table = Object::Relation(database.materialized_table(&view.name)?.suid);
+        matches!(principal.permission(Privileges::SELECT, database.id, &table), Permission::Conditional(_))
+            .then(|| user.to_owned())
     }
 
     /// Returns whether a refused table must appear not to exist.

@@ -1,6 +1,7 @@
 //! The statements that change privileges, memberships and owners. Each checks the user's right to make the change, and
 //! then applies a list of [`AccessChange`]s together.
 
+mod effects;
 pub(crate) mod owners;
 mod privileges;
 mod targets;
@@ -31,7 +32,7 @@ pub(crate) async fn run(context: &mut StatementContext, statement: AccessStateme
     };
     let grantees: BTreeSet<String> = changes.iter().filter_map(find_grantee).cloned().collect();
     context.change_access(changes).await?;
-    grantees.iter().for_each(|name| report_effects(context, &before, name));
+    effects::report(context, &before, &grantees);
     Ok(tag.to_owned())
 }
 
@@ -39,24 +40,6 @@ const fn find_grantee(change: &AccessChange) -> Option<&String> {
     match change {
         AccessChange::Privileges { grantee, .. } | AccessChange::Membership { member: grantee, .. } => Some(grantee),
         AccessChange::Owner(..) | AccessChange::Enforce(_) => None,
-    }
-}
-
-/// Tells the client about the effects on the user `name` that the statement does not spell out.
-fn report_effects(context: &mut StatementContext, before: &Catalog, name: &str) {
-    let after = context.plane().catalog();
-    let (old, new) = (before.principal(name), after.principal(name));
-    if old.has_default_access() && new.is_restricted() && before.users[name].enabled {
-        let rule = "it now has only the privileges that it was granted";
-        context.notice("00000", format!("default access of user \"{name}\" has ended: {rule}"));
-    }
-    if new.has_narrowed_grant() && !old.has_narrowed_grant() {
-        let risk =
-            "it reaches all rows through other users' views, in copies of the table, and once the condition is revoked";
-        context.warn(
-            "01000",
-            &format!("\"{name}\" has both a condition on tags and a grant on the whole database: {risk}"),
-        );
     }
 }
 

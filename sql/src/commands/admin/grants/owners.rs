@@ -10,6 +10,7 @@ use model::{Catalog, Result, SqlState, error, fail};
 use super::targets::AccessTarget;
 use super::{check_supported, resolve_own_role, resolve_role};
 use crate::commands::ddl::alter::alter_table;
+use crate::commands::objects::SchemaObject;
 use crate::statement::{StatementContext, resolve};
 use syntax::statement::{DatabaseOption, ObjectClass, RoleName, SetOwner};
 
@@ -169,6 +170,10 @@ fn list_owned(catalog: &Catalog, current: &Arc<Database>, roles: &[String]) -> R
             targets.push(schema);
         }
     }
+    let topics = current.relations.values().filter(|record| record.topic().is_some()).cloned().map(SchemaObject::Table);
+    targets.extend(
+        topics.map(|topic| AccessTarget { noun: "topic", ..AccessTarget::of_object(Arc::clone(current), &topic) }),
+    );
     targets.retain(|target| roles.iter().any(|role| role == catalog.access.owner(target.database.id, &target.object)));
     Ok(targets)
 }

@@ -139,11 +139,34 @@ impl GrantPlanner<'_> {
             _ => Privileges::NONE,
         };
         privileges.within(unchecked).iter().for_each(|(_, keyword)| self.warn_if_revoked(keyword));
+        // The conditions on a materialized view are kept with its table.
+        if let Some(table) = target.materialized_table() {
+            if self.statement.condition.is_some() {
+                return self.add_object(&table);
+            }
+            if !self.statement.grants {
+                self.revoke_conditions(&table, privileges);
+            }
+        }
         let condition = self.bind_condition(target)?;
         if let Some(condition) = condition.as_ref().filter(|_| !self.statement.grants) {
             self.warn_if_not_granted(target, condition);
         }
         self.push_changes(privileges, Some((target.database.id, &target.object)), condition.as_ref())
+    }
+
+    fn revoke_conditions(&mut self, table: &AccessTarget, privileges: Privileges) {
+        let catalog = self.context.plane().catalog();
+        let grants = catalog.access.acl(table.database.id, &table.object).into_iter().flat_map(|acl| &acl.grants);
+        for (grantee, grant) in grants.filter(|(grantee, _)| self.grantees.contains(grantee)) {
+            self.changes.extend(grant.conditional.iter().map(|(condition, _)| AccessChange::Privileges {
+                grants: false,
+                privileges,
+                object: Some((table.database.id, table.object.clone())),
+                condition: Some(condition.clone()),
+                grantee: grantee.clone(),
+            }));
+        }
     }
 
     fn warn_if_not_granted(&mut self, target: &AccessTarget, condition: &TagCondition) {
@@ -173,7 +196,14 @@ impl GrantPlanner<'_> {
 
     fn bind_condition(&self, target: &AccessTarget) -> Result<Option<TagCondition>> {
         let Some(expr) = &self.statement.condition else { return Ok(None) };
-        let Some(stable) = target.table().filter(|table| table.kind == RelationKind::Super) else {
+        if target.table().is_some_and(|record| record.topic().is_some()) {
+            crate::commands::streams::check_stream_state(self.context)?;
+        }
+        let Some(stable) = target
+            .table()
+            .map(|record| target.database.tagged_table(record))
+            .filter(|table| table.kind == RelationKind::Super)
+        else {
             fail!(WrongObjectType, "\"{}\" is not a super table, so it has no tags", target.local_name());
         };
         tags::bind(expr, stable, target.database.options.precision, &self.context.literal_context()).map(Some)

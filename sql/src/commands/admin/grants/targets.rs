@@ -60,7 +60,7 @@ impl AccessTarget {
         Ok(Self::of_object(database, &found))
     }
 
-    fn of_object(database: Arc<Database>, found: &SchemaObject) -> Self {
+    pub(super) fn of_object(database: Arc<Database>, found: &SchemaObject) -> Self {
         Self { database, object: found.access_object(), noun: found.kind().noun(), name: found.name().to_owned() }
     }
 
@@ -85,6 +85,12 @@ impl AccessTarget {
     pub(super) fn table(&self) -> Option<&Arc<Relation>> {
         let Object::Relation(suid) = self.object else { return None };
         self.database.relations.get_by_suid(suid)
+    }
+
+    /// Returns the table with the object's rows, if it is a materialized view.
+    pub(super) fn materialized_table(&self) -> Option<Self> {
+        let table = self.database.materialized_table(&self.name).filter(|_| self.noun == "view")?;
+        Some(Self::of_object(Arc::clone(&self.database), &SchemaObject::Table(Arc::clone(table))))
     }
 
     pub(super) fn local_name(&self) -> &str {

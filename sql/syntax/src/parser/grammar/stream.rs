@@ -32,6 +32,14 @@ pub(super) fn statement(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement
     cursor.skip();
     let statement = match verb {
         "CREATE" if cursor.eat("TOPIC") => topic::create(cursor)?,
+        "ALTER" if cursor.eat("TOPIC") => {
+            let (if_exists, name) = (cursor.if_exists(), cursor.table()?);
+            return if cursor.is(0, "OWNER") {
+                super::objects::alter_action(cursor, ObjectKind::Table, name, if_exists)
+            } else {
+                Err(cursor.unexpected())
+            };
+        }
         "DROP" if cursor.is_any(&["TOPIC", "CONSUMER"]) => topic::drop(cursor)?,
         "CREATE" => StreamStatement::Create(Box::new(stream_definition::create(cursor)?)),
         _ => return control(cursor, verb),

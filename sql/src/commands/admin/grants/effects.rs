@@ -1,0 +1,71 @@
+//! Tells the client about the effects of a change of privileges that its statement does not spell out.
+
+use crate::statement::StatementContext;
+use model::Catalog;
+use model::access::{Object, Permission, Privileges};
+use std::collections::BTreeSet;
+
+pub(super) fn report(context: &mut StatementContext, before: &Catalog, grantees: &BTreeSet<String>) {
+    let after = context.plane().catalog();
+    grantees.iter().for_each(|name| report_grantee(context, before, name));
+    for user in after.users.keys() {
+        let principal = after.principal(user);
+        if principal.is_restricted() && grantees.iter().any(|grantee| principal.is_member_of(grantee)) {
+            report_narrowing(context, before, &after, user);
+        }
+    }
+    let streams = after
+        .streams()
+        .into_iter()
+        .filter(|stream| stream.check_source(before).is_ok())
+        .map(|stream| stream.check_source(&after));
+    let topics = after
+        .topics()
+        .into_iter()
+        .filter(|topic| topic.check_source(before).is_ok())
+        .map(|topic| topic.check_source(&after));
+    for why in streams.chain(topics).filter_map(Result::err) {
+        context.warn("01000", &format!("{why}. {}", why.fields().hint.as_deref().unwrap_or_default()));
+    }
+}
+
+/// Warns about each table of which a user had all rows, and now has only some.
+fn report_narrowing(context: &mut StatementContext, before: &Catalog, after: &Catalog, user: &str) {
+    let (old, new) = (before.principal(user), after.principal(user));
+    for (id, object) in
+        after.access.databases.iter().flat_map(|(id, own)| own.acls.keys().map(move |object| (*id, object)))
+    {
+        let is_narrowed = |wanted| {
+            old.granted_permission(wanted, id, object) == Permission::Full
+                && matches!(new.permission(wanted, id, object), Permission::Conditional(_))
+        };
+        if let Object::Relation(suid) = object
+            && [Privileges::SELECT, Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE]
+                .into_iter()
+                .any(is_narrowed)
+            && let Some((_, table)) = after.relation(*suid)
+        {
+            context.warn(
+                "01000",
+                &format!("a condition on tags now narrows the access of \"{user}\" to \"{}\"", table.name),
+            );
+        }
+    }
+}
+
+fn report_grantee(context: &mut StatementContext, before: &Catalog, name: &str) {
+    let after = context.plane().catalog();
+    let (old, new) = (before.principal(name), after.principal(name));
+    if old.has_default_access() && new.is_restricted() && before.users[name].enabled {
+        let rule = "it now has only the privileges that it was granted";
+        context.notice("00000", format!("default access of user \"{name}\" has ended: {rule}"));
+    }
+    if new.has_narrowed_grant() && !old.has_narrowed_grant() {
+        let risk =
+            "it reaches all rows through other users' views, in copies of the table, and once the condition is revoked";
+        context.warn(
+            "01000",
+            &format!("\"{name}\" has both a condition on tags and a grant on the whole database: {risk}"),
+        );
+    }
+}
