@@ -1,9 +1,15 @@
 //! Keeps streams bound to the right view, source and privileges while those change.
 
-use model::Result;
-use model::stream::Stream;
+use model::access::Object;
+use model::catalog::{CatalogChange, Database};
+use model::schema::Relation;
+use model::schema::property::Property;
+use model::stream::{Annotation, Stream, StreamKind, Topic};
+use model::{Catalog, Result};
 use std::borrow::Cow;
+use std::sync::Arc;
 
+use super::replication::streams::{find_copied_source, is_shared};
 use super::streams::store;
 
 /// Updates the definitions that `change` affects. It has turned `old` into `catalog`.
@@ -16,6 +22,17 @@ pub(super) fn rebind(old: &Catalog, catalog: &mut Catalog, change: &CatalogChang
         }
         if let Some((database, source)) = find_restored_source(old, catalog, &stream) {
             definition.to_mut().attach(database, source);
+        }
+        let is_sink = catalog.inbound(stream.database.id).is_some();
+        if let Some(source) = find_copied_source(catalog, &definition).filter(|_| is_sink) {
+            definition.to_mut().source = source;
+        }
+        if definition.is_passive() && !is_sink {
+            definition.to_mut().activate();
+        }
+        // A sink merges a relation only when it has a new version.
+        if is_shared(catalog, &stream) && !is_shared(old, &stream) {
+            definition.to_mut();
         }
         if definition.query.annotation::<u32>(Annotation::OwnerCondition).is_none()
             && let Some(digest) = catalog.digest_owner_condition(stream.target.suid, definition.source)

@@ -7,7 +7,7 @@ use super::stream_bindings;
 use model::catalog::integrity::IntegrityChange;
 use model::catalog::{CatalogChange, Database, RelationChange};
 use model::options::FsyncPolicy;
-use model::stream::{Annotation, CHAIN_MAX, Stream, StreamDefinition, WATCHERS_PER_TABLE_MAX};
+use model::stream::{Annotation, CHAIN_MAX, Stream, StreamDefinition, StreamKind, WATCHERS_PER_TABLE_MAX};
 use model::{Catalog, Result, Suid, error, fail, feature_level};
 
 /// The most streams and topics in a cluster.
@@ -42,7 +42,10 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &Catalo
         // Windows that the target would not have kept were skipped.
         let keep_ms = |catalog: &Catalog, stream: &Stream| catalog.keep_ms(&stream.database, stream.target.suid);
         let keeps_more = before.as_ref().is_some_and(|before| keep_ms(catalog, &stream) > keep_ms(old, before));
-        let must_restart = has_lost_writes || old.is_standby() || (keeps_more && stream.definition.fills_history);
+        let is_activated =
+            before.as_ref().is_some_and(|before| before.definition.is_passive()) && !stream.definition.is_passive();
+        let must_restart =
+            has_lost_writes || is_activated || old.is_standby() || (keeps_more && stream.definition.fills_history);
         update(catalog, &stream, must_restart, before.map_or(0, |before| before.definition.epoch), stamp_ms)?;
     }
     Ok(())
@@ -79,6 +82,9 @@ fn update(catalog: &mut Catalog, stream: &Stream, must_restart: bool, last_epoch
     if keep_ms > known_keep_ms {
         // A longer KEEP does not bring back the rows that were deleted.
         definition.expired_before = Some(stream.source_cutoff(stamp_ms));
+    }
+    if must_restart && definition.is_passive() && catalog.inbound(stream.database.id).is_none() {
+        definition.activate();
     }
     if must_restart {
         // Version 0.3 adopted tables without looking for older results.
@@ -174,15 +180,4 @@ pub(super) fn remap_sources(database: &mut Database, suids: &BTreeMap<Suid, Suid
             Arc::make_mut(target).set_stream(Some(definition));
         }
     }
-}
-
-/// Returns a database as the other site of a pair sees it. Each site has its own streams.
-pub(super) fn without_streams(database: &Arc<Database>) -> Arc<Database> {
-    let mut shared = Arc::clone(database);
-    for target in database.relations.values().filter(|target| target.stream().is_some()) {
-        let mut table = Arc::clone(target);
-        Arc::make_mut(&mut table).set_stream(None);
-        Arc::make_mut(&mut shared).relations.insert(target.name.clone(), table);
-    }
-    shared
 }

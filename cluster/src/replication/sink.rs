@@ -341,6 +341,17 @@ impl ChangePuller<'_> {
         Ok(ReplicationOp::ApplyChecked { page: page.into(), standalone })
     }
 
+    /// Returns whether a page may delete rows that a stream reads.
+    fn may_erase_results(&self, page: &Page) -> bool {
+        let (catalog, drops_tables) = (self.sink.context.catalog(), page.tables.iter().any(|table| table.dropped > 0));
+        let Some(inbound) = catalog.inbound(self.database).filter(|_| drops_tables || !page.deletes.is_empty()) else {
+            return false;
+        };
+        let deleted: BTreeSet<Suid> =
+            page.deletes.iter().filter_map(|delete| Some(inbound.mappings.get(&delete.suid)?.local)).collect();
+        catalog.streams().iter().any(|stream| drops_tables || deleted.contains(&stream.definition.source))
+    }
+
     /// Replaces the source's relation and column ids in a page of changes with local ids. If an id is unknown, fetches
     /// the source's schema first. Data whose id is still unknown was dropped at the source, and is left out.
     async fn translate_page(
@@ -355,6 +366,13 @@ impl ChangePuller<'_> {
             self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await?;
             let dropped = strangers()?;
             self.dropped.lock().extend(dropped);
+        }
+        if self.may_erase_results(&page) {
+            // The source may have made the windows final before it deleted their rows. A conflict is about another relation.
+            match self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await {
+                Err(error) if error.state() != SqlState::DatatypeMismatch => return Err(error),
+                _ => {}
+            }
         }
         let (catalog, uids) = (self.sink.context.catalog(), Arc::clone(&self.sink.context.uids.read()));
         let translation = IdTranslator::new(&catalog, self.database)?;

@@ -85,10 +85,25 @@ impl LinkManager {
                     ),
                 })?,
             };
+            self.activate_streams(database.id).await?;
             notes.push(format!("took over database \"{}\"; plain tables that changed owner: {count}", database.name));
         }
         self.refresh_dnodes().await;
         Ok(notes)
+    }
+
+    /// Makes this cluster run the streams that it has copied from its partner.
+    async fn activate_streams(&self, database: DatabaseId) -> Result<()> {
+        loop {
+            let mut streams = self.router.refresh().await?.streams();
+            streams.retain(|stream| stream.database.id == database && stream.definition.is_passive());
+            if streams.is_empty() {
+                return Ok(());
+            }
+            for stream in streams {
+                self.changes.define(stream.plan_activation()).await.map(drop).or_else(ignore_conflict)?;
+            }
+        }
     }
 
     /// Returns whether the subscriber of a database confirms all writes so far within a short timeout.

@@ -61,7 +61,9 @@ async fn supervise_runners(pool: &Arc<RunnerPool>) {
         let catalog = plane.catalog();
         if catalog_index.replace(catalog.index) != Some(catalog.index) {
             streams = catalog.streams();
-            streams.retain(|stream| !stream.definition.is_paused && stream.check_source(&catalog).is_ok());
+            streams.retain(|stream| {
+                !stream.definition.is_paused && !stream.definition.is_passive() && stream.check_source(&catalog).is_ok()
+            });
         }
         while tasks.try_join_next().is_some() {}
         let mut obsolete = std::mem::take(&mut running);

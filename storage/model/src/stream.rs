@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::presets::Lifetime;
-use crate::catalog::{Database, Vgroup};
+use crate::catalog::{CatalogChange, Database, Vgroup};
 use crate::schema::Relation;
 use crate::schema::property::Property;
 use crate::watch::WatcherId;
@@ -187,6 +187,11 @@ impl StreamDefinition {
             .with_hint("Raise KEEP, or read the results of a stream with shorter windows."))
     }
 
+    /// Makes this site run a passive stream. The catalog then restarts it, because no changes were recorded.
+    pub fn activate(&mut self) {
+        self.query.annotate(Annotation::IsPassive, false);
+    }
+
     /// Makes the stream read another table. Results that are older than all its rows become final.
     pub fn attach(&mut self, database: &Database, source: &Relation) {
         (self.source, self.query.database, self.query.table) =
@@ -316,6 +321,15 @@ impl Stream {
     #[must_use]
     pub fn border_at(&self, now_ms: i64) -> i64 {
         self.source_cutoff(now_ms).max(self.definition.since.unwrap_or(i64::MIN))
+    }
+
+    /// Returns the change that makes this site run the stream.
+    #[must_use]
+    pub fn plan_activation(&self) -> CatalogChange {
+        let (mut target, mut definition) = (Relation::clone(&self.target), StreamDefinition::clone(&self.definition));
+        definition.activate();
+        target.set_stream(Some(definition));
+        CatalogChange::put_relation(self.database.id, target)
     }
 
     /// Returns this stream and those whose results reach it, the nearest first.

@@ -162,6 +162,7 @@ impl<'a> SchemaMerger<'a> {
         if let Some(properties) = properties {
             properties.finish(&mut merged, &twin.columns);
         }
+        super::streams::merge(&mut merged, own, theirs);
         relation::check_definition(merged.kind, &merged.columns, &merged.tags)
             .map_err(|error| conflict_error(&theirs.name, error))?;
         let is_changed = Relation { version: own.version, altered_ms: own.altered_ms, ..merged.clone() } != *own;

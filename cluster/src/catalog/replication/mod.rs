@@ -14,6 +14,7 @@ pub(crate) mod ownership;
 mod partners;
 mod properties;
 pub(crate) mod schema_mapping;
+pub(super) mod streams;
 pub(crate) mod users;
 
 use std::sync::Arc;

@@ -43,7 +43,7 @@ impl SourceSchema {
         Self {
             cluster: catalog.cluster_id,
             index: catalog.index,
-            database: crate::catalog::streams::without_streams(database),
+            database: super::streams::for_sink(catalog, database, sink.cluster),
             mappings: twins,
         }
     }

@@ -1,7 +1,12 @@
 //! Gives a new stream its target. That is a new table, or one that a dropped stream, a dump or a restore has left, or
 //! the target of the stream that it replaces.
 
-use model::Result;
+use model::access::Object;
+use model::catalog::relations::RelationEdit;
+use model::catalog::{Database, View};
+use model::schema::{Column, Relation, RelationKind};
+use model::stream::{Annotation, SourceQuery, Stream, StreamDefinition, StreamKind};
+use model::{Result, Suid, error, fail};
 
 use super::alter::warn_if_frozen;
 use super::border::{TargetReader, format_ticks};
@@ -10,6 +15,8 @@ use super::source::{parse_select, source_name};
 use super::target::TargetSchema;
 use super::{check_stream_state, now_ms};
 use crate::commands::objects;
+use crate::statement::StatementContext;
+use syntax::statement::streams::CreateStream;
 
 const VIEW_TABLE_PREFIX: &str = "_mv_";
 
@@ -154,7 +161,7 @@ impl Adoption<'_> {
             }
         }
         (definition.since, definition.expired_before) = (definition.since.max(old.since), old.expired_before);
-        definition.fills_history |= old.is_passive();
+
         for kind in [Annotation::ReopenedMs, Annotation::ZoneRules, Annotation::ZoneSeam] {
             old.query.annotation::<String>(kind).into_iter().for_each(|value| definition.query.annotate(kind, value));
         }

@@ -58,9 +58,26 @@ pub(super) async fn run(
     streams.sort_by_key(|stream| std::cmp::Reverse(stream.target.suid));
     streams.dedup_by_key(|stream| stream.target.suid);
     for stream in &streams {
-        apply(context, stream, action).await?;
+        let stream = match action {
+            StreamAction::Refresh | StreamAction::Recalculate(_) | StreamAction::Resume => {
+                activate(context, stream).await?
+            }
+            _ => stream.clone(),
+        };
+        apply(context, &stream, action).await?;
     }
     Ok(())
+}
+
+/// Makes this site run a stream, and those that feed it, if only the other site of a pair has done so.
+async fn activate(context: &mut StatementContext, stream: &Stream) -> Result<Stream> {
+    let passive: Vec<Stream> =
+        stream.chain(&context.plane().catalog()).filter(|link| link.definition.is_passive()).collect();
+    for link in passive {
+        context.plane().change_catalog(link.plan_activation()).await?;
+        context.notice("00000", format!("{} now runs at this site too", link.describe()));
+    }
+    Ok(context.plane().catalog().stream(stream.target.suid).unwrap_or_else(|| stream.clone()))
 }
 
 /// Turns an error into a notice if the statement has IF EXISTS or IF NOT EXISTS.
@@ -180,7 +197,10 @@ pub(super) async fn drop(
 pub(super) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<()> {
     let catalog = plane.catalog();
     let is_running = |stream: &Stream| {
-        !stream.definition.is_paused && stream.definition.trigger != Trigger::Manual && stream.source(&catalog).is_ok()
+        !stream.definition.is_paused
+            && !stream.definition.is_passive()
+            && stream.definition.trigger != Trigger::Manual
+            && stream.source(&catalog).is_ok()
     };
     let upstream: Vec<Stream> = stream.chain(&catalog).skip(1).take_while(is_running).collect();
     for mut stream in upstream.into_iter().rev().chain([stream.clone()]) {

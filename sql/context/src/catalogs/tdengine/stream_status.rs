@@ -29,7 +29,7 @@ pub enum StreamState {
     Paused,
     /// The stream runs only on REFRESH.
     Manual,
-    /// The cluster is a standby, which runs no streams.
+    /// The cluster is a standby, or the other site of a pair runs the stream.
     Standby,
     /// The source cannot be used.
     Suspended,
@@ -87,6 +87,15 @@ impl StreamStatus {
         };
         if plane.catalog().is_standby() {
             return unknown(StreamState::Standby, None);
+        }
+        if stream.definition.is_passive() {
+            let failure = plane.catalog().link_failure(stream.database.id).map(|_| {
+                error!(
+                    ObjectNotInPrerequisiteState,
+                    "no results arrive from the other site; TAKE OVER or RESUME runs the stream here"
+                )
+            });
+            return unknown(if failure.is_some() { StreamState::Suspended } else { StreamState::Standby }, failure);
         }
         if let Err(error) = stream.check_source(&plane.catalog()) {
             return unknown(StreamState::Suspended, Some(error));

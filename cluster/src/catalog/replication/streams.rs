@@ -1,0 +1,117 @@
+//! Replicates the definitions of streams, and the names of consumer groups.
+//!
+//! A stream arrives as a passive copy, because its results replicate anyway, and a second runner with fewer rows would
+//! overwrite them for a while. A takeover activates the copy. Passive copies and remote groups are never sent back.
+
+use model::catalog::Database;
+use model::feature_level::STREAM_STATE;
+use model::schema::Relation;
+use model::schema::property::Property;
+use model::stream::{Annotation, ConsumerGroup, Stream, StreamDefinition};
+use model::{Catalog, Suid};
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+/// Returns a database as the cluster `sink` receives it.
+pub(super) fn for_sink(catalog: &Catalog, database: &Arc<Database>, sink: u64) -> Arc<Database> {
+    let mut shared = Arc::clone(database);
+    for stream in database.relations.values().filter_map(|target| Stream::of_target(database, target)) {
+        let mut table = Relation::clone(&stream.target);
+        table.set_stream(find_shared_source(catalog, &stream, sink).map(|(database, source)| {
+            // The sink has other ids, and finds the source by its name.
+            let mut copy = StreamDefinition { source: Suid::NEW, ..StreamDefinition::clone(&stream.definition) };
+            (copy.query.database, copy.query.table) = (database.name.clone(), source.name.clone());
+            copy.query.annotate(Annotation::IsPassive, true);
+            copy
+        }));
+        Arc::make_mut(&mut shared).relations.insert(table.name.clone(), Arc::new(table));
+    }
+    for topic in database.relations.values().filter(|record| record.groups().next().is_some()) {
+        let mut record = Relation::clone(topic);
+        set_groups(&mut record, local_groups(topic).map(|group| ConsumerGroup { is_remote: true, ..group }));
+        Arc::make_mut(&mut shared).relations.insert(record.name.clone(), Arc::new(record));
+    }
+    shared
+}
+
+/// Returns the source of a stream, if the cluster `sink` receives both.
+fn find_shared_source<'a>(
+    catalog: &'a Catalog,
+    stream: &Stream,
+    sink: u64,
+) -> Option<(&'a Arc<Database>, &'a Arc<Relation>)> {
+    let level = catalog.level.min(*catalog.sink_levels.get(&sink)?);
+    let source = catalog
+        .relation(stream.definition.source)
+        .filter(|(home, _)| home.id == stream.database.id || catalog.outbound(home.id).is_some());
+    source.filter(|_| level >= STREAM_STATE && !stream.definition.is_passive())
+}
+
+/// Returns whether the sink of a stream's database receives the stream.
+pub(in crate::catalog) fn is_shared(catalog: &Catalog, stream: &Stream) -> bool {
+    catalog
+        .replication
+        .pairs
+        .get(&stream.database.id)
+        .is_some_and(|pair| find_shared_source(catalog, stream, pair.other.cluster).is_some())
+}
+
+fn local_groups(topic: &Relation) -> impl Iterator<Item = ConsumerGroup> {
+    topic.groups().filter(|group| !group.is_remote).cloned()
+}
+
+fn set_groups(topic: &mut Relation, groups: impl Iterator<Item = ConsumerGroup>) {
+    topic.properties.retain(|property| !matches!(property, Property::Group(_)));
+    topic.properties.extend(groups.map(Property::Group));
+}
+
+/// Gives `merged` its stream or its consumer groups. `theirs` comes from [`for_sink`].
+pub(super) fn merge(merged: &mut Relation, own: &Relation, theirs: &Relation) {
+    set_groups(merged, local_groups(own).chain(theirs.groups().cloned()));
+    match (own.stream(), theirs.stream()) {
+        (None, Some(theirs)) => merged.set_stream(Some(StreamDefinition {
+            expired_before: theirs.expired_before.max(own.final_before()),
+            ..StreamDefinition::clone(theirs)
+        })),
+        (Some(own), Some(theirs)) => merged.set_stream(Some(merge_definitions(own, theirs))),
+        (Some(own), None) if own.is_passive() => merged.detach_stream(own.final_before(), STREAM_STATE),
+        (_, None) => {}
+    }
+}
+
+fn merge_definitions(own: &StreamDefinition, theirs: &StreamDefinition) -> StreamDefinition {
+    let time = |stream: &StreamDefinition, kind| stream.query.annotation::<i64>(kind);
+    let mut merged = own.clone();
+    if own.is_passive() {
+        merged = StreamDefinition { epoch: own.epoch, source_keep_ms: own.source_keep_ms, ..theirs.clone() };
+    } else if time(theirs, Annotation::RevisedMs) > time(own, Annotation::RevisedMs) {
+        merged = StreamDefinition {
+            epoch: own.epoch + 1,
+            source_keep_ms: own.source_keep_ms,
+            is_paused: own.is_paused,
+            ..theirs.clone()
+        };
+        merged.query.annotate(Annotation::IsPassive, false);
+    }
+    if (&own.query.database, &own.query.table) == (&merged.query.database, &merged.query.table) {
+        merged.source = own.source;
+    }
+    // What is final at one site is final at both, unless a user has opened it again.
+    let (here, there) = (time(own, Annotation::ReopenedMs), time(theirs, Annotation::ReopenedMs));
+    (merged.since, merged.expired_before) = match here.cmp(&there) {
+        Ordering::Less => (theirs.since, theirs.expired_before),
+        Ordering::Equal => (own.since.max(theirs.since), own.expired_before.max(theirs.expired_before)),
+        Ordering::Greater => (own.since, own.expired_before),
+    };
+    if let Some(reopened_ms) = here.max(there) {
+        merged.query.annotate(Annotation::ReopenedMs, reopened_ms);
+    }
+    merged
+}
+
+/// Returns the source of a copied stream that has none yet.
+pub(in crate::catalog) fn find_copied_source(catalog: &Catalog, copy: &StreamDefinition) -> Option<Suid> {
+    copy.query.annotation::<bool>(Annotation::IsPassive).filter(|_| copy.source == Suid::NEW)?;
+    let database = catalog.database(&copy.query.database).filter(|database| catalog.inbound(database.id).is_some())?;
+    Some(database.relations.get(&copy.query.table).filter(|table| table.is_time_series())?.suid)
+}
