@@ -4,6 +4,7 @@ mod recompute;
 mod regions;
 mod runner;
 mod service;
+mod set_aside;
 mod validator;
 
 pub use service::{StreamHealth, run_streams};

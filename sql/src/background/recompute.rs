@@ -10,25 +10,25 @@ use datafusion::arrow::row::{RowConverter, Rows, SortField};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::replication::pair::HashRange;
-use model::scan::RowStream;
 use model::schema::{Column, Relation};
-use model::stream::{Stream, StreamDefinition};
+use model::stream::{Annotation, Stream, StreamDefinition};
 use model::watch::{StreamClaim, WatchAction};
 use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
 use model::{Error, Name, Result, SqlState, TimeRange, error, fail};
 use sqlparser::ast;
 
 use super::regions::{KeyValue, Region, TableKey};
+use crate::background::set_aside::SetAside;
+use crate::commands::streams::border::TargetReader;
 use crate::commands::streams::shape::QueryShape;
-use crate::commands::streams::source::{from_table, open_owner_session};
+use crate::commands::streams::source::open_owner_session;
 use crate::commands::streams::zone_rules::Seam;
-use crate::commands::streams::{control, now_ms, zone_rules};
+use crate::commands::streams::{control, is_data_error, now_ms, zone_rules};
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::row_query::numbered_items;
 use crate::statement::{Engine, StatementContext};
 use crate::values::coerce::{coerce, value_at};
 use sql_context::error::from_datafusion;
-use sql_query::tables::context::ReadAccess;
 use syntax::build;
 
 /// A region whose results need more memory than this is split.
@@ -36,6 +36,8 @@ const RESULT_BYTES_MAX: usize = 32 << 20;
 /// The memory for each result and each child table, besides their values.
 const ROW_OVERHEAD_BYTES: usize = 80;
 const TABLE_OVERHEAD_BYTES: usize = 400;
+/// After this many splits by time in one round, a key with bad values is set aside for the rest of its region.
+const TIME_SPLITS_MAX: usize = 256;
 
 /// A stream that is ready to compute, for as long as the catalog is the same.
 pub(crate) struct Recomputer {
@@ -89,9 +91,64 @@ impl Recomputer {
         Ok(Self { context, source: Arc::clone(source), stream, shape, key, value_encoder, tag_encoder })
     }
 
-    /// Recomputes the regions, and returns the number of results.
-    pub(crate) async fn run(&self, claim: &StreamClaim, mut regions: Vec<Region>) -> Result<u64> {
-        let mut count = 0;
+    /// Recomputes the regions, and returns the number of results. Windows with bad values are added to `set_aside`, and
+    /// corrected ones are removed from it.
+    pub(crate) async fn run(
+        &self,
+        claim: &StreamClaim,
+        mut regions: Vec<Region>,
+        set_aside: &mut SetAside,
+    ) -> Result<u64> {
+        let (mut count, mut time_splits) = (0, 0);
+        for failing in set_aside.list_changed(&regions) {
+            match self.run_region(claim, failing.clone()).await {
+                Err(error) if is_data_error(&error) => {}
+                outcome => outcome.map(|_| set_aside.remove(&failing))?,
+            }
+        }
+        while let Some(region) = regions.pop() {
+            match self.run_region(claim, region.clone()).await {
+                Err(error) if is_data_error(&error) => {
+                    match Box::pin(self.narrow_failure(&region, &mut time_splits)).await? {
+                        Some(parts) => regions.extend(parts),
+                        None => set_aside.add(&region, error)?,
+                    }
+                }
+                outcome => count += outcome?,
+            }
+        }
+        Ok(count)
+    }
+
+    /// Splits a region with a bad value, by key and then by time. The newest part comes last, and so runs first.
+    async fn narrow_failure(&self, region: &Region, time_splits: &mut usize) -> Result<Option<Vec<Region>>> {
+        let (grid, key) = (&self.shape.grid, self.key.as_ref().map(|key| key.source_name.as_str()));
+        if let Some(key) = key.filter(|_| region.only_key().is_none()) {
+            let mut keys = self.sample_keys(region, key, 0, 1).await?;
+            if !keys.is_empty() {
+                return Ok(Some(region.split_around(keys.swap_remove(keys.len() / 2))));
+            }
+        }
+        let condition = region.condition(&self.source, grid.contained_rows(region.starts), key);
+        let rows =
+            self.shape.find_row_times(&self.context, condition).await?.filter(|_| *time_splits < TIME_SPLITS_MAX);
+        *time_splits += 1;
+        let parts = rows.map(|rows| grid.split_starts(region.starts, rows)).filter(|parts| parts.len() > 1);
+        Ok(parts.map(|parts| {
+            parts
+                .into_iter()
+                .map(|starts| {
+                    let mut part = region.clone();
+                    part.starts = starts;
+                    part
+                })
+                .collect()
+        }))
+    }
+
+    /// Recomputes one region, in parts if its results do not fit in memory.
+    async fn run_region(&self, claim: &StreamClaim, region: Region) -> Result<u64> {
+        let (mut count, mut regions) = (0, vec![region]);
         while let Some(mut region) = regions.pop() {
             region.starts = region.starts.intersect(self.changeable_starts());
             if region.starts.is_empty() {
@@ -133,7 +190,8 @@ impl Recomputer {
                 results.tables.iter().filter_map(|table| KeyValue::from_tags(table.create.as_ref()?, key.target_tag));
             let fitting_keys = keys.collect::<BTreeSet<_>>().len();
             drop(results);
-            match self.sample_keys(&region, &key.source_name, (fitting_keys / 2).max(1)).await {
+            let step = (fitting_keys / 2).max(1);
+            match self.sample_keys(&region, &key.source_name, step, step).await {
                 Ok(borders) if !borders.is_empty() => return Ok(Some(region.split_at_keys(borders))),
                 Err(error) if error.state() != SqlState::OutOfMemory => return Err(error),
                 _ => {}
@@ -142,8 +200,8 @@ impl Recomputer {
         Ok(region.split(seen).map(Vec::from))
     }
 
-    /// Returns every `step`th of the keys that have rows in a region, in ascending order and without the first.
-    async fn sample_keys(&self, region: &Region, key: &str, step: usize) -> Result<Vec<KeyValue>> {
+    /// Returns every `step`th of the keys that have rows in a region, in ascending order from the index `first`.
+    async fn sample_keys(&self, region: &Region, key: &str, first: usize, step: usize) -> Result<Vec<KeyValue>> {
         let mut select = ast::Select {
             distinct: Some(ast::Distinct::Distinct),
             projection: numbered_items(vec![build::column(key)]),
@@ -157,7 +215,7 @@ impl Recomputer {
         let planner = &self.context.engine.planner;
         let planned = planner.plan_query(&query, self.context.plan_context(), &[]).await?;
         let (_, mut batches) = planner.execute(&planned, Vec::new()).await?;
-        let (mut samples, mut next) = (Vec::new(), step);
+        let (mut samples, mut next) = (Vec::new(), first);
         while let Some(batch) = batches.try_next().await? {
             while next < batch.num_rows() {
                 samples.extend(KeyValue::new(&value_at(batch.column(0), next)?));

@@ -73,7 +73,7 @@ impl KeyValue {
         tags.iter().find(|(id, _)| *id == tag).map_or(Some(Self::Null), |(_, value)| Self::new(value))
     }
 
-    fn to_literal(&self) -> Option<Expr> {
+    pub(crate) fn to_literal(&self) -> Option<Expr> {
         match self {
             Self::Null => None,
             Self::Integer(number) => Some(build::number(*number)),
@@ -96,6 +96,33 @@ pub(crate) struct Region {
 }
 
 impl Region {
+    /// Returns the region with these windows of one key, or of all.
+    pub(crate) fn new(starts: TimeRange, key: Option<KeyValue>) -> Self {
+        Self {
+            starts,
+            keys: key.map(|key| [key].into()),
+            key_bounds: [None, None],
+            hashes: model::replication::pair::HashRange::ALL,
+        }
+    }
+
+    /// Returns the key, if the region lists exactly one.
+    pub(crate) fn only_key(&self) -> Option<&KeyValue> {
+        self.keys.as_ref().filter(|keys| keys.len() == 1)?.first()
+    }
+
+    /// Splits off one key, which is not NULL.
+    pub(crate) fn split_around(&self, key: KeyValue) -> Vec<Self> {
+        let next = match &key {
+            KeyValue::Integer(number) => KeyValue::Integer(number.saturating_add(1)),
+            KeyValue::Text(text) => KeyValue::Text(format!("{text}\u{1}")),
+            KeyValue::Null => KeyValue::Null,
+        };
+        let mut parts = self.split_at_keys(vec![key.clone(), next]);
+        parts[1].keys = Some([key].into());
+        parts
+    }
+
     /// Returns a condition that selects the region's keys, and the rows within `times`.
     pub(crate) fn condition(&self, table: &Relation, times: TimeRange, key: Option<&str>) -> Option<Expr> {
         let bounds = [(BinaryOperator::GtEq, times.min, i64::MIN), (BinaryOperator::LtEq, times.max, i64::MAX)];
@@ -167,12 +194,7 @@ pub(crate) fn plan_regions(
                 last.starts = last.starts.hull(starts);
                 last.keys.iter_mut().zip(value).for_each(|(keys, value)| _ = keys.insert(value));
             }
-            _ => merged.push(Region {
-                starts,
-                keys: value.map(|value| [value].into()),
-                key_bounds: [None, None],
-                hashes: model::replication::pair::HashRange::ALL,
-            }),
+            _ => merged.push(Region::new(starts, value)),
         }
         last_size = size;
     }

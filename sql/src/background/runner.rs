@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use model::replication::pair::HashRange;
 use model::stream::{Stream, Trigger};
-use model::watch::{Backlog, SliceLimits, StreamClaim, WatchAction};
+use model::watch::{Backlog, RunnerFailure, SliceLimits, StreamClaim, WatchAction};
 use model::{Error, Result, SqlState, TimeRange};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::recompute::Recomputer;
 use super::regions::plan_regions;
+use crate::background::set_aside::SetAside;
 use crate::commands::streams::now_ms;
 use crate::statement::Engine;
 
@@ -51,6 +52,11 @@ pub(crate) struct Runner {
     failures: u32,
     /// The index of the catalog with which the query was last analyzed.
     catalog_index: u64,
+    set_aside: SetAside,
+    /// Whether the windows that an earlier runner has set aside are pending again.
+    has_recovered: bool,
+    /// Whether the stream has a stored error that is not resolved.
+    is_reported: bool,
 }
 
 impl Runner {
@@ -65,6 +71,9 @@ impl Runner {
             next_early_results: Instant::now(),
             failures: 0,
             catalog_index: 0,
+            set_aside: SetAside::default(),
+            has_recovered: false,
+            is_reported: false,
         }
     }
 
@@ -80,18 +89,43 @@ impl Runner {
             let is_outdated = self.pool.engine.plane.catalog().index != self.catalog_index;
             if self.failures >= TRANSIENT_FAILURES_MAX || !(is_outdated || is_transient(&error)) {
                 // If this fails too, the status is `unavailable`.
-                let _ = self.stream.report(&self.pool.engine.plane, Some(error)).await;
+                let _ = self.report(Some(error)).await;
             }
             sleep(POLL_INTERVAL.saturating_mul(1 << self.failures.min(8)).min(RETRY_DELAY_MAX)).await;
         }
+    }
+
+    async fn recover_set_aside(&mut self) -> Result<()> {
+        let plane = &self.pool.engine.plane;
+        if !self.has_recovered
+            && let Some(span) = self.stream.last_failure(plane).await?.and_then(|failure| failure.set_aside())
+        {
+            self.stream.source_client(plane)?.send(&[HashRange::ALL], WatchAction::Invalidate(span)).await?;
+        }
+        self.has_recovered = true;
+        Ok(())
+    }
+
+    /// Replaces the stream's stored error, without losing track of the windows that are set aside.
+    async fn report(&mut self, error: Option<Error>) -> Result<()> {
+        self.recover_set_aside().await?;
+        let error = error.map(|error| self.set_aside.span().into_iter().fold(error, RunnerFailure::attach_set_aside));
+        self.is_reported = error.is_some();
+        self.stream.report(&self.pool.engine.plane, error).await
+    }
+
+    async fn report_set_aside(&mut self, recomputer: &Recomputer) -> Result<()> {
+        let key_name = recomputer.key.as_ref().map_or("", |key| &key.source_name);
+        self.report(self.set_aside.describe(key_name, self.stream.database.options.precision)).await
     }
 
     /// Claims the stream, and runs rounds until the first error.
     async fn run_claimed(&mut self) -> Result<std::convert::Infallible> {
         let engine = Arc::clone(&self.pool.engine);
         let mut claim = StreamClaim::acquire(&engine.plane, &self.stream, now_ms()).await?;
-        let mut is_reported =
-            self.stream.last_failure(&engine.plane).await?.is_some_and(|failure| !failure.is_resolved);
+        self.recover_set_aside().await?;
+        self.is_reported = self.stream.last_failure(&engine.plane).await?.is_some_and(|failure| !failure.is_resolved);
+        let mut has_failed = self.is_reported;
         loop {
             // Names, owners and options may change while the definition stays the same.
             let catalog = engine.plane.catalog();
@@ -110,8 +144,8 @@ impl Runner {
                 };
                 self.failures = 0;
                 if has_caught_up {
-                    if std::mem::take(&mut is_reported) {
-                        self.stream.report(&engine.plane, None).await?;
+                    if std::mem::take(&mut has_failed) {
+                        self.report_set_aside(&recomputer).await?;
                     }
                     sleep(if self.next_round.elapsed() > IDLE_AFTER { ROUND_PAUSE } else { POLL_INTERVAL }).await;
                 }
@@ -157,7 +191,8 @@ impl Runner {
         mut backlog: Backlog,
     ) -> Result<bool> {
         Box::pin(recomputer.settle_border()).await?;
-        let _permit = self.pool.rounds.acquire().await.map_err(Error::internal)?;
+        let pool = Arc::clone(&self.pool);
+        let _permit = pool.rounds.acquire().await.map_err(Error::internal)?;
         let (started, grid) = (Instant::now(), &recomputer.shape.grid);
         backlog.slice = grid.widen_slice(backlog.slice).intersect(self.limits.due);
         let (due, has_caught_up) = (self.limits.due, backlog.slice == self.limits.due);
@@ -167,7 +202,11 @@ impl Runner {
         }
         let mut regions = plan_regions(&claim.take(&backlog).await?, grid, recomputer.key.as_ref(), backlog.tables);
         regions.iter_mut().for_each(|region| region.starts = region.starts.intersect(due));
-        let results = recomputer.run(claim, regions).await?;
+        let results = recomputer.run(claim, regions, &mut self.set_aside).await?;
+        // Once the changes are confirmed, only the report remembers what is missing.
+        if self.is_reported || self.set_aside.span().is_some() {
+            self.report_set_aside(recomputer).await?;
+        }
         if takes_future && let Some(newest) = recomputer.find_newest_row(due.max).await? {
             let open_windows = WatchAction::Invalidate(TimeRange { min: due.max + 1, max: newest });
             self.stream.source_client(&self.pool.engine.plane)?.send(&[HashRange::ALL], open_windows).await?;

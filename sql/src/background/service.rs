@@ -7,18 +7,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use model::stream::{Stream, StreamDefinition};
-use model::{Catalog, DataPlane, Suid};
+use model::stream::{Stream, StreamDefinition, Topic};
+use model::watch::WatchAction;
+use model::{Catalog, DataPlane, Result, Suid};
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::runner::{Runner, RunnerPool};
-use crate::commands::streams::now_ms;
+use crate::commands::streams::{bad_rows, now_ms};
 use crate::statement::Engine;
 use sql_context::catalogs::tdengine::stream_status::{StreamStatus, lag_ms, list_groups};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+/// A check of bad rows is followed by a pause this many times as long.
+const RECHECK_PAUSE_FACTOR: u32 = 20;
 /// The most rounds that run at a time on one dnode.
 const ROUNDS_MAX: usize = 2;
 /// A consumer group whose rows have waited this long raises an alert.
@@ -46,7 +49,7 @@ pub async fn run_streams(engine: Arc<Engine>, report: impl Fn(StreamHealth)) {
             tokio::time::sleep(HEALTH_INTERVAL).await;
         }
     };
-    futures::future::join(supervise_runners(&pool), monitor).await;
+    futures::future::join3(supervise_runners(&pool), monitor, clear_corrected_topics(&pool.engine)).await;
 }
 
 fn is_responsible(plane: &dyn DataPlane, catalog: &Catalog, stream: &Stream) -> bool {
@@ -100,15 +103,16 @@ async fn check_health(pool: &RunnerPool) -> StreamHealth {
             health.stream_lag_ms = health.stream_lag_ms.max(status.lag_ms.unwrap_or(0));
         }
     }
-    let mut topics = catalog.topics();
-    topics.retain(|topic| {
-        !catalog.is_standby() && plane.is_leader(catalog.vgroup_of(&topic.database, &topic.record.name).id)
-    });
-    for topic in topics {
+    for topic in list_own_topics(&**plane) {
         // A vgroup that does not answer has an alert of its own.
         for (_, group) in list_groups(plane, &topic).await.unwrap_or_default() {
             let lag_ms = lag_ms(&group, now_ms());
             health.consumer_lag_ms = health.consumer_lag_ms.max(lag_ms);
+            if group.failure.is_some_and(|failure| !failure.is_resolved) {
+                health
+                    .problems
+                    .push(format!("topic {} has set rows aside, which SHOW SUBSCRIPTIONS names", topic.record.name));
+            }
             if let Some(name) = group.id.group.filter(|_| lag_ms > ABANDONED_AFTER_MS) {
                 health.problems.push(format!("consumer group {name} of topic {} is 30 days behind", topic.record.name));
             }
@@ -117,4 +121,37 @@ async fn check_health(pool: &RunnerPool) -> StreamHealth {
     health.problems.sort();
     health.problems.dedup();
     health
+}
+
+fn list_own_topics(plane: &dyn DataPlane) -> Vec<Topic> {
+    let catalog = plane.catalog();
+    let mut topics = catalog.topics();
+    topics.retain(|topic| {
+        !catalog.is_standby() && plane.is_leader(catalog.vgroup_of(&topic.database, &topic.record.name).id)
+    });
+    topics
+}
+
+/// Resolves the errors of consumer groups whose bad rows were corrected, deleted or have expired.
+async fn clear_corrected_topics(engine: &Arc<Engine>) {
+    loop {
+        let started = tokio::time::Instant::now();
+        for topic in list_own_topics(&*engine.plane) {
+            // After an error, the next pass tries again.
+            let _ = Box::pin(clear_corrected_groups(engine, &topic)).await;
+        }
+        tokio::time::sleep(HEALTH_INTERVAL.max(started.elapsed() * RECHECK_PAUSE_FACTOR)).await;
+    }
+}
+
+async fn clear_corrected_groups(engine: &Arc<Engine>, topic: &Topic) -> Result<()> {
+    for (vgroup, group) in list_groups(&engine.plane, topic).await? {
+        let Some((times, name)) = group.failure.and_then(|failure| failure.set_aside()).zip(group.id.group) else {
+            continue;
+        };
+        bad_rows::check_rows(engine, topic, times).await?;
+        let hashes = Vec::from_iter(engine.plane.catalog().vgroups.get(&vgroup).map(|own| own.hashes()));
+        topic.group_client(&engine.plane, &name)?.send(&hashes, WatchAction::Report(None)).await?;
+    }
+    Ok(())
 }

@@ -3,26 +3,29 @@
 //! A vgroup lends a consumer group one batch at a time. All state is in the vnodes, so any session can go on from any
 //! other.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use model::access::{Object, Privileges};
+use model::access::{Object, Permission, Privileges};
 use model::replication::pair::HashRange;
-use model::stream::Topic;
+use model::stream::{ConsumerGroup, Topic};
 use model::watch::{PollOptions, Round, SliceLimits, WatchAction, WatchClient, WatcherSummary};
 use model::{Result, SqlState, TimeRange, error, fail};
 use sqlparser::ast;
 
+use super::bad_rows::{self, BatchRead};
 use super::grid::Grid;
 use super::source::{load_select, open_owner_session};
 use super::taken_rows::{BatchId, TakenRowsPlane};
 use super::{groups, now_ms, topics};
+use crate::commands::streams::is_data_error;
 use crate::statement::{StatementContext, wall_clock_us};
 use crate::values::{BoundParameters, Description, Outcome, Rows, declared_or_text};
 use sql_context::access::Need;
 use sql_query::plan::PlannedQuery;
-use sql_query::tables::context::FollowerRead;
+use sql_query::tables::context::{FollowerRead, ReadAccess};
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::streams::{Consume, TextArgument};
@@ -44,7 +47,7 @@ pub(crate) async fn describe(
             given.resize(given.len().max((*number).into()), None);
         }
     }
-    Ok((declared_or_text(&given), Some(Consumer::open(context, consume, "").await?.plan(None).await?.columns)))
+    Ok((declared_or_text(&given), Some(Consumer::open(context, consume, "").await?.plan_columns().await?.columns)))
 }
 
 pub(crate) async fn run(
@@ -80,13 +83,13 @@ pub(crate) async fn run(
             "this batch is no longer current: unless it was confirmed before, its rows are delivered again".to_owned(),
         );
     }
-    consumer.fetch(consume).await.map(Outcome::Rows)
+    consumer.fetch(context, consume).await.map(Outcome::Rows)
 }
 
 /// One CONSUME statement's access to a consumer group.
-struct Consumer {
-    topic: Topic,
-    group: WatchClient,
+pub(super) struct Consumer {
+    pub(super) topic: Topic,
+    pub(super) group: WatchClient,
     /// The session in which the topic's query runs.
     owner: StatementContext,
     /// Applies the consumer's own condition on tags, if it has one.
@@ -129,10 +132,16 @@ impl Consumer {
         }
     }
 
-    /// Plans the topic's query over a batch, or only to learn its columns.
-    async fn plan(&self, batch: Option<BatchId>) -> Result<PlannedQuery> {
-        let source = self.topic.source()?;
-        let mut select = load_select(&self.topic.query, &self.topic.database, source)?;
+    pub(super) fn load_query(&self) -> Result<ast::Select> {
+        load_select(&self.topic.query, &self.topic.database, self.topic.source()?)
+    }
+
+    async fn plan_columns(&self) -> Result<PlannedQuery> {
+        self.plan(None, self.load_query()?).await
+    }
+
+    /// Plans a query over a batch, with the column `_batch` and in time order.
+    async fn plan(&self, batch: Option<BatchId>, mut select: ast::Select) -> Result<PlannedQuery> {
         let id = build::text(&batch.map(|batch| batch.to_string()).unwrap_or_default());
         select.projection.insert(0, build::aliased_item(build::cast(id, ast::DataType::Text), "_batch"));
         let kind = ast::OrderByKind::Expressions(vec![build::ordered(ast::Expr::Identifier("_rowts".into()), true)]);
@@ -147,9 +156,9 @@ impl Consumer {
     }
 
     /// Waits for a batch with rows. An empty result means that all older rows are confirmed or lent to a consumer.
-    async fn fetch(&self, consume: &Consume) -> Result<Rows> {
+    async fn fetch(&self, context: &mut StatementContext, consume: &Consume) -> Result<Rows> {
         let deadline_ms = now_ms() + consume.wait_ms;
-        let mut drained = Vec::new();
+        let (mut drained, mut shortened) = (Vec::new(), BTreeMap::new());
         loop {
             let (is_late, mut vgroups) = (now_ms() >= deadline_ms, self.poll().await?);
             vgroups.retain(|(hashes, state)| {
@@ -158,7 +167,7 @@ impl Consumer {
             // Rounds are numbered by the clock, so this is the vgroup that has waited longest.
             let Some((hashes, state)) = vgroups.into_iter().min_by_key(|(_, state)| state.round.number) else {
                 if is_late {
-                    let planned = self.plan(None).await?;
+                    let planned = self.plan_columns().await?;
                     let schema = Arc::clone(planned.plan.schema().inner());
                     return Ok(Rows {
                         columns: planned.columns,
@@ -173,16 +182,20 @@ impl Consumer {
                 continue;
             };
             let number = wall_clock_us().unsigned_abs().max(state.round.number + 1);
-            let (batch, slice) =
-                (BatchId { hashes, round: Round { generation: 0, number } }, state.slice.unwrap_or(TimeRange::ALL));
-            let is_lent = self
+            let batch = BatchId { hashes, round: Round { generation: 0, number } };
+            let slice =
+                state.slice.unwrap_or(TimeRange::ALL).intersect(shortened.remove(&hashes).unwrap_or(TimeRange::ALL));
+            if !self
                 .try_send(batch, WatchAction::Take { round: batch.round, slice, lease_ms: consume.timeout_ms })
-                .await?;
-            if is_lent && let Some(rows) = self.read_or_return(batch).await? {
-                return Ok(rows);
-            }
-            if !is_lent || slice == TimeRange::ALL {
+                .await?
+            {
                 drained.push(hashes);
+                continue;
+            }
+            match self.read_or_return(context, batch, &state).await? {
+                BatchRead::Rows(Some(rows)) => return Ok(rows),
+                BatchRead::Rows(None) => drained.extend((slice == TimeRange::ALL).then_some(hashes)),
+                BatchRead::EndAt(max) => _ = shortened.insert(hashes, TimeRange { max, ..TimeRange::ALL }),
             }
         }
     }
@@ -238,19 +251,29 @@ impl Consumer {
     }
 
     /// Reads a batch. If it has no rows it is confirmed, and after an error it is given back.
-    async fn read_or_return(&self, batch: BatchId) -> Result<Option<Rows>> {
-        let rows = self.read(batch).await;
+    async fn read_or_return(
+        &self,
+        context: &mut StatementContext,
+        batch: BatchId,
+        state: &WatcherSummary,
+    ) -> Result<BatchRead> {
+        let rows = match self.read(batch, self.load_query()?).await {
+            Err(error) if is_data_error(&error) => {
+                Box::pin(bad_rows::read_without(context, self, batch, state, error)).await
+            }
+            rows => rows.map(BatchRead::Rows),
+        };
         match &rows {
-            Ok(Some(_)) => {}
-            Ok(None) => _ = self.try_send(batch, WatchAction::Confirm(batch.round)).await?,
+            Ok(BatchRead::Rows(Some(_))) => {}
+            Ok(BatchRead::Rows(None)) => _ = self.try_send(batch, WatchAction::Confirm(batch.round)).await?,
             // If this fails too, the lease expires.
-            Err(_) => _ = self.try_send(batch, WatchAction::Release(batch.round)).await,
+            Ok(BatchRead::EndAt(_)) | Err(_) => _ = self.try_send(batch, WatchAction::Release(batch.round)).await,
         }
         rows
     }
 
-    async fn read(&self, batch: BatchId) -> Result<Option<Rows>> {
-        let mut rows = Box::pin(self.owner.run_planned(&self.plan(Some(batch)).await?, Vec::new())).await?;
+    pub(super) async fn read(&self, batch: BatchId, select: ast::Select) -> Result<Option<Rows>> {
+        let mut rows = Box::pin(self.owner.run_planned(&self.plan(Some(batch), select).await?, Vec::new())).await?;
         while let Some(first) = rows.stream.try_next().await? {
             if first.num_rows() > 0 {
                 return Ok(Some(Rows { stream: stream::iter([Ok(first)]).chain(rows.stream).boxed(), ..rows }));

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use model::access::Object;
 use model::catalog::CatalogChange;
-use model::catalog::relations::RelationEdit;
 use model::replication::pair::HashRange;
 use model::schema::Relation;
-use model::stream::{Stream, StreamDefinition, StreamKind, Trigger};
+use model::stream::{Annotation, Stream, StreamDefinition, StreamKind, Trigger};
 use model::watch::{PollOptions, WatchAction};
 use model::{DataPlane, Error, Result, TimeRange, error, fail};
 
@@ -20,6 +19,8 @@ use sql_context::access::Need;
 use syntax::statement::streams::StreamAction;
 use syntax::statement::{DropBehavior, TableName};
 
+/// Joins the error for a bad value to the list of the windows that it affects.
+pub(crate) const SET_ASIDE_PHRASE: &str = "; windows were set aside for ";
 const REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(
@@ -226,6 +227,9 @@ async fn wait_for_runner(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<
         _ => TimeRange::ALL,
     };
     let source = stream.begin(plane).await?.swap_remove(0);
+    if let Some(span) = stream.last_failure(plane).await?.and_then(|failure| failure.set_aside()) {
+        source.send(&[HashRange::ALL], WatchAction::Invalidate(span)).await?;
+    }
     source.send(&[HashRange::ALL], WatchAction::Request).await?;
     let earlier_failure = stream.last_failure(plane).await?;
     loop {
@@ -238,11 +242,17 @@ async fn wait_for_runner(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<
             Ok(vgroups) => {
                 let mut awaited = vgroups.iter().filter_map(|(_, summary)| summary.as_ref()?.oldest_requested);
                 if awaited.all(|time| time > due.max) {
-                    return Ok(());
+                    let incomplete = stream.last_failure(plane).await?.filter(|failure| failure.set_aside().is_some());
+                    return incomplete
+                        .map_or(Ok(()), |failure| Err(Error::from(failure.error).with_context(stream.describe())));
                 }
             }
         }
-        let failure = stream.last_failure(plane).await?;
+        // A round that only sets windows aside goes on to confirm its changes.
+        let failure = stream
+            .last_failure(plane)
+            .await?
+            .filter(|failure| !Error::from(failure.error.clone()).to_string().contains(SET_ASIDE_PHRASE));
         if let Some(failure) =
             failure.filter(|failure| !failure.is_resolved && Some(failure) != earlier_failure.as_ref())
         {

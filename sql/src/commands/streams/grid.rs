@@ -184,6 +184,30 @@ impl Grid {
         (first_row >= final_before).then_some(Seam { first_row, first_start })
     }
 
+    /// Splits the starts of windows into those before `rows`, two halves of those that contain them, and the rest. Empty
+    /// parts are left out, and one window is not halved.
+    pub(crate) fn split_starts(&self, starts: TimeRange, rows: TimeRange) -> Vec<TimeRange> {
+        let filled = self
+            .affected_starts(TimeRange { min: rows.min.saturating_sub(self.extent.overlap), ..rows })
+            .intersect(starts);
+        if filled.is_empty() {
+            return vec![starts];
+        }
+        let middle = filled.min.midpoint(filled.max) + 1;
+        let middle = match &self.windows {
+            Some(windows) => windows.floor(middle).filter(|start| *start > filled.min).or_else(|| windows.next(middle)),
+            None => (filled.max - filled.min >= self.extent.length).then_some(middle),
+        };
+        let middle = middle.unwrap_or(filled.min).min(filled.max.saturating_add(1));
+        let parts = [
+            (starts.min, filled.min.saturating_sub(1)),
+            (filled.min, middle - 1),
+            (middle, filled.max),
+            (filled.max.saturating_add(1), starts.max),
+        ];
+        parts.into_iter().map(|(min, max)| TimeRange { min, max }).filter(|part| !part.is_empty()).collect()
+    }
+
     /// Widens a round's slice, so that the next round does not compute the same windows again.
     pub(crate) fn widen_slice(&self, slice: TimeRange) -> TimeRange {
         self.affected_starts(slice).hull(self.contained_rows(slice))

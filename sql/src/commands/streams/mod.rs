@@ -6,6 +6,7 @@
 
 mod adoption;
 mod alter;
+pub(crate) mod bad_rows;
 pub(crate) mod border;
 pub(crate) mod consume;
 pub(crate) mod control;
@@ -47,6 +48,11 @@ pub(crate) async fn run(context: &mut StatementContext, statement: StreamStateme
         StreamStatement::DropTopic { name, group, if_exists } => topics::drop(context, &name, group, if_exists).await?,
     }
     Ok(tag.to_owned())
+}
+
+/// Returns whether an error is caused by the values of some rows.
+pub(crate) fn is_data_error(error: &model::Error) -> bool {
+    error.state().code().starts_with("22")
 }
 
 pub(crate) fn now_ms() -> i64 {

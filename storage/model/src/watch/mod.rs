@@ -15,9 +15,11 @@ use crate::error::remote_error::RemoteError;
 use crate::replication::pair::HashRange;
 use crate::scan::RowsRequest;
 use crate::stream::WindowExtent;
-use crate::{ColumnId, Suid, TimeRange, Value};
+use crate::{ColumnId, Error, Suid, TimeRange, Value};
 pub use claim::{Backlog, StreamClaim};
 pub use client::{WatchClient, encode_items};
+
+const SET_ASIDE_PREFIX: &str = "Everything that is set aside lies between the ticks ";
 
 /// Identifies a stream or a consumer group in the vnodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -131,6 +133,22 @@ pub struct RunnerFailure {
     pub time_ms: i64,
     /// Whether the runner has worked since.
     pub is_resolved: bool,
+}
+
+impl RunnerFailure {
+    /// Adds the times that were skipped because of bad values to an error. Only the stored error remembers them.
+    #[must_use]
+    pub fn attach_set_aside(error: Error, times: TimeRange) -> Error {
+        error.with_detail(format!("{SET_ASIDE_PREFIX}{} and {}.", times.min, times.max))
+    }
+
+    /// Returns the times that were skipped, unless the failure is resolved.
+    #[must_use]
+    pub fn set_aside(&self) -> Option<TimeRange> {
+        let detail = Error::from(self.error.clone()).fields().detail.clone().filter(|_| !self.is_resolved)?;
+        let (min, max) = detail.strip_prefix(SET_ASIDE_PREFIX)?.strip_suffix('.')?.split_once(" and ")?;
+        Some(TimeRange { min: min.parse().ok()?, max: max.parse().ok()? })
+    }
 }
 
 /// The state of a watcher in one vnode. It covers pending and taken changes.

@@ -117,7 +117,20 @@ impl StreamStatus {
             Trigger::AtOnce | Trigger::Manual => (None, 0),
         };
         let vgroups = stream.source_client(plane)?.poll(HashRange::ALL, PollOptions { delay, slice: None }).await?;
-        let failure = stream.last_failure(plane).await?;
+        let mut failure = stream.last_failure(plane).await?;
+        let upstream: Vec<Stream> = stream.chain(&plane.catalog()).skip(1).collect();
+        for source in upstream {
+            let is_stuck = source.check_source(&plane.catalog()).is_err()
+                || source.last_failure(plane).await?.is_some_and(|own| !own.is_resolved);
+            if is_stuck && failure.as_ref().is_none_or(|own| own.is_resolved) {
+                let error = error!(
+                    ObjectNotInPrerequisiteState,
+                    "it reads the results of {}, which is failing or suspended",
+                    source.describe()
+                );
+                failure = Some(RunnerFailure { error: error.into(), time_ms: now_ms, is_resolved: false });
+            }
+        }
         let begun: Vec<_> = vgroups
             .iter()
             .filter_map(|(_, state)| state.as_ref())

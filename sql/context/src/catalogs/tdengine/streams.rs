@@ -3,13 +3,15 @@
 use model::access::{Object, Privileges};
 use model::catalog::Database;
 use model::schema::namespace::split_name;
-use model::stream::{StreamKind, Topic, Trigger};
+use model::stream::{Annotation, StreamKind, Topic, Trigger};
 use model::{Error, Result};
 
 use super::stream_status::{StreamStatus, lag_ms, list_groups};
 use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
 use crate::catalogs::{CatalogContext, visibility};
+use syntax::parser::quote_if_needed;
 use syntax::statement::Statement;
+use syntax::statement::streams::StreamStatement;
 
 fn time_cell(database: &Database, ticks: Option<i64>) -> Cell {
     // An open start is shown as the epoch, because psycopg fails on `-infinity`.
@@ -147,6 +149,14 @@ pub(crate) async fn add_subscriptions(context: &CatalogContext, rows: &mut RowsB
                 ("oldest_pending", time_cell(&topic.database, group.oldest.filter(|_| is_shown))),
                 ("lag_ms", is_shown.then(|| lag_ms(&group, context.now_us / 1000)).into()),
                 ("lent_until", if group.lease_end_ms > 0 { timestamp_cell(group.lease_end_ms) } else { Cell::Null }),
+                (
+                    "set_aside",
+                    group
+                        .failure
+                        .filter(|failure| !failure.is_resolved && can_read_all(context, group.id.source))
+                        .map(|failure| Error::from(failure.error).to_string())
+                        .into(),
+                ),
             ]);
         }
     }
@@ -155,8 +165,12 @@ pub(crate) async fn add_subscriptions(context: &CatalogContext, rows: &mut RowsB
 
 /// Returns whether the user may learn when any row of `source` has changed.
 fn can_see_progress(context: &CatalogContext, source: model::Suid) -> bool {
+    visibility::can_monitor(context) || can_read_all(context, source)
+}
+
+fn can_read_all(context: &CatalogContext, source: model::Suid) -> bool {
     let permission = context.catalog.relation(source).map(|(database, _)| {
         context.principal().permission(Privileges::SELECT, database.id, &Object::Relation(source))
     });
-    visibility::can_monitor(context) || matches!(permission, Some(model::access::Permission::Full))
+    matches!(permission, Some(model::access::Permission::Full))
 }
