@@ -207,6 +207,13 @@ fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> 
     settings
 }
 
+async fn report_rejected_points(engine: Arc<Engine>, node: Arc<Node>) {
+    loop {
+        node.set_alert("ingest", engine.describe_rejected_points());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// Starts the tasks that validate plain tables, run streams and watch memory. They end when the result is dropped.
 fn spawn_background_tasks(engine: &Arc<Engine>, node: &Arc<Node>, budget: &MemoryBudget) -> tokio::task::JoinSet<()> {
     let (mut tasks, for_validator, for_streams) = (tokio::task::JoinSet::new(), Arc::clone(node), Arc::clone(node));
@@ -216,6 +223,7 @@ fn spawn_background_tasks(engine: &Arc<Engine>, node: &Arc<Node>, budget: &Memor
     tasks.spawn(sql::background::run_streams(Arc::clone(engine), move |health| {
         publish_stream_health(&for_streams, &health)
     }));
+    tasks.spawn(report_rejected_points(Arc::clone(engine), Arc::clone(node)));
     tasks.spawn(report_excess_memory(Arc::clone(node), budget.total));
     tasks
 }

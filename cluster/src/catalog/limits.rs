@@ -138,7 +138,7 @@ pub(super) fn check_schema(kind: RelationKind, columns: &[Column], tags: &[Colum
         let count = columns.len() + tags.len();
         fail!(TooManyColumns, "a table can have at most {COLUMNS_MAX} columns and tags, not {count}");
     }
-    if tags.len() > TAGS_MAX {
+    if tags.len() > TAGS_MAX && columns.first().is_none_or(|key| key.name != model::schema::COLLECTOR_KEY) {
         fail!(TooManyColumns, "a super table can have at most {TAGS_MAX} tags, not {}", tags.len());
     }
     let row: u64 = columns.iter().map(max_value_bytes).sum();

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::catalog::relations::RelationEdit;
-use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, View};
 use model::recovery::RecoveryChange;
-use model::schema::Relation;
 use model::schema::namespace::split_name;
 use model::schema::property::Property;
+use model::schema::{Relation, TAGS_MAX};
 use model::{Catalog, DatabaseId, Result, Suid, fail, feature_level};
 
 use super::relation::{check_definition, check_name_available, table_dropped_error};
@@ -27,6 +27,10 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
         CatalogChange::PutRelations { database, edit } => {
             check_relation_levels(catalog.database_level(*database), edit.relations.iter())
         }
+        CatalogChange::CreateRelation { database, tags, .. } => check_tag_count(catalog, *database, tags.len()),
+        CatalogChange::AlterRelation { suid, change: RelationChange::AddTag(_), .. } => catalog
+            .relation(*suid)
+            .map_or(Ok(()), |(database, table)| check_tag_count(catalog, database.id, table.tags.len() + 1)),
         CatalogChange::Recovery(change) => match &**change {
             RecoveryChange::RestoreWithAccess(..)
             | RecoveryChange::DatabaseAccess(..)
@@ -47,6 +51,13 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
         },
         _ => Ok(()),
     }
+}
+
+fn check_tag_count(catalog: &Catalog, database: DatabaseId, count: usize) -> Result<()> {
+    if count > TAGS_MAX && catalog.database_level(database) < feature_level::MANY_TAGS {
+        fail!(TooManyColumns, "a super table can have at most {TAGS_MAX} tags, not {count}");
+    }
+    Ok(())
 }
 
 /// Fails if one of the relations needs a feature level above `level`.

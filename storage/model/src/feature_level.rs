@@ -96,6 +96,8 @@ levels! {
     /// Targets keep the border of their final windows, streams have annotations, and topics list their consumer groups.
     /// Streams and groups replicate in a pair.
     STREAM_STATE "0.4.0",
+    /// The tables of collectors can have more than 128 tags.
+    MANY_TAGS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -25,6 +25,9 @@ pub const COLUMN_NAME_BYTES: usize = 64;
 pub const COLUMNS_MAX: usize = 4096;
 /// The maximum number of tags of a super table.
 pub const TAGS_MAX: usize = 128;
+/// The first column of the tables that collectors create, as in TDengine. Such a table gathers every label that its
+/// metric has ever had, so only [`COLUMNS_MAX`] limits its tags.
+pub const COLLECTOR_KEY: &str = "_ts";
 
 /// The kind of a relation, which is a table defined in the catalog. Child tables are not relations: their definitions
 /// are stored in the vgroups.

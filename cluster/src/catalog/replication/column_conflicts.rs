@@ -6,13 +6,10 @@
 use std::collections::BTreeMap;
 
 use model::replication::partner::RelationDates;
-use model::schema::{COLUMN_NAME_BYTES, Column, Relation, RelationKind};
+use model::schema::{COLLECTOR_KEY, COLUMN_NAME_BYTES, Column, Relation, RelationKind};
 use model::{ColumnId, DataType};
 
 use crate::catalog::relation::is_wider;
-
-/// The first column of the tables that collectors create.
-const COLLECTOR_KEY: &str = "_ts";
 
 /// One site's definition of a relation.
 pub(super) type DatedRelation = (Relation, RelationDates);

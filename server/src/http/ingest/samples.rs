@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::schema::TAGS_MAX;
+use model::schema::COLUMNS_MAX;
 use model::{Result, fail};
 use sql::commands::ingest::PointWriter;
 use sql::statement::StatementContext;
@@ -20,8 +20,8 @@ pub(super) fn choose_batch_bytes(message_bytes: usize) -> usize {
 
 /// Fails if a series has more labels than a table can have tags.
 pub(super) fn check_label_count(count: usize) -> Result<()> {
-    if count > TAGS_MAX {
-        fail!(TooManyColumns, "a series cannot have more than {TAGS_MAX} labels");
+    if count > COLUMNS_MAX {
+        fail!(TooManyColumns, "a series cannot have more than {COLUMNS_MAX} labels");
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ mod table;
 mod writer;
 
 use model::{Error, SqlState};
+use syntax::points::{Point, quote_input};
 
 pub use crate::statement::ingest::memory::IngestPermit;
 pub use lines::LineWriter;
@@ -46,14 +47,18 @@ pub struct IngestReport {
     pub truncated_times: u64,
     /// The numbers of the first rejected points, with the reasons.
     pub errors: Vec<(u64, Error)>,
+    /// The measurement of each of those points, within one round.
+    measurements: Vec<String>,
 }
 
 impl IngestReport {
-    fn reject(&mut self, number: u64, error: Error) {
+    fn reject(&mut self, point: &Point<'_>, error: Error) {
         self.rejected += 1;
         self.denied += u64::from(error.state() == SqlState::InsufficientPrivilege);
         if self.errors.len() < REPORTED_ERRORS_MAX {
-            self.errors.push((number, error));
+            let measurement = point.series_key.split(|byte| matches!(byte, b',' | 0)).next().unwrap_or_default();
+            self.measurements.push(quote_input(&String::from_utf8_lossy(measurement)));
+            self.errors.push((point.number, error));
         }
     }
 

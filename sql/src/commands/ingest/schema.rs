@@ -165,7 +165,9 @@ impl<'a> DefinitionRoom<'a> {
 /// Estimates the encoded size of a table's definition.
 fn estimate_bytes(relation: &Relation) -> usize {
     let columns = relation.columns.iter().chain(&relation.tags);
-    2 * relation.name.len() + 40 + columns.map(|column| column.name.len() + 12).sum::<usize>()
+    2 * relation.name.len()
+        + 40
+        + columns.map(|column| column.name.len() + 12 + column.comment.as_ref().map_or(0, String::len)).sum::<usize>()
 }
 
 /// Returns whether one of `tables` has been created, changed or dropped since its draft was made.

@@ -13,6 +13,7 @@ use super::convert::Converter;
 use super::table::TableStage;
 use super::{IngestOptions, IngestReport};
 use crate::statement::Engine;
+use syntax::points::names::{describe_original, shorten};
 use syntax::points::{Point, PointSource, Position, Series, child_table_name, quote_input};
 
 /// The maximum number of tables that one round creates.
@@ -109,6 +110,7 @@ impl PointStage {
         let (mut point, mut end) = (Point::default(), start);
         let is_full = loop {
             let before = end;
+            point.series_key = &[];
             let Some(read) = source.read_point(&mut end, &mut point) else { break false };
             match read.and_then(|()| self.bind_point(source, &mut point)) {
                 Ok(Some(row)) => {
@@ -119,7 +121,7 @@ impl PointStage {
                     end = before;
                     break true;
                 }
-                Err(error) => self.report.reject(point.number, error),
+                Err(error) => self.report.reject(&point, error),
             }
             if self.new_tables >= NEW_TABLES_MAX
                 || self.bytes >= self.context.bytes_max
@@ -191,7 +193,20 @@ impl PointStage {
             return Ok((self.open_table(&relation.name)?, Child::Cached(cached.child)));
         }
         let series = source.decode_series(key)?;
-        Ok((self.open_table(&to_table_name(&series.measurement)?)?, Child::Unknown(series)))
+        let mut name = to_table_name(&series.measurement)?;
+        // The table would hide the system table of this name from clients.
+        if !self.context.database.relations.contains_key(&name)
+            && sql_context::catalogs::relations::find("pg_catalog", &name).is_some()
+        {
+            name += "_measurement";
+        }
+        let index = self.open_table(&name)?;
+        if let TableStage { stored: None, draft, .. } = &mut self.tables[index]
+            && draft.comment.is_none()
+        {
+            Arc::make_mut(draft).comment = describe_original(&series.measurement, &name);
+        }
+        Ok((index, Child::Unknown(series)))
     }
 
     /// Returns the index of the stage for the table `name`.
@@ -207,9 +222,7 @@ impl PointStage {
         if database.views.contains_key(name) || stored.as_ref().is_some_and(|stored| !stored.is_time_series()) {
             fail!(WrongObjectType, "\"{name}\" exists and is not a time-series table");
         }
-        if stored.is_none() && sql_context::catalogs::relations::find("pg_catalog", name).is_some() {
-            fail!(ReservedName, "a table \"{name}\" would hide the system table of this name");
-        }
+
         let now_ms = converter.context.now_nanos / 1_000_000 - engine.plane.clock_lead_ms();
         let cutoff =
             catalog.retention_cutoff(database, stored.as_ref().map_or(Suid::NEW, |stored| stored.suid), now_ms);
@@ -217,7 +230,9 @@ impl PointStage {
         self.new_tables += usize::from(stored.is_none());
         self.bytes += size_of::<TableStage>() + stored.as_ref().map_or(0, |stored| size_of_val(&stored.columns[..]));
         self.tables_by_name.insert(name.to_owned(), self.tables.len());
-        self.tables.push(TableStage::new(name, stored, keep, refusals.changes.get(name).cloned()));
+        let mut table = TableStage::new(name, stored, keep, refusals.changes.get(name).cloned());
+        table.allows_many_tags = catalog.database_level(database.id) >= model::feature_level::MANY_TAGS;
+        self.tables.push(table);
         Ok(self.tables.len() - 1)
     }
 
@@ -238,7 +253,13 @@ impl PointStage {
         }
         let find_tag = |wanted: &str| tags.iter().find(|(name, _)| *name == wanted);
         let given = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
-        let given = given.map(|(_, value)| to_table_name(value)).transpose()?;
+        let given = given
+            .map(
+                |(tag, value)| {
+                    if *tag == "tbname" { Ok(shorten(value, TABLE_NAME_BYTES)) } else { to_table_name(value) }
+                },
+            )
+            .transpose()?;
         let is_derived = given.is_none();
         let mut key =
             (table.draft.suid, Name::from(given.unwrap_or_else(|| child_table_name(&table.draft.name, &tags))));
@@ -292,8 +313,8 @@ pub(super) fn foreign_child_error(name: &str) -> Error {
 }
 
 fn to_table_name(name: &str) -> Result<String> {
-    if name.is_empty() || name.len() > TABLE_NAME_BYTES {
-        fail!(InvalidName, "the table name {} must have 1 to {TABLE_NAME_BYTES} bytes", quote_input(name));
+    if name.is_empty() {
+        fail!(InvalidName, "the table name is empty");
     }
-    Ok(name.replace('.', "_"))
+    Ok(shorten(name, TABLE_NAME_BYTES).replace('.', "_"))
 }

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use model::fast_hash::FastMap;
-use model::schema::{COLUMN_NAME_BYTES, COLUMNS_MAX, Column, Relation, RelationKind, TAGS_MAX};
+use model::schema::{COLLECTOR_KEY, COLUMN_NAME_BYTES, COLUMNS_MAX, Column, Relation, RelationKind, TAGS_MAX};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, Error, Result, TimeRange, Value, fail};
 
 use super::convert::Converter;
 use syntax::insert::stage::not_null_violation;
 use syntax::literal::{ColumnBuilder, Literal};
-use syntax::points::{Field, quote_input};
+use syntax::points::Field;
+use syntax::points::names::{abbreviate, describe_original, original_name, shorten};
 
-/// The name of the timestamp in a new table, as in TDengine.
-const KEY_COLUMN: &str = "_ts";
+/// The target of a field that a later one of the same name replaces. No field goes to the timestamp.
+const NO_COLUMN: usize = 0;
 /// The tag that a new table gets if its points have none, because a super table needs one. TDengine uses this name.
 const PLACEHOLDER_TAG: &str = "_tag_null";
 /// The approximate memory of one value in a column, not counting text.
@@ -33,6 +34,8 @@ pub(super) struct TableStage {
     pub(super) frozen: Option<Error>,
     /// The range of times that the table retains.
     pub(super) keep: TimeRange,
+    /// Whether all dnodes accept more than [`TAGS_MAX`] tags.
+    pub(super) allows_many_tags: bool,
     pub(super) children: Vec<TableRef>,
     /// The series that were not cached, with the indexes of their children.
     pub(super) new_series: Vec<(u128, u32)>,
@@ -53,7 +56,7 @@ impl TableStage {
     pub(super) fn new(name: &str, stored: Option<Arc<Relation>>, keep: TimeRange, frozen: Option<Error>) -> Self {
         let draft = stored.clone().unwrap_or_else(|| {
             let columns =
-                vec![Column { nullable: false, ..Column::new(ColumnId::KEY, KEY_COLUMN, DataType::Timestamp) }];
+                vec![Column { nullable: false, ..Column::new(ColumnId::KEY, COLLECTOR_KEY, DataType::Timestamp) }];
             Arc::new(Relation {
                 columns,
                 next_column: ColumnId::KEY.next(),
@@ -67,6 +70,7 @@ impl TableStage {
             frozen,
             keep,
             children: Vec::new(),
+            allows_many_tags: false,
             new_series: Vec::new(),
             ordinals: Vec::new(),
             keys: Vec::new(),
@@ -96,7 +100,7 @@ impl TableStage {
         if added > 0 {
             let draft = Arc::make_mut(&mut self.draft);
             for column in draft.columns.drain(columns..) {
-                self.by_name.remove(&column.name);
+                self.by_name.remove(original_name(&column));
             }
             draft.tags.truncate(tags);
             draft.next_column.0 -= added as u16;
@@ -109,7 +113,8 @@ impl TableStage {
             self.add_tag(PLACEHOLDER_TAG)?;
         }
         let bind = |(name, text): &(&str, &str)| {
-            let known = self.draft.tags.iter().position(|tag| tag.name == *name);
+            let wanted = abbreviate(name);
+            let known = self.draft.tags.iter().position(|tag| original_name(tag) == wanted);
             let index = known.map_or_else(|| self.add_tag(name), Ok)?;
             let tag = &self.draft.tags[index];
             Ok((tag.id, converter.convert_text(text, tag)?))
@@ -132,10 +137,12 @@ impl TableStage {
         for field in fields.iter_mut() {
             // Fields mostly come in the order of the columns.
             let next = self.targets.last().map_or(1, |previous| previous + 1);
-            let is_next = self.draft.columns.get(next).is_some_and(|column| column.name == field.name);
+            let is_next = self.draft.columns.get(next).is_some_and(|column| original_name(column) == field.name);
             let index = if is_next { next } else { self.find_or_add_column(field, as_double)? };
-            if index <= highest && self.targets.contains(&index) {
-                fail!(DuplicateColumn, "field \"{}\" is given twice", field.name);
+            if index <= highest
+                && let Some(earlier) = self.targets.iter_mut().find(|earlier| **earlier == index)
+            {
+                *earlier = NO_COLUMN;
             }
             let column = &self.draft.columns[index];
             if column.data_type != field.data_type {
@@ -160,42 +167,34 @@ impl TableStage {
 
     fn find_or_add_column(&mut self, field: &Field<'_>, as_double: bool) -> Result<usize> {
         if self.by_name.is_empty() {
-            self.by_name.extend(self.draft.columns.iter().map(|column| column.name.clone()).zip(0..));
+            self.by_name
+                .extend(self.draft.columns.iter().map(|column| original_name(column).to_owned()).zip(0..).skip(1));
         }
-        match self.by_name.get(&*field.name) {
-            Some(0) => fail!(ReservedName, "field \"{}\" has the name of the timestamp column", field.name),
-            Some(index) => return Ok(*index),
-            None if self.draft.tag(&field.name).is_some() => {
-                fail!(DuplicateColumn, "\"{}\" is a tag of \"{}\" and cannot be a field", field.name, self.draft.name)
-            }
-            None => {}
+        if let Some(index) = self.by_name.get(&*abbreviate(&field.name)) {
+            return Ok(*index);
         }
         let data_type = if as_double && field.data_type.is_integer() { DataType::Double } else { field.data_type };
-        let (column, index) = (self.allocate_column(&field.name, data_type)?, self.draft.columns.len());
-        self.by_name.insert(column.name.clone(), index);
+        let (column, index) = (self.allocate_column(&field.name, "_field", data_type)?, self.draft.columns.len());
+        self.by_name.insert(original_name(&column).to_owned(), index);
         Arc::make_mut(&mut self.draft).columns.push(column);
         Ok(index)
     }
 
     fn add_tag(&mut self, name: &str) -> Result<usize> {
-        if self.draft.column(name).is_some() {
-            fail!(DuplicateColumn, "\"{name}\" is a column of \"{}\" and cannot be a tag", self.draft.name);
-        }
-        if self.draft.tags.len() >= TAGS_MAX {
+        if self.draft.tags.len() >= TAGS_MAX && !(self.allows_many_tags && self.draft.columns[0].name == COLLECTOR_KEY)
+        {
             fail!(TooManyColumns, "table \"{}\" cannot have more than {TAGS_MAX} tags", self.draft.name);
         }
-        let tag = self.allocate_column(name, DataType::Text)?;
+        let tag = self.allocate_column(name, "_tag", DataType::Text)?;
         Arc::make_mut(&mut self.draft).tags.push(tag);
         Ok(self.draft.tags.len() - 1)
     }
 
-    fn allocate_column(&mut self, name: &str, data_type: DataType) -> Result<Column> {
+    /// Defines a new column or tag. Its name gets `suffix` if it is taken.
+    fn allocate_column(&mut self, name: &str, suffix: &str, data_type: DataType) -> Result<Column> {
         let Relation { name: table, columns, tags, next_column: id, .. } = &*self.draft;
-        if name.is_empty() || name.len() > COLUMN_NAME_BYTES {
-            fail!(InvalidName, "the name {} must have 1 to {COLUMN_NAME_BYTES} bytes", quote_input(name));
-        }
-        if name == "tbname" {
-            fail!(ReservedName, "the name \"tbname\" is reserved for the name of the child table");
+        if name.is_empty() {
+            fail!(InvalidName, "the name of a field or tag is empty");
         }
         if let Some(error) = &self.frozen {
             return Err(Error::new(error.state(), format!("cannot add \"{name}\" to table \"{table}\": {error}")));
@@ -203,7 +202,12 @@ impl TableStage {
         if columns.len() + tags.len() >= COLUMNS_MAX || id.0 == u16::MAX {
             fail!(TooManyColumns, "table \"{table}\" cannot have more than {COLUMNS_MAX} columns and tags");
         }
-        let column = Column::new(*id, name, data_type);
+        let is_free =
+            |stored: &String| stored != "tbname" && columns.iter().chain(tags).all(|other| other.name != *stored);
+        let mut candidates =
+            (0..=COLUMNS_MAX).map(|count| shorten(&[name, &suffix.repeat(count)].concat(), COLUMN_NAME_BYTES));
+        let stored = candidates.find(is_free).unwrap_or_default();
+        let column = Column { comment: describe_original(name, &stored), ..Column::new(*id, stored, data_type) };
         Arc::make_mut(&mut self.draft).next_column = column.id.next();
         Ok(column)
     }
@@ -211,7 +215,7 @@ impl TableStage {
     /// Appends the row whose fields were bound last.
     pub(super) fn push_row(&mut self, child: u32, key: i64, fields: &[Field<'_>], converter: &Converter) -> Result<()> {
         self.builders.resize_with(self.draft.columns.len(), || None);
-        for (index, field) in self.targets.iter().zip(fields) {
+        for (index, field) in self.targets.iter().zip(fields).filter(|(index, _)| **index != NO_COLUMN) {
             let builder = self.builders[*index].get_or_insert_with(|| {
                 self.builder_count += 1;
                 Box::new(ColumnBuilder::new(self.draft.columns[*index].data_type, converter.precision))

@@ -117,6 +117,9 @@ impl PointWriter {
             let (end, is_full) = (round.end, round.is_full);
             match store_rows(context, round).await {
                 Ok(report) => {
+                    for (measurement, (_, error)) in report.measurements.iter().zip(&report.errors) {
+                        shared.rejections.record(format!("{measurement} in {}", self.options.database), error);
+                    }
                     self.report.add_round(report);
                     self.position = end;
                     return Ok(is_full);

@@ -1,6 +1,7 @@
 //! The state that schemaless writes keep between requests.
 
 pub(crate) mod memory;
+mod rejections;
 pub(crate) mod series_cache;
 
 use futures::future::BoxFuture;
@@ -16,6 +17,7 @@ pub(crate) struct IngestState {
     pub(crate) input: memory::MemoryQueue,
     /// The memory for converted rows. It is separate, so that input can always be converted and released.
     pub(crate) rows: memory::MemoryQueue,
+    pub(crate) rejections: rejections::RecentRejections,
     /// Serializes schema changes, which would otherwise invalidate each other's drafts.
     pub(crate) schema_lock: tokio::sync::Mutex<()>,
 }
@@ -28,6 +30,7 @@ impl IngestState {
             input: memory::MemoryQueue::new(staging / 2),
             rows: memory::MemoryQueue::new(staging / 4),
             schema_lock: tokio::sync::Mutex::default(),
+            rejections: Default::default(),
         }
     }
 }

@@ -9,6 +9,8 @@ use super::{Field, Point, PointSource, Position, SERIES_BYTES_MAX, Series, quote
 
 /// The maximum length of a line in bytes.
 pub const LINE_BYTES_MAX: usize = 1 << 20;
+/// How far the end of a string is awaited, to tell a long one from one that is not closed.
+const LOOKAHEAD_BYTES: usize = 4 << 20;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A piece of line protocol, which may end in the middle of a line.
@@ -43,22 +45,25 @@ impl PointSource for LineBatch {
     fn read_point<'a>(&'a self, position: &mut Position, point: &mut Point<'a>) -> Option<Result<()>> {
         loop {
             let rest = self.data.get(position.offset..).filter(|rest| !rest.is_empty())?;
-            if position.skips_line {
-                let end = memchr(b'\n', rest);
-                position.offset += end.map_or(rest.len(), |end| end + 1);
-                position.skips_line = end.is_none();
+            if position.skipping.is_some() {
+                skip_line(rest, position);
                 continue;
             }
-            let window = &rest[..rest.len().min(LINE_BYTES_MAX + 1)];
-            let is_final = self.is_last || window.len() > LINE_BYTES_MAX;
-            let end = scan_line(window, is_final).or(is_final.then_some(window.len()))?;
-            let mut line = &window[..end];
             point.number = position.number + 1;
+            let end = match scan_line(rest, self.is_last).or(self.is_last.then_some(rest.len())) {
+                None if rest.len() <= memchr(b'"', rest).map_or(LINE_BYTES_MAX, |_| LOOKAHEAD_BYTES) => return None,
+                None => end_unclosed_line(rest),
+                end => end,
+            };
+            let Some(end) = end else {
+                position.skipping = Some(SkipState::Text);
+                return Some(Err(long_line_error()));
+            };
+            let mut line = &rest[..end];
             position.number += 1 + memchr::memchr_iter(b'\n', line).count() as u64;
-            position.offset += window.len().min(end + 1);
+            position.offset += rest.len().min(end + 1);
             if line.len() > LINE_BYTES_MAX {
-                position.skips_line = true;
-                return Some(Err(error!(ProgramLimitExceeded, "the line is longer than {LINE_BYTES_MAX} bytes")));
+                return Some(Err(long_line_error()));
             }
             line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii();
             if line.first().is_some_and(|first| *first != b'#') {
@@ -77,6 +82,11 @@ impl PointSource for LineBatch {
             let (name, Some(value)) = split_unescaped(tag, b'=') else {
                 fail!(SyntaxError, "tag {} has no value", quote_input(tag));
             };
+            // The sender has most likely ended a value with a backslash, which has swallowed the separator after it.
+            let joined = value.split_once("\\,").or_else(|| value.split_once("\\ "));
+            if joined.is_some_and(|(_, rest)| find_unescaped(rest.as_bytes(), b'=').is_some()) {
+                fail!(SyntaxError, "tag {} has an unescaped =: a value cannot end with a backslash", quote_input(tag));
+            }
             tags.push((unescape(name, ", ="), unescape(value, ", =")));
         }
         Ok(Series { measurement: unescape(measurement, ", ="), tags })
@@ -90,7 +100,48 @@ impl PointSource for LineBatch {
 /// Returns the index of the newline that ends the first line of `bytes`. A newline in a string does not end a line.
 #[must_use]
 pub fn find_line_end(bytes: &[u8]) -> Option<usize> {
-    scan_line(bytes, bytes.len() > LINE_BYTES_MAX)
+    scan_line(bytes, false).or_else(|| end_unclosed_line(bytes).filter(|_| bytes.len() > LOOKAHEAD_BYTES))
+}
+
+fn long_line_error() -> model::Error {
+    error!(ProgramLimitExceeded, "the line is longer than {LINE_BYTES_MAX} bytes")
+}
+
+/// Returns the end of a line whose string is still open after all of `bytes`, if only its closing quote is missing. That
+/// is assumed if mostly points follow.
+fn end_unclosed_line(bytes: &[u8]) -> Option<usize> {
+    let (end, mut point) = (scan_line(bytes, true).filter(|end| *end <= LINE_BYTES_MAX)?, Point::default());
+    let lines =
+        bytes[end..].split(|byte| *byte == b'\n').filter(|line| parse_line(line.trim_ascii(), 1, &mut point).is_ok());
+    (2 * lines.map(<[u8]>::len).sum::<usize>() > bytes.len()).then_some(end)
+}
+
+/// The place within a line that is being skipped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SkipState {
+    Text,
+    ValueStart,
+    String,
+    Escape,
+}
+
+/// Advances to the end of a line that is too long, or to the end of `rest`.
+fn skip_line(rest: &[u8], position: &mut Position) {
+    for byte in rest {
+        position.skipping = match (position.skipping, byte) {
+            (None, _) => return,
+            (Some(SkipState::String), b'\\') => Some(SkipState::Escape),
+            (Some(SkipState::String), b'"') => Some(SkipState::Text),
+            (Some(SkipState::String | SkipState::Escape), _) | (Some(SkipState::ValueStart), b'"') => {
+                Some(SkipState::String)
+            }
+            (_, b'\n') => None,
+            (_, b'=') | (Some(SkipState::ValueStart), b'L' | b'l') => Some(SkipState::ValueStart),
+            _ => Some(SkipState::Text),
+        };
+        position.offset += 1;
+        position.number += u64::from(*byte == b'\n');
+    }
 }
 
 /// Implements [`find_line_end`]. `is_final` means that no further bytes can close an open string.

@@ -4,6 +4,7 @@
 //! samples of Prometheus and OpenTelemetry.
 
 pub mod lines;
+pub mod names;
 pub mod samples;
 #[cfg(test)]
 mod tests;
@@ -58,8 +59,8 @@ pub struct Position {
     pub offset: usize,
     /// The number of lines or samples of the whole input that have been read.
     pub number: u64,
-    /// Whether the rest of a line that was too long must still be skipped.
-    pub skips_line: bool,
+    /// Set while the rest of a line that was too long is skipped.
+    skipping: Option<lines::SkipState>,
 }
 
 /// A piece of input that can be read repeatedly.

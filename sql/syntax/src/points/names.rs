@@ -1,0 +1,37 @@
+//! Derives names for the measurements, fields and tags whose own cannot be used. The comment of the table or column
+//! then holds the original.
+
+use md5::{Digest, Md5};
+use model::schema::Column;
+
+const COMMENT_PREFIX: &str = "original name: ";
+/// The most bytes of a name that fit in a comment.
+const ORIGINAL_BYTES_MAX: usize = 1000;
+
+/// Returns `name`, or its beginning and its hash if it is too long. Stored tables rely on the result.
+#[must_use]
+pub fn shorten(name: &str, bytes_max: usize) -> String {
+    if name.len() <= bytes_max {
+        return name.to_owned();
+    }
+    let suffix = format!("_{:012x}", u128::from_be_bytes(Md5::digest(name).into()) >> 80);
+    [&name[..name.floor_char_boundary(bytes_max - suffix.len())], &suffix].concat()
+}
+
+/// Returns the comment for an object that is stored under another name than it was sent with.
+#[must_use]
+pub fn describe_original(sent: &str, stored: &str) -> Option<String> {
+    (sent != stored).then(|| format!("{COMMENT_PREFIX}{}", abbreviate(sent)))
+}
+
+/// Returns a sent name as [`original_name`] gives it.
+#[must_use]
+pub fn abbreviate(sent: &str) -> std::borrow::Cow<'_, str> {
+    if sent.len() <= ORIGINAL_BYTES_MAX { sent.into() } else { shorten(sent, ORIGINAL_BYTES_MAX).into() }
+}
+
+/// Returns the name under which collectors send a column or tag.
+#[must_use]
+pub fn original_name(column: &Column) -> &str {
+    column.comment.as_deref().and_then(|comment| comment.strip_prefix(COMMENT_PREFIX)).unwrap_or(&column.name)
+}
