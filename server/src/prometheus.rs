@@ -66,7 +66,7 @@ const COUNTERS: [(&str, &str); 26] = [
     ("marigraph_http_requests_total", "HTTP requests, by the status of their response."),
     ("marigraph_ingest_points_total", "Lines and samples that were written over HTTP, by format."),
     ("marigraph_ingest_rejected_total", "Lines and samples that were rejected, by format."),
-    ("marigraph_ingest_skipped_total", "Exemplars and exponential histograms that were not stored, by kind."),
+    ("marigraph_ingest_skipped_total", "Exemplars that were not stored, by kind."),
     ("marigraph_ingest_truncated_times_total", "Lines and samples whose time was cut to the database's precision."),
     (crate::audit::LOST_METRIC, "Records that could not be written to the audit log."),
     ("marigraph_pg_login_failures_total", "Failed logins because of a wrong password or an unknown user."),

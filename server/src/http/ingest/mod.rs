@@ -1,5 +1,6 @@
 //! The routes for schemaless writes, and the steps that all of their formats share.
 
+mod histograms;
 mod influx;
 mod otlp;
 mod otlp_names;

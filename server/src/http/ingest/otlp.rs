@@ -8,6 +8,7 @@ use sql::commands::ingest::PointWriter;
 use sql::statement::StatementContext;
 use syntax::points::samples::{Sample, SeriesKey, check_series_bytes};
 
+use super::histograms::{accumulate, read_exponential};
 use super::otlp_names::{Labels, add_target_labels, read_labels, translate_metric};
 use super::protobuf::{Field, Message, encode_message};
 use super::samples::{MESSAGE_BYTES_MAX, PROTOBUF, SampleSink, choose_batch_bytes};
@@ -31,6 +32,7 @@ mod field {
     pub(super) const RESOURCE_ATTRIBUTES: u64 = 1;
     pub(super) const SCOPE_METRICS: u64 = 2;
     pub(super) const SCOPE: u64 = 1;
+    pub(super) const SCOPE_ATTRIBUTES: u64 = 3;
     pub(super) const METRICS: u64 = 2;
     pub(super) const NAME: u64 = 1;
     pub(super) const VERSION: u64 = 2;
@@ -107,6 +109,7 @@ async fn write_request(session: &StatementContext, writer: &mut PointWriter, req
             let library = scope.nested(field::SCOPE)?;
             let source = MetricSource {
                 resource: &labels,
+                attributes: read_labels(library, field::SCOPE_ATTRIBUTES),
                 scope: library.text(field::NAME)?,
                 version: library.text(field::VERSION)?,
             };
@@ -125,6 +128,7 @@ struct MetricSource<'a> {
     resource: &'a Result<Labels>,
     scope: &'a str,
     version: &'a str,
+    attributes: Result<Labels>,
 }
 
 /// One number of a data point.
@@ -172,7 +176,8 @@ impl MetricSource<'_> {
         labels.insert("otel_scope_name".to_owned(), self.scope.to_owned());
         labels.insert("otel_scope_version".to_owned(), self.version.to_owned());
         labels.extend(is_delta.then(|| ("temporality".to_owned(), "delta".to_owned())));
-        for (mut name, value) in read_labels(point, attributes)? {
+        let of_scope = self.attributes.clone()?.into_iter().map(|(name, value)| (format!("otel_scope_{name}"), value));
+        for (mut name, value) in of_scope.chain(read_labels(point, attributes)?) {
             // Replacing the resource's value could merge two series. Prometheus uses this prefix when it scrapes.
             while labels.get(&name).is_some_and(|other| !other.is_empty() && *other != value) {
                 name.insert_str(0, "exported_");
@@ -208,9 +213,6 @@ fn read_components(point: Message<'_>, kind: MetricKind, is_stale: bool) -> Resu
     let plain = |suffix, value| Component { suffix, label: None, value };
     if matches!(kind, MetricKind::Gauge | MetricKind::Sum) {
         let value = match point.number(field::AS_INTEGER)?.map(u64::cast_signed) {
-            Some(integer) if integer as f64 as i128 != i128::from(integer) => {
-                fail!(NumericValueOutOfRange, "a DOUBLE cannot hold {integer} exactly")
-            }
             Some(integer) => Some(integer as f64),
             None => point.number(field::AS_DOUBLE)?.map(f64::from_bits).or(is_stale.then_some(0.0)),
         };
@@ -219,6 +221,7 @@ fn read_components(point: Message<'_>, kind: MetricKind, is_stale: bool) -> Resu
     let count = point.number(field::COUNT)?.unwrap_or(0) as f64;
     // Only a histogram's sum is optional. That of a summary is left out if it is 0.
     let sum = point.number(field::SUM)?.or((kind == MetricKind::Summary).then_some(0));
+    let bucket = |(bound, value)| Component { suffix: "_bucket", label: Some(("le", bound)), value };
     let mut components = vec![plain("_count", count)];
     components.extend(sum.map(|bits| plain("_sum", f64::from_bits(bits))));
     match kind {
@@ -230,16 +233,8 @@ fn read_components(point: Message<'_>, kind: MetricKind, is_stale: bool) -> Resu
             if counts.len().saturating_sub(1) != bounds.len() {
                 fail!(InvalidParameterValue, "a histogram has {} buckets for {} bounds", counts.len(), bounds.len());
             }
-            let buckets = bounds.into_iter().zip(counts).scan(0.0, |below, (bound, count)| {
-                *below += count as f64;
-                Some((f64::from_bits(bound).to_string(), *below))
-            });
-            let buckets = buckets.chain([("+Inf".to_owned(), count)]);
-            components.extend(buckets.map(|(bound, value)| Component {
-                suffix: "_bucket",
-                label: Some(("le", bound)),
-                value,
-            }));
+            let buckets = bounds.into_iter().zip(counts).map(|(bound, count)| (f64::from_bits(bound), count as f64));
+            components.extend(accumulate(buckets, count).map(bucket));
         }
         MetricKind::Summary => {
             for (index, entry) in point.list(field::QUANTILES).enumerate() {
@@ -252,7 +247,7 @@ fn read_components(point: Message<'_>, kind: MetricKind, is_stale: bool) -> Resu
                 components.push(Component { suffix: "", label, value: read(field::QUANTILE_VALUE)? });
             }
         }
-        _ => count_skipped("exponential_buckets"),
+        _ => components.extend(accumulate(read_exponential(point)?, count).map(bucket)),
     }
     Ok(components)
 }

@@ -96,6 +96,36 @@ impl<'a> Message<'a> {
         Ok(numbers)
     }
 
+    /// Returns the items of a repeated field of varints, whether it is packed or not.
+    pub(super) fn varints(self, number: u64, count_max: usize) -> Result<Vec<u64>> {
+        let mut numbers = Vec::new();
+        for field in self.select(number) {
+            match field? {
+                Field::Number(value) => numbers.push(value),
+                Field::Bytes(bytes) => {
+                    let mut packed = Self(bytes);
+                    while !packed.0.is_empty() && numbers.len() <= count_max {
+                        numbers.push(packed.read_varint().ok_or_else(malformed_message)?);
+                    }
+                }
+            }
+            if numbers.len() > count_max {
+                return Err(error!(ProgramLimitExceeded, "a list has more than {count_max} numbers"));
+            }
+        }
+        Ok(numbers)
+    }
+
+    /// Returns a field of the type `sint32`, or 0.
+    pub(super) fn signed(self, number: u64) -> Result<i64> {
+        Ok(decode_zigzag(self.number(number)?.unwrap_or(0) & u64::from(u32::MAX)))
+    }
+
+    /// Returns a field of the type `double`, or 0.
+    pub(super) fn double(self, number: u64) -> Result<f64> {
+        Ok(f64::from_bits(self.number(number)?.unwrap_or(0)))
+    }
+
     pub(super) fn text(self, number: u64) -> Result<&'a str> {
         self.nested(number)?.to_text()
     }
@@ -123,6 +153,10 @@ pub(super) fn encode_message(fields: &[(u64, Field<'_>)]) -> Vec<u8> {
         encoded.extend_from_slice(bytes);
     }
     encoded
+}
+
+pub(super) const fn decode_zigzag(value: u64) -> i64 {
+    (value >> 1).cast_signed() ^ -(value & 1).cast_signed()
 }
 
 #[cfg(test)]

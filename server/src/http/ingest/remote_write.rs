@@ -8,6 +8,7 @@ use sql::commands::ingest::PointWriter;
 use sql::statement::StatementContext;
 use syntax::points::samples::{Sample, SeriesKey};
 
+use super::histograms::{accumulate, native, read_native};
 use super::protobuf::{Field, Message, malformed_message};
 use super::samples::{MESSAGE_BYTES_MAX, PROTOBUF, SampleSink, check_label_count, choose_batch_bytes};
 use super::{Format, METRICS_DATABASE, count_skipped};
@@ -50,11 +51,16 @@ pub(super) async fn write(client: Client, database: Option<Path<String>>, body: 
     let database = database.as_ref().map(|name| name.as_str()).or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
     let body = BodyReader::without_decoding(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
     let (mut session, mut writer) = REMOTE_WRITE.begin_write(&client, database).await?;
-    let result = session.guard.run(write_request(&session.sql.context, &mut writer, &body.data, version)).await;
+    let mut converted = ConvertedHistograms::default();
+    let result =
+        session.guard.run(write_request(&session.sql.context, &mut writer, &body.data, version, &mut converted)).await;
     let result = REMOTE_WRITE.end_write(session, &writer.report, result.map_err(Into::into)).await;
     let counts = [
-        ("x-prometheus-remote-write-samples-written", writer.report.written),
-        ("x-prometheus-remote-write-histograms-written", 0),
+        ("x-prometheus-remote-write-samples-written", writer.report.written.saturating_sub(converted.samples)),
+        (
+            "x-prometheus-remote-write-histograms-written",
+            if result.is_ok() { converted.count.saturating_sub(writer.report.rejected) } else { 0 },
+        ),
         ("x-prometheus-remote-write-exemplars-written", 0),
     ];
     Ok((counts, result.and_then(|()| REMOTE_WRITE.choose_status(&writer.report))).into_response())
@@ -65,6 +71,7 @@ async fn write_request(
     writer: &mut PointWriter,
     packed: &[u8],
     version: Version,
+    converted: &mut ConvertedHistograms,
 ) -> Result<()> {
     let invalid =
         |fault: snap::Error| error!(InvalidBinaryRepresentation, "the body is damaged or incomplete: {fault}");
@@ -89,7 +96,9 @@ async fn write_request(
             match field? {
                 (SERIES_SAMPLES, Field::Bytes(sample)) => sink.push(read_sample(&key, Message(sample))).await?,
                 (number, _) if number == version.exemplars => count_skipped("exemplar"),
-                (number, _) if number == version.histograms => count_skipped("native_histogram"),
+                (number, Field::Bytes(histogram)) if number == version.histograms => {
+                    push_histogram(&mut sink, &key, Message(histogram), converted).await?
+                }
                 _ => {}
             }
         }
@@ -135,4 +144,32 @@ fn read_sample(key: &Result<SeriesKey>, sample: Message<'_>) -> Result<Sample> {
         (sample.number(SAMPLE_VALUE)?.unwrap_or(0), sample.number(SAMPLE_TIME)?.unwrap_or(0).cast_signed());
     let value = (bits != STALE_MARKER).then(|| f64::from_bits(bits));
     Ok(Sample { series: key.clone()?, time_ns: i128::from(time_ms) * 1_000_000, value })
+}
+
+/// The number of native histograms in a request, and of the samples that they have become.
+#[derive(Default)]
+struct ConvertedHistograms {
+    count: u64,
+    samples: u64,
+}
+
+async fn push_histogram(
+    sink: &mut SampleSink<'_>,
+    key: &Result<SeriesKey>,
+    histogram: Message<'_>,
+    converted: &mut ConvertedHistograms,
+) -> Result<()> {
+    converted.count += 1;
+    let (key, (buckets, count)) = match key.clone().and_then(|key| Ok((key, read_native(histogram)?))) {
+        Ok(read) => read,
+        Err(error) => return sink.push(Err(error)).await,
+    };
+    let (sum, time_ms) = (histogram.double(native::SUM)?, histogram.number(native::TIME)?.unwrap_or(0).cast_signed());
+    let buckets = accumulate(buckets, count).map(|(bound, value)| ("_bucket", Some(bound), value));
+    for (suffix, bound, value) in buckets.chain([("_count", None, count), ("_sum", None, sum)]).collect::<Vec<_>>() {
+        let (series, value) = (key.derive(suffix, bound.as_deref()), (sum.to_bits() != STALE_MARKER).then_some(value));
+        sink.push(Ok(Sample { series, time_ns: i128::from(time_ms) * 1_000_000, value })).await?;
+        converted.samples += 1;
+    }
+    Ok(())
 }

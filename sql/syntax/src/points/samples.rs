@@ -46,6 +46,16 @@ impl SeriesKey {
         }
         Ok(Self(key.into()))
     }
+
+    /// Returns the key of a part of a histogram, whose name ends in `suffix`. A bucket has its bound in the label `le`.
+    #[must_use]
+    pub fn derive(&self, suffix: &str, bound: Option<&str>) -> Self {
+        let (metric, labels) = self.0.split_once('\0').unwrap_or_default();
+        Self(
+            format!("{metric}{suffix}\0{labels}{}", bound.map(|bound| format!("le\0{bound}\0")).unwrap_or_default())
+                .into(),
+        )
+    }
 }
 
 /// One value of a metric.
