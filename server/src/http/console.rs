@@ -87,7 +87,9 @@ struct ScriptRunner {
 impl ScriptRunner {
     /// Runs statements up to the first error.
     async fn run_statements(&mut self, script: String) -> Result<()> {
-        for parsed in self.session.parse(script).await? {
+        let mut statements = self.session.parse(script).await?.into_iter().peekable();
+        let mut is_first = true;
+        while let Some(parsed) = statements.next() {
             let started = Instant::now();
             let result = self.run_statement(parsed).await;
             let elapsed_ms = started.elapsed().as_secs_f64() * 1e3;
@@ -97,6 +99,17 @@ impl ScriptRunner {
                 self.put_notice(notice.severity, &notice.message);
             }
             let (tag, is_cut) = result?;
+            // Whoever runs one statement at a time must not believe that a transaction protects the next.
+            if statements.peek().is_none()
+                && (matches!(&*tag, "BEGIN" | "START TRANSACTION") || (tag == "ROLLBACK" && is_first))
+            {
+                return Err(error!(
+                    NoActiveSqlTransaction,
+                    "{tag} has no effect: each run is a new session, and commits by itself"
+                )
+                .with_hint("Select the whole transaction, from BEGIN to COMMIT or ROLLBACK, and run it at once."));
+            }
+            is_first = false;
             put_event(
                 &mut self.output,
                 &json!({"type": "complete", "tag": tag, "elapsed_ms": elapsed_ms, "truncated": is_cut}),
