@@ -27,7 +27,7 @@ use super::response::respond_json;
 use super::session::HttpSession;
 use crate::import::{
     Destination, DuplicateFinder, DuplicatePolicy, FieldSource, ImportOptions, ImportPlan, Layout, Profile,
-    QueryRunner, Question, Record, RowConverter, SAMPLE_BYTES, TablePath,
+    QueryRunner, Question, Record, RowConverter, SAMPLE_BYTES, StoredRows, TablePath,
 };
 use upload::Upload;
 
@@ -102,7 +102,8 @@ fn describe_proposal(sample: &[u8], table: &Destination, options: &ImportOptions
         answer["questions"] = json!([question]);
         return Ok(answer);
     }
-    let plan = ImportPlan::new(&Profile::from_sample(sample, layout, options)?, table)?;
+    let plan =
+        ImportPlan::new(&Profile::from_sample(sample, layout, options)?, table)?.examine_repeated_hours(sample)?;
     if !plan.questions.is_empty() {
         answer["questions"] = json!(plan.questions);
         return Ok(answer);
@@ -140,10 +141,12 @@ async fn import_file(client: &Client, upload: &mut Upload) -> HttpResult<Value> 
     let block = upload.read_block().await?;
     let plan = block_in_place(|| plan_import(&block[..block.len().min(SAMPLE_BYTES)], &request, &table, names))?;
     let mut checker = RowChecker::new(&plan, plan.options.max_errors)?;
+    let stored = StoredRows::count(&mut session, table.key().map(|_| table.path.clone()).as_slice(), None).await;
     let copied = copy_rows(client, &mut session, statement, &mut checker, upload, block).await;
     let notices = session.finish(copied.as_ref().map(|()| checker.rows).map_err(|failure| failure.error.state())).await;
     copied?;
     checker.warnings.extend(notices.into_iter().map(|notice| notice.message));
+    checker.warnings.extend(stored.describe_replaced(&mut session, checker.rows - checker.finder.replaced).await);
     Ok(checker.describe_outcome())
 }
 
@@ -189,7 +192,7 @@ fn plan_import(
     if let Some(question) = encoding.as_ref().or(plan.questions.first()) {
         fail!(InvalidParameterValue, "{}", question.message);
     }
-    Ok(plan)
+    plan.examine_repeated_hours(sample)
 }
 
 /// Runs the COPY for the file that starts with `block`. It writes nothing unless all rows pass the check.

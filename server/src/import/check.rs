@@ -1,6 +1,6 @@
 //! Plans the import of CSV files and checks all their rows, before anything is written.
 
-use model::{Error, Result};
+use model::{Error, Result, TimeRange};
 
 use super::convert::{RowConverter, prefix_error};
 use super::duplicates::DuplicateFinder;
@@ -12,7 +12,7 @@ use super::source::InputFile;
 use super::table::Destination;
 
 /// The number of row keys that are compared at a time, which take 256 MiB.
-const KEYS_MAX: usize = 16 << 20;
+pub(super) const KEYS_MAX: usize = 16 << 20;
 /// The number of rows, and of invalid lines, that are shown.
 const EXAMPLES_MAX: usize = 10;
 /// The position of a row has its line in this many low bits, and the index of its file above them.
@@ -36,6 +36,9 @@ pub(super) struct CheckReport {
     /// Whether a file is longer than its sample.
     is_sampled: bool,
     has_rounded_times: bool,
+    has_repeated_hour: bool,
+    /// The span of the keys.
+    pub(super) times: Option<TimeRange>,
 }
 
 /// The part of a file that decides its types and notations.
@@ -47,19 +50,29 @@ enum Evidence {
 
 /// Checks `files`. If their samples leave a question open or do not fit the later rows, all rows decide.
 pub(super) fn check_files(files: &[InputFile], table: &Destination, options: &ImportOptions) -> Result<CheckReport> {
-    let report = CheckReport::build(files, table, options, Evidence::Sample)?;
+    let build = |evidence| match CheckReport::build(files, table, options, evidence, false)? {
+        report if report.has_repeated_hour => CheckReport::build(files, table, options, evidence, true),
+        report => Ok(report),
+    };
+    let report = build(Evidence::Sample)?;
     let may_need_tags = table.columns.is_empty() && report.replaced > 0;
     let may_need_precision = table.limits.is_none() && report.has_rounded_times;
     if report.is_sampled
         && (report.question.is_some() || report.invalid_lines > 0 || may_need_tags || may_need_precision)
     {
-        return CheckReport::build(files, table, options, Evidence::WholeFile);
+        return build(Evidence::WholeFile);
     }
     Ok(report)
 }
 
 impl CheckReport {
-    fn build(files: &[InputFile], table: &Destination, options: &ImportOptions, evidence: Evidence) -> Result<Self> {
+    fn build(
+        files: &[InputFile],
+        table: &Destination,
+        options: &ImportOptions,
+        evidence: Evidence,
+        orders_repeated_hours: bool,
+    ) -> Result<Self> {
         let (mut report, mut finder) = (Self::default(), DuplicateFinder::new(KEYS_MAX));
         for file in files {
             report.plan_file(file, table, options, evidence).map_err(|error| prefix_error(&file.name, &error))?;
@@ -69,6 +82,7 @@ impl CheckReport {
             }
         }
         for (index, file) in files.iter().enumerate() {
+            report.plans[index].orders_repeated_hours = orders_repeated_hours;
             report.check_rows(index, file, &mut finder).map_err(|error| prefix_error(&file.name, &error))?;
         }
         while finder.finish_pass() {
@@ -83,11 +97,14 @@ impl CheckReport {
                 })?;
             }
         }
-        report.replaced = finder.replaced;
+        (report.replaced, report.times) = (finder.replaced, finder.times);
         report.duplicates = finder.ask(table.columns.is_empty(), |position| match files {
             [_] => format!("line {position}"),
             _ => format!("line {} of {}", position % (1 << LINE_BITS), files[(position >> LINE_BITS) as usize].name),
         });
+        if let Some((question, other)) = report.duplicates.as_mut().zip(report.plans[0].other_time_column.as_ref()) {
+            question.message += &format!("; if \"{other}\" is the time of the rows, name it with --time-column");
+        }
         Ok(report)
     }
 
@@ -146,6 +163,7 @@ impl CheckReport {
             Ok(())
         })?;
         self.has_rounded_times |= converter.rounded_times > 0;
+        self.has_repeated_hour |= converter.has_repeated_hour();
         let warnings = converter.list_warnings();
         self.plans[index].warnings.extend(warnings);
         Ok(())

@@ -9,12 +9,12 @@ use model::{Error, Result, SqlState, error, fail};
 use super::check::{CheckReport, check_files};
 use super::convert::prefix_error;
 use super::file_list::{FILE_LIST, check_export};
-use super::format_count;
 use super::load::{CsvLoader, write_error_file};
 use super::options::{DuplicatePolicy, ImportOptions, Question};
 use super::resume::Checkpoint;
 use super::source::{InputFile, file_error};
 use super::table::{Destination, QueryRunner, TablePath};
+use super::{StoredRows, format_count};
 use crate::backup::CommandOutput;
 use crate::client::transfer::TransferServer;
 use crate::stdio::{print_error, print_status};
@@ -51,6 +51,9 @@ pub(crate) struct ImportArgs {
     /// Skip the lines that an interrupted import has written. Use it only if their rows are still in the table.
     #[arg(long)]
     resume: bool,
+    /// The part of an InfluxDB export to import, or "all".
+    #[arg(long, value_name = "DATABASE/POLICY")]
+    pub(super) context: Option<String>,
     /// Write the invalid lines to this file.
     #[arg(long, value_name = "FILE")]
     pub(super) errors: Option<PathBuf>,
@@ -113,6 +116,8 @@ impl ImportArgs {
         for statement in &first.create {
             session.query_row(statement).await?;
         }
+        let stored =
+            StoredRows::count(&mut session, table.key().map(|_| table.path.clone()).as_slice(), report.times).await;
         session.take_notices();
         // Repeating a chunk would duplicate the rows of a plain table, so each of its files is one COPY.
         let chunk_bytes = if first.table.key().is_some() { usize::from(self.chunk_mib) << 20 } else { usize::MAX };
@@ -126,6 +131,10 @@ impl ImportArgs {
             if files.len() > 1 {
                 print_status(format_args!("{}: imported {}", file.name, format_count(loaded, "row")));
             }
+        }
+        if let Some(warning) = stored.describe_replaced(&mut loader.session, rows.saturating_sub(report.replaced)).await
+        {
+            print_error(format_args!("warning: {warning}"));
         }
         Ok(format!("Imported {} {outcome}.", format_count(rows, "row")))
     }

@@ -18,7 +18,8 @@ use super::options::DecimalMark;
 use super::plan::{ImportPlan, Notation};
 use super::records::Record;
 use super::table::{ColumnRole, DAY_MINUTES};
-use super::times::{TimeNotation, nanos_of_day, read_time_of_day};
+use super::times::{TimeNotation, nanos_of_day, read_time_of_day, split_slot};
+use super::zones::{RepeatedHours, check_abbreviation};
 
 /// Converts one record at a time, and holds the result until the next one.
 pub(crate) struct RowConverter<'a> {
@@ -33,6 +34,9 @@ pub(crate) struct RowConverter<'a> {
     pub(super) rounded_times: u64,
     /// The number of local times that daylight saving time skips or repeats.
     unclear_times: u64,
+    repeated_hours: RepeatedHours,
+    /// The cell and the time of the current row's key, if it is in a repeated hour.
+    repeated_key: Option<(usize, DateTimeFields)>,
     /// The first line with a number that its column rounds.
     rounded_line: Option<u64>,
     /// The first line with an integer whose leading zeros are lost.
@@ -65,6 +69,8 @@ impl<'a> RowConverter<'a> {
             cells: validators.map(|validator| Cell { text: String::new(), is_null: true, validator }).collect(),
             rounded_times: 0,
             unclear_times: 0,
+            repeated_hours: RepeatedHours::default(),
+            repeated_key: None,
             rounded_line: None,
             zeros_line: None,
             meridiem_line: None,
@@ -92,14 +98,39 @@ impl<'a> RowConverter<'a> {
                 excerpt(text.trim_end())
             );
         }
+        self.repeated_key = None;
         for (at, (_, column)) in plan.mapping.iter().enumerate() {
             self.convert_field(at, record)
                 .map_err(|cause| prefix_error(&format!("column \"{}\"", column.name), &cause))?;
         }
+        self.place_repeated_key()?;
         let is_totals =
             !plan.options.exact && is_any_of(record.field(0).trim(), &["total", "totals", "grand total", "sum"]);
         self.totals_line = is_totals.then_some(record.line);
         Ok(true)
+    }
+
+    /// Chooses between the two instants of a key in a repeated hour. That needs the row's tags.
+    fn place_repeated_key(&mut self) -> Result<()> {
+        let Some((at, time)) = self.repeated_key.take() else { return Ok(()) };
+        let (is_earlier, zone) =
+            (self.repeated_hours.is_earlier(self.hash_series(), &time), time.zone.unwrap_or(self.context.timezone));
+        self.unclear_times -= u64::from(self.plan.orders_repeated_hours);
+        if is_earlier && self.plan.orders_repeated_hours {
+            let (cell, summer_offset) =
+                (&mut self.cells[at], zone.offset_at(time.epoch_seconds(zone) - DAY_MINUTES * 60));
+            cell.text.clear();
+            write_iso_time(&mut cell.text, time.local_seconds() - i64::from(summer_offset), time.nanos);
+            cell.text.push('Z');
+            cell.validator.clear();
+            cell.validator.append(Literal::Text(&cell.text), &self.context)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the rows so far pass twice through an hour that daylight saving time repeats.
+    pub(crate) fn has_repeated_hour(&self) -> bool {
+        self.repeated_hours.has_second_pass()
     }
 
     fn convert_field(&mut self, at: usize, record: &Record) -> Result<()> {
@@ -127,7 +158,14 @@ impl<'a> RowConverter<'a> {
                 cell.text.push_str(if column.data_type.is_integer() { strip_zero_fraction(&number) } else { &number });
             }
             Notation::Time(notation) => {
-                let time = read_time(notation, value, source.time_of_day.map(|index| record.field(index).trim()))?;
+                let start = |index: usize, text| {
+                    plan.slots.contains(&index).then(|| split_slot(text)).flatten().map_or(text, |(start, _)| start)
+                };
+                let time = read_time(
+                    notation,
+                    start(source.index, value),
+                    source.time_of_day.map(|index| start(index, record.field(index).trim())),
+                )?;
                 self.write_time(at, &time)?;
             }
         }
@@ -170,6 +208,13 @@ impl<'a> RowConverter<'a> {
             _ => {
                 let offsets = time.zone.unwrap_or(zone).local_offsets(time.local_seconds());
                 self.unclear_times += u64::from(!matches!(offsets, MappedLocalTime::Single(_)));
+                match (self.plan.mapping[at].1.role, offsets) {
+                    (ColumnRole::Key, MappedLocalTime::Ambiguous(..)) => {
+                        self.repeated_key = Some((at, DateTimeFields { ..*time }))
+                    }
+                    (ColumnRole::Key, _) => self.repeated_hours.last_clear = Some(time.local_seconds()),
+                    _ => {}
+                }
                 write_iso_time(out, time.epoch_seconds(zone), time.nanos);
                 out.push('Z');
             }
@@ -201,11 +246,16 @@ impl<'a> RowConverter<'a> {
 
     /// Adds the key of the current row to `finder`, if the table is a time series.
     pub(crate) fn add_key(&self, finder: &mut DuplicateFinder, position: u64) {
-        let (mut series, mut ticks) = (DefaultHasher::new(), None);
+        let key = self.plan.mapping.iter().position(|(_, column)| column.role == ColumnRole::Key);
+        if let Some(ticks) = key.and_then(|at| self.cells[at].validator.integer(0)) {
+            finder.add(RowKey { series: self.hash_series(), ticks }, position);
+        }
+    }
+
+    fn hash_series(&self) -> u64 {
+        let mut series = DefaultHasher::new();
         for ((_, column), cell) in self.plan.mapping.iter().zip(&self.cells) {
-            if column.role == ColumnRole::Key {
-                ticks = cell.validator.integer(0);
-            } else if column.role == self.series_role && !cell.text.is_empty() {
+            if column.role == self.series_role && !cell.text.is_empty() {
                 column.name.hash(&mut series);
                 match column.data_type.is_text() {
                     true => cell.text.hash(&mut series),
@@ -214,9 +264,7 @@ impl<'a> RowConverter<'a> {
                 }
             }
         }
-        if let Some(ticks) = ticks {
-            finder.add(RowKey { series: series.finish(), ticks }, position);
-        }
+        series.finish()
     }
 
     /// Appends the current row to the data of a COPY.
@@ -283,9 +331,7 @@ fn read_number(text: &str, mark: Option<DecimalMark>, delimiter: u8) -> Result<s
 }
 
 fn read_time(notation: &TimeNotation, text: &str, time_of_day: Option<&str>) -> Result<DateTimeFields> {
-    if let Some(zone) = time_of_day.unwrap_or(text).rsplit(' ').next().filter(|zone| is_any_of(zone, &["CST", "IST"])) {
-        fail!(InvalidDatetimeFormat, "the time zone {zone} is ambiguous; replace it with an offset such as +08:00");
-    }
+    check_abbreviation(time_of_day.unwrap_or(text).rsplit(' ').next().unwrap_or_default())?;
     let Some(date) = notation.read(text) else {
         fail!(InvalidDatetimeFormat, "{:?} is not a valid date (expected {})", excerpt(text), notation.label);
     };

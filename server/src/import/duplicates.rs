@@ -8,6 +8,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use super::format_count;
 use super::options::{AskedOption, Choice, Question};
+use model::TimeRange;
 
 /// The key of a row in a time series.
 #[derive(Clone, Copy, Hash)]
@@ -33,6 +34,8 @@ pub(crate) struct DuplicateFinder {
     pub(crate) replaced: u64,
     /// The positions of the first such row and of the row that it replaces.
     example: Option<(u64, u64)>,
+    /// The span of all times.
+    pub(super) times: Option<TimeRange>,
 }
 
 impl DuplicateFinder {
@@ -45,6 +48,7 @@ impl DuplicateFinder {
     pub(crate) fn add(&mut self, key: RowKey, position: u64) {
         let hash = self.state.hash_one(key);
         self.rows += 1;
+        self.times = Some(self.times.unwrap_or(TimeRange::NONE).hull(TimeRange { min: key.ticks, max: key.ticks }));
         if self.share.map_or(self.entries.len() < self.capacity, |(share, shares)| hash % shares == share) {
             self.entries.push((hash, position));
             // A key that repeats very often makes its share larger than the others.

@@ -24,6 +24,7 @@ const NAME_BYTES_MAX: usize = 59;
 pub(crate) struct Layout {
     pub(super) encoding: &'static Encoding,
     pub(super) delimiter: u8,
+    quote: u8,
     pub(super) header: Option<Record>,
     /// The first line on which a row can start.
     pub(super) first_line: u64,
@@ -31,6 +32,8 @@ pub(crate) struct Layout {
     pub(super) names: Vec<String>,
     /// Whether every field is quoted, so that `""` is the file's only way to write NULL.
     pub(super) quotes_everything: bool,
+    /// The doubts about the lines before the header.
+    pub(super) warnings: Vec<String>,
 }
 
 /// The rough type of a field, which tells rows from titles and headers.
@@ -56,9 +59,20 @@ impl Layout {
             TimeNotation::list_candidates(options.time_format.as_deref())?,
             options.skip.unwrap_or(0).saturating_add(1),
         );
-        let candidates = delimiters
-            .iter()
-            .map(|delimiter| (*delimiter, read_records(sample, RecordReader::new(encoding, *delimiter, start))));
+        let read = |delimiter: u8, quote| {
+            read_records(sample, RecordReader::new(encoding, delimiter, start).with_quote(quote))
+        };
+        let quote = match options.quote {
+            Some(quote @ ('"' | '\'')) => quote as u8,
+            Some(_) => fail!(InvalidParameterValue, "the quote must be \" or '"),
+            None if !options.exact
+                && delimiters.iter().any(|delimiter| has_single_quotes(&read(*delimiter, b'"'), &notations)) =>
+            {
+                b'\''
+            }
+            None => b'"',
+        };
+        let candidates = delimiters.iter().map(|delimiter| (*delimiter, read(*delimiter, quote)));
         let (delimiter, records) = candidates
             .max_by_key(|(delimiter, records)| (score_split(records, &notations), *delimiter == b','))
             .expect("there is a candidate");
@@ -70,7 +84,9 @@ impl Layout {
         let quotes_everything =
             !options.exact && table.all(|record| (0..record.width()).all(|index| record.is_quoted(index)));
         let names = name_columns(header, width);
-        Ok(Self { encoding, delimiter, header: header.cloned(), first_line, names, quotes_everything })
+        let titles = &records[..records.partition_point(|record| record.line + 1 < first_line)];
+        let warnings = examine_titles(titles, &notations, options);
+        Ok(Self { encoding, delimiter, quote, warnings, header: header.cloned(), first_line, names, quotes_everything })
     }
 
     /// Returns a question if the encoding that was assumed for `sample` is doubtful.
@@ -80,7 +96,7 @@ impl Layout {
 
     /// Returns a reader for the rows of the file. It must be fed from the first byte.
     pub(crate) fn read_rows(&self) -> RecordReader {
-        RecordReader::new(self.encoding, self.delimiter, self.first_line)
+        RecordReader::new(self.encoding, self.delimiter, self.first_line).with_quote(self.quote)
     }
 
     /// Returns the name of a column as the header spells it, or an empty string if it has none.
@@ -121,6 +137,41 @@ fn read_records(sample: &[u8], mut reader: RecordReader) -> Vec<Record> {
         }
     }
     records
+}
+
+/// Returns whether most records have a time in single quotes.
+fn has_single_quotes(records: &[Record], notations: &[TimeNotation]) -> bool {
+    let is_quoted_time = |field: &str| {
+        field.strip_prefix('\'').and_then(|rest| classify_field(rest.strip_suffix('\'')?, notations))
+            == Some(FieldKind::Time)
+    };
+    2 * records.iter().filter(|record| record.trimmed_fields().any(is_quoted_time)).count() >= records.len().max(1)
+}
+
+/// Returns warnings about skipped lines that look like rows or name a time zone.
+fn examine_titles(titles: &[Record], notations: &[TimeNotation], options: &ImportOptions) -> Vec<String> {
+    let is_like_row = |record: &&Record| {
+        let kinds: Vec<_> = record.trimmed_fields().filter_map(|field| classify_field(field, notations)).collect();
+        let has_time = kinds.contains(&FieldKind::Time);
+        kinds.len() > 1
+            && (kinds[0] == FieldKind::Time
+                || (has_time && kinds.contains(&FieldKind::Value))
+                || !kinds.contains(&FieldKind::Text))
+    };
+    let rows: Vec<u64> = titles.iter().filter(is_like_row).map(|record| record.line).collect();
+    let skipped = rows.first().map(|first| {
+        format!(
+            "skipped {} before the header, from line {first}, which may be rows; import them as a separate file",
+            super::format_count(rows.len() as u64, "line")
+        )
+    });
+    let zone = titles
+        .iter()
+        .find(|record| options.timezone.is_none() && record.trimmed_fields().any(super::zones::names_zone));
+    skipped
+        .into_iter()
+        .chain(zone.map(|record| format!("the time zone in line {} is not applied; specify it", record.line)))
+        .collect()
 }
 
 fn explain_no_records(sample: &[u8], records: &[Record]) -> model::Error {

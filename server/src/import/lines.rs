@@ -1,10 +1,11 @@
 //! Imports line protocol. Its syntax is checked first, but only the server can find conflicts with existing columns.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
+use std::hash::BuildHasher;
 use std::io::Write;
 
-use model::{Error, Precision, Result, error, fail};
+use model::{Error, Precision, Result, TimeRange, error, fail};
 use sql_context::catalogs::names::quote_ident;
 use sql_context::catalogs::show::describe::quote_literal;
 use syntax::pgvalue::TimeZone;
@@ -12,12 +13,14 @@ use syntax::points::lines::{LineBatch, find_line_end, parse_precision};
 use syntax::points::{Point, PointSource, Position};
 
 use super::convert::prefix_error;
+use super::duplicates::{DuplicateFinder, RowKey};
+use super::influx_export::ExportFilter;
 use super::proposal::{format_create_database, propose_keep_minutes};
 use super::records::RECORD_BYTES_MAX;
 use super::resume::Checkpoint;
 use super::source::{InputFile, file_error};
 use super::table::{QueryRunner, TimeLimits, look_up_database, parse_name};
-use super::{ImportArgs, ImportOptions, format_count};
+use super::{ImportArgs, ImportOptions, StoredRows, TablePath, format_count};
 use crate::client::transfer::TransferSession;
 use crate::stdio::{print_error, print_status};
 
@@ -41,12 +44,21 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     let time_format = options.time_format.clone().or_else(|| args.find_manifest().map(|_| "epoch ns".to_owned()));
     let options = &ImportOptions { time_format, ..options.clone() };
     let unit = options.time_format.as_deref().unwrap_or("ns").trim_start_matches("epoch ");
-    let (unit_ns, files, mut check) = (parse_precision(unit)?, args.open_files()?, SyntaxCheck::default());
+    let (unit_ns, files, mut check) = (
+        parse_precision(unit)?,
+        args.open_files()?,
+        SyntaxCheck { keys: DuplicateFinder::new(super::check::KEYS_MAX), ..SyntaxCheck::default() },
+    );
     for file in &files {
-        check.read_file(file, unit_ns, options).map_err(|error| prefix_error(&file.name, &error))?;
+        check
+            .read_file(file, unit_ns, options, ExportFilter::new(args.context.as_ref()))
+            .map_err(|error| prefix_error(&file.name, &error))?;
     }
+    check.keys.finish_pass();
+    check.check_context(args.context.as_ref())?;
     let mut session = args.server.connect(TimeZone::UTC).await?;
-    let (is_new, name) = (look_up_database(&mut session, &database.name).await?.is_none(), quote_ident(&database.name));
+    let limits = look_up_database(&mut session, &database.name).await?;
+    let (is_new, name) = (limits.is_none(), quote_ident(&database.name));
     if is_new {
         let limits = TimeLimits { precision: Precision::Nano, keep_minutes: propose_keep_minutes(check.earliest_day) };
         let create = format_create_database(&database.name, limits);
@@ -58,12 +70,18 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     let statement = format!(
         "COPY DATABASE {name} FROM STDIN (FORMAT lines, ON_ERROR ignore, LOG_VERBOSITY verbose, TIME_FORMAT {time_format})"
     );
+    let stored = check.count_stored(&mut session, &database.name, limits).await;
     let mut loader = LineLoader { args, session, statement, written: 0, rejected: 0 };
     for file in &files {
         let mut checkpoint = args.load_checkpoint(file, is_new)?;
         let loaded = loader.load_file(file, &mut checkpoint).await;
         loaded.map_err(|error| checkpoint.explain(prefix_error(&file.name, &error)))?;
         checkpoint.finish();
+    }
+    if let Some(warning) =
+        stored.describe_replaced(&mut loader.session, loader.written.saturating_sub(check.keys.replaced)).await
+    {
+        print_error(format_args!("warning: {warning}"));
     }
     let skipped =
         (loader.rejected > 0).then(|| format!(", skipping {}", format_count(loader.rejected, "invalid line")));
@@ -75,25 +93,92 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
 struct SyntaxCheck {
     invalid_lines: u64,
     earliest_day: Option<i64>,
+    keys: DuplicateFinder,
+    tables: HashSet<String>,
+    contexts: BTreeSet<String>,
+    has_ddl: bool,
+    has_untimed_lines: bool,
 }
 
 impl SyntaxCheck {
-    fn read_file(&mut self, file: &InputFile, unit_ns: i64, options: &ImportOptions) -> Result<()> {
+    fn read_file(
+        &mut self,
+        file: &InputFile,
+        unit_ns: i64,
+        options: &ImportOptions,
+        mut filter: ExportFilter,
+    ) -> Result<()> {
         let (mut blocks, mut position) = (file.read_blocks("checking")?, Position::default());
         let mut batch = LineBatch { data: Vec::new(), is_last: false, unit_ns };
         while let Some((block, is_last)) = blocks.next_block()? {
             batch.data.drain(..std::mem::take(&mut position.offset));
-            batch.data.extend_from_slice(block);
+            filter.append(block, &mut batch.data);
             batch.is_last = is_last;
             let mut point = Point::default();
             while let Some(read) = batch.read_point(&mut position, &mut point) {
-                let checked = self.add_line(read.map(|()| point.time_ns), options);
+                let checked = read
+                    .and_then(|()| batch.decode_series(point.series_key))
+                    .map(|series| self.add_key(series, &point));
+                let checked = self.add_line(checked.map(|()| point.time_ns), options);
                 checked.map_err(|error| {
                     prefix_error(&format!("line {}", point.number), &error).with_detail("Nothing was written.")
                 })?;
             }
         }
+        self.has_ddl |= filter.has_ddl;
+        self.contexts.extend(filter.contexts);
         Ok(())
+    }
+
+    fn add_key(&mut self, mut series: syntax::points::Series<'_>, point: &Point<'_>) {
+        series.tags.sort_unstable();
+        let table = series.measurement.replace('.', "_");
+        self.keys.add(
+            RowKey {
+                series: self.tables.hasher().hash_one((&table, series.tags)),
+                ticks: point.time_ns.unwrap_or(0) as i64,
+            },
+            point.number,
+        );
+        self.has_untimed_lines |= point.time_ns.is_none();
+        self.tables.insert(table);
+    }
+
+    /// Fails unless it is clear which parts of an InfluxDB export are wanted.
+    fn check_context(&self, wanted: Option<&String>) -> Result<()> {
+        let problem = match wanted {
+            Some(wanted) if wanted != "all" && !self.contexts.contains(wanted) => {
+                format!("the input has no context {wanted}")
+            }
+            None if self.contexts.len() > 1 && (self.has_ddl || self.keys.replaced > 0) => {
+                "the input has several databases or retention policies, whose rows can replace each other".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        let choices: String = self.contexts.iter().map(|context| format!("\n  --context '{context}'")).collect();
+        Err(error!(InvalidParameterValue, "{problem}")
+            .with_hint(format!("Nothing was written. Choose with an option:{choices}\n  --context all: merge them")))
+    }
+
+    /// Counts the stored rows that the lines could replace. `limits` are those of the database, if it existed.
+    async fn count_stored(
+        &self,
+        session: &mut TransferSession,
+        database: &str,
+        limits: Option<TimeLimits>,
+    ) -> StoredRows {
+        let tables = self.tables.iter().filter(|_| limits.is_some()).map(|name| TablePath {
+            database: database.to_owned(),
+            schema: Some("public".to_owned()),
+            name: name.clone(),
+        });
+        let tick = limits.map_or(1, |limits| limits.precision.nanos_per_tick());
+        let times = self
+            .keys
+            .times
+            .filter(|_| !self.has_untimed_lines)
+            .map(|nanos| TimeRange { min: nanos.min.div_euclid(tick), max: nanos.max.div_euclid(tick) });
+        StoredRows::count(session, &tables.collect::<Vec<_>>(), times).await
     }
 
     fn add_line(&mut self, time_ns: Result<Option<i128>>, options: &ImportOptions) -> Result<()> {
@@ -136,9 +221,9 @@ impl LineLoader<'_> {
     async fn load_file(&mut self, file: &InputFile, checkpoint: &mut Checkpoint) -> Result<()> {
         let (mut blocks, chunk_bytes) =
             (file.read_blocks("importing")?, usize::from(self.args.chunk_mib.min(CHUNK_MIB_MAX)) << 20);
-        let (mut pending, mut last_line) = (Vec::new(), 0);
+        let (mut pending, mut last_line, mut filter) = (Vec::new(), 0, ExportFilter::new(self.args.context.as_ref()));
         while let Some((block, is_last)) = blocks.next_block()? {
-            pending.extend_from_slice(block);
+            filter.append(block, &mut pending);
             pending.extend(is_last.then_some(b'\n'));
             if pending.len() > RECORD_BYTES_MAX {
                 fail!(ProgramLimitExceeded, "line {} is longer than {} MiB", last_line + 1, RECORD_BYTES_MAX >> 20);

@@ -46,6 +46,9 @@ impl CsvLoader {
                         Err(_) if self.invalid_lines > 0 => self.invalid_lines -= 1,
                         Err(error) => return Err(prefix_error(&format!("line {last_line}"), &error)),
                     }
+                } else if plan.orders_repeated_hours {
+                    // The rows that are already stored show which pass of an hour comes next.
+                    let _ = converter.convert(record);
                 }
                 Ok(())
             })?;

@@ -33,16 +33,21 @@ pub(super) fn match_columns(profile: &Profile, table: &Destination) -> Result<Co
         indices[key] = find_time_column(profile, |index| !indices.contains(&Some(index)))?;
     }
     // With columns `date` and `time`, a key named `time` needs both.
-    if let Some((key, date)) = key.and_then(|key| Some((key, indices[key]?.checked_sub(1)?)))
-        && profile.has_separate_time(date)
+    let is_date = |index: &usize| profile.columns[*index].is_mostly(profile.columns[*index].times);
+    if let Some(key) = key.filter(|key| indices[*key].is_some())
+        && let Some(date) = (0..layout.names.len())
+            .filter(is_date)
+            .filter(|date| profile.find_time_of_day(*date) == indices[key])
+            .min_by_key(|date| (Some(date + 1) != indices[key], profile.columns[*date].numbers))
     {
         indices[key] = Some(date);
     }
     let mapping = table.columns.iter().zip(&indices).filter_map(|(column, index)| {
         let index = (*index)?;
-        let is_split =
-            column.data_type.is_timestamp() && profile.has_separate_time(index) && !indices.contains(&Some(index + 1));
-        Some((FieldSource { index, time_of_day: is_split.then_some(index + 1) }, column.clone()))
+        let time_of_day = profile
+            .find_time_of_day(index)
+            .filter(|time| column.data_type.is_timestamp() && !indices.contains(&Some(*time)));
+        Some((FieldSource { index, time_of_day }, column.clone()))
     });
     let mapping = mapping.collect();
     check_required_columns(profile, table, &mapping)?;

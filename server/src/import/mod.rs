@@ -13,6 +13,7 @@ mod convert;
 mod duplicates;
 mod encoding;
 mod file_list;
+mod influx_export;
 mod layout;
 mod lines;
 mod load;
@@ -25,8 +26,11 @@ mod proposal;
 mod records;
 mod resume;
 mod source;
+mod states;
+mod stored_rows;
 mod table;
 mod times;
+mod zones;
 
 pub(crate) use command::{FileFormat, ImportArgs, MANIFEST_PREFIX, QUERY_FILE, SCHEMA_FILE};
 pub(crate) use convert::RowConverter;
@@ -38,6 +42,7 @@ pub(crate) use plan::{FieldSource, ImportPlan};
 pub(crate) use profile::Profile;
 pub(crate) use records::{Record, RecordReader};
 pub(crate) use source::{GZIP_MAGIC, file_error};
+pub(crate) use stored_rows::StoredRows;
 pub(crate) use table::{ColumnRole, Destination, QueryRunner, TableColumn, TablePath};
 
 /// Formats a count with its noun, such as `1 row` or `2 rows`.

@@ -25,6 +25,9 @@ pub(crate) struct ImportOptions {
     /// The character between fields, or "tab".
     #[arg(long, value_name = "CHARACTER")]
     pub(crate) delimiter: Option<String>,
+    /// The character around quoted fields: " or '.
+    #[arg(long, value_name = "CHARACTER")]
+    pub(crate) quote: Option<char>,
     /// The encoding of a file without a byte order mark, such as windows-1251 or shift_jis.
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<String>,
@@ -124,10 +127,7 @@ impl AskedOption {
 impl ImportOptions {
     /// Returns the time zone of times without an offset. An offset counts eastwards, as in ISO 8601.
     pub(crate) fn parse_timezone(&self) -> Result<TimeZone> {
-        match self.timezone.as_deref() {
-            None => Ok(TimeZone::UTC),
-            Some(name) => TimeZone::from_name(name).map_or_else(|| TimeZone::parse_timestamp_zone(name), Ok),
-        }
+        self.timezone.as_deref().map_or(Ok(TimeZone::UTC), super::zones::parse_zone)
     }
 
     /// Sets the option that a question asked for.

@@ -12,6 +12,7 @@ use super::profile::Profile;
 use super::proposal::{format_create_database, format_create_table, is_padding, propose_columns, propose_limits};
 use super::table::{ColumnRole, Destination, TableColumn, TimeLimits};
 use super::times::TimeNotation;
+use super::zones::names_zone;
 
 /// The position of a value in a record.
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -46,6 +47,12 @@ pub(crate) struct ImportPlan {
     pub(super) notations: Vec<Notation>,
     /// The columns of the file that are left out because they seem to be empty.
     pub(super) padding: Vec<usize>,
+    /// The columns of the file that hold time slots, of which the start is stored.
+    pub(super) slots: Vec<usize>,
+    /// Another column that could be the key.
+    pub(crate) other_time_column: Option<String>,
+    /// Whether the order of the rows decides which pass of a repeated hour a key is in. Otherwise it is the second.
+    pub(crate) orders_repeated_hours: bool,
     pub(crate) questions: Vec<Question>,
     pub(crate) warnings: Vec<String>,
 }
@@ -96,8 +103,14 @@ impl ImportPlan {
             mapping: Vec::new(),
             notations: Vec::new(),
             padding,
+            slots: Vec::new(),
+            other_time_column: mapping
+                .iter()
+                .find(|(_, column)| column.role == ColumnRole::Column && column.data_type.is_timestamp())
+                .map(|(source, _)| profile.layout.names[source.index].clone()),
+            orders_repeated_hours: false,
             questions: Vec::new(),
-            warnings: Vec::new(),
+            warnings: profile.layout.warnings.clone(),
         };
         for (source, column) in mapping {
             plan.add_column(profile, source, column);
@@ -127,7 +140,16 @@ impl ImportPlan {
                 column.name
             ));
         }
-        self.warn_about_label(source.index, &column);
+        let (clock, name) = (source.time_of_day.unwrap_or(source.index), &column.name);
+        if matches!(notation, Ok(Notation::Time(_))) && profile.columns[clock].has_slots() {
+            self.slots.push(clock);
+            self.warnings.push(format!("column \"{name}\" gets the start of each time slot"));
+        }
+        if column.data_type.is_text() && self.table.columns.is_empty() && profile.has_joined_values(source.index) {
+            self.warnings
+                .push(format!("column \"{name}\" is text, because it has commas where others have decimal points"));
+        }
+        self.warn_about_label(source, &column);
         self.notations.push(notation.unwrap_or_else(|question| {
             if self.questions.iter().all(|asked| asked.option != question.option) {
                 self.questions.push(question);
@@ -138,11 +160,19 @@ impl ImportPlan {
     }
 
     /// Warns if the header of a column says more than the import makes use of.
-    fn warn_about_label(&mut self, index: usize, column: &TableColumn) {
+    fn warn_about_label(&mut self, FieldSource { index, time_of_day }: FieldSource, column: &TableColumn) {
         let label = self.layout.label(index);
-        let has_offset = ["GMT+", "GMT-", "UTC+", "UTC-"].iter().any(|zone| label.contains(zone));
-        if has_offset && self.options.timezone.is_none() {
-            self.warnings.push(format!("the offset in the header {label:?} is not applied; specify the time zone"));
+        let is_zone_column = matches!(&*self.layout.names[index], "tz" | "timezone" | "time_zone" | "utc_offset");
+        let mut labels = [index].into_iter().chain(time_of_day).map(|at| self.layout.label(at));
+        if self.options.timezone.is_none()
+            && !self.options.exact
+            && let Some(label) =
+                labels.find(|label| is_zone_column || (column.data_type.is_timestamp() && names_zone(label)))
+        {
+            self.warnings.push(format!(
+                "the offset in the {} {label:?} is not applied; specify the time zone",
+                if is_zone_column { "column" } else { "header" }
+            ));
         }
         let name = super::layout::normalize_name(label);
         if label != column.name && name != self.layout.names[index] && self.layout.names.contains(&name) {
@@ -172,6 +202,18 @@ impl ImportPlan {
             let choices = vec![Choice { value: "skip", label: "import the other columns".to_owned() }];
             self.questions.push(Question { option: AskedOption::UnknownColumns, message, choices });
         }
+    }
+
+    /// Decides from a sample how repeated hours are read, for an import that sees its file only once.
+    pub(crate) fn examine_repeated_hours(mut self, sample: &[u8]) -> Result<Self> {
+        let (mut converter, is_whole) = (super::RowConverter::new(&self)?, sample.len() < super::SAMPLE_BYTES);
+        // Invalid lines are reported later.
+        self.layout.read_rows().feed(sample, is_whole, |record| {
+            let _ = converter.convert(record);
+            Ok(())
+        })?;
+        self.orders_repeated_hours = converter.has_repeated_hour() || !is_whole;
+        Ok(self)
     }
 
     pub(super) fn has_role(&self, role: ColumnRole) -> bool {

@@ -11,7 +11,8 @@ use super::layout::{Layout, SAMPLE_BYTES};
 use super::numbers::{is_boolean, is_missing, is_numeric_code, normalize_number};
 use super::options::{AskedOption, Choice, DecimalMark, ImportOptions, Question};
 use super::records::Record;
-use super::times::{TimeNotation, is_ordered_date, nanos_of_day, read_time_of_day};
+use super::states::StateColumns;
+use super::times::{TimeNotation, is_ordered_date, nanos_of_day, read_time_of_day, split_slot};
 
 /// The number of different values at which a column is no longer proposed as a tag.
 const DISTINCT_MAX: usize = 100_000;
@@ -20,6 +21,11 @@ const TAG_BYTES_MAX: usize = 128;
 /// The number of ambiguous numbers that one unambiguous number can settle. Rarer evidence may be a typing error.
 const AMBIGUOUS_PER_EVIDENCE: u64 = 20;
 
+/// The first words in the names of columns with times of day.
+const CLOCK_WORDS: [&str; 9] = ["time", "hour", "clock", "zeit", "uhrzeit", "heure", "hora", "ora", "tijd"];
+/// The number of offsets that one place has during a year.
+const OFFSETS_MAX: usize = 2;
+
 /// The statistics of the columns of a file.
 pub(crate) struct Profile {
     pub(super) layout: Layout,
@@ -27,6 +33,7 @@ pub(crate) struct Profile {
     pub(super) columns: Vec<ColumnProfile>,
     pub(super) rows: u64,
     notations: Vec<TimeNotation>,
+    pub(super) states: StateColumns,
 }
 
 /// The statistics of one column. Arrays of two are indexed by [`DecimalMark`].
@@ -53,6 +60,10 @@ pub(super) struct ColumnProfile {
     /// The number of values that are a time of day without a date.
     pub(super) times_of_day: u64,
     pub(super) has_time_of_day: bool,
+    /// The number of values that may be time slots, their greatest length in minutes, and a few of their different ends.
+    slots: u64,
+    slot_minutes: i64,
+    slot_ends: HashSet<String>,
     /// The digits needed for fractions of a second: 0, 3, 6 or 9.
     pub(super) second_digits: u32,
     pub(super) earliest_day: Option<i64>,
@@ -60,6 +71,8 @@ pub(super) struct ColumnProfile {
     pub(super) is_identifier: bool,
     /// Whether the column is named like a version, so that 1.1 and 1.10 are different values.
     is_version: bool,
+    /// Whether the column is named like a code, so that 4E21 is hexadecimal.
+    is_code: bool,
     /// The hashes of the different values, or `None` if there are too many or one is too long for a tag.
     pub(super) distinct: Option<HashSet<u64>>,
 }
@@ -68,6 +81,13 @@ impl ColumnProfile {
     /// Returns whether `count` values are enough to decide the type. The others are then reported as invalid.
     pub(super) fn is_mostly(&self, count: u64) -> bool {
         count > 0 && 3 * count >= 2 * self.values
+    }
+
+    /// Returns whether the values end in time slots, and not in times with a negative offset.
+    pub(super) fn has_slots(&self) -> bool {
+        self.slots > 0
+            && self.slots >= self.times + self.times_of_day
+            && (self.slot_minutes <= 60 || self.slot_ends.len() > OFFSETS_MAX)
     }
 
     fn add_value(&mut self, line: u64, text: &str, notations: &[TimeNotation]) {
@@ -101,11 +121,19 @@ impl ColumnProfile {
             _ => {}
         }
         self.numbers += 1;
-        self.has_numeric_code |= is_numeric_code(text) || (self.is_version && text.contains('.'));
+        self.has_numeric_code |= is_numeric_code(text)
+            || (self.is_version && text.contains('.'))
+            || (self.is_code && text.contains(['e', 'E']) && text.bytes().all(|byte| byte.is_ascii_hexdigit()));
         true
     }
 
     fn add_time(&mut self, line: u64, text: &str, notations: &[TimeNotation]) -> bool {
+        let slot = split_slot(text);
+        if let Some((start, minutes)) = slot {
+            (self.slots, self.slot_minutes) = (self.slots + 1, self.slot_minutes.max(minutes));
+            self.slot_ends.extend((self.slot_ends.len() <= OFFSETS_MAX).then(|| text[start.len()..].to_owned()));
+        }
+        let text = slot.map_or(text, |(start, _)| start);
         if let Some(time) = read_time_of_day(text) {
             self.times_of_day += 1;
             self.add_fraction(&time);
@@ -159,11 +187,16 @@ impl Profile {
             times_by_notation: vec![0; notations.len()],
             is_identifier: matches!(name.rsplit('_').next(), Some("id" | "device" | "sensor" | "station" | "channel")),
             is_version: matches!(name.rsplit('_').next(), Some("version" | "ver" | "firmware" | "revision")),
+            is_code: matches!(
+                name.rsplit('_').next(),
+                Some("id" | "device" | "station" | "code" | "serial" | "address" | "hex")
+            ),
             distinct: Some(HashSet::new()),
             ..ColumnProfile::default()
         };
         Ok(Self {
             columns: layout.names.iter().map(new_column).collect(),
+            states: StateColumns::new(&layout.names),
             layout,
             options: options.clone(),
             rows: 0,
@@ -187,13 +220,31 @@ impl Profile {
             for (column, text) in self.columns.iter_mut().zip(record.trimmed_fields()) {
                 column.add_value(record.line, text, &self.notations);
             }
+            self.states.add_record(record, &self.columns);
         }
     }
 
-    /// Returns whether column `index` holds dates and the next one holds their times of day.
-    pub(super) fn has_separate_time(&self, index: usize) -> bool {
-        !self.columns[index].has_time_of_day
-            && self.columns.get(index + 1).is_some_and(|next| next.is_mostly(next.times_of_day))
+    /// Returns the column with the times of day for the dates in column `index`: the next one, or one that is named so.
+    pub(super) fn find_time_of_day(&self, index: usize) -> Option<usize> {
+        let is_named = |at: &usize| match self.layout.header {
+            Some(_) => self.layout.names[*at].split('_').next().is_some_and(|word| CLOCK_WORDS.contains(&word)),
+            None => at + 1 == index,
+        };
+        let mut candidates = [index + 1].into_iter().chain((0..self.columns.len()).filter(is_named));
+        candidates
+            .find(|at| *at != index && self.columns.get(*at).is_some_and(|other| other.is_mostly(other.times_of_day)))
+            .filter(|_| !self.columns[index].has_time_of_day)
+    }
+
+    /// Returns whether the commas in a column join several values, since the file has decimal points elsewhere.
+    pub(super) fn has_joined_values(&self, index: usize) -> bool {
+        let proves = |column: &ColumnProfile, mark| {
+            column.is_mostly(column.numbers) && !column.has_numeric_code && column.find_proven_mark() == Some(mark)
+        };
+        self.layout.delimiter == b','
+            && self.options.decimal.is_none()
+            && proves(&self.columns[index], DecimalMark::Comma)
+            && self.columns.iter().any(|other| proves(other, DecimalMark::Point))
     }
 
     /// Returns the decimal mark of a column, or `None` if no value so far depends on it.

@@ -24,8 +24,7 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
     };
     let (texts, tags) = (find_all(&options.text)?, options.tags.as_deref().map(find_all).transpose()?);
     let time = find_time_column(profile, |index| !texts.contains(&index))?;
-    let time_of_day =
-        time.filter(|index| profile.has_separate_time(*index) && !texts.contains(&(index + 1))).map(|index| index + 1);
+    let time_of_day = time.and_then(|index| profile.find_time_of_day(index)).filter(|index| !texts.contains(index));
     let is_used = |index: &usize| Some(*index) != time_of_day && !is_padding(profile, *index);
     let indices: Vec<usize> = (0..layout.names.len()).filter(is_used).collect();
     let is_series = time.is_some() && indices.len() > 1 && options.duplicates != Some(DuplicatePolicy::Keep);
@@ -87,9 +86,10 @@ pub(super) fn find_time_column(profile: &Profile, is_available: impl Fn(usize) -
             has_time_name,
             index == 0 && (layout.header.is_none() || options.time_format.is_some()),
         ];
-        Some((reasons.iter().position(|applies| *applies)?, index))
+        // InfluxDB 2 exports the range of its query before the time.
+        Some((matches!(layout.label(index), "_start" | "_stop"), reasons.iter().position(|applies| *applies)?, index))
     });
-    Ok(ranked.min().map(|(_, index)| index))
+    Ok(ranked.min().map(|(.., index)| index))
 }
 
 fn infer_type(profile: &Profile, index: usize, timestamp: DataType) -> DataType {
@@ -97,7 +97,7 @@ fn infer_type(profile: &Profile, index: usize, timestamp: DataType) -> DataType 
     if column.is_mostly(column.numbers) {
         let mark = profile.choose_mark(index).ok().flatten().unwrap_or(DecimalMark::Point);
         match column.has_fraction[mark as usize] {
-            _ if column.has_numeric_code => DataType::Text,
+            _ if column.has_numeric_code || profile.has_joined_values(index) => DataType::Text,
             true => DataType::Double,
             false => DataType::BigInt,
         }
@@ -116,7 +116,7 @@ fn is_like_tag(profile: &Profile, index: usize, data_type: DataType) -> bool {
     let repeats =
         column.distinct.as_ref().is_some_and(|distinct| (1..=profile.rows / 2).contains(&(distinct.len() as u64)));
     let is_name = data_type == DataType::Text || (data_type == DataType::BigInt && column.is_identifier);
-    is_name && repeats && 10 * column.filled >= 9 * profile.rows
+    is_name && repeats && !profile.states.contains(index) && 10 * column.filled >= 9 * profile.rows
 }
 
 /// Returns limits under which no time of the file is rounded, and none expires within a year.

@@ -53,16 +53,16 @@ impl Record {
 
     /// Reads the record at the start of `data`, and returns its length without the line ending. A malformed record ends
     /// with its first line, so that a stray quote costs only that line.
-    fn read(&mut self, data: &[u8], delimiter: u8, is_last: bool) -> Option<usize> {
+    fn read(&mut self, data: &[u8], delimiter: u8, mark: u8, is_last: bool) -> Option<usize> {
         let mut values = std::mem::take(&mut self.values).into_bytes();
         values.clear();
         self.fields.clear();
         let mut at = 0;
         self.fault = loop {
             let (start, quote) = (values.len(), skip_spaces(data, at, delimiter));
-            let is_quoted = data.get(quote) == Some(&b'"');
+            let is_quoted = data.get(quote) == Some(&mark);
             if is_quoted {
-                match read_quoted(data, quote + 1, &mut values) {
+                match read_quoted(data, quote + 1, mark, &mut values) {
                     Some(end) => at = skip_spaces(data, end, delimiter),
                     None if is_last => break Some("a quote is not closed"),
                     None => return None,
@@ -101,14 +101,14 @@ fn skip_spaces(data: &[u8], at: usize, delimiter: u8) -> usize {
 }
 
 /// Appends the quoted text that starts at `at` to `out`, and returns the position after its closing quote.
-fn read_quoted(data: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
+fn read_quoted(data: &[u8], mut at: usize, mark: u8, out: &mut Vec<u8>) -> Option<usize> {
     loop {
-        let quote = at + memchr::memchr(b'"', &data[at..])?;
+        let quote = at + memchr::memchr(mark, &data[at..])?;
         out.extend_from_slice(&data[at..quote]);
-        if data.get(quote + 1) != Some(&b'"') {
+        if data.get(quote + 1) != Some(&mark) {
             return Some(quote + 1);
         }
-        out.push(b'"');
+        out.push(mark);
         at = quote + 2;
     }
 }
@@ -118,6 +118,7 @@ pub(crate) struct RecordReader {
     /// The converter to UTF-8, unless the file is UTF-8 already.
     decoder: Option<Decoder>,
     delimiter: u8,
+    quote: u8,
     /// Records that start before this line are skipped.
     first_line: u64,
     next_line: u64,
@@ -135,11 +136,16 @@ impl RecordReader {
             delimiter,
             first_line,
             next_line: 1,
+            quote: b'"',
             buffer: Vec::new(),
             awaited_bytes: UTF8_BOM.len(),
             record_bytes_max: RECORD_BYTES_MAX,
             record: Record::default(),
         }
+    }
+
+    pub(super) fn with_quote(self, quote: u8) -> Self {
+        Self { quote, ..self }
     }
 
     /// Calls `visit` for each record that `block` completes. `is_last` means that the file ends with this block.
@@ -181,7 +187,7 @@ impl RecordReader {
     /// Reads the record at offset `at` of the buffer, and returns its length. Returns `None` if it is incomplete.
     fn read_record(&mut self, at: usize, is_last: bool) -> Option<usize> {
         let (data, record) = (Some(&self.buffer[at..]).filter(|data| !data.is_empty())?, &mut self.record);
-        let end = record.read(data, self.delimiter, is_last)?;
+        let end = record.read(data, self.delimiter, self.quote, is_last)?;
         let length = match data[end..] {
             [] | [b'\r'] if !is_last => return None,
             [] => end,

@@ -1,0 +1,46 @@
+//! Finds out how many stored rows an import has replaced, by counting the rows before and after it.
+
+use super::format_count;
+use super::table::{QueryRunner, TablePath};
+use model::TimeRange;
+
+/// The number of rows in some time series before an import.
+pub(crate) struct StoredRows {
+    queries: Vec<String>,
+    before: u64,
+}
+
+impl StoredRows {
+    /// Counts the rows within `times`. A table that is missing or cannot be read counts as empty.
+    pub(crate) async fn count(runner: &mut impl QueryRunner, tables: &[TablePath], times: Option<TimeRange>) -> Self {
+        let condition = times
+            .map(|times| format!(" WHERE _rowts >= {} AND _rowts <= {}", times.min, times.max))
+            .unwrap_or_default();
+        let mut stored = Self {
+            queries: tables.iter().map(|table| format!("SELECT count(*) FROM {table}{condition}")).collect(),
+            before: 0,
+        };
+        for query in &stored.queries {
+            stored.before += fetch_count(runner, query).await.unwrap_or(0);
+        }
+        stored
+    }
+
+    /// Returns a warning if the tables have grown by less than the number of `distinct` rows that were written.
+    pub(crate) async fn describe_replaced(&self, runner: &mut impl QueryRunner, distinct: u64) -> Option<String> {
+        let mut replaced = Some(self.before + distinct).filter(|_| self.before > 0)?;
+        for query in &self.queries {
+            replaced = replaced.saturating_sub(fetch_count(runner, query).await?);
+        }
+        (replaced > 0).then(|| {
+            format!(
+                "the import replaced {} with the same time and tags; to keep both, a tag must tell them apart",
+                format_count(replaced.min(self.before), "stored row")
+            )
+        })
+    }
+}
+
+async fn fetch_count(runner: &mut impl QueryRunner, query: &str) -> Option<u64> {
+    runner.query_row(query).await.ok()??.first()?.parse().ok()
+}
