@@ -52,7 +52,7 @@ fn append_values(table: &Destination, record: &Record, out: &mut Vec<u8>) -> Res
     append_name(&table.path.name, out)?;
     for (tag, value) in given(ColumnRole::Tbname).chain(given(ColumnRole::Tag)) {
         out.push(b',');
-        append_name(&tag.name, out)?;
+        append_name(&tag.sent_name, out)?;
         out.push(b'=');
         append_name(value, out).map_err(|value| format!("{value} in tag \"{}\"", tag.name))?;
     }
@@ -65,7 +65,7 @@ fn append_values(table: &Destination, record: &Record, out: &mut Vec<u8>) -> Res
 }
 
 fn append_field(column: &TableColumn, value: &str, out: &mut Vec<u8>) -> Result<(), String> {
-    append_name(&column.name, out)?;
+    append_name(&column.sent_name, out)?;
     let is_exact_float = || {
         let digits = if value.contains('.') { value.trim_end_matches('0').trim_end_matches('.') } else { value };
         value.parse::<f64>().is_ok_and(|float| float.to_string() == digits)

@@ -1,7 +1,7 @@
 //! `marigraph export`: writes a table or the result of a query as CSV or line protocol.
 //!
-//! A time series gets one file for each slice of time. Existing files are skipped, so that an interrupted export can be
-//! repeated.
+//! A time series gets one file for each slice of time. A repeated export replaces only the files whose rows have
+//! changed.
 
 mod lines;
 mod output;
@@ -13,7 +13,7 @@ use chrono::DateTime;
 use clap::Args;
 use futures::TryStreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
-use model::{Result, error, fail};
+use model::{DataType, Result, error, fail};
 use sql_context::catalogs::names::quote_ident;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{DateOrder, DateTimeFields, TimeZone};
@@ -24,6 +24,7 @@ use crate::import::{
     Destination, FILE_LIST, FileFormat, MANIFEST_PREFIX, QUERY_FILE, QueryRunner, SCHEMA_FILE, TablePath,
     check_file_sizes, file_error, format_count, format_file_list,
 };
+use crate::stdio::print_error;
 use lines::LineFormatter;
 use output::OutputFile;
 
@@ -164,7 +165,8 @@ impl Export<'_> {
                     SCHEMA_FILE,
                     format!(
                         "{MANIFEST_PREFIX} from {:?} to {extension} files{span}\n{}",
-                        table.path.database, table.definition
+                        table.path.database,
+                        format_definition(table)
                     ),
                 )
             }
@@ -177,6 +179,10 @@ impl Export<'_> {
             .any(|entry| entry.file_name() == FILE_LIST || entry.file_name().to_string_lossy().ends_with(&extension));
         match std::fs::read_to_string(&path) {
             Ok(existing) if existing == text => Ok(()),
+            // Version 0.3 did not write the setting.
+            Ok(existing) if existing == text.replace(SET_TYPES, "").replace(RESET_TYPES, "") => {
+                OutputFile::create(path, false)?.write(text.into_bytes()).await?.finish()
+            }
             Err(fault) if fault.kind() != ErrorKind::NotFound => Err(file_error("read", &path, &fault)),
             Err(_) if !has_data => OutputFile::create(path, false)?.write(text.into_bytes()).await?.finish(),
             _ => Err(error!(
@@ -222,11 +228,27 @@ impl Export<'_> {
         let name = format!("{stem}{}", self.args.extension());
         let path = self.args.out.join(&name);
         self.file_names.push(name);
-        if path.exists() {
-            return Ok(());
+        if !path.exists() {
+            self.written_files += 1;
+            return self.copy_rows(condition, OutputFile::create(path, self.args.gzip)?).await;
         }
-        self.written_files += 1;
-        self.copy_rows(condition, OutputFile::create(path, self.args.gzip)?).await
+        let (fresh, rows_before) = (path.with_added_extension("new"), self.rows);
+        self.copy_rows(condition, OutputFile::create(fresh.clone(), self.args.gzip)?).await?;
+        let (old, new) =
+            (output::digest_lines(&path, self.args.gzip).await?, output::digest_lines(&fresh, self.args.gzip).await?);
+        if new != old && new.0 >= old.0 {
+            self.written_files += 1;
+            return std::fs::rename(&fresh, &path).map_err(|fault| file_error("write", &path, &fault));
+        }
+        if new != old {
+            // The file may be the only copy of rows that have expired.
+            print_error(format_args!(
+                "warning: {} has more rows than the table has now, and is kept; delete it to export it again",
+                path.display()
+            ));
+        }
+        self.rows = rows_before;
+        std::fs::remove_file(&fresh).map_err(|fault| file_error("remove", &fresh, &fault))
     }
 
     async fn copy_rows(&mut self, condition: &str, mut file: OutputFile) -> Result<()> {
@@ -256,4 +278,22 @@ impl Export<'_> {
         }
         file.write(block).await?.finish()
     }
+}
+
+const SET_TYPES: &str = "SET postgres_tables = on;\n";
+const RESET_TYPES: &str = "RESET postgres_tables;\n";
+
+/// Returns the statements that create a table with the same types in a session with default settings.
+fn format_definition(table: &Destination) -> String {
+    let needs_setting = table.key().is_none()
+        && table.columns.iter().any(|column| {
+            matches!(
+                column.data_type,
+                DataType::LocalTimestamp(_)
+                    | DataType::TimestampTz(Some(_))
+                    | DataType::BYTEA
+                    | DataType::CharacterVarying(DataType::UNLIMITED)
+            )
+        });
+    if needs_setting { format!("{SET_TYPES}{}{RESET_TYPES}", table.definition) } else { table.definition.clone() }
 }

@@ -1,7 +1,8 @@
 //! The output of an export: standard output, or a file that gets its name only when it is complete.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Write};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io::{self, BufRead, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
@@ -62,4 +63,21 @@ impl OutputFile {
         let renamed = file.sync_all().and_then(|()| std::fs::rename(path.with_added_extension(PARTIAL), &path));
         renamed.map_err(|fault| file_error("write", &path, &fault))
     }
+}
+
+/// Returns the number of lines in a file, and a hash of them that does not depend on their order.
+pub(super) async fn digest_lines(path: &Path, gzip: bool) -> Result<(u64, u64)> {
+    let file = File::open(path);
+    let digest = move || {
+        let input: Box<dyn io::Read> =
+            if gzip { Box::new(flate2::read::GzDecoder::new(file?)) } else { Box::new(file?) };
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        io::BufReader::new(input)
+            .split(b'\n')
+            .try_fold((0, 0_u64), |(count, sum), line| Ok((count + 1, sum.wrapping_add(hasher.hash_one(line?)))))
+    };
+    tokio::task::spawn_blocking(digest)
+        .await
+        .map_err(Error::internal)?
+        .map_err(|fault: io::Error| file_error("read", path, &fault))
 }

@@ -51,6 +51,8 @@ pub(crate) struct TableColumn {
     pub(crate) data_type: DataType,
     pub(crate) role: ColumnRole,
     pub(super) nullable: bool,
+    /// The name under which collectors send it.
+    pub(crate) sent_name: String,
 }
 
 /// The purpose of a column in its table.
@@ -65,7 +67,13 @@ pub(crate) enum ColumnRole {
 
 impl TableColumn {
     pub(super) fn new(name: &str, data_type: DataType, role: ColumnRole) -> Self {
-        Self { name: name.to_owned(), data_type, role, nullable: matches!(role, ColumnRole::Column | ColumnRole::Tag) }
+        Self {
+            sent_name: name.to_owned(),
+            name: name.to_owned(),
+            data_type,
+            role,
+            nullable: matches!(role, ColumnRole::Column | ColumnRole::Tag),
+        }
     }
 }
 
@@ -159,6 +167,7 @@ impl Destination {
             let data_type = if is_series { column.data_type.fallback_type() } else { column.data_type };
             TableColumn {
                 nullable: column.nullable && role != ColumnRole::Key,
+                sent_name: syntax::points::names::original_name(column).to_owned(),
                 ..TableColumn::new(&column.name, data_type, role)
             }
         };
