@@ -254,11 +254,13 @@ impl PointStage {
         let find_tag = |wanted: &str| tags.iter().find(|(name, _)| *name == wanted);
         let given = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
         let given = given
-            .map(
-                |(tag, value)| {
-                    if *tag == "tbname" { Ok(shorten(value, TABLE_NAME_BYTES)) } else { to_table_name(value) }
-                },
-            )
+            .map(|(tag, value)| {
+                if *tag == "tbname" && !value.starts_with('.') {
+                    Ok(shorten(value, TABLE_NAME_BYTES))
+                } else {
+                    to_table_name(value)
+                }
+            })
             .transpose()?;
         let is_derived = given.is_none();
         let mut key =

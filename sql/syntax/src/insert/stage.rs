@@ -680,12 +680,12 @@ fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {
     };
     if !is_table_name(name) {
         return Err(error!(InvalidName, "invalid table name \"{name}\"").with_hint(format!(
-            "a table name must be 1 to {TABLE_NAME_BYTES_MAX} bytes long and must not contain a dot"
+            "a table name must be 1 to {TABLE_NAME_BYTES_MAX} bytes long and must not start with a dot"
         )));
     }
     Ok(name)
 }
 
 fn is_table_name(name: &str) -> bool {
-    (1..=TABLE_NAME_BYTES_MAX).contains(&name.len()) && memchr::memchr2(b'.', 0, name.as_bytes()).is_none()
+    (1..=TABLE_NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && !name.contains('\0')
 }
