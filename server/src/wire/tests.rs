@@ -38,10 +38,6 @@ struct MockSession {
     changes: Vec<(String, String)>,
 }
 
-fn column(name: &str, pg_type: PgType) -> OutputColumn {
-    OutputColumn { name: name.to_owned(), pg_type, typmod: -1, table_oid: 0, attnum: 0 }
-}
-
 fn rows(count: usize) -> Rows {
     let schema =
         Arc::new(Schema::new(vec![Field::new("n", DataType::Int32, true), Field::new("t", DataType::Utf8, true)]));
@@ -55,7 +51,7 @@ fn rows(count: usize) -> Rows {
     };
     let starts: Vec<usize> = (0..count).step_by(2).collect();
     let batches = starts.into_iter().map(move |start| Ok(batch_of(start, (start + 2).min(count))));
-    let columns = Arc::from(vec![column("n", PgType::INT4), column("t", PgType::TEXT)]);
+    let columns = Arc::from(vec![OutputColumn::new("n", PgType::INT4), OutputColumn::new("t", PgType::TEXT)]);
     Rows { columns, schema, stream: Box::pin(futures::stream::iter(batches)), tag: "SELECT", binary: false }
 }
 

@@ -125,13 +125,7 @@ enum ShowSource {
 }
 
 fn output_columns(batch: &RecordBatch) -> Arc<[OutputColumn]> {
-    let column = |field: &Arc<Field>| OutputColumn {
-        name: field.name().clone(),
-        pg_type: syntax::pgtype::PgType::from_field(field),
-        typmod: -1,
-        table_oid: 0,
-        attnum: 0,
-    };
+    let column = |field: &Arc<Field>| OutputColumn::new(field.name(), syntax::pgtype::PgType::from_field(field));
     batch.schema().fields().iter().map(column).collect()
 }
 

@@ -64,7 +64,7 @@ pub(crate) type Description = (Vec<PgType>, Option<Arc<[OutputColumn]>>);
 
 /// Returns a result description with one text column of this name.
 pub(crate) fn text_columns(name: &str) -> Arc<[OutputColumn]> {
-    Arc::from([OutputColumn { name: name.to_owned(), pg_type: PgType::TEXT, typmod: -1, table_oid: 0, attnum: 0 }])
+    Arc::from([OutputColumn::new(name, PgType::TEXT)])
 }
 
 /// Builds a result whose columns are all text.

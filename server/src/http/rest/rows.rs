@@ -44,6 +44,7 @@ impl RowFormat {
                         output.put(":");
                     }
                     match text.is_valid(row) {
+                        true if column.has_literal_scale => output.put(text.value(row)),
                         true => self.put_value(column.pg_type, (slice.column(index), row), text.value(row), output),
                         false => output.put("null"),
                     }
@@ -102,6 +103,7 @@ fn describe_column<'a>(column: &'a OutputColumn, data_type: &DataType) -> (&'a s
     let declared = if column.typmod > 4 && column.pg_type.len < 0 { column.typmod - 4 } else { UNLIMITED_LENGTH };
     let (name, length) = match data_type {
         _ if column.pg_type.name.starts_with("reg") => ("VARCHAR", declared),
+        _ if column.has_literal_scale => ("DOUBLE", 8),
         DataType::Timestamp(..) => ("TIMESTAMP", 8),
         DataType::Boolean => ("BOOL", 1),
         DataType::Int8 => ("TINYINT", 1),

@@ -1,16 +1,21 @@
 //! Describes a query to the client: the names, types and source tables of its result columns, and the number of its
 //! parameters.
 
+use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, Fields};
+use datafusion::common::Column;
 use datafusion::common::ExprSchema as _;
+use datafusion::common::tree_node::TreeNodeRecursion;
+
 use datafusion::logical_expr::{self, LogicalPlan};
 use model::{Error, Result, error};
 use sqlparser::ast::{Expr, Query, Value};
 
 use crate::tables::layout::{ATTNUM, TABLE_OID};
+use crate::tree::Tree as _;
 use sql_context::error::strip_name_suffix;
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
 use syntax::visit::{Visit, Visitor};
@@ -26,24 +31,79 @@ pub(super) fn describe_plan(plan: &LogicalPlan) -> Arc<[OutputColumn]> {
     let describe = |(at, field): (usize, &Arc<Field>)| {
         let column = describe_column(field);
         let is_names = column.pg_type.element == PgType::TEXT.oid && collected_type(plan, at) == Some(PgType::NAME);
-        OutputColumn { pg_type: PgType::NAME.array_type().filter(|_| is_names).unwrap_or(column.pg_type), ..column }
+        OutputColumn {
+            pg_type: PgType::NAME.array_type().filter(|_| is_names).unwrap_or(column.pg_type),
+            has_literal_scale: has_literal_scale(plan, at),
+            ..column
+        }
     };
     plan.schema().fields().iter().enumerate().map(describe).collect()
 }
 
-/// Returns the type of the argument if the output column `at` is an `array_agg`, whose own field does not record it.
-fn collected_type(plan: &LogicalPlan, at: usize) -> Option<PgType> {
-    let input = plan.inputs().pop()?;
+/// Returns the expression that computes the output column `at`, and the plan that it reads.
+fn find_definition(plan: &LogicalPlan, at: usize) -> Option<(logical_expr::Expr, &LogicalPlan)> {
+    let inputs = plan.inputs();
+    let input = *inputs.first()?;
+    let find_input = |column: &Column| {
+        inputs.iter().find_map(|input| find_definition(input, input.schema().maybe_index_of_column(column)?))
+    };
+    let width = input.schema().fields().len();
     let expr = match plan {
         LogicalPlan::Projection(node) => node.expr.get(at)?,
-        LogicalPlan::Aggregate(node) => node.aggr_expr.get(at.checked_sub(node.group_expr_len().ok()?)?)?,
-        LogicalPlan::Sort(_) | LogicalPlan::Limit(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
-            return collected_type(input, at);
-        }
-        _ => return None,
+        LogicalPlan::Aggregate(node) => match at.checked_sub(node.group_expr_len().ok()?) {
+            Some(at) => node.aggr_expr.get(at)?,
+            None => node.group_expr.get(at)?,
+        },
+        LogicalPlan::Window(node) if at >= width => node.window_expr.get(at - width)?,
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) => return find_definition(input, at),
+        _ => return find_input(&plan.schema().qualified_field(at).into()),
     };
     match expr.clone().unalias_nested().data {
-        logical_expr::Expr::Column(column) => collected_type(input, input.schema().maybe_index_of_column(&column)?),
+        logical_expr::Expr::Column(column) => find_input(&column),
+        computed => Some((computed, input)),
+    }
+}
+
+/// Returns [`OutputColumn::has_literal_scale`] for the output column `at`.
+fn has_literal_scale(plan: &LogicalPlan, at: usize) -> bool {
+    use logical_expr::Expr::{Case, Cast, Column, Literal, ScalarFunction, ScalarSubquery};
+    if !plan.schema().field(at).data_type().is_decimal() {
+        return false;
+    }
+    let (mut columns, mut visited, mut has_literal) = (vec![(plan, at)], HashSet::new(), false);
+    while let Some((plan, at)) = columns.pop() {
+        if !plan.schema().field(at).data_type().is_decimal() || !visited.insert((std::ptr::from_ref(plan), at)) {
+            continue;
+        }
+        let Some((expr, input)) = find_definition(plan, at).filter(|(expr, _)| !matches!(expr, Cast(_))) else {
+            return false;
+        };
+        let mut parts = vec![&expr];
+        while let Some(part) = parts.pop() {
+            match part {
+                ScalarFunction(call) if call.name() == "pg_numeric" && (call.args.len() > 1 || *part == expr) => {
+                    return false;
+                }
+                Literal(value, _) => has_literal |= matches!(value.data_type(), DataType::Decimal128(_, 1..)),
+                Column(column) => columns.extend(input.schema().maybe_index_of_column(column).map(|at| (input, at))),
+                ScalarSubquery(inner) => has_literal |= has_literal_scale(&inner.subquery, 0),
+                Case(case) => {
+                    parts.extend(case.when_then_expr.iter().map(|(_, then)| &**then).chain(case.else_expr.as_deref()))
+                }
+                _ => drop(part.apply_children(|child| {
+                    parts.push(child);
+                    Ok(TreeNodeRecursion::Continue)
+                })),
+            }
+        }
+    }
+    has_literal
+}
+
+/// Returns the type of the argument if the output column `at` is an `array_agg`, whose own field does not record it.
+fn collected_type(plan: &LogicalPlan, at: usize) -> Option<PgType> {
+    let (expr, input) = find_definition(plan, at)?;
+    match expr {
         logical_expr::Expr::AggregateFunction(call) if call.func.name() == "array_agg" => {
             PgType::from_metadata(input.schema().field_from_column(call.params.args.first()?.try_as_col()?).ok()?)
         }
@@ -55,17 +115,14 @@ fn describe_column(field: &Field) -> OutputColumn {
     let declared = PgType::from_metadata(field).unwrap_or_else(|| PgType::from_field(field));
     if !matches_declared_type(declared, field.data_type()) {
         // A cast keeps the metadata of its operand, which no longer applies.
-        let pg_type = PgType::from_arrow(field.data_type());
-        let name = strip_name_suffix(field.name()).to_owned();
-        return OutputColumn { name, pg_type, typmod: -1, table_oid: 0, attnum: 0 };
+        return OutputColumn::new(strip_name_suffix(field.name()), PgType::from_arrow(field.data_type()));
     }
     let number = |key: &str| field.metadata().get(key).and_then(|text| text.parse::<i64>().ok());
     OutputColumn {
-        name: strip_name_suffix(field.name()).to_owned(),
-        pg_type: declared,
         typmod: number(PG_TYPMOD).and_then(|n| i32::try_from(n).ok()).unwrap_or(-1),
         table_oid: number(TABLE_OID).and_then(|n| u32::try_from(n).ok()).unwrap_or(0),
         attnum: number(ATTNUM).and_then(|n| i16::try_from(n).ok()).unwrap_or(0),
+        ..OutputColumn::new(strip_name_suffix(field.name()), declared)
     }
 }
 

@@ -222,7 +222,7 @@ impl Planner {
         let state = self.states.for_planning(&context, &catalogs);
         let fields = fields.into_iter().map(Some).collect();
         let plan = self.build_logical(&state, &lowered, &context, fields, query)?;
-        let columns = super::output::describe_columns(plan.schema().fields());
+        let columns = super::output::describe_plan(&plan);
         let dependencies = Arc::new(PlanDependencies::new(&names));
         let (large, lookups) = (names.size.is_large(), names.lookups.into());
         Ok(PlannedQuery {

@@ -246,7 +246,7 @@ pub(crate) fn context() -> Arc<CatalogContext> {
     context.backend = 42;
     let views =
         context.current_database().map(|database| database.views.values().map(|view| view.suid).collect::<Vec<_>>());
-    let column = |name: &str, pg_type| OutputColumn { name: name.into(), pg_type, typmod: -1, table_oid: 0, attnum: 0 };
+    let column = OutputColumn::new;
     let columns: Arc<[_]> = [column("id", PgType::INT4), column("name", PgType::TEXT)].into();
     context.views = Arc::new(views.into_iter().flatten().map(|suid| (suid, Arc::clone(&columns))).collect());
     Arc::new(context)
