@@ -63,6 +63,11 @@ class QueryTest(ConsoleTest):
         expect(self.cells.last).to_have_text("200000")
         self.assertLess(self.cells.count(), 100)
 
+    def test_a_lone_begin_or_rollback_is_an_error(self):
+        for statement in ["BEGIN", "ROLLBACK"]:
+            self.run_sql(statement)
+            expect(self.alert).to_contain_text(f"{statement} has no effect")
+
     def test_cut_answer_is_an_error(self):
         self.page.route("**/api/sql", lambda route: route.fulfill(body='{"type":"columns","columns":[]}\n'))
         self.run_sql("SELECT 1")

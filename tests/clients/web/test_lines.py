@@ -42,20 +42,33 @@ class LinesTest(ServerTest):
         bad = {
             'bad,new=1 other=1,v="x"': "field type conflict",
             "bad v=1.5": "field type conflict",
-            "bad,v=1 w=1": '"v" is a column',
-            "bad,t=a v=1i,v=2i": 'field "v" is given twice',
+            "bad,t=C:\\,u=b v=1i": "",
             "never v=1 1": "1970-01-01 00:00:01 UTC is outside the retention",
             f"bad v=1i {NOW}000000000": "the timestamp is out of range",
-            f"bad {'n' * 65}=1": "the name",
-            "bad," + ",".join(f"t{n}=1" for n in range(129)) + " v=1i": 'table "bad" cannot have more than 128 tags',
             "bad " + ",".join(f"f{n}=1" for n in range(4095)): 'table "bad" cannot have more than 4096',
         }
         response = self.write("bad,t=a v=1i", *bad, "bad,t=b v=2")
         self.check(
-            response, 400, "partial write", "dropped=9", *(f"line {n}: {why}" for n, why in enumerate(bad.values(), 2))
+            response, 400, "partial write", "dropped=6", *(f"line {n}: {why}" for n, why in enumerate(bad.values(), 2))
         )
         self.assertEqual([row[1:] for row in self.server.sql("SELECT * FROM d.bad ORDER BY v")], [(1, "a"), (2, "b")])
         self.assertNotIn(("never",), self.server.sql("SHOW d.STABLES"))
+
+    def test_awkward_names_are_stored(self):
+        self.check(self.write("odd,v=a v=1,w=2,w=3,_ts=4,tbname=5", f"pg_class {'n' * 70}=6,{'n' * 71}=7"), 204)
+        self.check(self.write("odd,w=b v=8"), 204)
+        self.check_rows("SELECT v, w, _ts_field, tbname_field FROM d.odd WHERE v_tag = 'a'", (1, 3, 4, 5))
+        self.check_rows("SELECT v FROM d.odd WHERE w_tag = 'b'", (8,))
+        self.assertEqual(self.server.sql("SELECT * FROM d.pg_class_measurement")[0][1:3], (6, 7))
+        self.assertIn("original name: " + "n" * 71, self.server.sql("SHOW CREATE TABLE d.pg_class_measurement")[0][1])
+        self.check(self.write(*(f"up,label{n}=x v=1" for n in range(300))), 204)
+        self.check_rows("SELECT count(*), count(label299) FROM d.up", (300, 1))
+
+    def test_an_oversized_string_is_one_rejected_line(self):
+        self.check(self.write(f'long s="{"x" * 2**20}', "inside v=1", '"', "long v=2"), 400, "dropped=1")
+        self.assertNotIn(("inside",), self.server.sql("SHOW d.STABLES"))
+        self.check(self.write('long v="text"'), 400)
+        self.assertRegex(str(self.server.sql("SHOW ALERTS")), "long.*field type conflict")
 
     def test_existing_types_take_only_exact_values(self):
         self.server.sql(

@@ -114,7 +114,7 @@ class MetricsTest(ServerTest):
         point, deep = {"time_unix_nano": NOW * 10**9}, {}
         for _ in range(20):
             deep = {"array_value": {"values": [deep]}}
-        points = [{"as_int": -4}, {"as_int": 2**53 + 1}, {"as_int": 1, "attributes": [{"key": "k", "value": deep}]}]
+        points = [{"as_int": -4}, {"as_int": 1, "attributes": [{"key": "k", "value": deep}]}]
         metrics = [
             {"name": "change", "sum": {"aggregation_temporality": 1, "data_points": [point | own for own in points]}},
             {
@@ -125,8 +125,37 @@ class MetricsTest(ServerTest):
         request = otlp.ExportMetricsServiceRequest(resource_metrics=[{"scope_metrics": [{"metrics": metrics}]}])
         response = self.server.post("/v1/metrics?db=otel", request.SerializeToString())
         self.assertEqual(
-            otlp.ExportMetricsServiceResponse.FromString(response.content).partial_success.rejected_data_points, 2
+            otlp.ExportMetricsServiceResponse.FromString(response.content).partial_success.rejected_data_points, 1
         )
         self.check_rows("SELECT temporality, _value FROM otel.change", ("delta", -4))
         self.check_rows("SELECT quantile, _value FROM otel.wait", ("0.9", 3))
         self.check(self.server.post("/v1/metrics?db=otel", request.SerializeToString()[:-3]), 400, "incomplete")
+
+    def test_otlp_scopes_and_exponential_histograms(self):
+        point = {"time_unix_nano": NOW * 10**9}
+        buckets = {"positive": {"offset": 1, "bucket_counts": [3, 4]}, "negative": {"bucket_counts": [1]}}
+        histogram = point | buckets | {"count": 10, "zero_count": 2}
+        metrics = [
+            {"name": "age", "gauge": {"data_points": [point | {"as_int": 2**53 + 1}]}},
+            {"name": "size", "exponential_histogram": {"aggregation_temporality": 2, "data_points": [histogram]}},
+        ]
+        scopes = [
+            {"scope": {"attributes": [{"key": "k", "value": {"string_value": k}}]}, "metrics": metrics} for k in "ab"
+        ]
+        request = otlp.ExportMetricsServiceRequest(resource_metrics=[{"scope_metrics": scopes}])
+        self.check(self.server.post("/v1/metrics?db=otel", request.SerializeToString()), 200)
+        self.check_rows("SELECT otel_scope_k, _value FROM otel.age ORDER BY 1", ("a", 2**53), ("b", 2**53))
+        counts = dict(self.server.sql("SELECT le, _value FROM otel.size_bucket"))
+        self.assertEqual([counts[bound] for bound in ["-1", "0", "4", "8", "+Inf"]], [1, 3, 6, 10, 10])
+
+    def test_native_histogram(self):
+        # Two buckets from index 2 on, with the deltas 3 and -1. Signed numbers are in zigzag encoding.
+        buckets = encode_field(11, b"\x08\x04\x10\x02") + encode_field(12, b"\x06\x01")
+        histogram = b"\x08\x05\x19" + struct.pack("<d", 20) + buckets + b"\x78" + encode_varint(NOW * 1000)
+        label = encode_field(1, b"__name__") + encode_field(2, b"delay")
+        request = encode_field(1, encode_field(1, label) + encode_field(4, histogram))
+        packed = encode_varint(len(request)) + bytes([60 << 2, len(request) - 1]) + request
+        self.check(self.server.post("/api/v1/write?db=native", packed), 204)
+        counts = dict(self.server.sql("SELECT le, _value FROM native.delay_bucket"))
+        self.assertEqual([counts[bound] for bound in ["4", "8", "+Inf"]], [3, 5, 5])
+        self.check_rows("SELECT s._value, c._value FROM native.delay_sum s, native.delay_count c", (20, 5))

@@ -33,6 +33,17 @@ class RestTest(ServerTest):
         rows = self.run_sql("SELECT ts, 'NaN'::float8 AS n FROM m", "/p?tz=Asia/Tokyo&row_with_meta=true")["data"]
         self.assertEqual(rows, [{"ts": "2023-11-15T07:13:20.001+09:00", "n": None}])
 
+    def test_fractional_literals_give_doubles(self):
+        self.run_sql("CREATE DATABASE scaled")
+        self.run_sql("CREATE TABLE t (ts TIMESTAMP, v INT, n DECIMAL(4,1))", "/scaled")
+        self.run_sql("INSERT INTO t VALUES (now, 5, 2)", "/scaled")
+        query = "SELECT v * 0.1, sum(v * 0.5), 1.5, n, n * 0.1, CAST(v * 0.1 AS DECIMAL(4,2)) FROM t GROUP BY v, n"
+        answer = self.run_sql(query, "/scaled")
+        self.assertEqual(answer["data"], [[0.5, 2.5, 1.5, "2.0", "0.20", "0.50"]])
+        self.assertEqual(answer["column_meta"][0][1], "DOUBLE")
+        query = "SELECT (SELECT v * 0.1 FROM t), CASE WHEN n > 1 THEN 0.5 ELSE 1.25 END, 1.5::decimal(3,1) FROM t"
+        self.assertEqual(self.run_sql(query, "/scaled")["data"], [[0.5, 0.5, "1.5"]])
+
     def test_errors_have_codes(self):
         self.assertEqual(self.run_sql("CREATE TABLE t (ts TIMESTAMP, v INT)", "/missing")["code"], 904)
         self.assertEqual(self.run_sql("SELECT 1", auth=("nobody", "x"))["code"], 855)

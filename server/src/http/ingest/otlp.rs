@@ -12,7 +12,7 @@ use super::histograms::{accumulate, read_exponential};
 use super::otlp_names::{Labels, add_target_labels, read_labels, translate_metric};
 use super::protobuf::{Field, Message, encode_message};
 use super::samples::{MESSAGE_BYTES_MAX, PROTOBUF, SampleSink, choose_batch_bytes};
-use super::{Format, METRICS_DATABASE, count_skipped};
+use super::{Format, METRICS_DATABASE};
 use crate::http::body::{BodyReader, unsupported_format};
 use crate::http::error::HttpResult;
 use crate::http::login::Client;

@@ -1,0 +1,99 @@
+//! Tests files whose import or export could lose rows or shift times unnoticed.
+
+use tests::fixtures::import::{ImportFixture, assert_contains};
+
+/// Imports a file into a new table `t`, and returns what the command printed.
+#[track_caller]
+fn import(fixture: &ImportFixture, text: &str, options: &str) -> String {
+    fixture.write("t.csv", text);
+    fixture.run(&format!("sql -c 'DROP TABLE IF EXISTS t'; marigraph import t.csv --into d.t --yes {options}"))
+}
+
+#[tokio::test]
+async fn keys_are_the_times_that_the_file_means() {
+    let fixture = ImportFixture::start().await;
+    let one = "at,v\n2026-05-04 12:00,1";
+    for (text, options, expected) in [
+        (one, "--timezone GMT-03:00", "15:00"),
+        (one, "--timezone UTC+8", "04:00"),
+        ("day,period,v\n2026-05-04,06:00-07:00,1\n2026-05-04,07:00-08:00,2", "", "06:00 07:00"),
+        ("time;date;v\n06:15;2026-05-04;1\n06:30;2026-05-04;2", "", "06:15 06:30"),
+        ("at,v\n'2026-05-04 06:00',1\n'2026-05-04 07:00',NULL", "", "06:00 07:00"),
+        ("_start,_time,v\n2026-05-01 00:00,2026-05-04 06:00,1\n2026-05-01 00:00,2026-05-04 07:00,2", "", "06:00 07:00"),
+        (
+            "at,v\n2026-11-01 00:00,1\n2026-11-01 01:00,2\n2026-11-01 01:00,3\n2026-11-01 02:00,4",
+            "--timezone America/New_York",
+            "04:00 05:00 06:00 07:00",
+        ),
+        (
+            "at,v\n2026-11-01 02:00,4\n2026-11-01 01:00,3\n2026-11-01 01:00,2\n2026-11-01 00:00,1",
+            "--timezone America/New_York",
+            "04:00 05:00 06:00 07:00",
+        ),
+    ] {
+        import(&fixture, text, options);
+        assert_eq!(
+            fixture.query("SELECT to_char(_rowts, 'HH24:MI') FROM t ORDER BY v").await.join(" "),
+            expected,
+            "{text}"
+        );
+    }
+    fixture.assert_fails("marigraph import t.csv --into d.t --timezone IST", "ambiguous");
+}
+
+#[tokio::test]
+async fn what_is_skipped_or_replaced_gets_a_warning() {
+    let fixture = ImportFixture::start().await;
+    assert_contains(&import(&fixture, "Time (CEST),v\n2026-05-04 12:00,1", ""), "is not applied");
+    let rows = (1..7).map(|day| format!("2026-05-0{day} 12:00,1,2,3")).collect::<Vec<_>>().join("\n");
+    let printed = import(&fixture, &format!("at,a\n2026-04-01 12:00,1\n\nat,a,b,c\n{rows}"), "");
+    assert!(printed.contains("which may be rows") && !printed.contains("replaced"), "{printed}");
+    fixture.assert_prints("marigraph import t.csv --into d.t --yes", "replaced 6 stored rows");
+}
+
+#[tokio::test]
+async fn codes_stay_text_and_states_stay_columns() {
+    let fixture = ImportFixture::start().await;
+    import(
+        &fixture,
+        "at,id,height,wind\n2026-05-04 06:00,7E10,1.5,\"+0130,1\"\n2026-05-04 07:00,12E4,1.5,\"-0090,4\"",
+        "",
+    );
+    assert_eq!(fixture.query("SELECT id, wind FROM t ORDER BY at").await, ["7E10|+0130,1", "12E4|-0090,4"]);
+    import(&fixture, "at,v,status\n2026-05-01,1,final\n2026-05-02,2,final\n2026-05-03,3,draft\n2026-05-04,4,draft", "");
+    fixture.run("sed -i s/draft/final/ t.csv; marigraph import t.csv --into d.t --yes");
+    assert_eq!(fixture.query("SELECT count(*), min(status) FROM t").await, ["4|final"]);
+}
+
+#[tokio::test]
+async fn retention_policies_of_influxdb_are_not_merged() {
+    let fixture = ImportFixture::start().await;
+    let part = |policy, value| {
+        format!("# CONTEXT-DATABASE:x\n# CONTEXT-RETENTION-POLICY:{policy}\nm v={value} 1777900000000000000\n")
+    };
+    fixture
+        .write("x.lp", format!("# DDL\nCREATE DATABASE x WITH NAME raw\n# DML\n{}{}", part("raw", 1), part("mean", 2)));
+    fixture.assert_fails("marigraph import x.lp --format lines --into d", "--context");
+    fixture.run("marigraph import x.lp --format lines --into d --context x/raw");
+    assert_eq!(fixture.query("SELECT v FROM m").await, ["1"]);
+}
+
+#[tokio::test]
+async fn a_repeated_export_has_all_rows_names_and_types() {
+    let fixture = ImportFixture::start().await;
+    fixture.query("CREATE STABLE t (ts TIMESTAMP, v INT) TAGS (k INT)").await;
+    for name in ["a.b", "a_b"] {
+        fixture.query(&format!("INSERT INTO \"{name}\" USING t TAGS (1) VALUES ('2026-05-04', 1)")).await;
+        fixture.run("marigraph export d.t --out csv; marigraph export d.t --out lines --format lines");
+    }
+    for source in ["csv --into d.t", "lines --format lines --into d"] {
+        fixture.run(&format!("sql -c 'DROP TABLE t' -f csv/schema.sql; marigraph import {source}"));
+        assert_eq!(fixture.query("SELECT tbname, v FROM t ORDER BY 1").await, ["a.b|1", "a_b|1"]);
+    }
+    fixture.query("DELETE FROM a_b; SET postgres_tables = on; CREATE TABLE p (id int, at timestamp)").await;
+    fixture.assert_prints("marigraph export d.t --out csv", "has more rows");
+    fixture.assert_prints(
+        "marigraph export d.p --out p; sql -c 'DROP TABLE p' -f p/schema.sql -c '\\d p'",
+        "without time zone",
+    );
+}
