@@ -82,12 +82,13 @@ where
     let seat = shared.registry.register(user.superuser, caller.pending.check_file_limit()).map_err(fatal)?;
     login.backend = seat.pid;
     let activity = Arc::clone(&seat.activity);
-    let session = shared.backend.open_session(login.clone()).await.map_err(fatal)?;
+    let mut session = shared.backend.open_session(login.clone()).await.map_err(fatal)?;
     activity.record_login(&login);
     activity.set_idle(TransactionStatus::Idle, session.database());
     output.put(&Authentication::Ok);
     output.put_parameters(session.reported_parameters());
     output.put(&BackendKeyData::new(seat.pid, SecretKey::I32(seat.secret)));
+    output.put_notices(session.take_notices());
     output.put_ready(TransactionStatus::Idle);
     output.flush().await?;
     Ok(StartupOutcome::Session(Box::new(session), seat))

@@ -4,6 +4,7 @@ use model::access::Privileges;
 use model::lock::LockMode;
 use model::{Result, error, fail};
 
+use crate::commands::admin::grants::effects;
 use crate::statement::constraints::keys::KeyConstraint;
 use crate::statement::internal_queries::table_query;
 use crate::statement::{StatementContext, resolve};
@@ -26,13 +27,7 @@ pub(crate) async fn lock_tables(context: &mut StatementContext, statement: &Lock
         let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(wanted)).await?;
         // pg_dump sets this, and locks each table that it dumps.
         if !found.conditions.is_empty() && context.settings().get("row_security") == Some("off") {
-            context.warn(
-                "01000",
-                &format!(
-                    "a condition on tags hides rows of \"{}\" from this user, so a dump of it is incomplete",
-                    name.name
-                ),
-            );
+            effects::report_partial_dump(context, &name.name);
         }
         if let Some(mode) = statement.mode {
             let query = table_query(context, name, None).await?;

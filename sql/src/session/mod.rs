@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use model::Result;
 
+use crate::commands::admin::grants::effects;
 use crate::commands::dml::copy::finish_copy;
 use crate::copy::CopyIn;
 use crate::statement::plan_cache::QueryPlans;
@@ -54,7 +55,8 @@ impl Session {
     ///
     /// If the database or a startup parameter is invalid, or if the cluster cannot accept the user now.
     pub async fn open(engine: &Arc<Engine>, login: Login) -> Result<Self> {
-        let context = StatementContext::open(engine, login).await?;
+        let mut context = StatementContext::open(engine, login).await?;
+        effects::report_to_pg_dump(&mut context);
         Ok(Self {
             cursors: Cursors::new(&context),
             statements: NamedStatements::new(&context),

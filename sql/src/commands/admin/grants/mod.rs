@@ -1,7 +1,7 @@
 //! The statements that change privileges, memberships and owners. Each checks the user's right to make the change, and
 //! then applies a list of [`AccessChange`]s together.
 
-mod effects;
+pub(crate) mod effects;
 pub(crate) mod owners;
 mod privileges;
 mod targets;
