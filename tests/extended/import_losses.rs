@@ -90,6 +90,7 @@ async fn a_repeated_export_has_all_rows_names_and_types() {
         fixture.run(&format!("sql -c 'DROP TABLE t' -f csv/schema.sql; marigraph import {source}"));
         assert_eq!(fixture.query("SELECT tbname, v FROM t ORDER BY 1").await, ["a.b|1", "a_b|1"]);
     }
+    fixture.run("sql -c \"BACKUP DATABASE d TO ''\" -c 'DROP TABLE t' -c \"RESTORE TABLE t FROM ''\"");
     fixture.query("DELETE FROM a_b; SET postgres_tables = on; CREATE TABLE p (id int, at timestamp)").await;
     fixture.assert_prints("marigraph export d.t --out csv", "has more rows");
     fixture.assert_prints(

@@ -419,7 +419,8 @@ impl TableRestorer<'_> {
                 NewTable { name: self.new_name(mapping, &child.name), tags }
             };
             let tables: Vec<NewTable> = vnode.lookup(&names).into_iter().flatten().map(describe).collect();
-            tables.iter().try_for_each(|table| check_table_name(&table.name))?;
+            // A child table's name may have dots.
+            tables.iter().try_for_each(|table| check_table_name(&table.name.replace('.', "_")))?;
             let created = write_changes(
                 &self.service.links,
                 database,

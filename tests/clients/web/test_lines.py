@@ -68,7 +68,7 @@ class LinesTest(ServerTest):
         self.check(self.write(f'long s="{"x" * 2**20}', "inside v=1", '"', "long v=2"), 400, "dropped=1")
         self.assertNotIn(("inside",), self.server.sql("SHOW d.STABLES"))
         self.check(self.write('long v="text"'), 400)
-        self.assertRegex(str(self.server.sql("SHOW ALERTS")), "long.*field type conflict")
+        wait_until(lambda: '"long" in d: field type conflict' in str(self.server.sql("SHOW ALERTS")))
 
     def test_existing_types_take_only_exact_values(self):
         self.server.sql(
@@ -123,5 +123,8 @@ class LinesTest(ServerTest):
         self.check(self.server.post("/api/v2/write?bucket=d/autogen", "\n".join(lines)), 204)
         self.check_rows("SELECT p FROM d.path ORDER BY v", (r"\\a\b",), (r"\a\b",), (r"a\ b",))
 
-    def test_system_tables_cannot_be_hidden(self):
-        self.check(self.write("pg_class v=1"), 400, "system table")
+    def test_a_taken_child_name_costs_only_its_line(self):
+        self.server.post("/rest/sql/d", "CREATE SCHEMA s")
+        self.server.post("/rest/sql/d", "CREATE TABLE s.p (id int)")
+        self.check(self.write("taken,tbname=s.p v=1", "taken,tbname=s.q v=2"), 400, "dropped=1")
+        self.check_rows("SELECT tbname FROM d.taken", ("s.q",))

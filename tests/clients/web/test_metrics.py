@@ -153,9 +153,10 @@ class MetricsTest(ServerTest):
         buckets = encode_field(11, b"\x08\x04\x10\x02") + encode_field(12, b"\x06\x01")
         histogram = b"\x08\x05\x19" + struct.pack("<d", 20) + buckets + b"\x78" + encode_varint(NOW * 1000)
         label = encode_field(1, b"__name__") + encode_field(2, b"delay")
-        request = encode_field(1, encode_field(1, label) + encode_field(4, histogram))
+        own_le = encode_field(1, encode_field(1, b"le") + encode_field(2, b"x"))
+        request = encode_field(1, encode_field(1, label) + own_le + encode_field(4, histogram))
         packed = encode_varint(len(request)) + bytes([60 << 2, len(request) - 1]) + request
         self.check(self.server.post("/api/v1/write?db=native", packed), 204)
         counts = dict(self.server.sql("SELECT le, _value FROM native.delay_bucket"))
-        self.assertEqual([counts[bound] for bound in ["4", "8", "+Inf"]], [3, 5, 5])
+        self.assertEqual([counts[bound] for bound in ["2", "4", "8", "+Inf"]], [0, 3, 5, 5])
         self.check_rows("SELECT s._value, c._value FROM native.delay_sum s, native.delay_count c", (20, 5))

@@ -52,10 +52,19 @@ pub(super) fn accumulate(buckets: impl IntoIterator<Item = Bucket>, total: f64) 
         .chain([("+Inf".to_owned(), total)])
 }
 
+/// Returns all buckets in ascending order. An empty one is added after each gap, to keep the lower bound of the next.
 fn arrange(scale: i64, negative: IndexedCounts, zero: Bucket, positive: IndexedCounts) -> Vec<Bucket> {
     let bound = |index: i64| (index as f64 * (-scale as f64).exp2()).exp2();
-    let negative = negative.into_iter().rev().map(|(index, count)| (-bound(index - 1), count));
-    negative.chain([zero]).chain(positive.into_iter().map(|(index, count)| (bound(index), count))).collect()
+    let negative = negative.into_iter().rev().map(|(index, count)| (-bound(index), (-bound(index - 1), count)));
+    let positive = positive.into_iter().map(|(index, count)| (bound(index - 1), (bound(index), count)));
+    let mut buckets: Vec<Bucket> = Vec::new();
+    for (lower, bucket) in negative.chain([(f64::NEG_INFINITY, zero)]).chain(positive) {
+        if lower > buckets.last().map_or(f64::NEG_INFINITY, |(upper, _)| *upper) {
+            buckets.push((lower, 0.0));
+        }
+        buckets.push(bucket);
+    }
+    buckets
 }
 
 pub(super) fn read_exponential(point: Message<'_>) -> Result<Vec<Bucket>> {

@@ -116,7 +116,10 @@ fn check_child(
             }
             stored.tags
         }
-        None if !database.views.contains_key(name) && database.relations.get_by_series(name).is_none() => {
+        None if !database.views.contains_key(name)
+            && !database.relations.contains_key(name)
+            && database.relations.get_by_series(name).is_none() =>
+        {
             let given = |id| child.create.iter().flatten().find(|(own, _)| *own == id);
             stable.tags.iter().map(|tag| given(tag.id).map_or(Value::Null, |(_, value)| value.clone())).collect()
         }

@@ -243,7 +243,7 @@ fn paths_agree_on_long_names() {
         for behind in ["", ".", "\u{0}", "''"] {
             let text = format!("INSERT INTO st (tbname, ts, a) VALUES ('d1',1,2),('{name}{behind}',3,4),('d2',5,6)");
             let taken = assert_paths_agree(&text, &Tables::new(Precision::Milli));
-            assert_eq!(taken.is_some(), name.len() + behind.len().div_ceil(2) <= 192 && matches!(behind, "" | "''"));
+            assert_eq!(taken.is_some(), name.len() + behind.len().div_ceil(2) <= 192 && behind != "\u{0}");
         }
     }
 }
@@ -360,7 +360,7 @@ fn executions_of_a_template_share_a_stage() {
         ("INSERT INTO d1 (ts, a) VALUES (1, 2), ($1, $2)", [CellValue::Null, text("1")]),
         ("INSERT INTO d1 (ts, b) VALUES ($1, $2)", [text("1"), text("toolong")]),
         ("INSERT INTO d1 (ts, b) VALUES ($1, $2)", [text("1"), CellValue::Text(vec![0xff])]),
-        ("INSERT INTO st (tbname, ts) VALUES ($1, $2)", [text("a.b"), text("1")]),
+        ("INSERT INTO st (tbname, ts) VALUES ($1, $2)", [text(".b"), text("1")]),
         ("INSERT INTO d1 (ts, a) VALUES ($1, $2)", [text("9999999999999999"), text("1")]),
     ] {
         let (once, general) = execute_template(wrong, &[&cells]);

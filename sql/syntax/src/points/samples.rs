@@ -50,11 +50,19 @@ impl SeriesKey {
     /// Returns the key of a part of a histogram, whose name ends in `suffix`. A bucket has its bound in the label `le`.
     #[must_use]
     pub fn derive(&self, suffix: &str, bound: Option<&str>) -> Self {
-        let (metric, labels) = self.0.split_once('\0').unwrap_or_default();
-        Self(
-            format!("{metric}{suffix}\0{labels}{}", bound.map(|bound| format!("le\0{bound}\0")).unwrap_or_default())
-                .into(),
-        )
+        let mut parts = self.0.split_terminator('\0');
+        let mut key = format!("{}{suffix}\0", parts.next().unwrap_or_default());
+        while let Some((name, value)) = parts.next().zip(parts.next()) {
+            key.extend([
+                if name.trim_start_matches("exported_") == "le" { "exported_" } else { "" },
+                name,
+                "\0",
+                value,
+                "\0",
+            ]);
+        }
+        key.extend(bound.map(|bound| format!("le\0{bound}\0")));
+        Self(key.into())
     }
 }
 

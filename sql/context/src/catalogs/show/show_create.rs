@@ -18,6 +18,7 @@ use super::describe::quote_literal;
 use crate::catalogs::names::quote_ident;
 use crate::catalogs::tdengine::format_minutes;
 use syntax::parser::{from_stored_text, quote_with};
+use syntax::points::names::original_name;
 use syntax::statement::ParserOptions;
 
 /// Generates CREATE statements in the dialect of one session.
@@ -189,6 +190,10 @@ impl DefinitionWriter {
             }
         } else if let Some(default) = &column.default {
             let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);
+        }
+        // Collectors find a renamed column by its comment.
+        if let Some(comment) = column.comment.as_ref().filter(|_| original_name(column) != column.name) {
+            let _ = write!(text, " COMMENT {}", quote_literal(comment));
         }
         Ok(text)
     }
