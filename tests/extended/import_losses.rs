@@ -16,6 +16,19 @@ async fn keys_are_the_times_that_the_file_means() {
     for (text, options, expected) in [
         (one, "--timezone GMT-03:00", "15:00"),
         (one, "--timezone UTC+8", "04:00"),
+        ("at,v\n2026-05-04T04:00-05:00,1\n2026-05-05T04:00-05:00,2", "", "09:00 09:00"),
+        ("day,at,v\n2026-05-04,14:00-22:00,1\n2026-05-04,22:00-06:00,2", "", "14:00 22:00"),
+        ("day,open,v\n2026-05-04,08:00-18:00,1\n2026-05-05,09:00-17:00,2", "", "00:00 00:00"),
+        (
+            "at,v\n2026-10-25 01:30,3\n2026-10-25 01:00,2\n2026-10-25 00:30,1",
+            "--timezone Europe/London",
+            "23:30 01:00 01:30",
+        ),
+        (
+            "at,v\n2026-10-25 00:50,1\n2026-10-25 01:10,3\n2026-10-25 01:09,2\n2026-10-25 01:50,4\n2026-10-25 01:11,5",
+            "--timezone Europe/London",
+            "23:50 00:09 00:10 00:50 01:11",
+        ),
         ("day,period,v\n2026-05-04,06:00-07:00,1\n2026-05-04,07:00-08:00,2", "", "06:00 07:00"),
         ("time;date;v\n06:15;2026-05-04;1\n06:30;2026-05-04;2", "", "06:15 06:30"),
         ("at,v\n'2026-05-04 06:00',1\n'2026-05-04 07:00',NULL", "", "06:00 07:00"),
@@ -63,6 +76,10 @@ async fn codes_stay_text_and_states_stay_columns() {
     import(&fixture, "at,v,status\n2026-05-01,1,final\n2026-05-02,2,final\n2026-05-03,3,draft\n2026-05-04,4,draft", "");
     fixture.run("sed -i s/draft/final/ t.csv; marigraph import t.csv --into d.t --yes");
     assert_eq!(fixture.query("SELECT count(*), min(status) FROM t").await, ["4|final"]);
+    assert_contains(
+        &import(&fixture, "at,v,state\n2026-05-01,1,TX\n2026-05-02,2,TX\n2026-05-03,3,CA\n2026-05-04,4,CA", ""),
+        "TAGS",
+    );
 }
 
 #[tokio::test]

@@ -17,8 +17,9 @@ use super::numbers::{is_any_of, is_digits, is_missing, is_rounded, normalize_num
 use super::options::DecimalMark;
 use super::plan::{ImportPlan, Notation};
 use super::records::Record;
+use super::slots::split_slot;
 use super::table::{ColumnRole, DAY_MINUTES};
-use super::times::{TimeNotation, nanos_of_day, read_time_of_day, split_slot};
+use super::times::{TimeNotation, nanos_of_day, read_time_of_day};
 use super::zones::{RepeatedHours, check_abbreviation};
 
 /// Converts one record at a time, and holds the result until the next one.
@@ -34,6 +35,8 @@ pub(crate) struct RowConverter<'a> {
     pub(super) rounded_times: u64,
     /// The number of local times that daylight saving time skips or repeats.
     unclear_times: u64,
+    /// The number of keys in a repeated hour that the order of the rows has placed.
+    ordered_times: u64,
     repeated_hours: RepeatedHours,
     /// The cell and the time of the current row's key, if it is in a repeated hour.
     repeated_key: Option<(usize, DateTimeFields)>,
@@ -69,6 +72,7 @@ impl<'a> RowConverter<'a> {
             cells: validators.map(|validator| Cell { text: String::new(), is_null: true, validator }).collect(),
             rounded_times: 0,
             unclear_times: 0,
+            ordered_times: 0,
             repeated_hours: RepeatedHours::default(),
             repeated_key: None,
             rounded_line: None,
@@ -116,6 +120,7 @@ impl<'a> RowConverter<'a> {
         let (is_earlier, zone) =
             (self.repeated_hours.is_earlier(self.hash_series(), &time), time.zone.unwrap_or(self.context.timezone));
         self.unclear_times -= u64::from(self.plan.orders_repeated_hours);
+        self.ordered_times += u64::from(self.plan.orders_repeated_hours);
         if is_earlier && self.plan.orders_repeated_hours {
             let (cell, summer_offset) =
                 (&mut self.cells[at], zone.offset_at(time.epoch_seconds(zone) - DAY_MINUTES * 60));
@@ -130,7 +135,7 @@ impl<'a> RowConverter<'a> {
 
     /// Returns whether the rows so far pass twice through an hour that daylight saving time repeats.
     pub(crate) fn has_repeated_hour(&self) -> bool {
-        self.repeated_hours.has_second_pass()
+        self.repeated_hours.has_second_pass
     }
 
     fn convert_field(&mut self, at: usize, record: &Record) -> Result<()> {
@@ -212,7 +217,7 @@ impl<'a> RowConverter<'a> {
                     (ColumnRole::Key, MappedLocalTime::Ambiguous(..)) => {
                         self.repeated_key = Some((at, DateTimeFields { ..*time }))
                     }
-                    (ColumnRole::Key, _) => self.repeated_hours.last_clear = Some(time.local_seconds()),
+                    (ColumnRole::Key, _) => self.repeated_hours.add_clear_time(time.local_seconds()),
                     _ => {}
                 }
                 write_iso_time(out, time.epoch_seconds(zone), time.nanos);
@@ -291,6 +296,7 @@ impl<'a> RowConverter<'a> {
         let counted = [
             (self.rounded_times, "rounded to the precision of the database or column"),
             (self.unclear_times, "in an hour that daylight saving time skips or repeats, and read as standard time"),
+            (self.ordered_times, "in a repeated hour, and placed by the order of the rows"),
         ];
         let occurring = counted.into_iter().filter(|(count, _)| *count > 0);
         occurring

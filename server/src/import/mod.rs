@@ -25,6 +25,7 @@ mod profile;
 mod proposal;
 mod records;
 mod resume;
+mod slots;
 mod source;
 mod states;
 mod stored_rows;

@@ -162,7 +162,8 @@ impl ImportPlan {
     /// Warns if the header of a column says more than the import makes use of.
     fn warn_about_label(&mut self, FieldSource { index, time_of_day }: FieldSource, column: &TableColumn) {
         let label = self.layout.label(index);
-        let is_zone_column = matches!(&*self.layout.names[index], "tz" | "timezone" | "time_zone" | "utc_offset");
+        let is_zone_column =
+            matches!(&*self.layout.names[index], "tz" | "timezone" | "tz_cd" | "time_zone" | "utc_offset");
         let mut labels = [index].into_iter().chain(time_of_day).map(|at| self.layout.label(at));
         if self.options.timezone.is_none()
             && !self.options.exact

@@ -11,8 +11,9 @@ use super::layout::{Layout, SAMPLE_BYTES};
 use super::numbers::{is_boolean, is_missing, is_numeric_code, normalize_number};
 use super::options::{AskedOption, Choice, DecimalMark, ImportOptions, Question};
 use super::records::Record;
+use super::slots::SlotEvidence;
 use super::states::StateColumns;
-use super::times::{TimeNotation, is_ordered_date, nanos_of_day, read_time_of_day, split_slot};
+use super::times::{TimeNotation, is_ordered_date, nanos_of_day, read_time_of_day};
 
 /// The number of different values at which a column is no longer proposed as a tag.
 const DISTINCT_MAX: usize = 100_000;
@@ -23,8 +24,6 @@ const AMBIGUOUS_PER_EVIDENCE: u64 = 20;
 
 /// The first words in the names of columns with times of day.
 const CLOCK_WORDS: [&str; 9] = ["time", "hour", "clock", "zeit", "uhrzeit", "heure", "hora", "ora", "tijd"];
-/// The number of offsets that one place has during a year.
-const OFFSETS_MAX: usize = 2;
 
 /// The statistics of the columns of a file.
 pub(crate) struct Profile {
@@ -60,10 +59,7 @@ pub(super) struct ColumnProfile {
     /// The number of values that are a time of day without a date.
     pub(super) times_of_day: u64,
     pub(super) has_time_of_day: bool,
-    /// The number of values that may be time slots, their greatest length in minutes, and a few of their different ends.
-    slots: u64,
-    slot_minutes: i64,
-    slot_ends: HashSet<String>,
+    slots: SlotEvidence,
     /// The digits needed for fractions of a second: 0, 3, 6 or 9.
     pub(super) second_digits: u32,
     pub(super) earliest_day: Option<i64>,
@@ -85,9 +81,11 @@ impl ColumnProfile {
 
     /// Returns whether the values end in time slots, and not in times with a negative offset.
     pub(super) fn has_slots(&self) -> bool {
-        self.slots > 0
-            && self.slots >= self.times + self.times_of_day
-            && (self.slot_minutes <= 60 || self.slot_ends.len() > OFFSETS_MAX)
+        self.slots.count >= self.times + self.times_of_day && self.slots.is_convincing()
+    }
+
+    fn has_times_of_day(&self) -> bool {
+        self.is_mostly(self.times_of_day.saturating_sub(if self.has_slots() { 0 } else { self.slots.invalid_offsets }))
     }
 
     fn add_value(&mut self, line: u64, text: &str, notations: &[TimeNotation]) {
@@ -128,12 +126,11 @@ impl ColumnProfile {
     }
 
     fn add_time(&mut self, line: u64, text: &str, notations: &[TimeNotation]) -> bool {
-        let slot = split_slot(text);
-        if let Some((start, minutes)) = slot {
-            (self.slots, self.slot_minutes) = (self.slots + 1, self.slot_minutes.max(minutes));
-            self.slot_ends.extend((self.slot_ends.len() <= OFFSETS_MAX).then(|| text[start.len()..].to_owned()));
-        }
-        let text = slot.map_or(text, |(start, _)| start);
+        let is_time =
+            || read_time_of_day(text).is_some() || notations.iter().any(|notation| notation.read(text).is_some());
+        let start = self.slots.add(text).filter(|_| !is_time());
+        self.slots.invalid_offsets += u64::from(start.is_some());
+        let text = start.unwrap_or(text);
         if let Some(time) = read_time_of_day(text) {
             self.times_of_day += 1;
             self.add_fraction(&time);
@@ -189,9 +186,21 @@ impl Profile {
             is_version: matches!(name.rsplit('_').next(), Some("version" | "ver" | "firmware" | "revision")),
             is_code: matches!(
                 name.rsplit('_').next(),
-                Some("id" | "device" | "station" | "code" | "serial" | "address" | "hex")
+                Some(
+                    "id" | "device"
+                        | "station"
+                        | "code"
+                        | "serial"
+                        | "address"
+                        | "hex"
+                        | "lot"
+                        | "batch"
+                        | "sku"
+                        | "mac"
+                )
             ),
             distinct: Some(HashSet::new()),
+            slots: SlotEvidence::new(name),
             ..ColumnProfile::default()
         };
         Ok(Self {
@@ -232,7 +241,7 @@ impl Profile {
         };
         let mut candidates = [index + 1].into_iter().chain((0..self.columns.len()).filter(is_named));
         candidates
-            .find(|at| *at != index && self.columns.get(*at).is_some_and(|other| other.is_mostly(other.times_of_day)))
+            .find(|at| *at != index && self.columns.get(*at).is_some_and(ColumnProfile::has_times_of_day))
             .filter(|_| !self.columns[index].has_time_of_day)
     }
 

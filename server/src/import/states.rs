@@ -32,6 +32,8 @@ pub(super) struct StateColumns {
     /// The value of each candidate in the first row of each series.
     first_values: HashMap<(usize, u64), u64>,
     changing: HashSet<usize>,
+    /// The column `state`, as long as its values are codes such as TX.
+    region: Option<usize>,
     /// The series and the time of each row.
     keys: HashSet<(u64, u64)>,
     /// Whether two rows can be told apart only by the candidates.
@@ -41,7 +43,11 @@ pub(super) struct StateColumns {
 impl StateColumns {
     pub(super) fn new(names: &[String]) -> Self {
         let candidates = (0..names.len()).filter(|at| names[*at].split('_').any(|word| STATE_WORDS.contains(&word)));
-        Self { candidates: candidates.collect(), ..Self::default() }
+        Self {
+            candidates: candidates.collect(),
+            region: names.iter().position(|name| name == "state"),
+            ..Self::default()
+        }
     }
 
     pub(super) fn add_record(&mut self, record: &Record, columns: &[ColumnProfile]) {
@@ -64,6 +70,9 @@ impl StateColumns {
         self.are_needed |= !self.keys.insert((series, hash(&is_time)));
         for &index in &self.candidates {
             let value = hash(&|at| at == index);
+            let is_region =
+                self.region == Some(index) && matches!(record.field(index).as_bytes(), [b'A'..=b'Z', b'A'..=b'Z']);
+            self.region.take_if(|region| *region == index && !is_region);
             if *self.first_values.entry((index, series)).or_insert(value) != value {
                 self.changing.insert(index);
             }
@@ -71,6 +80,6 @@ impl StateColumns {
     }
 
     pub(super) fn contains(&self, index: usize) -> bool {
-        !self.are_needed && self.changing.contains(&index)
+        !self.are_needed && self.region != Some(index) && self.changing.contains(&index)
     }
 }

@@ -157,15 +157,3 @@ pub(super) fn read_time_of_day(text: &str) -> Option<DateTimeFields> {
 pub(super) fn nanos_of_day(fields: &DateTimeFields) -> i64 {
     fields.seconds * 1_000_000_000 + fields.nanos
 }
-
-/// Splits text that ends like the time slot `08:00-09:00`. Returns it without the slot's end, and the slot's minutes.
-pub(super) fn split_slot(text: &str) -> Option<(&str, i64)> {
-    let (start, end) = text.rsplit_once(['-', '–']).map(|(start, end)| (start.trim_end(), end.trim_start()))?;
-    let minutes = |clock: &str| {
-        let mut parts = clock.split(':').map(|part| part.parse::<u8>().ok().map(i64::from));
-        Some((parts.next()?? * 60 + parts.next()??, parts.count()))
-    };
-    let ((to, end_parts), (from, start_parts)) = (minutes(end)?, minutes(start.rsplit([' ', 'T']).next()?)?);
-    let length = if to == 0 { 24 * 60 } else { to } - from;
-    (length > 0 && start_parts == end_parts).then_some((start, length))
-}

@@ -32,6 +32,7 @@ pub(super) fn names_zone(text: &str) -> bool {
     let compact = text.replace(' ', "").to_uppercase();
     let is_zone = |word: &str| match word.contains('/') {
         true => TimeZone::from_name(word).is_some_and(|zone| zone != TimeZone::UTC),
+        false if is_any_of(word, &["Eastern", "Central", "Mountain", "Pacific"]) => compact.contains("TIME"),
         false => word.split('_').any(|part| {
             (3..=5).contains(&part.len())
                 && part.bytes().all(|byte| byte.is_ascii_alphabetic())
@@ -47,24 +48,53 @@ pub(super) fn names_zone(text: &str) -> bool {
 #[derive(Default)]
 pub(super) struct RepeatedHours {
     /// The last local time outside such an hour, in seconds. It shows whether the file runs backwards.
-    pub(super) last_clear: Option<i64>,
-    /// For each series and day, its last local time in the hour, and whether it has reached the second pass.
-    passes: HashMap<(u64, i64), ((i64, i64), bool)>,
+    last_clear: Option<i64>,
+    /// The progress of each series on each day.
+    passes: HashMap<(u64, i64), Pass>,
+    /// Whether a series has passed through an hour twice.
+    pub(super) has_second_pass: bool,
+}
+
+/// The way of one series through a repeated hour. Times are local seconds.
+struct Pass {
+    entered_from: Option<i64>,
+    last: Option<i64>,
+    longest_step: Option<i64>,
+    is_second: bool,
 }
 
 impl RepeatedHours {
-    /// Returns whether a series' next local time in a repeated hour is the earlier of its two instants.
-    pub(super) fn is_earlier(&mut self, series: u64, time: &DateTimeFields) -> bool {
-        let (local, is_descending) = ((time.seconds, time.nanos), self.last_clear > Some(time.local_seconds()));
-        let advance = |(last, is_second): &mut (_, bool)| {
-            *is_second |= if is_descending { local >= *last } else { local <= *last };
-            *last = local;
-        };
-        self.passes.entry((series, time.days)).and_modify(advance).or_insert((local, false)).1 == is_descending
+    /// Records a local time outside a repeated hour.
+    pub(super) fn add_clear_time(&mut self, local: i64) {
+        // A file that starts within the hour was taken to run forwards.
+        if self.last_clear.replace(local).is_none() && self.passes.values().any(|pass| pass.last > Some(local)) {
+            self.has_second_pass = false;
+        }
     }
 
-    /// Returns whether a series has passed through an hour twice.
-    pub(super) fn has_second_pass(&self) -> bool {
-        self.passes.values().any(|(_, is_second)| *is_second)
+    /// Returns whether a series' next local time in a repeated hour is the earlier of its two instants.
+    pub(super) fn is_earlier(&mut self, series: u64, time: &DateTimeFields) -> bool {
+        const HOUR: i64 = 3600;
+        let (local, clear) = (time.local_seconds(), self.last_clear);
+        let enter = || Pass {
+            entered_from: clear,
+            last: None,
+            longest_step: clear.map(|clear| (local - clear).abs()),
+            is_second: false,
+        };
+        let pass = self.passes.entry((series, time.days)).or_insert_with(enter);
+        let is_descending = pass.entered_from > Some(local);
+        if clear != pass.entered_from && (clear > Some(local)) == is_descending {
+            *pass = enter();
+        }
+        if let Some(last) = pass.last.replace(local) {
+            let step = if is_descending { last - local } else { local - last };
+            // A duplicate or a slightly late row would imply an unusual gap.
+            let usual_gap = pass.longest_step.map_or(HOUR, |longest| (longest * 3 / 2).max(HOUR / 2));
+            pass.is_second |= step <= 0 && step + HOUR <= usual_gap && (step < 0 || time.nanos == 0);
+            pass.longest_step = pass.longest_step.max(Some(step));
+        }
+        self.has_second_pass |= pass.is_second;
+        pass.is_second == is_descending
     }
 }
