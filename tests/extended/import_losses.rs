@@ -110,6 +110,8 @@ async fn a_repeated_export_has_all_rows_names_and_types() {
     fixture.run("sql -c \"BACKUP DATABASE d TO ''\" -c 'DROP TABLE t' -c \"RESTORE TABLE t FROM ''\"");
     fixture.query("DELETE FROM a_b; SET postgres_tables = on; CREATE TABLE p (id int, at timestamp)").await;
     fixture.assert_prints("marigraph export d.t --out csv", "has more rows");
+    fixture.assert_prints("sql -c 'DELETE FROM t'; marigraph export d.t --out csv", "has more rows");
+    fixture.assert_prints("marigraph import csv --into d.t", "Imported 2 rows");
     fixture.assert_prints(
         "marigraph export d.p --out p; sql -c 'DROP TABLE p' -f p/schema.sql -c '\\d p'",
         "without time zone",

@@ -6,6 +6,7 @@
 mod lines;
 mod output;
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -106,15 +107,17 @@ impl ExportArgs {
         }
         export.write_manifest().await?;
         let list_path = self.out.join(FILE_LIST);
+        let mut earlier_files = Vec::new();
         if list_path.exists() {
             // A changed file would otherwise be kept, and listed as intact.
-            check_file_sizes(&self.out)?;
+            earlier_files.extend(check_file_sizes(&self.out)?.into_keys().filter(|path| path.exists()));
             std::fs::remove_file(&list_path).map_err(|fault| file_error("remove", &list_path, &fault))?;
         }
         match series {
             Some((path, key)) => export.write_slices(&path, &key).await?,
             None => export.write_file("rows", "").await?,
         }
+        export.keep_emptied_slices(&earlier_files);
         let list = format_file_list(&self.out, &export.file_names)?;
         OutputFile::create(list_path, false)?.write(list.into_bytes()).await?.finish()?;
         let kept_files = export.file_names.len() as u64 - export.written_files;
@@ -241,14 +244,21 @@ impl Export<'_> {
             return std::fs::rename(&fresh, &path).map_err(|fault| file_error("write", &path, &fault));
         }
         if new != old {
-            // The file may be the only copy of rows that have expired.
-            print_error(format_args!(
-                "warning: {} has more rows than the table has now, and is kept; delete it to export it again",
-                path.display()
-            ));
+            warn_about_kept_file(&path);
         }
         self.rows = rows_before;
         std::fs::remove_file(&fresh).map_err(|fault| file_error("remove", &fresh, &fault))
+    }
+
+    /// Lists those files of an earlier run whose slices have no rows now.
+    fn keep_emptied_slices(&mut self, earlier: &[PathBuf]) {
+        let mut names: BTreeSet<String> = self.file_names.drain(..).collect();
+        for path in earlier {
+            if path.file_name().is_some_and(|name| names.insert(name.to_string_lossy().into_owned())) {
+                warn_about_kept_file(path);
+            }
+        }
+        self.file_names.extend(names);
     }
 
     async fn copy_rows(&mut self, condition: &str, mut file: OutputFile) -> Result<()> {
@@ -296,4 +306,13 @@ fn format_definition(table: &Destination) -> String {
             )
         });
     if needs_setting { format!("{SET_TYPES}{}{RESET_TYPES}", table.definition) } else { table.definition.clone() }
+}
+
+/// Such a file may be the only copy of rows that have expired.
+fn warn_about_kept_file(path: &Path) {
+    print_error(format_args!(
+        "warning: {} has more rows than the table has now, and is kept without any later changes; \
+         delete it to export it again",
+        path.display()
+    ));
 }
