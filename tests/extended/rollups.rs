@@ -51,6 +51,31 @@ async fn final_windows_survive_a_dump_and_a_table_restore() {
 }
 
 #[tokio::test]
+async fn a_dump_has_the_border_that_retention_has_set() {
+    let fixture = start(&[DAYS, "ALTER STABLE m KEEP 30d"]).await;
+    fixture.run(&format!("pg_dump -h 127.0.0.1 -p {} -U root d > dump.sql", fixture.server.port));
+    let backfill = "ALTER STABLE m KEEP 3000d; INSERT INTO a VALUES (now - 200d, 1)";
+    check(&fixture, &["DROP STABLE m CASCADE\n\\i dump.sql", backfill, DAYS, IS_WHOLE]);
+    check(
+        &fixture,
+        &["PAUSE STREAM days; INSERT INTO a VALUES (now - 9d, 1)
+        ALTER STREAM days SET (since = today() - 7d) => WARNING: pending changes"],
+    );
+}
+
+#[tokio::test]
+async fn either_site_can_make_windows_final() {
+    let pair = ClusterPair::start(&Options::default()).await;
+    let both = pair.link_both_ways("SELECT 1").await;
+    run_each(&both[0], &[SOURCE, DAYS].join(";").replace('\n', ";")).await;
+    wait_caught_up(&both).await;
+    run_each(&both[1], &DISCARD_ROWS.replace('\n', ";")).await;
+    wait_caught_up(&both).await;
+    run(&both[0], "REFRESH STREAM days").await;
+    assert_eq!(converged_rows(&both, "SELECT count(*), sum(s) FROM days").await, ["200|10100"]);
+}
+
+#[tokio::test]
 async fn an_adopted_table_keeps_its_history_and_is_filled_by_name() {
     start(&["CREATE STABLE ex (ts TIMESTAMP, lo INT, hi INT) TAGS (site VARCHAR(16))
         INSERT INTO old USING ex TAGS ('a') VALUES (today() - 400d, 0, 1000)

@@ -323,6 +323,14 @@ impl Stream {
         self.source_cutoff(now_ms).max(self.definition.since.unwrap_or(i64::MIN))
     }
 
+    /// Returns the border that the target must remember without this stream. The source's KEEP counts if the target
+    /// outlives it.
+    #[must_use]
+    pub fn lasting_border(&self, catalog: &Catalog, now_ms: i64) -> Option<i64> {
+        let outlives_source = catalog.keep_ms(&self.database, self.target.suid) > self.definition.source_keep_ms;
+        if outlives_source { Some(self.border_at(now_ms)) } else { self.definition.final_before() }
+    }
+
     /// Returns the change that makes this site run the stream.
     #[must_use]
     pub fn plan_activation(&self) -> CatalogChange {

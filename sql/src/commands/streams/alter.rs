@@ -15,6 +15,7 @@ use crate::commands::objects;
 use crate::commands::objects::SchemaObject;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
+use sql_context::catalogs::tdengine::stream_status::StreamStatus;
 use syntax::statement::{ObjectAction, TableName};
 
 pub(super) async fn set_since(
@@ -42,11 +43,24 @@ pub(super) async fn set_since(
         definition.query.annotate(Annotation::ReopenedMs, now_ms());
         definition.restart();
     }
+    if definition.final_before() > stream.definition.final_before() {
+        warn_if_outdated(context, stream, definition.since).await;
+    }
     // A stream that cannot be analyzed can still be altered.
     if let Ok(open) = find_open_window(context, stream).await {
         warn_if_frozen(context, definition.since, open, precision);
     }
     Ok(definition)
+}
+
+/// Warns if changes before `since` have yet to be computed.
+async fn warn_if_outdated(context: &mut StatementContext, stream: &Stream, since: Option<i64>) {
+    let statuses = StreamStatus::fetch_all(&context.engine.plane, std::slice::from_ref(stream), now_ms()).await;
+    let set_aside = statuses.iter().filter_map(|status| Some(status.failure.as_ref()?.set_aside()?.min));
+    if statuses.iter().filter_map(|status| status.oldest_pending).chain(set_aside).any(|time| Some(time) < since) {
+        context
+            .warn("01000", "windows with pending changes are now final; to count those, undo this and REFRESH first");
+    }
 }
 
 async fn find_open_window(context: &StatementContext, stream: &Stream) -> Result<i64> {
@@ -107,7 +121,7 @@ pub(super) async fn rename(context: &mut StatementContext, stream: &Stream, name
 }
 
 pub(super) async fn set_source(
-    context: &StatementContext,
+    context: &mut StatementContext,
     stream: &Stream,
     name: &TableName,
 ) -> Result<StreamDefinition> {
@@ -123,5 +137,6 @@ pub(super) async fn set_source(
     let owner = open_owner_session(&context.engine, &stream.database, &stream.target, &definition.query).await?;
     super::source::plan(&owner, QueryShape::analyze(&owner, &definition.query, &found.database, source).await?.select)
         .await?;
+    context.notice("00000", "stored windows before the oldest row of the new source become final".to_owned());
     Ok(definition)
 }

@@ -60,10 +60,9 @@ pub(super) async fn run(
     streams.dedup_by_key(|stream| stream.target.suid);
     for stream in &streams {
         let stream = match action {
-            StreamAction::Refresh | StreamAction::Recalculate(_) | StreamAction::Resume => {
-                activate(context, stream).await?
-            }
-            _ => stream.clone(),
+            StreamAction::Drop(_) | StreamAction::Pause => stream.clone(),
+            // The other site would never hear of a change to a passive copy.
+            _ => activate(context, stream).await?,
         };
         apply(context, &stream, action).await?;
     }
@@ -168,7 +167,10 @@ pub(crate) async fn store(plane: &dyn DataPlane, stream: &Stream, definition: Op
     let mut target = Relation::clone(&stream.target);
     match definition {
         Some(_) => target.set_stream(definition),
-        None => target.detach_stream(target.final_before(), plane.catalog().database_level(stream.database.id)),
+        None => target.detach_stream(
+            stream.lasting_border(&plane.catalog(), now_ms()),
+            plane.catalog().database_level(stream.database.id),
+        ),
     }
     plane.change_catalog(CatalogChange::put_relation(stream.database.id, target)).await.map(|_| ())
 }

@@ -62,7 +62,9 @@ async fn write_definition(context: &CatalogContext, database: &Arc<Database>, ta
     if table.kind != RelationKind::Super {
         return Ok(definition);
     }
-    if let Some(border) = table.final_before() {
+    let of_stream =
+        catalog.stream(table.suid).and_then(|stream| stream.lasting_border(&catalog, context.now_us / 1000));
+    if let Some(border) = of_stream.or(table.final_before()) {
         definition += &format!(";\nALTER STREAM {} SET (since = {border})", quote_with(&table.name, "`"));
     }
     let tags: Vec<_> = ChildTable::hidden_tags().into_iter().chain(table.tags.iter().cloned()).collect();

@@ -66,8 +66,9 @@ pub struct StreamStatus {
     /// The age of the oldest change that is due.
     pub lag_ms: Option<i64>,
     /// The oldest time with an unprocessed change, in ticks.
-    pub(crate) oldest_pending: Option<i64>,
-    pub(crate) failure: Option<RunnerFailure>,
+    pub oldest_pending: Option<i64>,
+    /// The last error of the runner.
+    pub failure: Option<RunnerFailure>,
 }
 
 impl StreamStatus {
