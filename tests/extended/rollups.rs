@@ -64,6 +64,25 @@ async fn a_dump_has_the_border_that_retention_has_set() {
 }
 
 #[tokio::test]
+async fn the_shown_statement_adopts_a_restored_table_in_the_same_zone() {
+    let local =
+        format!("SET TIME ZONE 'Asia/Tokyo'; {}", DAYS.replace("time_bucket('1 day', ts)", "date_trunc('day', m.ts)"));
+    let fixture = start(&[&local, DISCARD_ROWS, "ALTER STABLE m RENAME TO m2; BACKUP DATABASE d TO ''"]).await;
+    let shown = fixture.query("SELECT sql FROM information_schema.ins_streams").await.concat();
+    check(
+        &fixture,
+        &[
+            &format!(
+                "DROP MATERIALIZED VIEW days; RESTORE TABLE _mv_days FROM ''
+        {shown} => ERROR: start at other times
+        SET TIME ZONE 'Asia/Tokyo'; {shown}"
+            ),
+            IS_WHOLE,
+        ],
+    );
+}
+
+#[tokio::test]
 async fn either_site_can_make_windows_final() {
     let pair = ClusterPair::start(&Options::default()).await;
     let both = pair.link_both_ways("SELECT 1").await;

@@ -116,9 +116,35 @@ impl Adoption<'_> {
                 .annotate(Annotation::ColumnOrder, order.iter().map(usize::to_string).collect::<Vec<_>>().join(" "));
         }
         if existing.stream().is_none_or(|old| old.source != self.definition.source) {
+            self.check_window_starts(existing).await?;
             self.keep_older_results(existing).await?;
         }
         Ok(target)
+    }
+
+    /// Checks that the new windows continue the final ones of an earlier stream, as they do not in another time zone.
+    async fn check_window_starts(&mut self, target: &Relation) -> Result<()> {
+        let (reader, precision) =
+            (TargetReader { context: self.context, database: self.database, target }, self.database.options.precision);
+        let Some(border) = target.final_before() else { return Ok(()) };
+        let mut is_shifted = [false; 2];
+        for (is_shifted, bound) in is_shifted.iter_mut().zip([border, precision.max_ticks()]) {
+            let Some(start) = reader.find_last_before(bound).await? else { return Ok(()) };
+            *is_shifted = !self.shape.starts_window(self.context, start, precision).await?;
+        }
+        let message = format!(
+            "the windows in \"{}\" start at other times, so rows next to the final ones would be miscounted",
+            target.name
+        );
+        match is_shifted {
+            [true, true] if self.definition.kind == StreamKind::View => {
+                return Err(error!(InvalidTableDefinition, "{message}")
+                    .with_hint("Use the same width, in a session with the same time zone."));
+            }
+            [true, _] => self.context.warn("01000", &message),
+            _ => {}
+        }
+        Ok(())
     }
 
     async fn keep_older_results(&mut self, target: &Relation) -> Result<()> {

@@ -132,6 +132,7 @@ pub(super) async fn set_source(
         fail!(FeatureNotSupported, "the source must be a time series with the PRECISION of the target");
     }
     definition.attach(&found.database, source);
+    definition.query.reads_view &= source.stream().is_some();
     definition.query.child = (source.name != name.name).then(|| name.name.clone());
     definition.query.annotate(Annotation::RevisedMs, now_ms());
     let owner = open_owner_session(&context.engine, &stream.database, &stream.target, &definition.query).await?;

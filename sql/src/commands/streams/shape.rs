@@ -111,6 +111,19 @@ impl QueryShape {
         Ok(super::evaluate_time(context, Some(&Expr::Function(bucket)), precision).await?.unwrap_or(tick))
     }
 
+    /// Returns whether a window starts at a time.
+    pub(super) async fn starts_window(
+        &self,
+        context: &StatementContext,
+        tick: i64,
+        precision: Precision,
+    ) -> Result<bool> {
+        if self.bucket.is_none() {
+            return Ok(self.grid.affected_starts(TimeRange { min: tick, max: tick }).min == tick);
+        }
+        Ok(self.find_window_start(context, tick, precision).await? == tick)
+    }
+
     /// Returns the times of the first and the last of the source's rows that satisfy a condition.
     pub(crate) async fn find_row_times(
         &self,

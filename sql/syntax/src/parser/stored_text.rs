@@ -120,3 +120,40 @@ pub(super) fn apply_edits(text: &str, mut edits: Vec<(u64, u64, String)>) -> Str
 pub fn quote_with(text: &str, quote: &str) -> String {
     format!("{quote}{}{quote}", text.replace(quote, &quote.repeat(2)))
 }
+
+/// Makes the CREATE statement of a stream read `table`, in `database` if that is given. A statement that already
+/// names the table is changed only if `is_forced`.
+#[must_use]
+pub fn replace_source(statement: &str, database: Option<&str>, table: &str, is_forced: bool) -> String {
+    let mut tokens = lexer::lex(statement, ParserOptions::default()).unwrap_or_default();
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    let word = |at: usize| match &tokens.get(at)?.token {
+        Token::Word(word) => Some(word),
+        _ => None,
+    };
+    let is = |at: usize, wanted: &str| word(at).is_some_and(|word| word.value.eq_ignore_ascii_case(wanted));
+    let has_period = |at: usize| tokens.get(at + 1).is_some_and(|next| next.token == Token::Period);
+    let (mut depth, mut edits, mut old) = (0, std::collections::BTreeMap::new(), None);
+    let path: Vec<_> = database.into_iter().chain([table]).map(super::quote_if_needed).collect();
+    for (at, token) in tokens.iter().enumerate().skip(1) {
+        depth += i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);
+        let is_clause = depth == 0 && (is(at, "from") || is(at, "on")) && !is(at - 1, "distinct");
+        if is_clause
+            && word(at).is_some_and(|word| word.quote_style.is_none())
+            && let Some(last) = (at + 1..).step_by(2).find(|part| !has_period(*part))
+            && let Some(name) = word(last).filter(|_| is_forced || !is(last, table))
+        {
+            edits.insert(at + 1, (last, path.join(".")));
+            old = Some(&name.value);
+        }
+    }
+    for at in (1..tokens.len())
+        .filter(|at| old.is_some_and(|old| is(*at, old)) && has_period(*at) && tokens[at - 1].token != Token::Period)
+    {
+        edits.entry(at).or_insert_with(|| (at, super::quote_if_needed(table)));
+    }
+    let locate = |(first, (last, new)): (usize, (usize, String))| {
+        (tokens[first].span.start.column - 1, tokens[last].span.end.column - 1, new)
+    };
+    apply_edits(statement, edits.into_iter().map(locate).collect())
+}

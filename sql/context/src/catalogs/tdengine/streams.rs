@@ -2,14 +2,14 @@
 
 use model::access::{Object, Privileges};
 use model::catalog::Database;
-use model::schema::namespace::split_name;
+use model::schema::namespace::{PUBLIC, split_name};
 use model::stream::{Annotation, StreamKind, Topic, Trigger};
 use model::{Error, Result};
 
 use super::stream_status::{StreamStatus, lag_ms, list_groups};
 use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
 use crate::catalogs::{CatalogContext, visibility};
-use syntax::parser::quote_if_needed;
+use syntax::parser::{quote_if_needed, replace_source};
 use syntax::statement::Statement;
 use syntax::statement::streams::StreamStatement;
 
@@ -49,7 +49,7 @@ pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder
             ("stream_name", (&definition.name).into()),
             ("create_time", timestamp_cell(definition.created_ms)),
             ("stream_id", stream.target.suid.0.to_string().into()),
-            ("sql", format_statement(stream).into()),
+            ("sql", name_present_source(&context.catalog, stream, format_statement(stream)).into()),
             ("status", status.state.name().into()),
             ("source_db", source_database.into()),
             ("target_db", (&stream.database.name).into()),
@@ -65,6 +65,18 @@ pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder
             ("last_error_time", status.failure.map_or(Cell::Null, |failure| timestamp_cell(failure.time_ms))),
         ]);
     }
+}
+
+/// Updates the source in a CREATE statement after RENAME or SET SOURCE.
+fn name_present_source(catalog: &model::Catalog, stream: &model::stream::Stream, statement: String) -> String {
+    let (Ok((database, table)), query) = (stream.source(catalog), &stream.definition.query) else { return statement };
+    let is_named_by_stream = query.reads_view || stream.definition.kind == StreamKind::Tsma;
+    let name = table.stream().filter(|_| is_named_by_stream).map_or(&table.name, |writer| &writer.name);
+    let (schema, name) = query.child.as_deref().map_or_else(|| split_name(name), |child| (PUBLIC, child));
+    let qualifier = Some(schema)
+        .filter(|schema| *schema != PUBLIC)
+        .or((database.id != stream.database.id).then_some(&database.name));
+    replace_source(&statement, qualifier, name, query.annotation::<i64>(Annotation::RevisedMs).is_some())
 }
 
 /// Returns the CREATE statement. That of a materialized view gets its present name and `since`.
