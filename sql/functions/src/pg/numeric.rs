@@ -135,7 +135,7 @@ impl NumericOperator {
 /// Divides two numerics, rounds the quotient to as many digits as PostgreSQL would, and returns it at the scale of
 /// `to`.
 pub fn quotient(left: (i256, NumericShape), right: (i256, NumericShape), to: NumericShape) -> Result<i256> {
-    let shown = quotient_scale(left, right).min(to.scale.into()) as u8;
+    let shown = numeric::division_scale(left, right).min(to.scale.into()) as u8;
     // a / 10^s / (b / 10^t) at scale r is a * 10^(r + t - s) / b.
     let shift = i32::from(shown) + i32::from(right.1.scale) - i32::from(left.1.scale);
     let power = |n: i32| numeric::power_of_ten(n.unsigned_abs());
@@ -146,19 +146,6 @@ pub fn quotient(left: (i256, NumericShape), right: (i256, NumericShape), to: Num
         power(shift).and_then(|power| right.0.checked_mul(power)).and_then(|by| numeric::divide_rounded(left.0, by))
     };
     result.and_then(|result| numeric::rescale_value(result, shown, to.scale)).ok_or_else(overflow)
-}
-
-/// Returns the scale that PostgreSQL chooses for the quotient of these values.
-fn quotient_scale(left: (i256, NumericShape), right: (i256, NumericShape)) -> usize {
-    let text = |value: i256| value.to_string().trim_start_matches('-').to_owned();
-    let side = |(value, shape): (i256, NumericShape)| {
-        let (text, scale) = (text(value), usize::from(shape.scale));
-        let shown = numeric::displayed_digits(shape.display, &text, scale);
-        let cut = if text == "0" { 0 } else { scale - shown };
-        (text[..text.len() - cut].to_owned(), shown)
-    };
-    let (left, right) = (side(left), side(right));
-    numeric::division_scale((&left.0, left.1), (&right.0, right.1))
 }
 
 /// Divides two numeric literals, and returns a literal with the scale that PostgreSQL would choose. Returns `None` if
@@ -177,7 +164,7 @@ pub fn literal_quotient(left: &ScalarValue, right: &ScalarValue) -> Result<Optio
     if right.0 == i256::ZERO {
         return Err(division_by_zero());
     }
-    let scale = u8::try_from(quotient_scale(left, right)).unwrap_or(u8::MAX).min(60);
+    let scale = u8::try_from(numeric::division_scale(left, right)).unwrap_or(u8::MAX).min(60);
     let value = quotient(left, right, NumericShape::fixed(0, scale))?;
     let whole = numeric::count_digits(value).saturating_sub(scale).max(1);
     let array = from_unscaled(vec![Some(value)], &NumericShape::fixed(whole, scale).arrow())?;

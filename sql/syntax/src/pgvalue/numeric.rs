@@ -11,6 +11,7 @@
 //! Start reading at [`NumericShape`].
 
 use arrow::datatypes::{DataType, i256};
+use std::sync::LazyLock;
 
 /// The maximum precision of a Decimal128.
 const DECIMAL128_DIGITS: u8 = 38;
@@ -27,6 +28,9 @@ const QUOTIENT_SCALE: u8 = 29;
 const MIN_DISPLAY_SCALE_MAX: u8 = 20;
 /// The minimum number of significant digits in a quotient, as in PostgreSQL's NUMERIC_MIN_SIG_DIGITS.
 const MIN_SIG_DIGITS: i32 = 16;
+
+static POWERS_OF_TEN: LazyLock<Vec<i256>> =
+    LazyLock::new(|| std::iter::successors(Some(i256::ONE), |power| power.checked_mul(i256::from_i128(10))).collect());
 
 /// The rule for how many fractional digits the values of a type display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -297,7 +301,7 @@ fn weight(digits: usize, scale: usize) -> i32 {
 /// Returns 10 to the power of `exponent`, or `None` on overflow.
 #[must_use]
 pub fn power_of_ten(exponent: u32) -> Option<i256> {
-    i256::from_i128(10).checked_pow(exponent)
+    POWERS_OF_TEN.get(exponent as usize).copied()
 }
 
 /// Converts an unscaled value to another scale, rounding halves away from zero as PostgreSQL does. Returns `None` on
@@ -310,11 +314,17 @@ pub fn rescale_value(value: i256, from: u8, to: u8) -> Option<i256> {
     divide_rounded(value, power_of_ten(u32::from(from - to))?)
 }
 
+/// Divides in 128 bits if possible, which is much faster.
+fn divide(value: i256, by: i256) -> Option<i256> {
+    let narrow = value.to_i128().zip(by.to_i128()).and_then(|(value, by)| value.checked_div(by));
+    narrow.map(i256::from_i128).or_else(|| value.checked_div(by))
+}
+
 /// Returns `value / by`, rounded half away from zero, or `None` if `by` is zero.
 #[must_use]
 pub fn divide_rounded(value: i256, by: i256) -> Option<i256> {
-    let whole = value.checked_div(by)?;
-    let rest = value.checked_rem(by)?;
+    let whole = divide(value, by)?;
+    let rest = value.wrapping_sub(whole.wrapping_mul(by));
     let distance = rest.checked_abs()?;
     // The remainder is smaller than the divisor, so this cannot overflow if the division did not.
     let up = distance >= by.checked_abs()?.checked_sub(distance)?;
@@ -325,26 +335,26 @@ pub fn divide_rounded(value: i256, by: i256) -> Option<i256> {
     if negative { whole.checked_sub(i256::ONE) } else { whole.checked_add(i256::ONE) }
 }
 
-/// Returns the scale that PostgreSQL's `select_div_scale` chooses for `left / right`. Each operand is given as its
-/// unscaled digits without a sign, and its scale.
+/// Returns the scale that PostgreSQL's `select_div_scale` chooses for the quotient of two unscaled values.
 #[must_use]
-pub fn division_scale(left: (&str, usize), right: (&str, usize)) -> usize {
-    let first = |(text, scale): (&str, usize)| -> (i32, u32) {
-        let text = text.trim_start_matches('0');
-        if text.is_empty() {
-            return (0, 0);
-        }
-        let weight = weight(text.len(), scale);
-        // The number of decimal digits in the value's first base-10000 digit.
-        let before = (text.len() as i32 - scale as i32 - 4 * weight).clamp(1, 4) as usize;
-        let mut group: String = text.chars().take(before).collect();
-        group.extend(std::iter::repeat_n('0', before - group.len()));
-        (weight, group.parse().unwrap_or(0))
+pub fn division_scale(left: (i256, NumericShape), right: (i256, NumericShape)) -> usize {
+    // The weight of a value, and its first digit in base 10,000.
+    let first = |(value, shape): (i256, NumericShape)| {
+        let weight = if value == i256::ZERO { 0 } else { weight(count_digits(value).into(), shape.scale.into()) };
+        let (size, excess) = (value.wrapping_abs(), i32::from(shape.scale) + 4 * weight);
+        (
+            weight,
+            power_of_ten(excess.unsigned_abs())
+                .and_then(|power| if excess < 0 { size.checked_mul(power) } else { divide(size, power) }),
+        )
+    };
+    let displayed = |(value, shape): (i256, NumericShape)| match shape.display {
+        DisplayScale::Fixed => shape.scale.into(),
+        display => displayed_digits(display, &value.wrapping_abs().to_string(), shape.scale.into()),
     };
     let ((left_weight, left_first), (right_weight, right_first)) = (first(left), first(right));
     let weight = left_weight - right_weight - i32::from(left_first <= right_first);
-    let scale = usize::try_from(MIN_SIG_DIGITS - 4 * weight).unwrap_or(0);
-    scale.max(left.1).max(right.1)
+    usize::try_from(MIN_SIG_DIGITS - 4 * weight).unwrap_or(0).max(displayed(left)).max(displayed(right))
 }
 
 /// Converts a float to the integer that stores it in a decimal of type [`NumericShape::VARIABLE`], which is
@@ -389,7 +399,7 @@ pub fn parse(text: &str) -> Option<(i256, u8)> {
 pub fn count_digits(value: i256) -> u8 {
     match value.to_i128() {
         Some(narrow) => narrow.unsigned_abs().checked_ilog10().map_or(1, |log| log as u8 + 1),
-        None => value.to_string().trim_start_matches('-').len() as u8,
+        None => POWERS_OF_TEN.partition_point(|power| value.checked_abs().is_none_or(|size| *power <= size)) as u8,
     }
 }
 
@@ -401,7 +411,8 @@ mod tests {
     fn quotients_have_postgres_scales() {
         // The scales that PostgreSQL 15 shows for 1 / 3.0, 10 / 4.0, 10000 / 3.0, 3 / 3.0, 0 / 3.0 and
         // 1.000000000000000000001 / 1.
-        let of = |a: &str, a_scale, b: &str, b_scale| division_scale((a, a_scale), (b, b_scale));
+        let number = |digits: &str, scale| (digits.parse().unwrap(), NumericShape::fixed(5, scale));
+        let of = |a, a_scale, b, b_scale| division_scale(number(a, a_scale), number(b, b_scale));
         assert_eq!(of("1", 0, "30", 1), 20);
         assert_eq!(of("10", 0, "40", 1), 16);
         assert_eq!(of("10000", 0, "30", 1), 16);
