@@ -62,6 +62,7 @@ mod spilling;
 mod streams;
 mod switchover;
 mod tenants;
+mod time_functions;
 mod topics;
 mod uncommitted_rows;
 mod write_rules;

@@ -2,7 +2,7 @@
 
 mod bytes;
 pub(crate) mod number_pattern;
-mod pattern;
+pub(super) mod pattern;
 mod print;
 mod read;
 mod resolve;

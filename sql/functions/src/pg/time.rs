@@ -4,6 +4,7 @@
 //! Results keep the precision of their argument: milliseconds stay milliseconds. A date or string argument is treated
 //! as a timestamptz.
 
+pub mod borders;
 mod buckets;
 mod constructors;
 pub mod datetime_ops;
@@ -11,6 +12,7 @@ pub(crate) mod extract;
 pub(crate) mod infinity;
 pub mod interval_compare;
 pub(crate) mod precision;
+pub mod steps;
 pub mod ticks;
 mod truncate;
 

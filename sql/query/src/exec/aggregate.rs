@@ -25,6 +25,7 @@ use model::scan::{ScanRequest, Series, cell_bytes};
 use model::{ColumnId, DataPlane, VgroupId};
 
 use super::boilerplate::plan_methods;
+use super::derived_groups::DerivedGroups;
 use super::scan::ScanTargets;
 use super::{rebatch, vgroup_read};
 use sql_context::memory::query_context::check_row_width;
@@ -40,6 +41,8 @@ pub enum StateColumn {
     RoundingError(usize),
     /// A float column, with NULL replaced by zero.
     OrZero(usize),
+    /// The derived key with this index.
+    Derived(usize),
 }
 
 /// Reads partial aggregates of one relation from the vgroups that store its rows.
@@ -48,6 +51,7 @@ pub struct VgroupAggregateExec {
     table: String,
     requests: Vec<(VgroupId, AggregateRequest)>,
     state_columns: Arc<[StateColumn]>,
+    derived: Arc<DerivedGroups>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -55,11 +59,12 @@ pub struct VgroupAggregateExec {
 impl VgroupAggregateExec {
     /// Creates the operator with one partition per request. `parts` describes how each column of `schema` is computed.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         plane: Arc<dyn DataPlane>,
         table: String,
         requests: Vec<(VgroupId, AggregateRequest)>,
         parts: Vec<StateColumn>,
+        derived: DerivedGroups,
         schema: SchemaRef,
     ) -> Self {
         let properties = PlanProperties::new(
@@ -69,12 +74,23 @@ impl VgroupAggregateExec {
             Boundedness::Bounded,
         );
         let (parts, properties) = (parts.into(), Arc::new(properties));
-        Self { plane, table, requests, state_columns: parts, properties, metrics: ExecutionPlanMetricsSet::new() }
+        Self {
+            plane,
+            table,
+            requests,
+            state_columns: parts,
+            derived: Arc::new(derived),
+            properties,
+            metrics: ExecutionPlanMetricsSet::new(),
+        }
     }
 
     /// Returns whether the rows of each group are all in one vgroup, and each group appears at most once in a batch.
     pub(crate) fn has_local_groups(&self) -> bool {
         let [(_, request), ..] = &self.requests[..] else { return false };
+        if !self.derived.keys.is_empty() || !self.derived.conditions.is_empty() {
+            return false;
+        }
         let one_vgroup = self.requests.len() == 1 && request.series.is_empty();
         one_vgroup || (request.series.contains(&SeriesKey::TableName) && !request.groups_by_text())
     }
@@ -89,7 +105,9 @@ impl VgroupAggregateExec {
     /// range.
     pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
         let of = |((_, request), (vgroup, series)): (&(VgroupId, AggregateRequest), &(VgroupId, Series))| {
-            if matches!(request.windows, Some(Windows::Starts(_))) {
+            if matches!(request.windows, Some(Windows::Starts(_)))
+                || self.derived.valid.intersect(places.range) != places.range
+            {
                 return None;
             }
             let rows = super::scan::retarget_request(&request.rows, series, places)?;
@@ -103,6 +121,7 @@ impl VgroupAggregateExec {
             table: self.table.clone(),
             requests,
             state_columns: Arc::clone(&self.state_columns),
+            derived: Arc::clone(&self.derived),
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
         })
@@ -147,6 +166,8 @@ impl DisplayAs for VgroupAggregateExec {
         for filter in &request.rows.conditions {
             write!(f, ", {} in [{:?}, {:?}]", name(filter.column), filter.min, filter.max)?;
         }
+        self.derived.keys.iter().try_for_each(|key| write!(f, ", then by {key}"))?;
+        self.derived.conditions.iter().try_for_each(|condition| write!(f, ", then where {condition}"))?;
         if let Some(newest) = request.newest {
             write!(f, ", newest={newest}")?;
         }
@@ -163,17 +184,24 @@ impl ExecutionPlan for VgroupAggregateExec {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let (schema, parts) = (self.schema(), Arc::clone(&self.state_columns));
         // Text keys can be of any width, so their batches are limited like those of a scan.
-        let batch_rows = request.groups_by_text().then(|| context.session_config().batch_size());
+        let batch_rows =
+            (request.groups_by_text() || !self.derived.keys.is_empty()).then(|| context.session_config().batch_size());
         let request = (vgroup, ScanRequest::Aggregate(request));
         let groups = vgroup_read::read_vgroup(Arc::clone(&self.plane), request, &self.metrics, partition);
-        let output = Arc::clone(&schema);
+        let (output, derived) = (Arc::clone(&schema), Arc::clone(&self.derived));
         let batches = groups.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
             if let Some(batch_rows) = batch_rows {
                 check_row_width(cell_bytes(&batch), batch.num_rows(), batch_rows)?;
             }
-            let column = |(at, part): (usize, &StateColumn)| part.compute(&batch, schema.field(at).data_type());
+            let (batch, rows) = derived.select(batch)?;
+            let keys = derived
+                .keys
+                .iter()
+                .map(|key| key.evaluate(&rows)?.into_array(rows.num_rows()))
+                .collect::<Result<Vec<_>>>()?;
+            let column = |(at, part): (usize, &StateColumn)| part.compute(&batch, &keys, schema.field(at).data_type());
             let columns = parts.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
             Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
         });
@@ -184,9 +212,10 @@ impl ExecutionPlan for VgroupAggregateExec {
 }
 
 impl StateColumn {
-    fn compute(self, batch: &RecordBatch, wanted: &DataType) -> Result<ArrayRef> {
+    fn compute(self, batch: &RecordBatch, keys: &[ArrayRef], wanted: &DataType) -> Result<ArrayRef> {
         let array = match self {
             Self::Column(at) => Arc::clone(batch.column(at)),
+            Self::Derived(at) => Arc::clone(&keys[at]),
             Self::FloatSum(at) => {
                 let sums = batch.column(at).as_primitive::<Decimal128Type>();
                 Arc::new(sums.iter().map(|sum| Some(sum.unwrap_or(0) as f64)).collect::<Float64Array>())

@@ -5,6 +5,7 @@
 pub mod aggregate;
 pub(crate) mod asof_join;
 pub(crate) mod boilerplate;
+pub(crate) mod derived_groups;
 pub(crate) mod end_rows;
 pub mod fill;
 pub(crate) mod fused;

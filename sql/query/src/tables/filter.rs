@@ -193,7 +193,7 @@ fn covering_range(filter: &Expr, key: &str, precision: Precision) -> Option<Time
         }
         _ => key_range(filter, key, precision)
             .or_else(|| in_list_range(filter, key, precision))
-            .or_else(|| date_range(filter, key, precision)),
+            .or_else(|| super::derived_times::find_range(filter, key, precision)),
     }
 }
 
@@ -204,42 +204,6 @@ fn in_list_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeR
     let of_key = column_under_cast(expr, Some(tick)) == Some(key);
     let low = of_key.then(|| comparison_to_range(Operator::GtEq, least, tick)).flatten()?;
     Some(low.intersect(comparison_to_range(Operator::LtEq, greatest, tick)?))
-}
-
-/// Returns a time range that covers all rows that can satisfy a comparison such as `ts::date = '2024-05-01'`, where
-/// `key` names the timestamp column. It has a margin of one day at each end, to cover any time zone.
-fn date_range(filter: &Expr, key: &str, precision: Precision) -> Option<TimeRange> {
-    const DAY_NANOS: i64 = 86_400_000_000_000;
-    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
-    let (date, op, day) = match (left.as_ref(), right.as_ref()) {
-        (date, Expr::Literal(ScalarValue::Date32(Some(day)), _)) => (date, *op, *day),
-        (Expr::Literal(ScalarValue::Date32(Some(day)), _), date) => (date, op.swap()?, *day),
-        _ => return None,
-    };
-    let tick = precision.nanos_per_tick();
-    if column_under_cast(time_under_date(date)?, Some(tick)) != Some(key) {
-        return None;
-    }
-    let [min, max] = [-1, 2].map(|days| (i64::from(day) + days).saturating_mul(DAY_NANOS / tick));
-    match op {
-        Operator::Eq => Some(TimeRange { min, max }),
-        Operator::Gt | Operator::GtEq => Some(TimeRange { min, ..TimeRange::ALL }),
-        Operator::Lt | Operator::LtEq => Some(TimeRange { max, ..TimeRange::ALL }),
-        _ => None,
-    }
-}
-
-/// Returns `ts` if `expr` converts it to a date, as in `ts::date` or `(ts AT TIME ZONE 'Asia/Tokyo')::date`. Returns
-/// `None` for a zone given as a numeric offset, which could shift the date by more than one day.
-fn time_under_date(expr: &Expr) -> Option<&Expr> {
-    let time = match expr {
-        Expr::Cast(cast) if *cast.field.data_type() == Arrow::Date32 => &cast.expr,
-        Expr::ScalarFunction(call) if call.name() == "date" => call.args.first()?,
-        _ => return None,
-    };
-    let Expr::ScalarFunction(call) = time else { return Some(time) };
-    let ("timezone", [Expr::Literal(zone, _), time]) = (call.name(), call.args.as_slice()) else { return None };
-    (!text_of(zone)?.contains(char::is_numeric)).then_some(time)
 }
 
 /// Returns the operand of `x IN (…)`, with the smallest and the largest literal of the list.

@@ -4,6 +4,7 @@
 
 pub mod changed_rows;
 pub mod context;
+mod derived_times;
 pub mod filter;
 pub mod keys;
 pub(crate) mod layout;

@@ -178,6 +178,20 @@ impl TimeZone {
         }
     }
 
+    /// Returns the instant and the new offset of at least all clock changes from `since_s` on. A yearly change is
+    /// listed once, and its instant is right only up to whole days.
+    #[must_use]
+    pub fn list_changes(self, since_s: i64) -> Vec<(i64, i32)> {
+        match self {
+            Self::Fixed(_) => Vec::new(),
+            Self::Named(zone) => zone.list_changes(since_s),
+            Self::Rule(rule) => rule.list_changes().into(),
+            Self::MoscowStandard => {
+                [MOSCOW_PLUS_FOUR_S.start, MOSCOW_PLUS_FOUR_S.end].map(|at| (at, self.offset_at(at))).into()
+            }
+        }
+    }
+
     /// Returns the zone's abbreviation at `epoch_s`, such as `CET`, or an offset such as `+03` if it has none.
     #[must_use]
     pub fn abbreviation_at(self, epoch_s: i64) -> String {

@@ -134,6 +134,12 @@ impl ZonePeriod {
 }
 
 impl ZoneRule {
+    /// See [`TimeZone::list_changes`].
+    pub(super) fn list_changes(self) -> [(i64, i32); 2] {
+        [(self.standard, self.daylight), (self.daylight, self.standard)]
+            .map(|(old, new)| ((old.end_s - old.east_s).into(), new.east_s))
+    }
+
     fn is_daylight_at(&self, epoch_s: i64) -> bool {
         // Only infinite timestamps lie outside this range.
         let epoch_s = epoch_s.clamp(i64::MIN / 2, i64::MAX / 2);

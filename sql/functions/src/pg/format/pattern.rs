@@ -134,3 +134,17 @@ pub(crate) fn roman_numeral(mut number: usize) -> String {
     }
     out
 }
+
+/// Returns the seconds of local time for which a pattern prints the same, or `None` if it prints fractions.
+pub(crate) fn find_resolution(pattern: &str) -> Option<i64> {
+    parse(pattern, true).iter().chain(&parse(pattern, false)).try_fold(86_400, |finest, element| {
+        let Element::Keyword(keyword) = element else { return Some(finest) };
+        Some(finest.min(match keyword.name {
+            _ if keyword.fraction_digits().is_some() => return None,
+            "SS" | "SSSS" | "SSSSS" => 1,
+            "MI" => 60,
+            "HH" | "HH12" | "HH24" | "AM" | "PM" | "A.M." | "P.M." => 3600,
+            _ => finest,
+        }))
+    })
+}

@@ -6,7 +6,9 @@ use arrow::datatypes::{DataType, FieldRef, Int64Type, IntervalMonthDayNano};
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
+use model::types::interval::length_nanos;
 
+use super::borders::{Borders, LocalSteps};
 use super::datetime_ops::{DAY_NS, add_interval, is_interval_or_time, negate_interval, out_of_range, to_intervals};
 use super::{SECOND_NS, is_infinite, parse_zones, timestamp_field, to_local, to_ticks, to_timestamps, to_utc};
 use crate::pg::batch_function::{BatchFunction, is_text, parse_texts, result_field, undefined_function};
@@ -134,6 +136,38 @@ fn time_bucket(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) 
         let buckets = Buckets { width: widths.value(row), origin, per_second }.align_to_months()?;
         Ok(to_local(clock, buckets.start_in_zone(instant(times.ticks.value(row)), zone, offset)?, per_second))
     })
+}
+
+/// Returns where the buckets of `function` start, given one row of its arguments.
+pub(super) fn find_steps(call: &Call<'_>, function: &str, args: &[ArrayRef]) -> Option<LocalSteps> {
+    let (width, times) = (read_intervals(call, &args[0]).ok()?.iter().next()??, to_timestamps(call, &args[1]).ok()?);
+    let (options, default_origin_s) = match function {
+        "date_bin" => (BucketOptions { origins: args.get(2).cloned(), ..BucketOptions::default() }, 0),
+        _ => (BucketOptions::read(&args[2..]).ok()?, MONDAY_S),
+    };
+    let (zone, per_second) = (options.zones.first().copied().flatten(), times.per_second);
+    let origins = options.origins.map(|origins| series::argument_ticks(call, &origins, times.zoned, per_second));
+    let origin = origins.transpose().ok()?.and_then(|origins| origins.iter().next()?);
+    let offsets = options.offsets.map(|offsets| read_intervals(call, &offsets)).transpose().ok()?;
+    let offset = offsets.and_then(|offsets| offsets.iter().next()?).unwrap_or_default();
+    let is_whole = |interval: IntervalMonthDayNano| interval.nanoseconds % SECOND_NS == 0;
+    if (zone.is_some() && !times.zoned)
+        || origin.is_some_and(is_infinite)
+        || offset.months != 0
+        || !is_whole(offset)
+        || !is_whole(width)
+        || args.get(2).is_some_and(|option| option.logical_null_count() > 0)
+    {
+        return None;
+    }
+    let zone = zone.unwrap_or(TimeZone::UTC);
+    let origin = origin.map_or(default_origin_s * per_second, |origin| to_local(zone, origin, per_second));
+    let buckets = Buckets { width, origin, per_second };
+    let origin = if function == "date_bin" { origin } else { buckets.align_to_months().ok()?.origin };
+    let step = if width.months == 0 { length_nanos(width) } else { DAY_NS.into() };
+    let borders =
+        Borders::every(step)?.shift(i128::from(origin) * i128::from(SECOND_NS / per_second) + length_nanos(offset));
+    Some(LocalSteps { borders, zone, returns_start: width.months == 0 })
 }
 
 fn round_down(value: i64, step: i128, origin: i64) -> Result<i64> {

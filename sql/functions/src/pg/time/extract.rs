@@ -217,6 +217,15 @@ impl FieldValue {
     }
 }
 
+/// Returns the nanoseconds of local time for which a field is constant, or `None` if it has a fraction.
+pub(super) fn find_resolution(field: &str) -> Option<i64> {
+    match TimeField::parse(field, PgType::TIMESTAMPTZ).ok()? {
+        TimeField::Epoch | TimeField::Julian => None,
+        TimeField::Unit(Unit::Nanos(length)) => (length > SECOND_NS).then_some(length),
+        _ => Some(DAY_NS),
+    }
+}
+
 /// Extracts the fields named by `args[0]` from the values in `args[1]`.
 fn extract<T>(call: &Call<'_>, args: &[ArrayRef], convert: impl Fn(FieldValue) -> Result<T>) -> Result<Vec<Option<T>>> {
     let source = args[1].data_type();

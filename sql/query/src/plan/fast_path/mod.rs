@@ -36,7 +36,7 @@ use model::scan::RowStream;
 use model::schema::Table;
 use sqlparser::ast;
 
-use super::rules::pushdown::{PartialAggregate, PushdownOptions, TopK};
+use super::rules::pushdown::{PartialAggregate, TopK};
 use super::runtime::query_state::QueryState;
 use super::{Planner, output, with_deadline};
 use crate::exec::aggregate::VgroupAggregateExec;
@@ -47,7 +47,6 @@ use crate::tables::{PlanContext, names, system};
 use bind::{BoundAggregate, BoundOutput, BoundQuery, TimeGrouping};
 use shape::QueryShape;
 use syntax::pgtype::OutputColumn;
-use syntax::pgvalue::TimeZone;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -187,8 +186,8 @@ impl FastPathBuilder<'_> {
         }
         let half = PartialAggregate { groups: &groups, functions: &functions, schema: Arc::new(Schema::new(states)) };
         let newest = asked.fetch().filter(|_| asked.order == Some(true)).map(|rows| TopK { column: 0, rows });
-        let session = PushdownOptions { pushdown: self.context.pushdown, utc: self.context.timezone == TimeZone::UTC };
-        let Some(leaf) = half.push_down(scan, newest, session) else { return Ok(None) };
+
+        let Some(leaf) = half.push_down(scan, newest, self.context.pushdown) else { return Ok(None) };
         let (groups, whole) = (PhysicalGroupBy::new_single(groups).as_final(), leaf.has_local_groups());
         let finish = FinalAggregate {
             groups,

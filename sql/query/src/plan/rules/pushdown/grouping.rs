@@ -1,0 +1,135 @@
+//! Chooses the tags and time windows by which the vgroups group their rows. These groups may be finer than the query's,
+//! because the final aggregation merges those with equal keys.
+
+use std::sync::Arc;
+
+use datafusion::physical_expr::expressions::{Column, Literal};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_plan::ExecutionPlan;
+use model::ColumnId;
+use model::aggregate::{SeriesKey, Windows};
+use model::scan::{Output, RowsRequest};
+use sql_functions::pg::time::borders::Borders;
+use sql_functions::pg::time::steps::TimeSteps;
+use sql_functions::window;
+
+use super::input::ScanInput;
+use crate::exec::aggregate::StateColumn;
+use crate::exec::derived_groups::DerivedGroups;
+use crate::exec::scan::VgroupScanExec;
+
+type Expr = Arc<dyn PhysicalExpr>;
+
+/// The groups of a request, and how the query's keys follow from them.
+pub(super) struct Grouping {
+    pub(super) series: Vec<SeriesKey>,
+    pub(super) windows: Option<Windows>,
+    pub(super) keys: Vec<StateColumn>,
+    pub(super) derived: DerivedGroups,
+}
+
+impl Grouping {
+    /// Returns `None` if a key or a condition can differ between any two rows.
+    pub(super) fn plan(input: &ScanInput<'_>, rows: &RowsRequest, keys: &[Expr]) -> Option<Self> {
+        let scan_schema = input.scan.schema();
+        let time = (0..scan_schema.fields().len())
+            .find(|at| rows.relation.is_time_series() && input.scan.output(*at) == Some(Output::Column(ColumnId::KEY)));
+        let columns = ScanColumns { scan: input.scan, rows, time };
+        let mut steps = TimeSteps::new(&scan_schema, time, rows.precision, rows.range);
+        let (mut series, mut sources) = (Vec::new(), vec![None; scan_schema.fields().len()]);
+        let (mut borders, mut all_windows, mut is_clause) = (Vec::new(), Vec::new(), Vec::new());
+        for expr in keys.iter().chain(&input.other_conditions) {
+            let of_clause = columns.find_clause_windows(expr);
+            is_clause.push(of_clause.is_some());
+            match of_clause {
+                Some(windows) => all_windows.push(windows),
+                None => steps.collect_borders(expr, &mut borders).then_some(())?,
+            }
+            let mut used: Vec<usize> = collect_columns(expr).iter().map(Column::index).collect();
+            used.sort_unstable();
+            // A constant key would make a group even without rows.
+            used.first()?;
+            for at in used.into_iter().filter(|at| Some(*at) != time) {
+                let key = columns.to_series_key(at, expr.is::<Column>())?;
+                sources[at].get_or_insert_with(|| {
+                    series.push(key);
+                    series.len() - 1
+                });
+            }
+        }
+        let (borders, window) = (borders.into_iter().reduce(Borders::union), series.len());
+        if let Some(borders) = borders {
+            all_windows.push(borders.to_windows(rows.precision)?);
+            sources[time?] = Some(window);
+        }
+        all_windows.dedup();
+        let mut derived_keys = Vec::new();
+        let locate = |(key, is_clause): (&Expr, bool)| match key.downcast_ref::<Column>() {
+            Some(column) => sources[column.index()].map(StateColumn::Column),
+            None if is_clause || borders.is_some_and(|borders| steps.is_window_start(key, borders)) => {
+                Some(StateColumn::Column(window))
+            }
+            None => {
+                derived_keys.push(Arc::clone(key));
+                Some(StateColumn::Derived(derived_keys.len() - 1))
+            }
+        };
+        let (keys, conditions) =
+            (keys.iter().zip(is_clause).map(locate).collect::<Option<_>>()?, input.other_conditions.clone());
+        let derived =
+            DerivedGroups { keys: derived_keys, conditions, valid: steps.valid, scan_schema, sources, window };
+        (all_windows.len() <= 1).then(|| Self { series, windows: all_windows.pop(), keys, derived })
+    }
+
+    /// Returns whether the largest values of a key are those of the newest windows that have rows.
+    pub(super) fn follows_windows(&self, key: usize) -> bool {
+        self.keys.get(key) == Some(&StateColumn::Column(self.series.len())) && self.derived.conditions.is_empty()
+    }
+}
+
+struct ScanColumns<'a> {
+    scan: &'a VgroupScanExec,
+    rows: &'a RowsRequest,
+    /// The index of the timestamp key.
+    time: Option<usize>,
+}
+
+impl ScanColumns<'_> {
+    /// Returns how to group by a column that is a key itself, or else an argument of one.
+    fn to_series_key(&self, at: usize, is_key: bool) -> Option<SeriesKey> {
+        match self.scan.output(at)? {
+            // A function can tell 0 from -0.
+            Output::Tag(id) if is_key || !self.scan.schema().field(at).data_type().is_floating() => {
+                Some(SeriesKey::Tag(id))
+            }
+            Output::TableName => Some(SeriesKey::TableName),
+            Output::Column(id) if is_key && self.can_group_by(id) => Some(SeriesKey::Text(id)),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the vgroups can group by a column. Its values must be equal exactly if their bytes are.
+    fn can_group_by(&self, id: ColumnId) -> bool {
+        self.rows.relation.column_by_id(id).is_some_and(|column| column.data_type.is_plain_text())
+            && self.scan.plane().catalog().level >= model::feature_level::TEXT_GROUPS
+    }
+
+    /// Returns the windows if `expr` stands for an INTERVAL or RANGE clause.
+    fn find_clause_windows(&self, expr: &Expr) -> Option<Windows> {
+        let call = expr.downcast_ref::<ScalarFunctionExpr>()?;
+        let (time, options) = call.args().split_first()?;
+        time.downcast_ref::<Column>().filter(|time| Some(time.index()) == self.time)?;
+        let constants: Vec<_> =
+            options.iter().map(|arg| Some(arg.downcast_ref::<Literal>()?.value().clone())).collect::<Option<_>>()?;
+        let parse = || window::parse_windows(&constants, self.rows.precision.unit()).ok();
+        match call.name() {
+            "__window_start" => parse()?.storage_windows(self.rows.range),
+            "__window_point" => {
+                let points = parse()?.starts(window::interp_range(&constants))?;
+                Some(Windows::Starts([window::BEFORE_FIRST_POINT].into_iter().chain(points).collect()))
+            }
+            _ => None,
+        }
+    }
+}
