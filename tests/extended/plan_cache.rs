@@ -9,9 +9,10 @@ const FULL_PLANNING: &str = "SET plan_cache = off; SET direct_plans = off";
 
 /// Queries with placeholders for literals: `{a}` and `{z}` are times, `{n}` is a table name, `{s}` a tag value and
 /// `{k}` a number.
-const QUERIES: [&str; 40] = [
+const QUERIES: [&str; 41] = [
     "SELECT _wstart, max(i), min(f) FROM m WHERE tbname = '{n}' AND ts >= '{a}' AND ts < '{z}' INTERVAL(1m) ORDER BY 1",
     "SELECT date_trunc('minute', ts) t, max(i) FROM m WHERE site = '{s}' AND ts >= '{a}' AND ts < '{z}' GROUP BY t ORDER BY t",
+    "SELECT floor(extract(epoch FROM ts) / 60), time_bucket('1 hour', ts), count(*) FROM m WHERE ts BETWEEN '{a}' AND '{z}' GROUP BY 1, 2 ORDER BY 1",
     "SELECT date_trunc('day', ts) t, count(*) FROM m WHERE ts BETWEEN '{a}' AND '{z}' GROUP BY 1 ORDER BY 1",
     "SELECT tbname, count(*), sum(i), avg(f) FROM m WHERE tbname IN ('{n}', 'm2') AND ts > '{a}' GROUP BY tbname ORDER BY 1",
     "SELECT * FROM m WHERE ts >= '{a}' AND '{z}' > ts ORDER BY ts, tbname",

@@ -36,6 +36,7 @@ async fn plans_outlast_unrelated_changes() {
         ("SELECT v FROM m JOIN k ON k.site = m.site WHERE name = 'k#' AND ts > now - 1h", "#"),
         ("SELECT name FROM k WHERE site = '#'", "k#"),
         ("EXECUTE recent (#)", "#"),
+        ("SELECT max(v) FROM m WHERE site = # GROUP BY floor(extract(epoch FROM ts) / 60), time_bucket('1h', ts)", "#"),
     ] {
         for number in (0..8).map(|number: u8| number.to_string()) {
             run_all(client, "CREATE TABLE other (id SERIAL); DROP TABLE other");

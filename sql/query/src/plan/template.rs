@@ -52,7 +52,7 @@ use syntax::pgtype::{OutputColumn, PgType};
 
 /// Functions that a template may call although they are not immutable. The only session state that they read is the
 /// time zone.
-const TIME_ZONE_FUNCTIONS: [&str; 3] = ["date_trunc", "date_bin", "timezone"];
+const TIME_ZONE_FUNCTIONS: [&str; 6] = ["date_trunc", "date_bin", "timezone", "time_bucket", "pg_extract", "date_part"];
 
 /// A reusable plan for queries that differ only in their literal values.
 pub struct PlanTemplate {
