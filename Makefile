@@ -151,7 +151,7 @@ bench-build:
 RESULTS = target/bench-$(shell date +%F).md
 
 bench-peers: bench-build ## The same next to DuckDB, ClickHouse, VictoriaMetrics and InfluxDB, all answers compared; writes target/bench-DATE.md.
-	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy
+	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy pytz
 	@scripts/bench-peers
 	target/release/bench suite --embedded --debian --report $(RESULTS) $(ARGS)
 	target/release/bench suite --shape iot --hosts 1000 --hours 6 --form csv,binary --debian --report $(RESULTS)
@@ -159,7 +159,7 @@ bench-peers: bench-build ## The same next to DuckDB, ClickHouse, VictoriaMetrics
 	target/release/bench answers --shape iot --hours 6 --instances 3 --report $(RESULTS)
 
 bench-set: bench-build ## What the other two leave out, with all peers, in about half an hour; appends to target/bench-DATE.md.
-	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy
+	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy pytz
 	@scripts/bench-peers
 	target/release/bench suite --shape iot --hosts 1000 --hours 6 --instances 5 --form binary --debian --report $(RESULTS)
 	target/release/bench answers --embedded --hours 6 --instances 3 --report $(RESULTS)

@@ -32,11 +32,12 @@ pub(crate) enum Mode {
     Walks,
     Small,
     Tpch,
+    Dashboards,
     Lines,
     Streams,
 }
 
-const MODES: [(&str, Mode); 26] = [
+const MODES: [(&str, Mode); 27] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -61,6 +62,7 @@ const MODES: [(&str, Mode); 26] = [
     ("walks", Mode::Walks),
     ("small", Mode::Small),
     ("tpch", Mode::Tpch),
+    ("dashboards", Mode::Dashboards),
     ("lines", Mode::Lines),
     ("streams", Mode::Streams),
 ];
@@ -92,6 +94,7 @@ bench [MODE] [OPTIONS]
   small         single INSERTs, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
   lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
+  dashboards    the same for 31 queries of Grafana, BI tools and analysts, in UTC and across a clock change
   streams       what a stream costs ingest, its delay, a late row, and memory while it fills --days of history
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
@@ -107,15 +110,15 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain, keys, small: rows per run (4000000)
+  --rows N         cardinality, plain, keys, small, dashboards: rows per run (4000000)
   --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      flat: hours of data; history and latest: days (1,12,168)
   --instances N    instances of each query, each with different hosts and times (10)
   --seconds N      scan, points and small: how long each query is repeated (2)
-  --against FILE   suite and points: next to this other build of the server instead of PostgreSQL; small and tpch: next to both
+  --against FILE   suite and points: next to this other build of the server instead of PostgreSQL; small, tpch and dashboards: next to both
   --no-peer        without PostgreSQL
-  --embedded       suite, scan, walks, tpch, year and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
+  --embedded       suite, scan, walks, tpch, dashboards, year and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them
   --report FILE    appends the report to this file
   --wait           suite: leave the server running at the end, to look at it";

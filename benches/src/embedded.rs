@@ -142,7 +142,8 @@ async fn run_peers_script(name: &str, given: &[&Path], report: &mut Report) -> O
         Ok((true, said, _)) => Some(said),
         Ok((false, _, complaint)) => {
             let why = complaint.trim().lines().last().unwrap_or("no error output").to_owned();
-            report.line(&format!("{name} did not run ({why}): `pip install duckdb chdb numpy` into target/venv.\n"));
+            report
+                .line(&format!("{name} did not run ({why}): `pip install duckdb chdb numpy pytz` into target/venv.\n"));
             None
         }
         Err(fault) => {

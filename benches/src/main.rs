@@ -16,6 +16,7 @@ mod modes;
 mod queries;
 mod report;
 mod results;
+mod same_text;
 mod servers;
 mod shapes;
 mod suites;
@@ -91,6 +92,7 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Small => "Small statements",
         Mode::Streams => "Streams",
         Mode::Tpch => "TPC-H",
+        Mode::Dashboards => "Dashboards",
         Mode::Lines => "Line protocol",
         Mode::Keys => "Plain tables by key",
     }
@@ -116,6 +118,7 @@ async fn run_mode(arguments: &Arguments, report: &mut Report) -> bool {
         Mode::Small => modes::small::run(arguments, report).await,
         Mode::Lines => drop(line_protocol_peers::run(&mut [], &[], arguments, report).await),
         Mode::Tpch => return modes::tpch::run(arguments, report).await,
+        Mode::Dashboards => return modes::dashboards::run(arguments, report).await,
         Mode::Keys => modes::keys::run(arguments, report).await,
         Mode::Plain => return modes::plain::run(arguments, report).await,
         Mode::Latency => modes::latency::run(arguments, report).await,

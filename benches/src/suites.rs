@@ -2,6 +2,7 @@
 //!
 //! A [`SuiteQuery`] has a text for each dialect. The same random seed gives equivalent queries in all of them.
 
+pub(crate) mod dashboards;
 mod devops;
 mod iot;
 pub(crate) mod tpch;

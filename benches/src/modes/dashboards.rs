@@ -1,0 +1,28 @@
+//! Runs the queries of dashboards and analysts next to PostgreSQL and DuckDB, and compares the answers.
+
+use crate::arguments::Arguments;
+use crate::data::Dialect;
+use crate::report::Report;
+use crate::same_text::{self, Workload};
+use crate::suites::dashboards;
+
+/// Runs the mode. Returns false if one of our queries failed, or if answers differ.
+pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let rows = dashboards::write_tables(folder.path(), arguments.rows).expect("the tables can be written");
+    let mut agree = true;
+    for zone in ["UTC", "Europe/Berlin"] {
+        report.line(&format!("In the time zone {zone}:\n"));
+        let workload = Workload {
+            folder: folder.path(),
+            rows,
+            define_tables: dashboards::define_tables,
+            list_indexes: |dialect| if dialect == Dialect::Postgres { &dashboards::INDEXES } else { &[] },
+            queries: dashboards::list_queries(),
+            zone,
+            is_ordered: true,
+        };
+        agree &= same_text::run(&workload, arguments, report).await;
+    }
+    agree
+}

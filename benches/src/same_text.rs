@@ -1,0 +1,168 @@
+//! Runs the same SQL text on our server, PostgreSQL and DuckDB, and compares the answers.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::SinkExt;
+
+use crate::arguments::Arguments;
+use crate::data::Dialect;
+use crate::embedded;
+use crate::queries::QueryTiming;
+use crate::report::Report;
+use crate::results::QueryResult;
+use crate::servers::{BenchSubject, MarigraphServer, Peer};
+
+/// A query that takes longer counts as failed.
+const TIME_LIMIT: Duration = Duration::from_secs(20);
+/// The size of the messages of a COPY.
+const MESSAGE_BYTES: usize = 1 << 16;
+
+/// The name of an engine, and its timing of each query that succeeded.
+type EngineTimings = (String, Vec<Option<QueryTiming>>);
+
+/// Tables and queries for all engines.
+pub(crate) struct Workload<'a> {
+    /// Has a file for each table, with `|` between the values and nothing for NULL.
+    pub(crate) folder: &'a Path,
+    pub(crate) rows: usize,
+    /// Returns the name and the CREATE statement of each table.
+    pub(crate) define_tables: fn(Dialect) -> Vec<(&'static str, String)>,
+    /// Returns the indexes that a server gets after the load.
+    pub(crate) list_indexes: fn(Dialect) -> &'static [&'static str],
+    /// The name and the text of each query.
+    pub(crate) queries: Vec<(String, String)>,
+    /// The time zone of the sessions.
+    pub(crate) zone: &'static str,
+    /// Whether each query determines the order of all its rows.
+    pub(crate) is_ordered: bool,
+}
+
+/// Returns false if one of our queries failed, or if answers differ.
+pub(crate) async fn run(workload: &Workload<'_>, arguments: &Arguments, report: &mut Report) -> bool {
+    let (options, mut engines) = (arguments.database_options(), Vec::new());
+    let server = MarigraphServer::start(arguments, &options).await;
+    engines.push(measure_server(&server.connect("ours", 1).await, workload, arguments, report).await);
+    drop(server);
+    for peer in Peer::start_all(arguments, &options).await {
+        engines.push(measure_server(&peer.connect(1).await, workload, arguments, report).await);
+    }
+    if arguments.embedded {
+        engines.extend(measure_duckdb(workload, arguments, report).await);
+    }
+    report_times(workload, &engines, report);
+    compare_answers(workload, &engines, report)
+}
+
+fn count_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+async fn load_tables(subject: &BenchSubject, workload: &Workload<'_>) {
+    for (name, create) in (workload.define_tables)(subject.dialect) {
+        subject.run(&create).await;
+        let copy = subject.client().copy_in(&format!("COPY {name} FROM STDIN (DELIMITER '|', NULL '')")).await;
+        let mut copy = std::pin::pin!(copy.expect("the COPY starts"));
+        for message in std::fs::read(workload.folder.join(name)).expect("the table was written").chunks(MESSAGE_BYTES) {
+            copy.send(Bytes::copy_from_slice(message)).await.expect("the rows are sent");
+        }
+        copy.finish().await.expect("the rows are stored");
+    }
+    for index in (workload.list_indexes)(subject.dialect) {
+        subject.run(index).await;
+    }
+    subject.flush_and_compact().await;
+}
+
+async fn measure_server(
+    subject: &BenchSubject,
+    workload: &Workload<'_>,
+    arguments: &Arguments,
+    report: &mut Report,
+) -> EngineTimings {
+    load_tables(subject, workload).await;
+    subject
+        .run(&format!("SET statement_timeout = {}; SET TimeZone = '{}'", TIME_LIMIT.as_millis(), workload.zone))
+        .await;
+    if subject.dialect == Dialect::Postgres {
+        let workers = count_cores() - 1;
+        subject
+            .run(&format!("SET max_parallel_workers_per_gather = {workers}; SET work_mem = '256MB'; SET jit = off"))
+            .await;
+    }
+    let mut timings = Vec::new();
+    for (name, sql) in &workload.queries {
+        let timing = time_query(subject, sql, arguments.instances).await;
+        let describe =
+            |error: tokio_postgres::Error| error.as_db_error().map_or(error.to_string(), ToString::to_string);
+        timings.push(
+            timing.map_err(|error| report.line(&format!("{}, {name}: {}\n", subject.name, describe(error)))).ok(),
+        );
+    }
+    (subject.name.clone(), timings)
+}
+
+/// Runs a query once for its answer, and then `runs` times for its time.
+async fn time_query(subject: &BenchSubject, sql: &str, runs: usize) -> Result<QueryTiming, tokio_postgres::Error> {
+    let (answer, mut times) = (QueryResult::from_messages(&subject.client().simple_query(sql).await?), Vec::new());
+    for _ in 0..runs {
+        let started = Instant::now();
+        subject.client().simple_query(sql).await?;
+        times.push(started.elapsed().as_secs_f64() * 1e3);
+    }
+    Ok(QueryTiming::new(times, answer.len(), 0.0, answer))
+}
+
+async fn measure_duckdb(workload: &Workload<'_>, arguments: &Arguments, report: &mut Report) -> Option<EngineTimings> {
+    let mut statements = vec![format!("SET threads = {}; SET TimeZone = '{}'", count_cores(), workload.zone)];
+    for (name, create) in (workload.define_tables)(Dialect::DuckDb) {
+        let file = workload.folder.join(name).display().to_string().replace('\'', "''");
+        statements.extend([create, format!("COPY {name} FROM '{file}' (FORMAT csv, DELIMITER '|', HEADER false)")]);
+    }
+    statements.push("CHECKPOINT".to_owned());
+    let queries = &workload.queries;
+    let texts = queries.iter().map(|(name, sql)| (name.as_str(), vec![sql.clone(); arguments.instances + 1]));
+    let mut timings = embedded::time_duckdb(&statements, workload.rows, texts, report).await?;
+    Some(("DuckDB".to_owned(), queries.iter().map(|(name, _)| timings.remove(name)).collect()))
+}
+
+fn report_times(workload: &Workload<'_>, engines: &[EngineTimings], report: &mut Report) {
+    let medians =
+        |timings: &[Option<QueryTiming>]| -> Vec<_> { timings.iter().map(|own| Some(own.as_ref()?.median)).collect() };
+    let mut columns: Vec<_> = engines.iter().map(|(name, timings)| (format!("{name}, ms"), medians(timings))).collect();
+    for (name, timings) in &engines[1..] {
+        let ratios = medians(timings).into_iter().zip(&columns[0].1).map(|(theirs, ours)| Some(theirs? / (*ours)?));
+        columns.push((format!("{name} / ours"), ratios.collect()));
+    }
+    let names = workload.queries.iter().map(|(name, _)| name.clone()).chain(["geometric mean".to_owned()]);
+    let mut rows: Vec<_> = names.map(|name| vec![name]).collect();
+    for (_, figures) in &columns {
+        let known = figures.iter().flatten();
+        let mean = (known.clone().map(|figure| figure.ln()).sum::<f64>() / known.count() as f64).exp();
+        for (row, figure) in rows.iter_mut().zip(figures.iter().chain([&Some(mean)])) {
+            row.push(figure.map_or("failed".to_owned(), |figure| format!("{figure:.2}")));
+        }
+    }
+    let head: Vec<&str> = std::iter::once("query").chain(columns.iter().map(|(name, _)| name.as_str())).collect();
+    report.table(&head, &rows);
+}
+
+fn compare_answers(workload: &Workload<'_>, engines: &[EngineTimings], report: &mut Report) -> bool {
+    let ours = &engines[0].1;
+    let mut agree = ours.iter().all(Option::is_some);
+    for (name, timings) in &engines[1..] {
+        for ((query, _), pair) in workload.queries.iter().zip(ours.iter().zip(timings)) {
+            if let (Some(ours), Some(theirs)) = pair
+                && let Some(difference) = ours.first.difference(&theirs.first, workload.is_ordered)
+            {
+                report.line(&format!("{query} differs from {name}: {difference}\n"));
+                agree = false;
+            }
+        }
+    }
+    if agree && engines.len() > 1 {
+        report.line("All engines gave the same answers.\n");
+    }
+    agree
+}
