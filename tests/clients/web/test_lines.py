@@ -123,6 +123,11 @@ class LinesTest(ServerTest):
         self.check(self.server.post("/api/v2/write?bucket=d/autogen", "\n".join(lines)), 204)
         self.check_rows("SELECT p FROM d.path ORDER BY v", (r"\\a\b",), (r"\a\b",), (r"a\ b",))
 
+    def test_changed_names_replace_no_other_series(self):
+        series = ["pg_am", "pg_am_measurement", "pg_am,tbname=.x", "pg_am,tbname=_x"]
+        self.check(self.write(*(f"{key} v=1 {NOW}" for key in series)), 204)
+        self.check_rows("SELECT count(*) FROM d.pg_am_measurement", (4,))
+
     def test_a_taken_child_name_costs_only_its_line(self):
         self.server.post("/rest/sql/d", "CREATE SCHEMA s")
         self.server.post("/rest/sql/d", "CREATE TABLE s.p (id int)")

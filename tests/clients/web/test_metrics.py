@@ -98,7 +98,7 @@ class MetricsTest(ServerTest):
         provider = MeterProvider([PeriodicExportingMetricReader(exporter)], Resource({"service.name": "pump"}))
         meter = provider.get_meter("plant", "2")
         meter.create_counter("water.read", "By").add(7, {"pipe.id": 3, "path": ["a", "b"]})
-        meter.create_gauge("tank.level", "1").set(0.5, {"tbname": "t"})
+        meter.create_gauge("tank.level", "1").set(0.5, {"tbname": "t", "exported_tbname": "u"})
         histogram = meter.create_histogram("fill", "s", explicit_bucket_boundaries_advisory=[0.5, 2])
         for seconds in [0.25, 1, 1, 9]:
             histogram.record(seconds)

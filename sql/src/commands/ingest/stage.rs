@@ -20,6 +20,8 @@ use syntax::points::{Point, PointSource, Position, Series, child_table_name, quo
 const NEW_TABLES_MAX: usize = 1000;
 /// The approximate memory for each child table of a round, not counting its tags.
 const CHILD_BYTES: usize = 192;
+/// Appended to a measurement that is named like a system table.
+const MEASUREMENT_SUFFIX: &str = "_measurement";
 
 /// The findings of the earlier attempts at a round.
 #[derive(Clone, Default)]
@@ -198,7 +200,7 @@ impl PointStage {
         if !self.context.database.relations.contains_key(&name)
             && sql_context::catalogs::relations::find("pg_catalog", &name).is_some()
         {
-            name += "_measurement";
+            name += MEASUREMENT_SUFFIX;
         }
         let index = self.open_table(&name)?;
         if let TableStage { stored: None, draft, .. } = &mut self.tables[index]
@@ -254,17 +256,22 @@ impl PointStage {
         let find_tag = |wanted: &str| tags.iter().find(|(name, _)| *name == wanted);
         let given = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
         let given = given
-            .map(|(tag, value)| {
-                if *tag == "tbname" && !value.starts_with('.') {
-                    Ok(shorten(value, TABLE_NAME_BYTES))
-                } else {
-                    to_table_name(value)
-                }
-            })
+            .filter(|(tag, value)| *tag != "tbname" || !value.starts_with('.'))
+            .map(
+                |(tag, value)| {
+                    if *tag == "tbname" { Ok(shorten(value, TABLE_NAME_BYTES)) } else { to_table_name(value) }
+                },
+            )
             .transpose()?;
         let is_derived = given.is_none();
-        let mut key =
-            (table.draft.suid, Name::from(given.unwrap_or_else(|| child_table_name(&table.draft.name, &tags))));
+        // Another measurement can be sent with the suffix, and must not replace these rows.
+        let measurement = table
+            .draft
+            .name
+            .strip_suffix(MEASUREMENT_SUFFIX)
+            .filter(|sent| *sent == series.measurement)
+            .unwrap_or(&table.draft.name);
+        let mut key = (table.draft.suid, Name::from(given.unwrap_or_else(|| child_table_name(measurement, &tags))));
         tags.retain(|(name, _)| *name != "tbname");
         let (values, refused) = (table.bind_tags(&tags, &self.context.converter)?, &self.context.refusals.children);
         // The usual name is taken if the super table was renamed, or if a tag was dropped and has come back.

@@ -35,14 +35,13 @@ impl SeriesKey {
     pub fn new<'a>(metric: &'a str, labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut key = String::with_capacity(256);
         // A tag of this name would choose the child table, and merge series that differ in other labels.
-        let labels =
-            labels.into_iter().map(|(name, value)| [if name == "tbname" { "exported_tbname" } else { name }, value]);
-        for part in std::iter::once(metric).chain(labels.flatten()) {
+        let labels = labels.into_iter().map(|(name, value)| [(escape_prefix(name, "tbname"), name), ("", value)]);
+        for (prefix, part) in std::iter::once(("", metric)).chain(labels.flatten()) {
             check_series_bytes(key.len() + part.len())?;
             if part.contains('\0') {
                 fail!(CharacterNotInRepertoire, "a name or label contains a NUL character");
             }
-            key.extend([part, "\0"]);
+            key.extend([prefix, part, "\0"]);
         }
         Ok(Self(key.into()))
     }
@@ -53,17 +52,16 @@ impl SeriesKey {
         let mut parts = self.0.split_terminator('\0');
         let mut key = format!("{}{suffix}\0", parts.next().unwrap_or_default());
         while let Some((name, value)) = parts.next().zip(parts.next()) {
-            key.extend([
-                if name.trim_start_matches("exported_") == "le" { "exported_" } else { "" },
-                name,
-                "\0",
-                value,
-                "\0",
-            ]);
+            key.extend([escape_prefix(name, "le"), name, "\0", value, "\0"]);
         }
         key.extend(bound.map(|bound| format!("le\0{bound}\0")));
         Self(key.into())
     }
+}
+
+/// Returns the prefix that keeps a label apart from the name `reserved`, and from other labels that get the prefix.
+fn escape_prefix(label: &str, reserved: &str) -> &'static str {
+    if label.trim_start_matches("exported_") == reserved { "exported_" } else { "" }
 }
 
 /// One value of a metric.
