@@ -419,8 +419,11 @@ impl TableRestorer<'_> {
                 NewTable { name: self.new_name(mapping, &child.name), tags }
             };
             let tables: Vec<NewTable> = vnode.lookup(&names).into_iter().flatten().map(describe).collect();
-            // A child table's name may have dots.
-            tables.iter().try_for_each(|table| check_table_name(&table.name.replace('.', "_")))?;
+            for old in &names {
+                // Only the child's own name may have dots, not a prefix or a new name.
+                let (old, new) = (old.as_str(), self.new_name(mapping, old.as_str()));
+                check_table_name(&new.replacen(old, &old.replace('.', "_"), 1))?;
+            }
             let created = write_changes(
                 &self.service.links,
                 database,
