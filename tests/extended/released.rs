@@ -105,7 +105,7 @@ async fn check_restore(version: &str, restore: &str, answers: &str, databases: &
 #[tokio::test]
 async fn second_release_backup_is_restored() {
     // The backup is older than the last writes to `b.r`. This is what the release itself restores from it.
-    let answers = ANSWERS.replace("2000500\nr2|9|1666|-4165833|\n", "3125625\n");
+    let answers = ANSWERS.replace("2000500.0000000002\nr2|9|1666|-4165833|\n", "3125625.0000000005\n");
     check_restore("7503629", "RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
 }
 
