@@ -54,6 +54,9 @@ async fn a_rollup_counts_each_row_once_when_the_rules_change() {
             "CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT date_trunc('day', ts) AS d, count(*) AS n FROM m GROUP BY 1",
             "CREATE MATERIALIZED VIEW chained WITH (continuous) AS SELECT date_trunc('day', d) AS d, sum(n) AS n FROM days GROUP BY 1",
             "CREATE MATERIALIZED VIEW pairs WITH (continuous) AS SELECT _wstart AS d, count(*) AS n FROM m INTERVAL(2d) SLIDING(1d)",
+            "CREATE MATERIALIZED VIEW later WITH (continuous) AS SELECT date_trunc('day', d) AS d, sum(n) AS n FROM days GROUP BY 1",
+            "REFRESH MATERIALIZED VIEW later",
+            "ALTER STREAM later SET (since = '2026-12-08')",
             "ALTER STREAM pairs SET (since = '2026-12-05')",
             "REFRESH MATERIALIZED VIEW chained",
             "ALTER STREAM chained SET (since = '2026-12-05')",
@@ -71,6 +74,12 @@ async fn a_rollup_counts_each_row_once_when_the_rules_change() {
         wait_for(&client, windows, format!("8:24 8:24 8:24 8:24 {open}")).await;
         run(&client, "REFRESH MATERIALIZED VIEW chained").await;
         assert_eq!(column(&client, "SELECT sum(n) FROM chained").await, ["240"]);
+        wait_for_row(&client, "SHOW STREAMS", "across the end of the final windows").await;
+        let (since, total) =
+            if hours == 7 { ("'2026-12-05 08:00Z')", "240") } else { ("'2026-12-08 08:00Z') FORCE", "239") };
+        run(&client, &format!("ALTER STREAM later SET (since = {since}")).await;
+        run(&client, "REFRESH MATERIALIZED VIEW later").await;
+        assert_eq!(column(&client, "SELECT sum(n) FROM later").await, [total]);
         run(&client, "REFRESH MATERIALIZED VIEW pairs").await;
         assert_eq!(
             column(&client, "SELECT n FROM pairs WHERE d BETWEEN '2026-12-03' AND '2026-12-07'").await,

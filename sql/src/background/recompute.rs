@@ -290,6 +290,12 @@ impl Recomputer {
         let mut definition = StreamDefinition::clone(&stream.definition);
         let seam = Seam::find(&definition.query, final_before)
             .or_else(|| grid.find_seam(last_final, final_before, first_open, stream.database.options.precision));
+        if let Some((seam, start)) = seam.zip(last_final).filter(|_| grid.extent.overlap == 0) {
+            let start = first_open.filter(|open| *open == seam.first_row).unwrap_or(start);
+            if self.shape.find_window_start(&self.context, start, stream.database.options.precision).await? != start {
+                zone_rules::check_source_bound(stream, seam, &catalog)?;
+            }
+        }
         zone_rules::record(&mut definition.query, &catalog, seam);
         control::store(plane.as_ref(), stream, Some(definition)).await?;
         fail!(SerializationFailure, "{} has new time zone rules", stream.describe())

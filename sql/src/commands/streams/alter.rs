@@ -28,6 +28,7 @@ pub(super) async fn set_since(
     definition.since = evaluate_time(context, Some(time), precision).await?;
     if is_forced {
         definition.expired_before = definition.expired_before.min(definition.since);
+        super::zone_rules::accept_shift(&mut definition.query, &context.plane().catalog());
     } else if definition.since < definition.expired_before {
         context.warn(
             "01000",

@@ -98,7 +98,7 @@ impl QueryShape {
     }
 
     /// Returns the start of the earliest window that contains a time.
-    pub(super) async fn find_window_start(
+    pub(crate) async fn find_window_start(
         &self,
         context: &StatementContext,
         tick: i64,

@@ -4,10 +4,13 @@
 //! joins them to the final ones.
 
 use model::stream::{Annotation, SourceQuery, Stream};
-use model::{Catalog, feature_level};
+use model::{Catalog, Result, error, feature_level};
 use syntax::pgvalue::{TimeZone, tzdata};
 
 use super::grid::CLOCK_CHANGE_MS;
+
+/// Recorded in place of the rules, when the owner has accepted that they shift rows across the seam.
+const SHIFT_ACCEPTED: &str = "accepted";
 
 /// The place where final windows of earlier rules end. The window after it is longer or shorter than usual.
 #[derive(Clone, Copy)]
@@ -80,5 +83,32 @@ pub(crate) fn record(query: &mut SourceQuery, catalog: &Catalog, seam: Option<Se
     match seam {
         Some(seam) => query.annotate(Annotation::ZoneSeam, format!("{} {}", seam.first_start, seam.first_row)),
         None => query.remove_annotation(Annotation::ZoneSeam),
+    }
+}
+
+/// Fails if the source of a stream whose windows have moved is a target that has no bound at the seam any more. One of
+/// its windows then has rows from both sides.
+pub(crate) fn check_source_bound(stream: &Stream, seam: Seam, catalog: &Catalog) -> Result<()> {
+    let Some(source) = catalog.stream(stream.definition.source) else { return Ok(()) };
+    let (step, precision) = (source.definition.window.step, source.database.options.precision);
+    if !uses_named_zone(&source.definition.query)
+        || step <= precision.ms_to_ticks(CLOCK_CHANGE_MS)
+        || source.border_at(super::now_ms()) > seam.first_row - step
+        || stream.definition.query.annotation(Annotation::ZoneRules) == Some(SHIFT_ACCEPTED.to_owned())
+    {
+        return Ok(());
+    }
+    Err(error!(
+        ObjectNotInPrerequisiteState,
+        "new time zone rules have moved the windows of {} across the end of the final windows",
+        source.describe()
+    )
+    .with_hint("SET (since = …) to the source's, or add FORCE to count the shifted rows twice or not at all."))
+}
+
+/// Lets a stream go on that [`check_source_bound`] has stopped.
+pub(super) fn accept_shift(query: &mut SourceQuery, catalog: &Catalog) {
+    if are_outdated(query, catalog) {
+        query.annotate(Annotation::ZoneRules, SHIFT_ACCEPTED);
     }
 }
