@@ -58,6 +58,10 @@ async fn keys_are_the_times_that_the_file_means() {
 async fn what_is_skipped_or_replaced_gets_a_warning() {
     let fixture = ImportFixture::start().await;
     assert_contains(&import(&fixture, "Time (CEST),v\n2026-05-04 12:00,1", ""), "is not applied");
+    let race = "runner,time,date\nA,03:10:05,2026-05-04";
+    assert_contains(&import(&fixture, race, ""), "add --text time");
+    import(&fixture, race, "--text time");
+    assert_eq!(fixture.query("SELECT time FROM t").await, ["03:10:05"]);
     let rows = (1..7).map(|day| format!("2026-05-0{day} 12:00,1,2,3")).collect::<Vec<_>>().join("\n");
     let printed = import(&fixture, &format!("at,a\n2026-04-01 12:00,1\n\nat,a,b,c\n{rows}"), "");
     assert!(printed.contains("which may be rows") && !printed.contains("replaced"), "{printed}");

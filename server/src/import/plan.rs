@@ -145,6 +145,11 @@ impl ImportPlan {
             self.slots.push(clock);
             self.warnings.push(format!("column \"{name}\" gets the start of each time slot"));
         }
+        if source.time_of_day.is_some_and(|at| at != source.index + 1) && self.table.columns.is_empty() {
+            let other = &profile.layout.names[clock];
+            self.warnings
+                .push(format!("\"{other}\" is the time of day of \"{name}\"; if it is a duration, add --text {other}"));
+        }
         if column.data_type.is_text() && self.table.columns.is_empty() && profile.has_joined_values(source.index) {
             self.warnings
                 .push(format!("column \"{name}\" is text, because it has commas where others have decimal points"));
