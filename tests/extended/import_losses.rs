@@ -112,6 +112,9 @@ async fn a_repeated_export_has_all_rows_names_and_types() {
         assert_eq!(fixture.query("SELECT tbname, v FROM t ORDER BY 1").await, ["a.b|1", "a_b|1"]);
     }
     fixture.run("sql -c \"BACKUP DATABASE d TO ''\" -c 'DROP TABLE t' -c \"RESTORE TABLE t FROM ''\"");
+    fixture.query("DELETE FROM a_b; INSERT INTO a_b VALUES ('2026-05-04 01:00', 2)").await;
+    fixture.assert_prints("marigraph export d.t --out csv", "2026-05-04.csv.old1");
+    fixture.assert_prints("grep -c ' 00:00' csv/2026-05-04.csv.old1", "2");
     fixture.query("DELETE FROM a_b; SET postgres_tables = on; CREATE TABLE p (id int, at timestamp)").await;
     fixture.assert_prints("marigraph export d.t --out csv", "has more rows");
     fixture.assert_prints("sql -c 'DELETE FROM t'; marigraph export d.t --out csv", "has more rows");

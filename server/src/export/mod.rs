@@ -238,8 +238,12 @@ impl Export<'_> {
         let (fresh, rows_before) = (path.with_added_extension("new"), self.rows);
         self.copy_rows(condition, OutputFile::create(fresh.clone(), self.args.gzip)?).await?;
         let (old, new) =
-            (output::digest_lines(&path, self.args.gzip).await?, output::digest_lines(&fresh, self.args.gzip).await?);
-        if new != old && new.0 >= old.0 {
+            (output::hash_lines(&path, self.args.gzip).await?, output::hash_lines(&fresh, self.args.gzip).await?);
+        if new != old && new.len() >= old.len() {
+            let mut unmatched = new.iter();
+            if !old.iter().all(|line| unmatched.any(|other| other == line)) {
+                save_replaced_file(&path)?;
+            }
             self.written_files += 1;
             return std::fs::rename(&fresh, &path).map_err(|fault| file_error("write", &path, &fault));
         }
@@ -315,4 +319,16 @@ fn warn_about_kept_file(path: &Path) {
          delete it to export it again",
         path.display()
     ));
+}
+
+/// Renames a file that has rows which its successor lacks.
+fn save_replaced_file(path: &Path) -> Result<()> {
+    let mut names = (1..u32::MAX).map(|number| path.with_added_extension(format!("old{number}")));
+    let saved = names.find(|name| !name.exists()).unwrap_or_default();
+    std::fs::rename(path, &saved).map_err(|fault| file_error("rename", path, &fault))?;
+    print_error(format_args!(
+        "warning: exported rows have since changed or gone; the former file is {}",
+        saved.display()
+    ));
+    Ok(())
 }

@@ -65,16 +65,17 @@ impl OutputFile {
     }
 }
 
-/// Returns the number of lines in a file, and a hash of them that does not depend on their order.
-pub(super) async fn digest_lines(path: &Path, gzip: bool) -> Result<(u64, u64)> {
+/// Returns the sorted hashes of the lines of a file.
+pub(super) async fn hash_lines(path: &Path, gzip: bool) -> Result<Vec<u64>> {
     let file = File::open(path);
     let digest = move || {
         let input: Box<dyn io::Read> =
             if gzip { Box::new(flate2::read::GzDecoder::new(file?)) } else { Box::new(file?) };
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
-        io::BufReader::new(input)
-            .split(b'\n')
-            .try_fold((0, 0_u64), |(count, sum), line| Ok((count + 1, sum.wrapping_add(hasher.hash_one(line?)))))
+        let hashes = io::BufReader::new(input).split(b'\n').map(|line| Ok(hasher.hash_one(line?)));
+        let mut hashes = hashes.collect::<io::Result<Vec<_>>>()?;
+        hashes.sort_unstable();
+        Ok(hashes)
     };
     tokio::task::spawn_blocking(digest)
         .await
