@@ -38,6 +38,10 @@ class LinesTest(ServerTest):
         record = '"objects":["d.grow"]'
         wait_until(lambda: any(record in file.read_text() for file in (self.server.data / "audit").iterdir()))
 
+    def test_dots_can_keep_names_apart(self):
+        self.check(self.write("p_q v=1", "p.q v=2", query="&dots=distinct"), 204)
+        self.check_rows(f"SELECT a.v, b.v FROM d.p_q a, d.p_q_{hashlib.md5(b'p.q').hexdigest()[:12]} b", (1, 2))
+
     def test_bad_lines_leave_nothing_behind(self):
         bad = {
             'bad,new=1 other=1,v="x"': "field type conflict",

@@ -84,18 +84,19 @@ impl Format {
     }
 
     async fn begin_write(&self, client: &Client, database: &str) -> HttpResult<(HttpSession, PointWriter)> {
-        let integers_as_double = match client.parameter("integers") {
-            None => false,
-            Some("double") => true,
-            Some(other) => {
-                return Err(error!(InvalidParameterValue, "integers must be double, not {}", quote_input(other)).into());
+        let is_chosen = |name: &str, choice: &str| match client.parameter(name) {
+            Some(other) if other != choice => {
+                Err(error!(InvalidParameterValue, "{name} must be {choice}, not {}", quote_input(other)))
             }
+            given => Ok(given.is_some()),
         };
+        let (integers_as_double, distinct_dots) = (is_chosen("integers", "double")?, is_chosen("dots", "distinct")?);
         let mut session = self.open_database(client, database).await?;
         let options = IngestOptions {
             database: database.to_owned(),
             table_name_key: client.parameter("table_name_key").map(str::to_owned),
             integers_as_double,
+            distinct_dots,
         };
         let writer = PointWriter::begin(&mut session.sql.context, options)?;
         session.start_write(self.action).await?;

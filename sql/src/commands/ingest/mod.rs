@@ -32,6 +32,8 @@ pub struct IngestOptions {
     pub table_name_key: Option<String>,
     /// Whether new columns for integers get the type DOUBLE.
     pub integers_as_double: bool,
+    /// Whether a name with dots gets a suffix, so that `a.b` and `a_b` are two tables.
+    pub distinct_dots: bool,
 }
 
 /// The outcome of a schemaless write so far.

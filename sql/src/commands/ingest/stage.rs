@@ -13,7 +13,7 @@ use super::convert::Converter;
 use super::table::TableStage;
 use super::{IngestOptions, IngestReport};
 use crate::statement::Engine;
-use syntax::points::names::{describe_original, shorten};
+use syntax::points::names::{append_hash, describe_original, shorten};
 use syntax::points::{Point, PointSource, Position, Series, child_table_name, quote_input};
 
 /// The maximum number of tables that one round creates.
@@ -95,7 +95,11 @@ pub(super) struct PointStage {
 impl PointStage {
     pub(super) fn new(context: StageContext) -> Self {
         Self {
-            hasher: context.engine.ingest.series.hasher(&(context.database.id, &context.options.table_name_key)),
+            hasher: context.engine.ingest.series.hasher(&(
+                context.database.id,
+                &context.options.table_name_key,
+                context.options.distinct_dots,
+            )),
             context,
             tables: Vec::new(),
             tables_by_name: FastMap::default(),
@@ -195,7 +199,7 @@ impl PointStage {
             return Ok((self.open_table(&relation.name)?, Child::Cached(cached.child)));
         }
         let series = source.decode_series(key)?;
-        let mut name = to_table_name(&series.measurement)?;
+        let mut name = to_table_name(&series.measurement, &self.context.options)?;
         // The table would hide the system table of this name from clients.
         if !self.context.database.relations.contains_key(&name)
             && sql_context::catalogs::relations::find("pg_catalog", &name).is_some()
@@ -255,14 +259,13 @@ impl PointStage {
         }
         let find_tag = |wanted: &str| tags.iter().find(|(name, _)| *name == wanted);
         let given = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
-        let given = given
-            .filter(|(tag, value)| *tag != "tbname" || !value.starts_with('.'))
-            .map(
-                |(tag, value)| {
-                    if *tag == "tbname" { Ok(shorten(value, TABLE_NAME_BYTES)) } else { to_table_name(value) }
-                },
-            )
-            .transpose()?;
+        let given =
+            given
+                .filter(|(tag, value)| *tag != "tbname" || !value.starts_with('.'))
+                .map(|(tag, value)| {
+                    if *tag == "tbname" { Ok(shorten(value, TABLE_NAME_BYTES)) } else { to_table_name(value, options) }
+                })
+                .transpose()?;
         let is_derived = given.is_none();
         // Another measurement can be sent with the suffix, and must not replace these rows.
         let measurement = table
@@ -321,9 +324,10 @@ pub(super) fn foreign_child_error(name: &str) -> Error {
     error!(DuplicateTable, "table \"{name}\" exists and does not belong to this measurement")
 }
 
-fn to_table_name(name: &str) -> Result<String> {
+pub(super) fn to_table_name(name: &str, options: &IngestOptions) -> Result<String> {
     if name.is_empty() {
         fail!(InvalidName, "the table name is empty");
     }
-    Ok(shorten(name, TABLE_NAME_BYTES).replace('.', "_"))
+    let fit = if options.distinct_dots && name.contains('.') { append_hash } else { shorten };
+    Ok(fit(name, TABLE_NAME_BYTES).replace('.', "_"))
 }

@@ -14,6 +14,12 @@ pub fn shorten(name: &str, bytes_max: usize) -> String {
     if name.len() <= bytes_max {
         return name.to_owned();
     }
+    append_hash(name, bytes_max)
+}
+
+/// Returns as much of `name` as fits, followed by its hash.
+#[must_use]
+pub fn append_hash(name: &str, bytes_max: usize) -> String {
     let suffix = format!("_{:012x}", u128::from_be_bytes(Md5::digest(name).into()) >> 80);
     [&name[..name.floor_char_boundary(bytes_max - suffix.len())], &suffix].concat()
 }
