@@ -165,9 +165,16 @@ async fn push_histogram(
         Err(error) => return sink.push(Err(error)).await,
     };
     let (sum, time_ms) = (histogram.double(native::SUM)?, histogram.number(native::TIME)?.unwrap_or(0).cast_signed());
-    let buckets = accumulate(buckets, count).map(|(bound, value)| ("_bucket", Some(bound), value));
+    let is_stale = sum.to_bits() == STALE_MARKER;
+    // A staleness marker names no buckets, and ends all of them.
+    let buckets: Vec<_> = if is_stale {
+        sink.list_bounds(&key).await?.into_iter().map(|bound| (bound, sum)).collect()
+    } else {
+        accumulate(buckets, count).collect()
+    };
+    let buckets = buckets.into_iter().map(|(bound, value)| ("_bucket", Some(bound), value));
     for (suffix, bound, value) in buckets.chain([("_count", None, count), ("_sum", None, sum)]).collect::<Vec<_>>() {
-        let (series, value) = (key.derive(suffix, bound.as_deref()), (sum.to_bits() != STALE_MARKER).then_some(value));
+        let (series, value) = (key.derive(suffix, bound.as_deref()), (!is_stale).then_some(value));
         sink.push(Ok(Sample { series, time_ns: i128::from(time_ms) * 1_000_000, value })).await?;
         converted.samples += 1;
     }

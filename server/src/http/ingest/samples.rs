@@ -7,7 +7,7 @@ use model::{Result, fail};
 use sql::commands::ingest::PointWriter;
 use sql::statement::StatementContext;
 use syntax::points::PointSource;
-use syntax::points::samples::{Sample, SampleBatch};
+use syntax::points::samples::{Sample, SampleBatch, SeriesKey};
 
 /// The maximum size of an unpacked request.
 pub(super) const MESSAGE_BYTES_MAX: u64 = 32 << 20;
@@ -43,6 +43,12 @@ impl<'a> SampleSink<'a> {
     pub(super) async fn push(&mut self, sample: Result<Sample>) -> Result<()> {
         self.batch.push(sample);
         if self.batch.bytes() >= self.batch_bytes { self.flush().await } else { Ok(()) }
+    }
+
+    /// Returns the bounds of all buckets that a histogram has had.
+    pub(super) async fn list_bounds(&mut self, histogram: &SeriesKey) -> Result<Vec<String>> {
+        self.flush().await?;
+        self.writer.list_tag_values(self.session, &histogram.derive("_bucket", None).decode(), "le").await
     }
 
     pub(super) async fn flush(&mut self) -> Result<()> {

@@ -9,6 +9,7 @@
 mod convert;
 mod lines;
 mod schema;
+mod siblings;
 mod stage;
 mod table;
 mod writer;

@@ -13,7 +13,7 @@ use crate::statement::{Engine, LONG_MESSAGE_BYTES, StatementContext, resolve, wa
 use crate::values::group_by_database;
 use syntax::insert::InsertBatch;
 use syntax::literal::LiteralContext;
-use syntax::points::{PointSource, Position};
+use syntax::points::{PointSource, Position, Series};
 use syntax::statement::Statement;
 
 /// The least and the most memory for the rows of one round.
@@ -77,6 +77,20 @@ impl PointWriter {
             while self.write_round(context, &source).await? {}
             Ok(std::mem::take(&mut self.position.offset))
         })
+    }
+
+    /// Returns the values of the tag `varying` in the stored series that otherwise equal `series`.
+    ///
+    /// # Errors
+    ///
+    /// If they cannot be read.
+    pub fn list_tag_values<'a>(
+        &'a self,
+        context: &'a StatementContext,
+        series: &'a Series<'a>,
+        varying: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(super::siblings::list_tag_values(context, &self.options, series, varying))
     }
 
     /// Writes one round, and returns whether the source has more points.

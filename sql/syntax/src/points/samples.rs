@@ -46,6 +46,12 @@ impl SeriesKey {
         Ok(Self(key.into()))
     }
 
+    /// Returns the name and the labels.
+    #[must_use]
+    pub fn decode(&self) -> Series<'_> {
+        split_key(&self.0)
+    }
+
     /// Returns the key of a part of a histogram, whose name ends in `suffix`. A bucket has its bound in the label `le`.
     #[must_use]
     pub fn derive(&self, suffix: &str, bound: Option<&str>) -> Self {
@@ -57,6 +63,12 @@ impl SeriesKey {
         key.extend(bound.map(|bound| format!("le\0{bound}\0")));
         Self(key.into())
     }
+}
+
+fn split_key(key: &str) -> Series<'_> {
+    let mut parts = key.split_terminator('\0').map(Cow::Borrowed);
+    let measurement = parts.next().unwrap_or_default();
+    Series { measurement, tags: std::iter::from_fn(|| parts.next().zip(parts.next())).collect() }
 }
 
 /// Returns the prefix that keeps a label apart from the name `reserved`, and from other labels that get the prefix.
@@ -107,9 +119,7 @@ impl PointSource for SampleBatch {
 
     fn decode_series<'a>(&self, key: &'a [u8]) -> Result<Series<'a>> {
         let key = std::str::from_utf8(key).map_err(|_| error!(CharacterNotInRepertoire, "invalid UTF-8"))?;
-        let mut parts = key.split_terminator('\0').map(Cow::Borrowed);
-        let measurement = parts.next().unwrap_or_default();
-        Ok(Series { measurement, tags: std::iter::from_fn(|| parts.next().zip(parts.next())).collect() })
+        Ok(split_key(key))
     }
 
     fn bytes(&self) -> usize {
