@@ -122,6 +122,7 @@ async fn a_view_can_be_changed_without_losing_final_windows() {
         UPDATE _mv_days SET s = 0 => ERROR: writes it
         INSERT INTO _mv_days (tbname, site, t, s) VALUES ('x', 'x', today(), 1) => ERROR: writes it
         INSERT INTO _mv_days (tbname, site, t, s) VALUES ('x', 'x', today() - 300d, 1000)
+        INSERT INTO _mv_days (tbname, site, t, s) VALUES ('y', 'x', today() - 300d, 1) => ERROR: already has a result
         UPDATE _mv_days SET s = 2000 WHERE site = 'x'
         DELETE FROM _mv_days WHERE site = 'b' AND t < today() - 20d
         REFRESH MATERIALIZED VIEW daily; SELECT count(*), max(s) FROM daily WHERE s > 50 => 51|2000

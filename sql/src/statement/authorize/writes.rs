@@ -8,6 +8,7 @@ use sqlparser::ast::SelectItem;
 
 use super::Authorizer;
 use super::column_reads::ColumnFinder;
+use crate::statement::duplicate_results::check_unique_results;
 use crate::statement::resolve::ResolvedObject;
 use crate::statement::stream_checks::{check_final_windows, given_keys};
 use crate::values::group_by_database;
@@ -83,9 +84,12 @@ impl Authorizer<'_> {
     pub(crate) async fn check_inserted_tags(&self, batches: &[InsertBatch]) -> Result<()> {
         if self.has_insert_condition(batches.iter().map(|batch| batch.rows.suid))? {
             let catalog = self.plane.catalog();
-            batches
-                .iter()
-                .try_for_each(|batch| check_final_windows(&catalog, batch.rows.suid, given_keys(&batch.rows)))?;
+            for InsertBatch { rows, .. } in batches {
+                check_final_windows(&catalog, rows.suid, given_keys(rows))?;
+                if let Some(stream) = catalog.stream(rows.suid) {
+                    Box::pin(check_unique_results(self.plane, &stream, rows)).await?;
+                }
+            }
             for write in group_by_database(batches.to_vec()) {
                 Box::pin(tags::check_write(self.plane, &self.user, &write)).await?;
             }

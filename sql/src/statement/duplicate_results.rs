@@ -1,0 +1,86 @@
+//! Keeps the owner of a stream's target from giving a group a second result, in another child table with the same tags.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
+use model::stream::{ChildNaming, Stream};
+use model::write::RowBatch;
+use model::{ColumnId, DataPlane, Name, Result, TimeRange, Value, error};
+
+use super::internal_queries::{to_strings, to_ticks};
+use super::stream_checks::given_keys;
+use crate::values::coerce::value_at;
+
+/// Fails if one of `rows` has the time and the tags of a row in another child table.
+pub(crate) async fn check_unique_results(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) -> Result<()> {
+    let Some(keys) = given_keys(rows).filter(|_| !stream.target.tags.is_empty()) else { return Ok(()) };
+    let groups = list_groups(plane, stream, rows).await?;
+    let mut sizes = HashMap::<&Name, usize>::new();
+    groups.values().for_each(|group| *sizes.entry(group).or_default() += 1);
+    let twins: Arc<[String]> =
+        groups.iter().filter(|(_, group)| sizes[group] > 1).map(|(name, _)| name.clone()).collect();
+    let conflict = |table: &str| {
+        error!(UniqueViolation, "child table \"{table}\" already has a result with this time and these tags")
+            .with_hint("Update that row.")
+    };
+    let mut written = HashMap::new();
+    for (row, key) in keys.iter().enumerate() {
+        let name = &*rows.tables[rows.table_of(row)].name;
+        if let Some(other) =
+            groups.get(name).and_then(|group| written.insert((group, *key), name)).filter(|other| *other != name)
+        {
+            return Err(conflict(other));
+        }
+    }
+    let request = RowsRequest {
+        relation: Arc::clone(&stream.target),
+        precision: stream.database.options.precision,
+        output: vec![Output::TableName, Output::Column(ColumnId::KEY)],
+        series: Series::Named(twins),
+        range: TimeRange::covering(keys.iter().copied()),
+        filters: Vec::new(),
+        conditions: Vec::new(),
+        order: Order::Any,
+        limit: None,
+        overlay: Default::default(),
+        cachemodel: stream.database.options.cachemodel,
+    };
+    for vgroup in &stream.database.vgroups {
+        let mut batches = plane.scan(*vgroup, ScanRequest::Rows(request.clone())).await?;
+        while let Some(batch) = batches.try_next().await? {
+            for (name, key) in to_strings(batch.column(0))?.iter().zip(to_ticks(batch.column(1))?.values()) {
+                if written.get(&(&groups[name], *key)).is_some_and(|other| other != name) {
+                    return Err(conflict(name));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Maps the stored child tables, and those that `rows` would create, to a hash of their tags.
+async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) -> Result<HashMap<String, Name>> {
+    let (mut groups, naming) = (HashMap::new(), ChildNaming::default());
+    let tags: Vec<ColumnId> = stream.target.tags.iter().map(|tag| tag.id).collect();
+    for table in &rows.tables {
+        let Some(given) = &table.create else { continue };
+        let find =
+            |id: &ColumnId| given.iter().find(|(own, _)| own == id).map_or(Value::Null, |(_, value)| value.clone());
+        groups.insert(table.name.to_string(), naming.name_child(&tags.iter().map(find).collect::<Vec<_>>())?);
+    }
+    let (relation, precision) = (Arc::clone(&stream.target), stream.database.options.precision);
+    let request = TagsRequest { relation, precision, tags, series: Series::All, bare: false };
+    for vgroup in &stream.database.vgroups {
+        let mut batches = plane.scan(*vgroup, ScanRequest::Tags(request.clone())).await?;
+        while let Some(batch) = batches.try_next().await? {
+            let tags = &batch.columns()[batch.num_columns() - request.tags.len()..];
+            for (row, name) in to_strings(batch.column(1))?.into_iter().enumerate() {
+                let values = tags.iter().map(|tag| value_at(tag, row)).collect::<Result<Vec<_>>>()?;
+                groups.insert(name, naming.name_child(&values)?);
+            }
+        }
+    }
+    Ok(groups)
+}
