@@ -99,7 +99,7 @@ impl ScriptRunner {
                 self.put_notice(notice.severity, &notice.message);
             }
             let (tag, is_cut) = result?;
-            // Whoever runs one statement at a time must not believe that a transaction protects the next.
+            // A transaction ends with its request, so it cannot protect a statement that is sent later.
             if statements.peek().is_none()
                 && (matches!(&*tag, "BEGIN" | "START TRANSACTION") || (tag == "ROLLBACK" && is_first))
             {

@@ -4,7 +4,7 @@ use super::table::DAY_MINUTES;
 
 const SLOT_WORDS: [&str; 5] = ["slot", "timeslot", "period", "interval", "shift"];
 
-/// What the values of one column say about being slots.
+/// The evidence that a column holds time slots.
 #[derive(Clone, Default)]
 pub(super) struct SlotEvidence {
     pub(super) count: u64,

@@ -9,7 +9,7 @@ use super::{Field, Point, PointSource, Position, SERIES_BYTES_MAX, Series, quote
 
 /// The maximum length of a line in bytes.
 pub const LINE_BYTES_MAX: usize = 1 << 20;
-/// How far the end of a string is awaited, to tell a long one from one that is not closed.
+/// The number of bytes that are searched for the end of a string before it counts as unclosed.
 const LOOKAHEAD_BYTES: usize = 4 << 20;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 

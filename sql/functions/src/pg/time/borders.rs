@@ -20,7 +20,7 @@ pub struct Borders {
     pub(super) offset: i128,
 }
 
-/// What a function such as `date_trunc` says about itself: it changes only at clock changes and at these local times.
+/// The local times at which a function such as `date_trunc` changes. It can also change at clock changes.
 pub(super) struct LocalSteps {
     pub(super) borders: Borders,
     pub(super) zone: TimeZone,
