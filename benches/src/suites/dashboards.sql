@@ -95,3 +95,35 @@ SELECT ts, device, message FROM logs WHERE message LIKE '%timeout%' ORDER BY ts 
 
 -- distinct messages
 SELECT count(*), max(n) FROM (SELECT count(*) AS n FROM logs GROUP BY message) AS messages;
+
+-- rounded values
+SELECT round(temperature::numeric, 0), count(*) FROM readings WHERE $__timeFilter GROUP BY 1 ORDER BY 1;
+
+-- time in range
+SELECT ts::date, sum(CASE WHEN temperature BETWEEN 18 AND 24 THEN 1 ELSE 0 END), count(*)
+FROM readings GROUP BY 1 ORDER BY 1;
+
+-- hourly percentile
+SELECT date_trunc('hour', ts), percentile_cont(0.95) WITHIN GROUP (ORDER BY power)
+FROM readings WHERE $__timeFilter GROUP BY 1 ORDER BY 1;
+
+-- moving average
+SELECT ts, avg(power) OVER (ORDER BY ts ROWS 9 PRECEDING)
+FROM readings WHERE $__timeFilter AND device = 'd7' ORDER BY 1;
+
+-- utilization
+SELECT d.region, count(*), count(DISTINCT r.device), avg(r.power), avg(d.rated)
+FROM readings r LEFT JOIN devices d ON r.device = d.device WHERE $__timeFilter GROUP BY 1 ORDER BY 1;
+
+-- one region
+SELECT $__timeGroup AS "time", sum(power) FROM readings
+WHERE $__timeFilter AND device IN (SELECT device FROM devices WHERE region = 'region3') GROUP BY 1 ORDER BY 1;
+
+-- summary
+SELECT count(*), count(DISTINCT device), min(ts), max(ts), avg(power) FROM readings;
+
+-- busiest devices
+SELECT device, sum(power) FROM readings WHERE $__timeFilter GROUP BY 1 ORDER BY 2 DESC LIMIT 10;
+
+-- errors by device
+SELECT device, count(*) FROM logs WHERE level = 'error' GROUP BY 1 ORDER BY 1;
