@@ -12,6 +12,7 @@ pub mod connection;
 pub mod error;
 pub mod fast_hash;
 pub mod feature_level;
+pub mod float_sum;
 pub mod hash;
 pub mod id;
 pub mod lock;

@@ -13,6 +13,7 @@ use model::{DataType, Precision, binary_types, text_types, timestamp_types};
 
 use crate::codec::bytes::{Reader, put_varint};
 use crate::codec::coding::LightEncoding;
+use crate::codec::numbers::spread_values;
 use crate::codec::{Coding, Corrupt, ROWS_MAX, VECTOR_ROWS, bitset, float, int, text, wide};
 
 /// The format version written at the start of an encoded column that needs none of the additions of [`FORMAT_GENERAL`]
@@ -533,9 +534,7 @@ pub(super) fn fill_fixed<T: Copy + Default>(
             Some(valid) => {
                 let mut some = [T::default(); VECTOR_ROWS];
                 decode(&mut vector.reader, count, &mut some[..count])?;
-                for (row, value) in valid.set_indices().zip(some) {
-                    target[row] = value;
-                }
+                spread_values(&some[..count], valid, target);
             }
         }
         left = left.saturating_sub(vector.rows.len());

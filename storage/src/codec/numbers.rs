@@ -102,6 +102,18 @@ pub(crate) fn decode_numbers<T: Number>(
     Ok(())
 }
 
+/// Copies `values` to the rows of `target` that are set in `valid`.
+pub(super) fn spread_values<T: Copy>(mut values: &[T], valid: &BooleanBuffer, target: &mut [T]) {
+    // With many NULLs, the stretches between them are too short to copy as slices.
+    if values.len() < valid.len() - valid.len() / 8 {
+        return valid.set_indices().zip(values).for_each(|(row, value)| target[row] = *value);
+    }
+    for (start, end) in valid.set_slices() {
+        target[start..end].copy_from_slice(&values[..end - start]);
+        values = &values[end - start..];
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

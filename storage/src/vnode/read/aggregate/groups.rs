@@ -1,9 +1,9 @@
 //! Assigns rows to groups by series and time window.
 
-use std::collections::HashMap;
 use std::ops::Range;
 
 use model::aggregate::Windows;
+use model::fast_hash::FastMap;
 
 use crate::block::Keys;
 
@@ -32,7 +32,7 @@ pub(super) struct Groups {
     /// The start of each group's window, if there are windows.
     pub(super) starts: Vec<i64>,
     /// Maps (series id, window start) to the group number. It is built lazily, once rows arrive out of group order.
-    index: HashMap<(u32, i64), u32>,
+    index: FastMap<(u32, i64), u32>,
     /// The greatest (series id, window start) of any group. A greater pair must be a new group, and needs no hash
     /// lookup.
     greatest: Option<(u32, i64)>,
@@ -47,7 +47,7 @@ impl Groups {
     /// Creates an empty set of groups.
     pub(super) fn new(by_series: bool, windows: Option<Windows>) -> Self {
         let (sids, starts) = (Vec::new(), Vec::new());
-        Self { by_series, windows, sids, starts, index: HashMap::new(), greatest: None, last: 0, last_split: None }
+        Self { by_series, windows, sids, starts, index: FastMap::default(), greatest: None, last: 0, last_split: None }
     }
 
     /// Returns the number of groups.
@@ -109,8 +109,16 @@ impl Groups {
     }
 
     /// Divides `rows` of series `sid` by time window, and appends each part with its group number to `stretches`. The
-    /// timestamps `keys` must ascend. Without windows, there is one part and `keys` is not read.
-    pub(super) fn split_rows(&mut self, sid: u32, rows: Range<usize>, keys: &Keys, stretches: &mut Vec<GroupSpan>) {
+    /// timestamps `keys` must ascend. Without windows, there is one part and `keys` is not read. A part for which
+    /// `has_match` is false does not become a group.
+    pub(super) fn split_rows(
+        &mut self,
+        sid: u32,
+        rows: Range<usize>,
+        keys: &Keys,
+        has_match: impl Fn(Range<usize>) -> bool,
+        stretches: &mut Vec<GroupSpan>,
+    ) {
         let mut at = rows.start;
         // The number of rows in each complete window, if that is constant.
         let usual = match (&self.windows, keys) {
@@ -141,8 +149,10 @@ impl Groups {
                     (start, keys.first_row_after(at, rows.end, last))
                 }
             };
-            let group = self.find_or_add(sid, start);
-            stretches.push(GroupSpan { group, start: at as u32, end: end as u32 });
+            if has_match(at..end) {
+                let group = self.find_or_add(sid, start);
+                stretches.push(GroupSpan { group, start: at as u32, end: end as u32 });
+            }
             at = end;
         }
     }
@@ -203,7 +213,7 @@ mod tests {
                     let cut = |keys: &Keys| {
                         let mut groups = Groups::new(true, Some(windows.clone()));
                         let mut stretches = Vec::new();
-                        groups.split_rows(1, rows.clone(), keys, &mut stretches);
+                        groups.split_rows(1, rows.clone(), keys, |_| true, &mut stretches);
                         window_ranges(&groups, &stretches)
                     };
                     assert_eq!(cut(&even), cut(&each), "{windows:?} {first}+{every} {rows:?}");
@@ -243,7 +253,7 @@ mod tests {
             let keys = Keys::Even { first: 0, step: 5, rows: 8 };
             // First some rows of two series, then rows that fall before, between and after them.
             for (sid, rows) in [(2, 2..4), (4, 2..4), (4, 0..8), (2, 0..8), (1, 4..8), (3, 2..4), (4, 6..8)] {
-                groups.split_rows(sid, rows, &keys, &mut stretches);
+                groups.split_rows(sid, rows, &keys, |_| true, &mut stretches);
             }
             let mut places: Vec<_> = groups.sids.iter().copied().zip(groups.starts.iter().copied()).collect();
             let expected = if by_series { 4 + 4 + 2 + 1 } else { 4 };
@@ -260,8 +270,8 @@ mod tests {
         let each = Keys::Decoded { start: 0, keys: (-20..30).collect() };
         for keys in [each, Keys::Even { first: -20, step: 1, rows: 50 }] {
             let mut stretches = Vec::new();
-            groups.split_rows(1, 0..50, &keys, &mut stretches);
-            groups.split_rows(2, 0..3, &keys, &mut stretches);
+            groups.split_rows(1, 0..50, &keys, |_| true, &mut stretches);
+            groups.split_rows(2, 0..3, &keys, |_| true, &mut stretches);
             let shown = window_ranges(&groups, &stretches);
             let expected =
                 [(-27, 0..3), (-17, 3..13), (-7, 13..23), (3, 23..33), (13, 33..43), (23, 43..50), (-27, 0..3)];

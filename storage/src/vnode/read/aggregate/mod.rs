@@ -28,7 +28,7 @@ use crate::codec::CodedTexts;
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::ends::EndSearch;
 use crate::vnode::read::aggregate::groups::{GroupSpan, Groups};
-use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, RangeEnd, Rows};
+use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, RangeEnd, Rows, count_valid};
 use crate::vnode::read::aggregate::text_groups::TextGroups;
 use crate::vnode::read::cells::{CellBuffer, ColumnView, widen_to_i64};
 use crate::vnode::read::filter::{self, BlockMatch};
@@ -44,6 +44,8 @@ use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 const STEP_ROWS: usize = 1 << 20;
 /// Reading one block header counts as this many rows towards [`STEP_ROWS`], the work limit of one step.
 const HEADER_COST: usize = 16;
+/// If fewer than one in so many rows match, they are listed instead of masked.
+const SPARSE_MASK_ROWS: usize = 32;
 /// The factor by which a query for the newest N time windows extends its scan into the past, when it found fewer than N
 /// windows with rows.
 const WIDEN_FACTOR: i64 = 8;
@@ -428,9 +430,12 @@ impl Aggregation {
         let columns: Vec<ColumnView<'_>> = cells.iter().map(CellBuffer::column).collect();
         let (rows, mask) = if whole_block { (rows, None) } else { self.filter_rows(rows, &columns, span.start) };
         let mut stretches = std::mem::take(&mut self.spans);
-        if !self.groups.can_reuse_split(&rows, &keys, span.start) {
+        if !self.groups.can_reuse_split(if mask.is_some() { &[] } else { &rows }, &keys, span.start) {
             stretches.clear();
-            rows.into_iter().for_each(|(sid, rows)| self.groups.split_rows(sid, rows, &keys, &mut stretches));
+            let has_match =
+                |rows: Range<usize>| count_valid(mask.as_ref(), rows.start - span.start..rows.end - span.start) > 0;
+            rows.into_iter()
+                .for_each(|(sid, rows)| self.groups.split_rows(sid, rows, &keys, has_match, &mut stretches));
             for stretch in &mut stretches {
                 stretch.start -= span.start as u32;
                 stretch.end -= span.start as u32;
@@ -465,11 +470,11 @@ impl Aggregation {
     }
 
     /// Applies the conditions of the request to the (series id, row range) pairs in `rows`. `cells` holds the decoded
-    /// columns, whose first element belongs to row `offset`. Returns the ranges that have matching rows. Unless all of their
+    /// columns, whose first element belongs to row `offset`. Returns ranges that cover the matching rows. Unless all of their
     /// rows match, also returns a bitmap of those that do.
     fn filter_rows(
         &self,
-        mut rows: Vec<(u32, Range<usize>)>,
+        rows: Vec<(u32, Range<usize>)>,
         cells: &[ColumnView<'_>],
         offset: usize,
     ) -> (Vec<(u32, Range<usize>)>, Option<BooleanBuffer>) {
@@ -480,14 +485,13 @@ impl Aggregation {
             .map(|(at, filter)| cells[*at].mask(filter, self.wanted.columns[*at].data_type));
         let Some(mask) = masks.reduce(|all, next| Some(&all? & &next?)) else { return (rows, None) };
         let Some(mask) = mask else { return (Vec::new(), None) };
-        // A window without a matching row must not become a group.
-        if self.groups.has_windows()
+        if mask.count_set_bits() * SPARSE_MASK_ROWS < mask.len()
             || self.needs_keys
             || cells.iter().any(|column| matches!(column, ColumnView::Array(_)))
         {
             return (filter::apply_mask(rows, &mask, offset), None);
         }
-        rows.retain(|(_, rows)| mask.slice(rows.start - offset, rows.len()).count_set_bits() > 0);
+
         (rows, Some(mask))
     }
 
@@ -552,7 +556,7 @@ impl Aggregation {
         let mut stretches = Vec::new();
         let (rows, mask) = self.filter_rows(rows, &cells, 0);
         for (sid, rows) in rows {
-            self.groups.split_rows(sid, rows, &keys, &mut stretches);
+            self.groups.split_rows(sid, rows, &keys, |rows| count_valid(mask.as_ref(), rows) > 0, &mut stretches);
         }
         self.add_rows(&stretches, &keys.slice(keys.rows()), &cells, &texts, mask.as_ref());
     }

@@ -3,6 +3,7 @@
 //! Rows arrive in [`GroupSpan`]s that belong to one group, so the loops over values need no group lookup.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array};
@@ -12,12 +13,13 @@ use model::{ColumnId, DataType, Precision, Value};
 
 use crate::block::{CompensatedSum, Statistics, Sum};
 use crate::codec::native_values;
+use crate::codec::simd::vectorize;
 use crate::vnode::read::aggregate::extremes::{GroupValues, MinMax, update_extreme};
 use crate::vnode::read::aggregate::groups::GroupSpan;
 use crate::vnode::read::cells::ColumnView;
 use crate::vnode::read::kernels::sum_longs;
 
-/// The number of independent partial sums, which lets the processor overlap the additions.
+/// The number of values that are compared at once.
 const LANES: usize = 8;
 
 /// An end of a time range.
@@ -288,21 +290,22 @@ fn update_counts(counts: &mut [i64], rows: &Rows<'_>) {
     }
     let nulls = rows.cells.valid();
     for stretch in rows.spans {
-        let rows = stretch.rows();
-        let valid = nulls.map_or(rows.len(), |nulls| nulls.slice(rows.start, rows.len()).count_set_bits());
-        counts[stretch.group as usize] += valid as i64;
+        counts[stretch.group as usize] += count_valid(nulls, stretch.rows()) as i64;
     }
 }
 
+/// Returns the number of `rows` that are set in `valid`.
+#[inline]
+pub(super) fn count_valid(valid: Option<&BooleanBuffer>, rows: Range<usize>) -> usize {
+    valid.map_or(rows.len(), |valid| valid.inner().count_set_bits_offset(valid.offset() + rows.start, rows.len()))
+}
+
 fn sum_integers(sums: &mut [Option<i128>], rows: &Rows<'_>) {
-    for span in rows.spans {
+    for span in rows.spans.iter().filter(|span| count_valid(rows.cells.valid(), span.rows()) > 0) {
         let valid = rows.cells.valid().map(|valid| valid.slice(span.start as usize, span.rows().len()));
-        if valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0) {
-            continue;
-        }
         *sums[span.group as usize].get_or_insert(0) += match rows.cells {
             ColumnView::Longs(longs, _) => sum_longs(&longs[span.rows()], valid.as_ref()),
-            ColumnView::Array(cells) => select_valid(&native_values::<u64>(cells), rows.cells.valid(), span)
+            ColumnView::Array(cells) => replace_nulls(&native_values::<u64>(cells)[span.rows()], valid.as_ref(), 0)
                 .iter()
                 .map(|value| i128::from(*value))
                 .sum(),
@@ -311,13 +314,17 @@ fn sum_integers(sums: &mut [Option<i128>], rows: &Rows<'_>) {
     }
 }
 
-/// Returns the values of a span that are not NULL.
-fn select_valid<'a, T: Copy>(all: &'a [T], valid: Option<&BooleanBuffer>, span: &GroupSpan) -> Cow<'a, [T]> {
-    let values = &all[span.rows()];
+/// Replaces NULLs with a value that does not change the aggregate, so that its loop needs no mask.
+fn replace_nulls<'a, T: Copy>(values: &'a [T], valid: Option<&BooleanBuffer>, neutral: T) -> Cow<'a, [T]> {
     let Some(valid) = valid else { return Cow::Borrowed(values) };
-    let mut selected = Vec::with_capacity(values.len());
-    selected.extend(valid.slice(span.start as usize, values.len()).set_indices().map(|row| values[row]));
-    Cow::Owned(selected)
+    if valid.count_set_bits() < values.len() / 2 {
+        let mut replaced = vec![neutral; values.len()];
+        valid.set_indices().for_each(|row| replaced[row] = values[row]);
+        return Cow::Owned(replaced);
+    }
+    let mut replaced = values.to_vec();
+    (!valid).set_indices().for_each(|row| replaced[row] = neutral);
+    Cow::Owned(replaced)
 }
 
 fn sum_floats(sums: &mut [Option<CompensatedSum>], rows: &Rows<'_>) {
@@ -328,45 +335,31 @@ fn sum_floats(sums: &mut [Option<CompensatedSum>], rows: &Rows<'_>) {
     }
 }
 
-fn sum_floats_of<T: Copy + Into<f64>>(
+fn sum_floats_of<T: Copy + Default + Into<f64>>(
     sums: &mut [Option<CompensatedSum>],
     all: &[T],
     valid: Option<&BooleanBuffer>,
-    stretches: &[GroupSpan],
+    spans: &[GroupSpan],
 ) {
-    for stretch in stretches {
-        let values = select_valid(all, valid, stretch);
-        if !values.is_empty() {
-            sums[stretch.group as usize].get_or_insert_default().merge(float_total(&values));
-        }
-    }
+    let all = replace_nulls(all, valid, T::default());
+    vectorize(
+        #[inline(always)]
+        || {
+            for span in spans {
+                let total = &mut sums[span.group as usize];
+                if total.is_some() || count_valid(valid, span.rows()) > 0 {
+                    total.get_or_insert_default().merge(float_total(&all[span.rows()]));
+                }
+            }
+        },
+    );
 }
 
-/// Sums floats and tracks the rounding error, in [`LANES`] independent partial sums for speed. It uses Knuth's two-sum
-/// algorithm, which finds the error of an addition without branching on which term is larger.
+#[inline(always)]
 fn float_total<T: Copy + Into<f64>>(values: &[T]) -> CompensatedSum {
-    let mut total = CompensatedSum::default();
-    let (whole, rest) = values.as_chunks::<LANES>();
-    if !whole.is_empty() {
-        let (mut sums, mut lost) = ([0.0_f64; LANES], [0.0_f64; LANES]);
-        for part in whole {
-            for lane in 0..LANES {
-                let value: f64 = part[lane].into();
-                let sum = sums[lane] + value;
-                let taken = sum - sums[lane];
-                lost[lane] += (sums[lane] - (sum - taken)) + (value - taken);
-                sums[lane] = sum;
-            }
-        }
-        for lane in 0..LANES {
-            total.merge(CompensatedSum { sum: sums[lane], compensation: lost[lane] });
-        }
+    if let Some((sum, compensation)) = model::float_sum::sum_finite(values) {
+        return CompensatedSum { sum, compensation };
     }
-    rest.iter().for_each(|value| total.add((*value).into()));
-    if total.sum.is_finite() && total.compensation.is_finite() {
-        return total;
-    }
-    // Infinities and NaN break the lanes, so add the values one by one.
     let mut total = CompensatedSum::default();
     values.iter().for_each(|value| total.add((*value).into()));
     total
@@ -406,8 +399,12 @@ fn update_extremes_of<T: Extreme>(
     valid: Option<&BooleanBuffer>,
     stretches: &[GroupSpan],
 ) {
-    for stretch in stretches {
-        if let Some(found) = T::extreme(&select_valid(all, valid, stretch), max) {
+    let all = replace_nulls(all, valid, if max { T::LEAST } else { T::GREATEST });
+    for stretch in stretches.iter().filter(|stretch| count_valid(valid, stretch.rows()) > 0) {
+        if let Some(found) = vectorize(
+            #[inline(always)]
+            || T::extreme(&all[stretch.rows()], max),
+        ) {
             update_extreme(&mut best[stretch.group as usize], found.into(), max);
         }
     }
@@ -417,11 +414,16 @@ fn update_extremes_of<T: Extreme>(
 trait Extreme: Copy + Into<Self::Wide> {
     /// The type in which the result is stored.
     type Wide: MinMax;
+    const LEAST: Self;
+    const GREATEST: Self;
     fn extreme(values: &[Self], max: bool) -> Option<Self>;
 }
 
 impl Extreme for i64 {
     type Wide = Self;
+    const LEAST: Self = Self::MIN;
+    const GREATEST: Self = Self::MAX;
+    #[inline(always)]
     fn extreme(values: &[Self], max: bool) -> Option<Self> {
         if max { values.iter().copied().max() } else { values.iter().copied().min() }
     }
@@ -431,21 +433,35 @@ macro_rules! float_extreme {
     ($($float:ty),*) => {
         $(impl Extreme for $float {
             type Wide = f64;
+            const LEAST: Self = Self::NEG_INFINITY;
+            const GREATEST: Self = Self::NAN;
+            #[inline(always)]
             fn extreme(values: &[Self], max: bool) -> Option<Self> {
                 values.first()?;
-                // `max` and `min` ignore NaN, but SQL treats it as greater than every number.
-                let nan = values.iter().fold(false, |nan, value| nan | value.is_nan());
-                let found = if max {
-                    values.iter().copied().fold(<$float>::NAN, <$float>::max)
-                } else {
-                    values.iter().copied().fold(<$float>::NAN, <$float>::min)
-                };
-                Some(if max && nan { <$float>::NAN } else { found })
+                // Comparisons ignore NaN, but SQL treats it as greater than every number.
+                let nans = values.iter().filter(|value| value.is_nan()).count();
+                Some(match max {
+                    true if nans == 0 => find_best(values, Self::NEG_INFINITY, |value, best| value > best),
+                    false if nans < values.len() => find_best(values, Self::INFINITY, |value, best| value < best),
+                    _ => Self::NAN,
+                })
             }
         })*
     };
 }
 float_extreme!(f32, f64);
+
+#[inline(always)]
+fn find_best<T: Copy>(values: &[T], worst: T, is_better: impl Fn(T, T) -> bool) -> T {
+    let choose = |best: T, value: &T| if is_better(*value, best) { *value } else { best };
+    let ((chunks, rest), mut best) = (values.as_chunks::<LANES>(), [worst; LANES]);
+    for chunk in chunks {
+        for lane in 0..LANES {
+            best[lane] = choose(best[lane], &chunk[lane]);
+        }
+    }
+    rest.iter().fold(best.iter().fold(worst, choose), choose)
+}
 
 fn update_first_last(picks: &mut FirstLastRows, function: Function, data_type: DataType, rows: &Rows<'_>) {
     let keeps_null = function == Function::LastRow;
