@@ -320,6 +320,12 @@ fn common_type(chunks: &[Arc<MemChunk>], id: ColumnId) -> Option<arrow::datatype
         .cloned()
 }
 
+/// Returns whether each row has a greater key than all earlier rows of its series, so that none replaces another.
+pub(crate) fn are_keys_ascending<'a>(mut chunks: impl Iterator<Item = &'a Arc<MemChunk>>) -> bool {
+    let mut last_keys = model::fast_hash::FastMap::default();
+    chunks.all(|chunk| chunk.sids.iter().zip(&chunk.keys).all(|(sid, key)| last_keys.insert(*sid, *key) < Some(*key)))
+}
+
 /// Returns `bits` if any bit is set, and `None` otherwise.
 pub(crate) fn if_any_set(bits: BooleanBuffer) -> Option<BooleanBuffer> {
     (bits.count_set_bits() > 0).then_some(bits)

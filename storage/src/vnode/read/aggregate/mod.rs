@@ -37,7 +37,9 @@ use crate::vnode::read::readahead::ReadaheadBuffer;
 use crate::vnode::read::scan::{ScanInput, TableLookup};
 use crate::vnode::read::segment::{ChunkCache, ScanColumn, ScanSpec, SeriesFilter, wanted_series};
 use crate::vnode::read::steps::{ScanSteps, split_range};
+use crate::vnode::runs::flush::chunk_sources;
 use crate::vnode::runs::run::{Block, Run};
+use crate::vnode::write::memtable::{MemChunk, are_keys_ascending};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
 /// The number of rows examined in one step. A scan can be cancelled between steps.
@@ -94,6 +96,10 @@ pub(super) struct Aggregation {
     disjoint_blocks: std::vec::IntoIter<(Arc<Run>, Arc<Block>)>,
     readahead: ReadaheadBuffer,
     merge: SeriesMerge,
+    /// Memtable chunks that overlap nothing, and are each read alone after `merge`.
+    disjoint_chunks: std::vec::IntoIter<Arc<MemChunk>>,
+    /// Whether each series has only grown in time in the memtable, once that is known.
+    is_appended: Option<bool>,
     /// For a query that needs only the newest N time windows, the recent time span being scanned for them. `None` if
     /// the whole range is scanned.
     newest: Option<NewestWindowsPass>,
@@ -176,6 +182,8 @@ impl Aggregation {
             disjoint_blocks: Vec::new().into_iter(),
             readahead: ReadaheadBuffer::default(),
             merge: SeriesMerge::new(Vec::new()),
+            disjoint_chunks: Vec::new().into_iter(),
+            is_appended: None,
             newest: None,
             done: false,
             failed: false,
@@ -327,7 +335,17 @@ impl Aggregation {
             alone.sort_by_key(|(_, block)| block.first());
         }
         self.disjoint_blocks = alone.into_iter();
-        self.merge = SeriesMerge::new(view.sources_of(together, &self.wanted, more));
+        let chunks = view.chunks.iter().chain(more).filter(|chunk| chunk.key_range.overlaps(self.request.rows.range));
+        let reads_all =
+            self.searches.is_empty() && self.prepared.count_series(&self.prepared.series) >= view.list.len();
+        if reads_all
+            && together.is_empty()
+            && *self.is_appended.get_or_insert_with(|| are_keys_ascending(chunks.clone()))
+        {
+            self.disjoint_chunks = chunks.cloned().collect::<Vec<_>>().into_iter();
+        } else {
+            self.merge = SeriesMerge::new(view.sources_of(together, &self.wanted, more));
+        }
         Ok(())
     }
 
@@ -375,6 +393,8 @@ impl Aggregation {
             if picks.rows > 0 {
                 rows += picks.rows;
                 self.aggregate_merged(&picks);
+            } else if let Some(chunk) = self.disjoint_chunks.next() {
+                self.merge = SeriesMerge::new(chunk_sources(&[chunk], &self.wanted).into_iter().collect());
             } else if let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? {
                 self.wanted = wanted;
                 self.open_step()?;
