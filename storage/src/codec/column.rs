@@ -12,7 +12,7 @@ use model::types::interval;
 use model::{DataType, Precision, binary_types, text_types, timestamp_types};
 
 use crate::codec::bytes::{Reader, put_varint};
-use crate::codec::coding::LightEncoding;
+use crate::codec::coding::{GeneralCompression, LightEncoding};
 use crate::codec::numbers::spread_values;
 use crate::codec::{Coding, Corrupt, ROWS_MAX, VECTOR_ROWS, bitset, float, int, text, wide};
 
@@ -48,7 +48,7 @@ pub(crate) fn encode_column_as(
     values: &dyn Array,
     data_type: DataType,
     absent: Option<&BooleanBuffer>,
-    coding: Coding,
+    mut coding: Coding,
     out: &mut Vec<u8>,
 ) {
     assert!(values.len() <= ROWS_MAX, "too many rows for a column: {}", values.len());
@@ -63,7 +63,7 @@ pub(crate) fn encode_column_as(
         let general = encode_values(values, data_type, &rows, coding, out);
         // The text encoding applies zstd itself.
         let level = coding.zstd_level().filter(|_| !general && !is_text(data_type));
-        general | level.is_some_and(|level| compress_vector(start, level, coding, out))
+        level.map_or(general, |level| try_zstd(start, level, &mut coding, out))
     });
 }
 
@@ -77,15 +77,23 @@ pub fn encode_longs(values: &[i64], out: &mut Vec<u8>) {
 }
 
 /// Encodes integers like [`encode_longs`], with the given compression settings.
-pub(crate) fn encode_longs_as(values: &[i64], coding: Coding, out: &mut Vec<u8>) {
+pub(crate) fn encode_longs_as(values: &[i64], mut coding: Coding, out: &mut Vec<u8>) {
     assert!(values.len() <= ROWS_MAX, "too many rows for a column: {}", values.len());
     encode_vectors(values.len(), out, |rows, out| {
         let start = out.len();
         out.push(0);
         let general = int::encode_as(&values[rows], LONG, coding, out);
-        general
-            | coding.zstd_level().filter(|_| !general).is_some_and(|level| compress_vector(start, level, coding, out))
+        general || coding.zstd_level().is_some_and(|level| try_zstd(start, level, &mut coding, out))
     });
+}
+
+/// Compresses a vector on which pco has gained nothing. If zstd gains nothing either, the rest of the column skips both.
+fn try_zstd(start: usize, level: i32, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
+    let is_compressed = compress_vector(start, level, *coding, out);
+    if !is_compressed && coding.general == GeneralCompression::Best {
+        coding.general = GeneralCompression::Needed;
+    }
+    is_compressed
 }
 
 /// Decodes `rows` of a column that has `total` cells.
@@ -208,7 +216,7 @@ pub(crate) fn valid_cells(values: &dyn Array, absent: Option<&BooleanBuffer>) ->
 
 /// Appends a column's format byte, vector lengths and vectors. `encode` encodes one vector, and returns whether it used
 /// general-purpose compression.
-fn encode_vectors(total: usize, out: &mut Vec<u8>, encode: impl Fn(Range<usize>, &mut Vec<u8>) -> bool) {
+fn encode_vectors(total: usize, out: &mut Vec<u8>, mut encode: impl FnMut(Range<usize>, &mut Vec<u8>) -> bool) {
     let mut general = false;
     let mut vectors = Vec::new();
     let mut ends = Vec::with_capacity(ROWS_MAX / VECTOR_ROWS);
