@@ -1,5 +1,5 @@
 //! Turns a vnode's blocking scan into a stream. Blocking tasks read a bounded amount ahead of the consumer, so an idle
-//! scan occupies no thread. A large table is read in parts, on all cores.
+//! scan occupies no thread. A large scan is read in parts, on all cores.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};
@@ -46,7 +46,7 @@ pub(super) async fn start_scan(vnode: Arc<Vnode>, request: ScanRequest) -> Resul
         return Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))));
     }
     if *CORES > 1
-        && let Some(parts) = vnode.divide_scan(&request)
+        && let Some(parts) = vnode.divide_scan(&request, *CORES)
     {
         let scan = ParallelScan { parts, running: VecDeque::new(), part_rows: PART_ROWS_MIN };
         return Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {

@@ -1,5 +1,5 @@
-//! Divides the scan of one large table into consecutive key ranges, which several threads can read. All parts share one
-//! snapshot.
+//! Divides a large scan into parts, which several threads can read: sets of series, or key ranges of one large series.
+//! All parts share one snapshot.
 
 use std::sync::Arc;
 
@@ -12,35 +12,49 @@ use crate::halt::Halt;
 use crate::vnode::read::aggregate::Aggregation;
 use crate::vnode::read::aggregate::states::RangeEnd;
 use crate::vnode::read::scan::{PinnedScan, RowsScan, ScanInput};
+use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::{Batches, Vnode};
 
 /// The number of stored rows from which a scan is divided.
 const DIVIDED_ROWS_MIN: u64 = if cfg!(test) { 1 } else { 200_000 };
 
-/// The unread key range of a divided scan. Its parts, concatenated in order, answer the request.
+/// The unread rest of a divided scan. Its parts, concatenated in order, answer the request.
 pub struct ScanParts {
+    /// Its series are those being read.
     input: ScanInput,
     rows: RowsRequest,
+    /// The unread keys of those series.
+    unread: TimeRange,
+    later_series: std::vec::IntoIter<u32>,
+    /// The estimated number of rows of each series.
+    series_rows: u64,
     aggregate: Option<AggregateRequest>,
     started_parts: usize,
     vnode: Arc<Vnode>,
 }
 
 impl Vnode {
-    /// Takes a snapshot for a scan in parts. Returns `None` if the request is better served by [`Vnode::scan`].
+    /// Takes a snapshot for a scan in parts on `cores` threads. Returns `None` if [`Vnode::scan`] is better.
     #[must_use]
-    pub fn divide_scan(&self, request: &ScanRequest) -> Option<ScanParts> {
+    pub fn divide_scan(&self, request: &ScanRequest, cores: usize) -> Option<ScanParts> {
         let (rows, aggregate) = match request {
             ScanRequest::Rows(rows) if rows.limit.is_none() && rows.order != Order::TimeDescending => (rows, None),
             ScanRequest::Aggregate(aggregate) if decodes_many_rows(aggregate) => (&aggregate.rows, Some(aggregate)),
             _ => return None,
         };
-        if rows.series.count() != Some(1) || !rows.overlay.is_empty() || self.check_running().is_err() {
+        // The other vgroups of a super table are read at the same time, and need cores too.
+        let hashes = self.options.hashes();
+        let has_spare_cores = cores as f64 * f64::from(hashes.last - hashes.first) / f64::from(u32::MAX) >= 1.5;
+        let is_divisible = rows.series.count() == Some(1) || has_spare_cores && rows.order != Order::TimeAscending;
+        if !is_divisible || !rows.overlay.is_empty() || self.check_running().is_err() {
             return None;
         }
         let (input, vnode) = (self.prepare_scan(rows), self.weak_self.upgrade()?);
-        let table_rows = input.view.estimate_stored_rows(rows.range).checked_div(input.view.list.len() as u64)?;
-        (table_rows >= DIVIDED_ROWS_MIN).then(|| ScanParts {
+        let series_rows = input.view.estimate_stored_rows(rows.range).checked_div(input.view.list.len() as u64)?;
+        (series_rows * input.count_series(&input.series) as u64 >= DIVIDED_ROWS_MIN).then(|| ScanParts {
+            unread: TimeRange::NONE,
+            later_series: input.sids().into_iter(),
+            series_rows,
             input,
             rows: rows.clone(),
             aggregate: aggregate.cloned(),
@@ -71,18 +85,23 @@ impl ScanParts {
     ///
     /// As [`Vnode::scan`].
     pub fn next_part(&mut self, rows: usize) -> Result<Option<Batches>, Halt> {
-        let unread = self.rows.range;
-        if unread.is_empty() {
-            return Ok(None);
+        if self.unread.is_empty() {
+            let sids: Arc<[u32]> = self.later_series.by_ref().take((rows / self.series_rows as usize).max(1)).collect();
+            if sids.is_empty() {
+                return Ok(None);
+            }
+            (self.input.series, self.unread) = (SeriesFilter::Set(sids), self.rows.range);
         }
-        let range = TimeRange { max: self.find_part_end(rows), ..unread };
-        self.rows.range = range.max.checked_add(1).map_or(TimeRange::NONE, |min| TimeRange { min, ..unread });
+        let (unread, is_large) =
+            (self.unread, self.series_rows >= DIVIDED_ROWS_MIN && self.input.series.single().is_some());
+        let range = if is_large { TimeRange { max: self.find_part_end(rows), ..unread } } else { unread };
+        self.unread = range.max.checked_add(1).map_or(TimeRange::NONE, |min| TimeRange { min, ..unread });
         let (mut input, rows) = (self.input.clone(), RowsRequest { range, ..self.rows.clone() });
         input.view.restrict_to(range);
         // Releasing the runs that were read takes time for each remaining run, so it happens at doubling intervals.
         self.started_parts += 1;
-        if self.started_parts.is_power_of_two() {
-            self.input.view.restrict_to(self.rows.range);
+        if self.started_parts.is_power_of_two() && self.later_series.len() == 0 {
+            self.input.view.restrict_to(self.unread);
         }
         let batches: Batches = match self.aggregate.clone() {
             Some(aggregate) => Box::new(Aggregation::start(input, AggregateRequest { rows, ..aggregate })?),
@@ -93,7 +112,7 @@ impl ScanParts {
 
     /// Returns the last key of a part with `rows` rows, assuming that rows are spread evenly over tables and keys.
     fn find_part_end(&self, rows: usize) -> i64 {
-        let (view, unread) = (&self.input.view, self.rows.range);
+        let (view, unread) = (&self.input.view, self.unread);
         let mut missing = rows as u64 * view.list.len() as u64;
         for slice in view.runs.slices(unread) {
             let (keys, stored) = (slice.keys.intersect(unread), slice.estimate_rows(unread));

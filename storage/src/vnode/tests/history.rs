@@ -123,7 +123,8 @@ fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
     for (part_rows, range) in [(1, TimeRange::ALL), (7, TimeRange { min: 13, max: 1900 }), (40, TimeRange::ALL)] {
         write(&mut bench, part_rows);
         let request = ScanRequest::Rows(RowsRequest { range, ..select_rows(Some("a"), Order::SeriesTime) });
-        let (expected, mut parts) = (bench.scan(request.clone()), bench.vnode().divide_scan(&request).expect("parts"));
+        let (expected, mut parts) =
+            (bench.scan(request.clone()), bench.vnode().divide_scan(&request, 2).expect("parts"));
         write(&mut bench, part_rows + 1);
         bench.vnode().flush().expect("flush");
         bench.vnode().run_compactions(true).expect("merge");
@@ -132,7 +133,17 @@ fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
         let rows: Vec<_> = parts.into_iter().flatten().flat_map(|batch| super::lines(&batch.expect("rows"))).collect();
         assert_eq!(rows, expected);
     }
+    let all = ScanRequest::Rows(select_rows(None, Order::SeriesTime));
+    assert!(bench.vnode().divide_scan(&all, 1).is_none());
+    for part_rows in [7, 100_000] {
+        let mut parts = bench.vnode().divide_scan(&all, 2).expect("parts");
+        let batches = std::iter::from_fn(|| parts.next_part(part_rows).expect("a part")).flatten();
+        assert_eq!(
+            batches.flat_map(|batch| super::lines(&batch.expect("rows"))).collect::<Vec<_>>(),
+            bench.scan(all.clone())
+        );
+    }
     for function in [Function::Last, Function::Sum] {
-        assert!(bench.vnode().divide_scan(&aggregate(Some("a"), &[function], Vec::new())).is_none(), "{function:?}");
+        assert!(bench.vnode().divide_scan(&aggregate(Some("a"), &[function], Vec::new()), 2).is_none(), "{function:?}");
     }
 }
