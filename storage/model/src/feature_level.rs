@@ -98,6 +98,8 @@ levels! {
     STREAM_STATE "0.4.0",
     /// The tables of collectors can have more than 128 tags.
     MANY_TAGS "0.4.0",
+    /// The request `ScanRequest::Top`.
+    TOP_ROWS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

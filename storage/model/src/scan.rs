@@ -58,6 +58,30 @@ pub enum ScanRequest {
     /// Like [`Self::Tags`], but may omit the tables that fail one of the filters. Requires
     /// [`crate::feature_level::TAG_LOOKUPS`].
     TagLookup(TagsRequest, Arc<[TagFilter]>),
+    /// Like [`Self::Rows`] without a limit, but may omit the rows that rank behind the best ones. If it returns a row, it
+    /// returns all that rank equal or better. Requires [`crate::feature_level::TOP_ROWS`].
+    Top(RowsRequest, Ranking),
+}
+
+/// An order of rows by one column, in which NaN is greater than every number.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Ranking {
+    /// The key, or a column whose type passes [`Ranking::supports`].
+    pub column: ColumnId,
+    /// Whether the greatest value is the best.
+    pub descending: bool,
+    /// Whether NULL is better than all values, rather than worse.
+    pub nulls_first: bool,
+    /// The number of best rows that are needed.
+    pub rows: usize,
+}
+
+impl Ranking {
+    /// Returns whether rows can be ranked by a column of this type.
+    #[must_use]
+    pub fn supports(data_type: crate::DataType) -> bool {
+        crate::aggregate::Function::Max.supports(data_type) && data_type != crate::DataType::UBigInt
+    }
 }
 
 /// A type without values. A variant that holds it cannot be constructed or decoded.

@@ -24,4 +24,5 @@ pub(crate) mod rebatch;
 pub mod scan;
 pub(crate) mod streaming_window;
 pub(crate) mod time_bounds;
+pub(crate) mod top_rows;
 pub(crate) mod vgroup_read;

@@ -23,20 +23,23 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
     StatisticsArgs, apply_expression_roots,
 };
-use futures::StreamExt;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use model::aggregate::AggregateRequest;
 use model::scan::{
-    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes,
+    ColumnFilter, KeyedRequest, Order, Output, Ranking, RowsRequest, ScanRequest, Series, TagsRequest, cell_bytes,
 };
 use model::{ColumnId, DataPlane, TimeRange, Value, VgroupId};
 
 use super::boilerplate::plan_methods;
 use super::end_rows::{EndRows, SeriesEnd};
 use super::time_bounds::SubqueryBound;
+use super::top_rows::TopRows;
 use super::{join_filter, rebatch, vgroup_read};
 use sql_context::memory::query_context;
 
 /// Reads one relation from the vgroups that store it.
+#[derive(Clone)]
 pub struct VgroupScanExec {
     plane: Arc<dyn DataPlane>,
     table: String,
@@ -56,6 +59,8 @@ pub struct VgroupScanExec {
     /// Set if the scan reads only the newest or oldest row of each table, which it requests from the vgroups as first
     /// or last values.
     end_rows: Option<EndRows>,
+    /// Set if a sort with a limit needs only the best rows.
+    top_rows: Option<TopRows>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -92,6 +97,7 @@ impl VgroupScanExec {
             estimate: None,
             number: 0,
             end_rows: None,
+            top_rows: None,
             properties,
             metrics,
         }
@@ -127,6 +133,10 @@ impl VgroupScanExec {
         (!bounds.is_empty()).then(|| Self { bounds, ..self.with_requests(self.requests.clone()) })
     }
 
+    pub(crate) fn with_top_rows(&self, top_rows: TopRows) -> Self {
+        Self { top_rows: Some(top_rows), ..self.clone() }
+    }
+
     pub(crate) fn has_dynamic_filters(&self) -> bool {
         !self.dynamic_filters.is_empty()
     }
@@ -149,9 +159,52 @@ impl VgroupScanExec {
             estimate: self.estimate,
             number: self.number,
             end_rows: self.end_rows.clone(),
+            top_rows: self.top_rows.clone(),
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
         }
+    }
+
+    /// Reads the rows of one partition, or only the best of them.
+    fn read_rows(
+        &self,
+        partition: usize,
+        ranking: Option<Ranking>,
+        context: &Arc<TaskContext>,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        let baseline = BaselineMetrics::new(&self.metrics, partition);
+        let (schema, keep) = (self.schema(), self.projection.clone());
+        let (vgroup, request) = (self.requests[partition].0, self.build_request(partition));
+        let request = request.map_ok(move |request| match (request, ranking) {
+            (Some(ScanRequest::Rows(rows)), Some(ranking)) => Some(ScanRequest::Top(rows, ranking)),
+            (request, _) => request,
+        });
+        let mut rows =
+            vgroup_read::read_vgroup_lazily(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
+        if let (Some(end_rows), ScanRequest::Aggregate(request)) = (&self.end_rows, &self.requests[partition].1) {
+            rows = end_rows.read_rows(rows, vgroup, request, context);
+        }
+        let most = context.session_config().batch_size();
+        let any_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
+        let is_plain =
+            matches!(&self.requests[partition].1, ScanRequest::Rows(rows) if !rows.relation.is_time_series());
+        let mut join_filters: Vec<_> =
+            self.dynamic_filters.iter().filter(|_| is_plain).map(join_filter::RowFilter::new).collect();
+        let batches = rows.map(move |batch| {
+            let batch = batch?;
+            baseline.record_output(batch.num_rows());
+            let columns = keep.iter().zip(schema.fields()).map(|(at, field)| {
+                syntax::literal::to_query_array(&copy_small_slice(batch.column(*at)), field.data_type())
+            });
+            let columns = columns.collect::<model::Result<_>>().map_err(sql_context::error::to_datafusion)?;
+            let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+            let batch = RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?;
+            if any_width {
+                query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), most)?;
+            }
+            join_filters.iter_mut().try_fold(batch, |batch, filter| filter.apply(batch))
+        });
+        batches.boxed()
     }
 
     /// Builds the request of one partition, narrowed by the subquery bounds and dynamic filters. Returns `None` if
@@ -383,6 +436,10 @@ impl DisplayAs for VgroupScanExec {
                     write!(f, ", {} row of each table", if *end == SeriesEnd::Newest { "newest" } else { "oldest" })?;
                     shared_as.iter().try_for_each(|name| write!(f, ", shared as {name}"))?;
                 }
+                if let Some(TopRows { ranking, .. }) = &self.top_rows {
+                    let column = rows.relation.column_by_id(ranking.column).map_or("", |column| &column.name);
+                    write!(f, ", top {} by {column}", ranking.rows)?;
+                }
                 if !self.bounds.is_empty() {
                     write!(f, ", range from a subquery")?;
                 }
@@ -455,35 +512,16 @@ impl ExecutionPlan for VgroupScanExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let baseline = BaselineMetrics::new(&self.metrics, partition);
-        let (schema, keep) = (self.schema(), self.projection.clone());
-        let (vgroup, request) = (self.requests[partition].0, self.build_request(partition));
-        let mut rows =
-            vgroup_read::read_vgroup_lazily(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
-        if let (Some(end_rows), ScanRequest::Aggregate(request)) = (&self.end_rows, &self.requests[partition].1) {
-            rows = end_rows.read_rows(rows, vgroup, request, &context);
-        }
-        let output = Arc::clone(&schema);
-        let most = context.session_config().batch_size();
-        let any_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
-        let is_plain =
-            matches!(&self.requests[partition].1, ScanRequest::Rows(rows) if !rows.relation.is_time_series());
-        let mut join_filters: Vec<_> =
-            self.dynamic_filters.iter().filter(|_| is_plain).map(join_filter::RowFilter::new).collect();
-        let batches = rows.map(move |batch| {
-            let batch = batch?;
-            baseline.record_output(batch.num_rows());
-            let columns = keep.iter().zip(schema.fields()).map(|(at, field)| {
-                syntax::literal::to_query_array(&copy_small_slice(batch.column(*at)), field.data_type())
-            });
-            let columns = columns.collect::<model::Result<_>>().map_err(sql_context::error::to_datafusion)?;
-            let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-            let batch = RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?;
-            if any_width {
-                query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), most)?;
+        let (output, most) = (self.schema(), context.session_config().batch_size());
+        let batches = match self.top_rows.clone() {
+            Some(top_rows) => {
+                let scan = self.clone();
+                futures::stream::once(top_rows.read(move |ranking| scan.read_rows(partition, ranking, &context)))
+                    .try_flatten()
+                    .boxed()
             }
-            join_filters.iter_mut().try_fold(batch, |batch, filter| filter.apply(batch))
-        });
+            None => self.read_rows(partition, None, &context),
+        };
         // Drop the empty batches that a vgroup sends when it has scanned much data without a match. Also limit the rows
         // per batch, because operators measure batches in rows and the limit is low for wide rows.
         let batches = rebatch::split_batches(batches, most);

@@ -24,4 +24,5 @@ pub(crate) mod steps;
 pub(crate) mod tag_index;
 mod tags;
 pub(crate) mod time_merge;
+mod top;
 pub(crate) mod view;

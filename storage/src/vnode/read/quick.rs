@@ -47,7 +47,9 @@ impl Vnode {
                 tags.series.count().unwrap_or_else(|| self.view(tags.relation.suid).list.len()) <= EXAMINED_ROWS_MAX
             }
             ScanRequest::Keyed(keyed) => keyed.keys.len() <= SERIES_MAX && keyed.rows.overlay.is_empty(),
-            ScanRequest::Rows(rows) | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => self.has_few_rows(rows),
+            ScanRequest::Rows(rows)
+            | ScanRequest::Top(rows, _)
+            | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => self.has_few_rows(rows),
             ScanRequest::Watchers(_) | ScanRequest::Taken(_) => false,
             ScanRequest::Reserved(never) => match *never {},
         }

@@ -21,6 +21,7 @@ use crate::vnode::read::predicate_pushdown::Conditions;
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
 use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::time_merge::TimeMerge;
+use crate::vnode::read::top::TopScan;
 use crate::vnode::read::view::View;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::values::array_of;
@@ -44,6 +45,7 @@ impl Vnode {
     pub(crate) fn start_scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
             ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request, None)),
+            ScanRequest::Top(request, ranking) => Box::new(TopScan::new(self.prepare_scan(&request), request, ranking)),
             ScanRequest::Tags(request) => Box::new(self.scan_tags(request, &[])),
             ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, &filters)),
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),

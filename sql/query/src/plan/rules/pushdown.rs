@@ -2,7 +2,7 @@
 //!
 //! - A partial aggregation over a scan becomes a [`VgroupAggregateExec`].
 //! - A final aggregation becomes a [`WholeGroupsExec`] if no group spans several vgroups.
-//! - A scan of which only the oldest or newest rows are needed requests only those rows.
+//! - A scan below a sort with a limit requests only the best rows.
 //!
 //! This is the first physical rule, so it sees plans as they were created, and later rules arrange partitioning and
 //! order around the new leaves. Operators that it does not recognize are left unchanged.
@@ -11,6 +11,7 @@
 
 mod grouping;
 mod input;
+mod limit;
 
 use std::sync::Arc;
 
@@ -73,10 +74,9 @@ fn push_down(
         let first = sort.expr().first();
         let column = first.expr.downcast_ref::<Column>().filter(|_| first.options.descending);
         below = sort.fetch().zip(column).map(|(rows, column)| TopK { column: column.index(), rows });
-        if pushdown.limits
-            && let Some(leaf) = push_down_sort(sort)
-        {
-            return replace_children_if_necessary(plan, vec![Arc::new(leaf)]);
+        if pushdown.limits && sort.fetch().is_some() && ScanInput::find(sort.input()).is_some() {
+            let input = limit::push_down_limit(sort, push_down(Arc::clone(sort.input()), None, pushdown)?)?;
+            return replace_children_if_necessary(plan, vec![input]);
         }
     } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
         let scan = filter.input().downcast_ref::<VgroupScanExec>().filter(|_| pushdown.limits);
@@ -113,16 +113,6 @@ fn push_down(
     let plan = replace_children_if_necessary(plan, new)?;
     let whole = WholeGroupsExec::try_from_plan(plan.as_ref()).map(|whole| Arc::new(whole) as _);
     Ok(whole.unwrap_or(plan))
-}
-
-/// Returns the scan below a sort by time with a limit, changed to request only the first rows in that order.
-fn push_down_sort(sort: &SortExec) -> Option<VgroupScanExec> {
-    let limit = sort.fetch()?;
-    let scan = sort.input().downcast_ref::<VgroupScanExec>()?;
-    let [by] = &sort.expr()[..] else { return None };
-    let column = by.expr.downcast_ref::<Column>()?;
-    let is_key = scan.output(column.index()) == Some(Output::Column(ColumnId::KEY));
-    is_key.then(|| scan.with_time_order(by.options.descending, Some(limit)))?
 }
 
 /// Returns an operator that runs a partial aggregation inside the vgroups, or `None` if they do not support all its

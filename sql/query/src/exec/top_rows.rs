@@ -1,0 +1,73 @@
+//! Reads only the rows of a vgroup that can reach the result of ORDER BY … LIMIT.
+//!
+//! The vgroup does not know the conditions above the scan. So it is asked for more and more of its best rows, until
+//! enough of them match. Each attempt starts afresh, so the rows that are passed on come from one snapshot.
+
+use arrow::array::RecordBatch;
+use arrow::compute::filter_record_batch;
+use datafusion::common::Result;
+use datafusion::physical_expr::PhysicalExprRef;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use model::ColumnId;
+use model::scan::{Ranking, cell_bytes};
+
+/// The most rows that are ranked. For more, all rows are read.
+pub(crate) const RANKED_ROWS_MAX: usize = 1 << 18;
+/// The first attempt succeeds if one in so many rows matches.
+const ROWS_PER_MATCH: usize = 16;
+/// The most bytes of matches that an attempt holds back.
+const HELD_BYTES_MAX: usize = 1 << 20;
+
+type Batches = BoxStream<'static, Result<RecordBatch>>;
+
+/// The first sort key and the limit of a sort, and the conditions between it and the scan.
+#[derive(Clone)]
+pub(crate) struct TopRows {
+    pub(crate) ranking: Ranking,
+    pub(crate) conditions: Vec<PhysicalExprRef>,
+}
+
+impl TopRows {
+    /// Returns the rows for the sort. `scan` starts a scan of the best rows, or of all.
+    pub(super) async fn read(self, scan: impl Fn(Option<Ranking>) -> Batches) -> Result<Batches> {
+        if self.conditions.is_empty() {
+            return Ok(scan(Some(self.ranking)));
+        }
+        let mut requested = self.ranking.rows.max(ROWS_PER_MATCH) * ROWS_PER_MATCH;
+        'attempts: while requested <= RANKED_ROWS_MAX {
+            let mut batches = scan(Some(Ranking { rows: requested, ..self.ranking })).fuse();
+            let (mut held, mut held_bytes, mut matches, mut rows) = (Vec::new(), 0, 0, 0);
+            while matches < self.ranking.rows
+                && let Some(batch) = batches.try_next().await?
+            {
+                rows += batch.num_rows();
+                match self.select_matches(batch) {
+                    Ok(batch) if rows <= 2 * RANKED_ROWS_MAX && held_bytes <= HELD_BYTES_MAX => {
+                        matches += batch.num_rows();
+                        held_bytes += cell_bytes(&batch);
+                        held.extend((batch.num_rows() > 0).then_some(Ok(batch)));
+                    }
+                    // The filter above the scan decides whether an error counts.
+                    _ => break 'attempts,
+                }
+            }
+            if matches >= self.ranking.rows || rows < requested {
+                return Ok(futures::stream::iter(held).chain(batches).boxed());
+            }
+            // Unlike the newest rows, the greatest values can be in every block.
+            if matches == 0 && self.ranking.column != ColumnId::KEY {
+                break;
+            }
+            requested = rows.saturating_mul(4 * self.ranking.rows) / (matches + 1);
+        }
+        Ok(scan(None))
+    }
+
+    fn select_matches(&self, batch: RecordBatch) -> Result<RecordBatch> {
+        self.conditions.iter().try_fold(batch, |batch, condition| {
+            let holds = condition.evaluate(&batch)?.into_array(batch.num_rows())?;
+            Ok(filter_record_batch(&batch, datafusion::common::cast::as_boolean_array(&holds)?)?)
+        })
+    }
+}

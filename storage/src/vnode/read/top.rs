@@ -1,0 +1,238 @@
+//! Reads the best rows of a [`Ranking`], in two passes over one snapshot.
+//!
+//! The first pass reads only the ranked column, from the most promising blocks on, and finds the value of the last row
+//! that is needed. The second is an ordinary scan with that threshold as a condition.
+//!
+//! Values are compared as *scores*: integers of which the greatest is the best.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use model::scan::{ColumnFilter, Order, Ranking, RowsRequest};
+use model::{ColumnId, TimeRange, Value};
+
+use crate::halt::Halt;
+use crate::vnode::BATCH_ROWS_MAX;
+use crate::vnode::read::cells::{ColumnView, integer_value, widen_to_i64};
+use crate::vnode::read::merge::SeriesMerge;
+use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
+use crate::vnode::read::scan::{RowsScan, ScanInput};
+use crate::vnode::read::segment::{ScanColumn, ScanSpec};
+use crate::vnode::read::steps::ScanSteps;
+use crate::vnode::runs::run::Block;
+
+/// The number of rows after which the first pass yields, so that it can be cancelled.
+const YIELD_AFTER_ROWS: usize = if cfg!(test) { 50 } else { 1 << 20 };
+
+/// A running [`model::scan::ScanRequest::Top`].
+pub(super) enum TopScan {
+    Searching(Box<ThresholdSearch>),
+    Reading(Box<RowsScan>),
+    Failed,
+}
+
+impl TopScan {
+    pub(super) fn new(input: ScanInput, request: RowsRequest, ranking: Ranking) -> Self {
+        let ranked = request.relation.column_by_id(ranking.column).filter(|column| column.id != ColumnId::KEY);
+        let mut columns =
+            Vec::from_iter(ranked.map(|column| ScanColumn::new(column.id, column.data_type, request.precision)));
+        let request = RowsRequest { filters: Vec::new(), ..request };
+        let conditions = Arc::new(Conditions::new(&request, &mut columns));
+        let order = match ranking.column {
+            ColumnId::KEY if ranking.descending => Order::TimeDescending,
+            ColumnId::KEY => Order::TimeAscending,
+            _ => Order::Any,
+        };
+        Self::Searching(Box::new(ThresholdSearch {
+            spec: ScanSpec {
+                columns,
+                series: input.series.clone(),
+                range: request.range,
+                tombstones: input.tombstones(),
+            },
+            steps: ScanSteps::new(input.series.clone(), request.range, order),
+            merge: SeriesMerge::new(Vec::new()),
+            scores: Vec::new(),
+            threshold: None,
+            has_leading_null: false,
+            examined_rows: 0,
+            input,
+            request,
+            ranking,
+            conditions,
+        }))
+    }
+}
+
+impl Iterator for TopScan {
+    type Item = Result<RecordBatch, Halt>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while let Self::Searching(search) = self {
+            match search.advance() {
+                Ok(true) if search.examined_rows < YIELD_AFTER_ROWS => {}
+                Ok(true) => {
+                    search.examined_rows = 0;
+                    return Some(Ok(RecordBatch::new_empty(search.request.schema())));
+                }
+                Ok(false) => {
+                    *self = Self::Reading(Box::new(RowsScan::new(search.input.clone(), search.narrow_request(), None)))
+                }
+                Err(halt) => {
+                    *self = Self::Failed;
+                    return Some(Err(halt));
+                }
+            }
+        }
+        if let Self::Reading(scan) = self { scan.next() } else { None }
+    }
+}
+
+/// The first pass.
+pub(super) struct ThresholdSearch {
+    input: ScanInput,
+    request: RowsRequest,
+    ranking: Ranking,
+    /// Its first column is the ranked one, unless that is the key.
+    spec: ScanSpec,
+    conditions: Arc<Conditions>,
+    steps: ScanSteps,
+    /// The rows of the current step that overlap others, so that statistics say nothing about them.
+    merge: SeriesMerge,
+    /// The best scores so far.
+    scores: Vec<i64>,
+    /// The worst of those, once there are enough.
+    threshold: Option<i64>,
+    /// Whether a NULL ranks first. No condition selects it, so all rows are read.
+    has_leading_null: bool,
+    examined_rows: usize,
+}
+
+impl ThresholdSearch {
+    /// Examines more rows. Returns false at the end.
+    fn advance(&mut self) -> Result<bool, Halt> {
+        let mut rows = self.merge.next(BATCH_ROWS_MAX)?;
+        if rows.rows > 0 || rows.paused {
+            self.examined_rows += rows.rows;
+            rows.retain(
+                &self.conditions.mask(&self.spec, rows.rows, |at| rows.column(at, &self.spec.columns[at]).values),
+            );
+            match self.ranking.column {
+                ColumnId::KEY => self.add_ordinals(rows.keys().into_iter()),
+                _ => self.add_values(&rows.column(0, &self.spec.columns[0]).values),
+            }
+        } else if self.ranking.column == ColumnId::KEY && self.threshold.is_some() {
+            return Ok(false);
+        } else {
+            let Some(step) = self.steps.next(&self.input, &self.spec)? else { return Ok(false) };
+            self.start_step(&step)?;
+        }
+        Ok(!self.has_leading_null)
+    }
+
+    /// Reads those disjoint blocks of a step that can raise the threshold, and prepares to merge its other rows.
+    fn start_step(&mut self, step: &Arc<ScanSpec>) -> Result<(), Halt> {
+        let (mut disjoint, mut overlapping) = (Vec::new(), Vec::new());
+        for (run, blocks) in self.input.view.marked_blocks(step, &[], &self.input.overlay.chunks)? {
+            self.examined_rows += blocks.len();
+            let (own, others): (Vec<_>, Vec<_>) = blocks.into_iter().partition(|(_, is_disjoint)| *is_disjoint);
+            disjoint.extend(own.into_iter().map(|(block, _)| (self.find_best_score(&block), Arc::clone(&run), block)));
+            overlapping.push((run, others.into_iter().map(|(block, _)| block).collect()));
+        }
+        disjoint.sort_unstable_by_key(|(best, ..)| Reverse(*best));
+        for (best, run, block) in disjoint {
+            // A block with the greatest score may hold a NULL.
+            if self.has_leading_null || best < i64::MAX && Some(best) <= self.threshold {
+                break;
+            }
+            self.examined_rows += block.header.rows;
+            let Some(segment) = read_block(&run, &block, true, step, &self.conditions)? else { continue };
+            match self.ranking.column {
+                ColumnId::KEY => self.add_ordinals(segment.keys.iter().copied()),
+                _ => segment.columns[0].iter().for_each(|cells| self.add_values(&cells.values)),
+            }
+        }
+        self.merge = SeriesMerge::new(self.input.view.sources_of(overlapping, step, &self.input.overlay.chunks));
+        Ok(())
+    }
+
+    /// Returns a score that no row of a disjoint block exceeds.
+    fn find_best_score(&self, block: &Block) -> i64 {
+        let Ranking { column, descending, nulls_first, .. } = self.ranking;
+        if column == ColumnId::KEY {
+            return if descending { block.keys().max } else { !block.keys().min };
+        }
+        let statistics = block.header.column(column).map(|stored| &stored.statistics).filter(|own| own.count > 0);
+        let Some(statistics) = statistics else { return if nulls_first { i64::MAX } else { i64::MIN } };
+        let is_float = self.spec.columns[0].data_type.is_float();
+        match if descending { &statistics.max } else { &statistics.min } {
+            _ if statistics.nan || nulls_first && (statistics.count as usize) < block.header.rows => i64::MAX,
+            Some(Value::Float(best)) if is_float => float_to_ordinal(*best) ^ self.direction_mask(),
+            Some(Value::Int(best)) if !is_float => best ^ self.direction_mask(),
+            Some(Value::UInt(best)) if !is_float => best.cast_signed() ^ self.direction_mask(),
+            _ => i64::MAX,
+        }
+    }
+
+    /// Returns the bits to invert between a score and an *ordinal*, which is an integer that ascends with the value.
+    fn direction_mask(&self) -> i64 {
+        if self.ranking.descending { 0 } else { !0 }
+    }
+
+    fn add_values(&mut self, values: &ArrayRef) {
+        self.has_leading_null |= self.ranking.nulls_first && values.null_count() > 0;
+        let values = widen_to_i64(values, self.spec.columns[0].data_type);
+        let cells = ColumnView::from_array(&values);
+        let valid = cells.valid();
+        let rows = (0..values.len()).filter(|row| valid.is_none_or(|valid| valid.value(*row)));
+        match cells {
+            ColumnView::Longs(longs, _) => self.add_ordinals(rows.map(|row| longs[row])),
+            ColumnView::Singles(singles, _) => self.add_ordinals(rows.map(|row| float_to_ordinal(singles[row].into()))),
+            ColumnView::Doubles(doubles, _) => self.add_ordinals(rows.map(|row| float_to_ordinal(doubles[row]))),
+            ColumnView::AllNull | ColumnView::Array(_) => {}
+        }
+    }
+
+    fn add_ordinals(&mut self, ordinals: impl Iterator<Item = i64>) {
+        let (mask, threshold, wanted) = (self.direction_mask(), self.threshold, self.ranking.rows.max(1));
+        self.scores.extend(ordinals.map(|ordinal| ordinal ^ mask).filter(|score| Some(*score) > threshold));
+        // Selecting only after the list has grown by a part of its length keeps the total time linear.
+        if self.scores.len() >= wanted + threshold.map_or(0, |_| wanted / 4) {
+            self.threshold = Some(*self.scores.select_nth_unstable_by_key(wanted - 1, |score| Reverse(*score)).1);
+            self.scores.truncate(wanted);
+        }
+    }
+
+    /// Returns the request for the rows that reach the threshold.
+    fn narrow_request(&self) -> RowsRequest {
+        let (mut request, Ranking { column, descending, .. }) = (self.request.clone(), self.ranking);
+        let Some(threshold) = self.threshold.filter(|_| !self.has_leading_null) else { return request };
+        let ordinal = threshold ^ self.direction_mask();
+        if column == ColumnId::KEY {
+            request.range = if descending {
+                TimeRange { min: ordinal, ..request.range }
+            } else {
+                TimeRange { max: ordinal, ..request.range }
+            };
+            return request;
+        }
+        let bound = match (self.spec.columns[0].data_type, f64::from_bits(flip_negative(ordinal).cast_unsigned())) {
+            (data_type, _) if !data_type.is_float() => Some(integer_value(ordinal, data_type)),
+            (_, float) if float.is_nan() => descending.then_some(Value::Float(f64::INFINITY)),
+            (_, float) => Some(Value::Float(float)),
+        };
+        let (min, max) = if descending { (bound, None) } else { (None, bound) };
+        request.conditions.insert(0, ColumnFilter { column, min, max });
+        request
+    }
+}
+
+fn float_to_ordinal(value: f64) -> i64 {
+    if value.is_nan() { i64::MAX } else { flip_negative(value.to_bits().cast_signed()) }
+}
+
+/// Reverses the order of the bit patterns of negative floats. It is its own inverse.
+const fn flip_negative(bits: i64) -> i64 {
+    if bits < 0 { bits ^ i64::MAX } else { bits }
+}
