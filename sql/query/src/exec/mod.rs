@@ -17,6 +17,7 @@ pub(crate) mod join_filter;
 mod key_runs;
 pub(crate) mod local_aggregate;
 pub(crate) mod materialized_cte;
+pub(crate) mod memoized;
 pub(crate) mod partition_window;
 pub(crate) mod pipe;
 pub(crate) mod rank;

@@ -1,6 +1,7 @@
 //! Selects the optimizer rules: DataFusion's, with our corrections, and our own.
 
 pub(super) mod coalesce;
+mod memoize;
 pub mod pushdown;
 pub(super) mod rule_wrapper;
 pub(super) mod series;
@@ -132,6 +133,9 @@ impl RuleSet {
         rules = corrected.map(|rule| Arc::new(CancellableRule(rule)) as _).collect();
         rules.insert(0, Arc::new(pushdown::PushdownRule));
         rules.insert(1, Arc::new(crate::exec::grouping_sets::GroupingSetsRule));
+        if self != Self::Required {
+            rules.insert(2, Arc::new(memoize::MemoizeRule));
+        }
         rules.push(Arc::new(top_k::PartitionedTopKRule));
         rules.push(Arc::new(merges::FullMergeOrderRule));
         rules.push(Arc::new(spills::LargeLimitRule::new(memory_bytes)));
