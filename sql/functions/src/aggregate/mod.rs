@@ -8,6 +8,7 @@ pub mod histogram;
 mod interval_average;
 mod mode;
 pub(crate) mod moving;
+mod runs;
 pub mod selection;
 pub mod sum;
 pub mod twa;

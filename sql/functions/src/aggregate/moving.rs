@@ -10,17 +10,18 @@
 
 mod bits;
 mod regression;
+mod variance;
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
-use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type, UInt64Type};
+use datafusion::arrow::array::{ArrayRef, AsArray};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::functions_aggregate::stddev::{stddev_pop_udaf, stddev_udaf};
 use datafusion::functions_aggregate::variance::{var_pop_udaf, var_samp_udaf};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature};
 
 use crate::floats;
 
@@ -301,9 +302,10 @@ impl AggregateUDFImpl for VarianceFunction {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        let is_distinct = args.is_distinct;
-        let stock = self.builtin.inner().accumulator(args)?;
-        Ok(if is_distinct { stock } else { Box::new(VarianceAccumulator { builtin: stock, formula: self.formula }) })
+        if args.is_distinct {
+            return self.builtin.inner().accumulator(args);
+        }
+        Ok(Box::new(super::SingleGroup(variance::Variances::new(self.formula))))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
@@ -320,9 +322,8 @@ impl AggregateUDFImpl for VarianceFunction {
         self.builtin.inner().groups_accumulator_supported(args)
     }
 
-    fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        let stock = self.builtin.inner().create_groups_accumulator(args)?;
-        Ok(Box::new(VarianceAccumulator { builtin: stock, formula: self.formula }))
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(Box::new(variance::Variances::new(self.formula)))
     }
 }
 
@@ -341,79 +342,6 @@ impl VarianceFormula {
         // The result is NaN even for a single infinite value, whose distance from the mean DataFusion treats as 0.
         let variance = if of.mean.is_finite() { of.squares / divisor as f64 } else { f64::NAN };
         Some(if self.root { variance.sqrt() } else { variance })
-    }
-
-    /// Computes the statistic of each group from DataFusion's state arrays: counts, means and sums of squares.
-    fn evaluate_states(self, states: &[ArrayRef]) -> Result<Float64Array> {
-        let [counts, means, squares] = states else {
-            return internal_err!("variance accumulator must have three state fields");
-        };
-        let counts = counts.as_primitive::<UInt64Type>();
-        let (means, squares) = (means.as_primitive::<Float64Type>(), squares.as_primitive::<Float64Type>());
-        let spread = |at| VarianceState { count: counts.value(at), mean: means.value(at), squares: squares.value(at) };
-        Ok((0..counts.len()).map(|at| self.evaluate(spread(at))).collect())
-    }
-}
-
-/// Wraps DataFusion's variance accumulator, and computes the final result from its state with this module's formula.
-#[derive(Debug)]
-struct VarianceAccumulator<A> {
-    builtin: A,
-    formula: VarianceFormula,
-}
-
-impl Accumulator for VarianceAccumulator<Box<dyn Accumulator>> {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.builtin.update_batch(values)
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.builtin.merge_batch(states)
-    }
-
-    fn evaluate(&mut self) -> Result<ScalarValue> {
-        let states: Result<Vec<ArrayRef>> = self.builtin.state()?.iter().map(ScalarValue::to_array).collect();
-        ScalarValue::try_from_array(&self.formula.evaluate_states(&states?)?, 0)
-    }
-
-    fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.builtin.state()
-    }
-
-    fn size(&self) -> usize {
-        self.builtin.size()
-    }
-}
-
-impl GroupsAccumulator for VarianceAccumulator<Box<dyn GroupsAccumulator>> {
-    fn update_batch(
-        &mut self,
-        values: &[ArrayRef],
-        groups: &[usize],
-        filter: Option<&BooleanArray>,
-        count: usize,
-    ) -> Result<()> {
-        self.builtin.update_batch(values, groups, filter, count)
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
-        self.builtin.merge_batch(states, groups, count)
-    }
-
-    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        Ok(Arc::new(self.formula.evaluate_states(&self.builtin.state(emit)?)?))
-    }
-
-    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.builtin.state(emit)
-    }
-
-    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.builtin.convert_to_state(values, filter)
-    }
-
-    fn size(&self) -> usize {
-        self.builtin.size()
     }
 }
 

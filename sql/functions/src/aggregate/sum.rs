@@ -20,6 +20,7 @@ use model::error;
 
 use super::distinct::DistinctAccumulator;
 use super::exact::{self, ExactTotal};
+use super::runs::{LONG_RUN_ROWS, for_each_run};
 use super::{SingleGroup, moving, passes_filter, take_emitted};
 use sql_context::error::to_datafusion;
 
@@ -195,12 +196,17 @@ impl GroupsAccumulator for CompensatedSums {
     ) -> Result<()> {
         self.resize(total);
         let values = values[0].as_primitive::<Float64Type>();
-        for (row, group) in groups.iter().enumerate() {
-            if values.is_valid(row) && passes_filter(filter, row) {
-                self.add(*group, values.value(row));
-                self.counts[*group] += 1;
+        for_each_run(values, groups, filter, |group, run| {
+            self.counts[group] += run.len() as u64;
+            if run.len() >= LONG_RUN_ROWS
+                && let Some((sum, error)) = model::float_sum::sum_finite(run)
+            {
+                self.add(group, sum);
+                self.compensations[group] += error;
+            } else {
+                run.iter().for_each(|value| self.add(group, *value));
             }
-        }
+        });
         Ok(())
     }
 

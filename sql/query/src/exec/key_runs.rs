@@ -3,11 +3,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use super::memoized::MemoizedExpr;
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray, UInt32Array};
 use arrow::compute::{SortOptions, partition, take_arrays};
+use arrow::datatypes::Int64Type;
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
+use sql_functions::to_numbers;
 
 /// The sort order for join and partition keys: ascending, with NULLs last. It is used both to sort an operator's input
 /// and to encode keys as bytes, so that the two agree.
@@ -38,7 +42,11 @@ pub(super) fn split_into_runs(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatc
         return Ok(vec![KeyRun { rows: 0..batch.num_rows(), key: Box::default(), has_null: false }]);
     }
     let keys = evaluate_all(keys, batch)?;
-    let ranges = partition(&keys)?.ranges();
+    let mut starts = vec![0, batch.num_rows() as u32];
+    keys.iter().try_for_each(|key| add_changes(key, &mut starts))?;
+    starts.sort();
+    starts.dedup();
+    let ranges: Vec<_> = starts.windows(2).map(|pair| pair[0] as usize..pair[1] as usize).collect();
     let firsts = take_arrays(&keys, &UInt32Array::from_iter_values(ranges.iter().map(|rows| rows.start as u32)), None)?;
     let fields = firsts.iter().map(|key| SortField::new_with_options(key.data_type().clone(), ASCENDING));
     let bytes = RowConverter::new(fields.collect())?.convert_columns(&firsts)?;
@@ -48,4 +56,55 @@ pub(super) fn split_into_runs(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatc
         has_null: firsts.iter().any(|key| key.is_null(at)),
     };
     Ok(ranges.into_iter().enumerate().map(run).collect())
+}
+
+/// Returns the rows of a non-empty batch at which a key may change, without evaluating the keys. None may be volatile.
+pub(super) fn find_run_starts(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatch) -> Result<Vec<u32>> {
+    let (mut starts, mut pending) = (vec![0], Vec::from_iter(keys));
+    while let Some(expr) = pending.pop() {
+        if let Some(MemoizedExpr { operand, windows: Some(windows), .. }) = expr.downcast_ref()
+            && let times = to_numbers::<Int64Type>(&operand.evaluate(batch)?.into_array(batch.num_rows())?)?
+            && times.null_count() == 0
+        {
+            let mut last = None;
+            let rows = (0..).zip(windows.list_starts(times.values()));
+            starts.extend(rows.filter(|(_, start)| last.replace(*start) != Some(*start)).map(|(row, _)| row));
+        } else if let Some(column) = expr.downcast_ref::<Column>() {
+            add_changes(batch.column(column.index()), &mut starts)?;
+        } else {
+            pending.extend(expr.children());
+        }
+    }
+    starts.sort();
+    starts.dedup();
+    Ok(starts)
+}
+
+/// Adds the first row of each run of equal values to `starts`.
+fn add_changes(values: &ArrayRef, starts: &mut Vec<u32>) -> Result<()> {
+    let Some(texts) = values.as_string_opt::<i32>().filter(|texts| texts.null_count() == 0) else {
+        starts.extend(partition(std::slice::from_ref(values))?.ranges().iter().map(|rows| rows.start as u32));
+        return Ok(());
+    };
+    let (mut row, mut step) = (1, 1);
+    while row < texts.len() {
+        let end = texts.len().min(row + step);
+        if repeat_previous_text(texts, row..end) {
+            (row, step) = (end, step * 2);
+        } else if step > 1 {
+            step = step.div_ceil(8);
+        } else {
+            starts.push(row as u32);
+            row += 1;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether all `rows` equal the row before them. Their bytes are then the same when shifted by one text.
+fn repeat_previous_text(texts: &StringArray, rows: Range<usize>) -> bool {
+    let (offsets, length) = (&texts.value_offsets()[rows.start..=rows.end], texts.value_length(rows.start - 1));
+    let bytes = |shift: i32| &texts.value_data()[(offsets[0] - shift) as usize..(offsets[rows.len()] - shift) as usize];
+    bytes(0) == bytes(length)
+        && offsets.iter().zip(&offsets[1..]).fold(true, |all, (start, end)| all & (end - start == length))
 }

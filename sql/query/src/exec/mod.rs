@@ -22,6 +22,7 @@ pub(crate) mod partition_window;
 pub(crate) mod pipe;
 pub(crate) mod rank;
 pub(crate) mod rebatch;
+pub(crate) mod run_aggregate;
 pub mod scan;
 pub(crate) mod streaming_window;
 pub(crate) mod time_bounds;

@@ -4,6 +4,7 @@ pub(super) mod coalesce;
 mod memoize;
 pub mod pushdown;
 pub(super) mod rule_wrapper;
+mod run_aggregates;
 pub(super) mod series;
 pub(super) mod spills;
 mod streaming_windows;
@@ -135,6 +136,7 @@ impl RuleSet {
         rules.insert(1, Arc::new(crate::exec::grouping_sets::GroupingSetsRule));
         if self != Self::Required {
             rules.insert(2, Arc::new(memoize::MemoizeRule));
+            rules.push(Arc::new(run_aggregates::RunAggregateRule));
         }
         rules.push(Arc::new(top_k::PartitionedTopKRule));
         rules.push(Arc::new(merges::FullMergeOrderRule));

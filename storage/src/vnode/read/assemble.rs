@@ -171,7 +171,8 @@ fn all_absent(wanted: &ScanColumn, rows: usize) -> Cells {
 /// `values` is called once, without consecutive duplicates (`[7, 9]` for `[7, 7, 9]`), and its results are repeated to
 /// match the rows.
 pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) -> ArrayRef {
-    let runs = || sids.chunk_by(|a, b| a == b);
+    let runs = split_runs(sids);
+    let runs = || runs.iter().copied();
     let distinct: Vec<u32> = runs().map(|run| run[0]).collect();
     let values = values(&distinct);
     if distinct.len() == sids.len() {
@@ -190,6 +191,23 @@ pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) 
     arrow::compute::take(&values, &indices, None).expect("every index refers to a distinct sid")
 }
 
+/// Splits series ids into runs of equal ones, comparing whole vectors where it can.
+fn split_runs(mut sids: &[u32]) -> Vec<&[u32]> {
+    const CHUNK: usize = 16;
+    let mut runs = Vec::new();
+    while let Some(&first) = sids.first() {
+        let whole = sids
+            .as_chunks::<CHUNK>()
+            .0
+            .iter()
+            .take_while(|chunk| chunk.iter().fold(0, |bits, sid| bits | (sid ^ first)) == 0)
+            .count()
+            * CHUNK;
+        runs.extend(sids.split_off(..whole + sids[whole..].iter().take_while(|sid| **sid == first).count()));
+    }
+    runs
+}
+
 /// Repeats each text as often as its count says, giving `rows` values in total. Returns `None` if a text is NULL, or
 /// the result is too large for one array.
 fn repeat_texts(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone, rows: usize) -> Option<StringArray> {
@@ -204,7 +222,7 @@ fn repeat_texts(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone
     for (text, count) in texts.iter().zip(counts) {
         let (text, start) = (text.unwrap_or("").as_bytes(), all.len());
         let end = start + text.len() * count;
-        offsets.extend((1..=count).map(|times| (start + text.len() * times) as i32));
+        offsets.extend((1..count as i32 + 1).map(|times| start as i32 + text.len() as i32 * times));
         all.extend_from_slice(if count > 0 { text } else { &[] });
         // Fill by copying the bytes written so far, doubling the length each time.
         while all.len() < end {

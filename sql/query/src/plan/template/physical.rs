@@ -28,6 +28,7 @@ use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::fused::ShortExec;
 use crate::exec::local_aggregate::WholeGroupsExec;
 use crate::exec::rank::RankExec;
+use crate::exec::run_aggregate::RunAggregateExec;
 use crate::exec::scan::{ScanTargets, VgroupScanExec};
 use crate::plan::rules::spills::has_hash_join;
 use crate::plan::runtime::inline;
@@ -202,6 +203,7 @@ fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || plan.is::<LocalLimitExec>()
         || plan.is::<WholeGroupsExec>()
         || plan.is::<RankExec>()
+        || plan.is::<RunAggregateExec>()
         || plan.is::<HashJoinExec>()
         || plan.is::<UnionExec>()
         || (plan.is::<AggregateExec>() && plan.dynamic_expressions_produced().is_empty());

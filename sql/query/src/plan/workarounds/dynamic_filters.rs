@@ -76,7 +76,7 @@ fn rewrite_filter(plan: &Arc<dyn ExecutionPlan>, input: usize, filter: &Physical
 }
 
 /// Returns the expression on the child `input` that can be filtered instead of the column `output` of `plan`.
-fn find_source(plan: &Arc<dyn ExecutionPlan>, input: usize, output: usize) -> Option<PhysicalExprRef> {
+pub(crate) fn find_source(plan: &Arc<dyn ExecutionPlan>, input: usize, output: usize) -> Option<PhysicalExprRef> {
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         return Some(Arc::clone(&projection.expr().get(output)?.expr));
     }

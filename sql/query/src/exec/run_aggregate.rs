@@ -1,0 +1,262 @@
+//! The first phase of an aggregation whose keys are constant over runs of adjacent rows, as tags and time windows are
+//! in a scan. Keys are evaluated and hashed once for each run. The result is right for rows in any order.
+//!
+//! A row of the input can also stand for many stored rows, which were aggregated before a join ([`CallInput`]).
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Array};
+use arrow::compute::{take_arrays, take_record_batch};
+use arrow::datatypes::{Int64Type, SchemaRef};
+use datafusion::common::Result;
+use datafusion::common::cast::as_boolean_array;
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::{EquivalenceProperties, GroupsAccumulatorAdapter, PhysicalExprRef};
+use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
+use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, Partitioning, PlanProperties,
+    SendableRecordBatchStream,
+};
+use futures::{StreamExt, TryStreamExt};
+use sql_context::memory::query_context::check_cancelled;
+
+use super::boilerplate::plan_methods;
+use super::key_runs::{evaluate_all, find_run_starts};
+use super::rebatch::split_batches;
+
+/// The states are passed on when they would fill this many batches.
+const OUTPUT_BATCHES_MAX: usize = 4;
+/// Runs that are shorter on average are not worth finding.
+const RUN_ROWS_MIN: usize = 4;
+/// The number of batches after such a one in which no runs are sought.
+const PAUSE_BATCHES: usize = 16;
+/// The number of copies of weighted rows that are aggregated at once.
+const REPEATED_ROWS_MAX: usize = 4096;
+
+/// One aggregate function with its FILTER.
+pub(crate) struct AggregateCall {
+    pub(crate) function: Arc<AggregateFunctionExpr>,
+    pub(crate) filter: Option<PhysicalExprRef>,
+    pub(crate) input: CallInput,
+}
+
+/// The way in which a function reads the input. All but `Rows` need the *weight* of a row in its last column: the number
+/// of stored rows that it stands for, or NULL if an outer join has found none.
+pub(crate) enum CallInput {
+    /// Its arguments, once for each row.
+    Rows,
+    /// Its arguments, as often as the weight says.
+    RepeatedRows,
+    /// The weight itself, for `count(*)`.
+    Weight,
+    /// Its partial states, from these columns.
+    States(Range<usize>),
+}
+
+/// The operator. Its output has the keys, and then the states of each function.
+#[derive(Clone)]
+pub(crate) struct RunAggregateExec {
+    input: Arc<dyn ExecutionPlan>,
+    keys: Arc<[PhysicalExprRef]>,
+    calls: Arc<[AggregateCall]>,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl RunAggregateExec {
+    pub(crate) fn new(
+        input: Arc<dyn ExecutionPlan>,
+        keys: Arc<[PhysicalExprRef]>,
+        calls: Arc<[AggregateCall]>,
+        schema: SchemaRef,
+    ) -> Self {
+        let partitions = Partitioning::UnknownPartitioning(input.output_partitioning().partition_count());
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(schema),
+            partitions,
+            EmissionType::Both,
+            Boundedness::Bounded,
+        );
+        Self { input, keys, calls, properties: Arc::new(properties), metrics: ExecutionPlanMetricsSet::new() }
+    }
+}
+
+impl fmt::Debug for RunAggregateExec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.fmt_as(DisplayFormatType::Default, f)
+    }
+}
+
+impl DisplayAs for RunAggregateExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys: Vec<_> = self.keys.iter().map(ToString::to_string).collect();
+        let calls: Vec<_> = self.calls.iter().map(|call| call.function.name()).collect();
+        write!(f, "RunAggregateExec: gby=[{}], aggr=[{}]", keys.join(", "), calls.join(", "))
+    }
+}
+
+impl ExecutionPlan for RunAggregateExec {
+    plan_methods!(name = "RunAggregateExec", properties, one_input, no_expressions, metrics);
+
+    fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(Self::new(children.swap_remove(0), Arc::clone(&self.keys), Arc::clone(&self.calls), self.schema())))
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let batch_rows = context.session_config().batch_size();
+        let reader = RunReader {
+            memory: MemoryConsumer::new("an aggregation").with_can_spill(true).register(context.memory_pool()),
+            baseline: BaselineMetrics::new(&self.metrics, partition),
+            input: self.input.execute(partition, context)?.fuse(),
+            plan: self.clone(),
+            groups_max: batch_rows * OUTPUT_BATCHES_MAX,
+            paused_batches: 0,
+        };
+        let batches = futures::stream::try_unfold(reader, async |mut reader| {
+            Ok(reader.next_states().await?.map(|batch| (batch, reader)))
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), split_batches(batches, batch_rows))))
+    }
+}
+
+/// Aggregates one partition.
+struct RunReader {
+    plan: RunAggregateExec,
+    input: futures::stream::Fuse<SendableRecordBatchStream>,
+    memory: MemoryReservation,
+    baseline: BaselineMetrics,
+    groups_max: usize,
+    paused_batches: usize,
+}
+
+impl RunReader {
+    /// Reads until the input ends, or the groups are too many to keep.
+    async fn next_states(&mut self) -> Result<Option<RecordBatch>> {
+        let key_schema = Arc::new(self.plan.schema().project(&Vec::from_iter(0..self.plan.keys.len()))?);
+        let mut keys =
+            (!self.plan.keys.is_empty()).then(|| new_group_values(key_schema, &GroupOrdering::None)).transpose()?;
+        let mut accumulators =
+            self.plan.calls.iter().map(AggregateCall::create_accumulator).collect::<Result<Vec<_>>>()?;
+        let mut total = 0;
+        while total < self.groups_max
+            && let Some(batch) = self.input.try_next().await?
+        {
+            if batch.num_rows() == 0 {
+                continue;
+            }
+            let groups = match &mut keys {
+                Some(keys) => self.assign_groups(keys.as_mut(), &batch)?,
+                None => vec![0; batch.num_rows()],
+            };
+            total = keys.as_ref().map_or(1, |keys| keys.len());
+            for (call, accumulator) in self.plan.calls.iter().zip(&mut accumulators) {
+                call.update(accumulator.as_mut(), &batch, &groups, total)?;
+            }
+            let bytes = accumulators.iter().map(|own| own.size()).chain(keys.iter().map(|keys| keys.size())).sum();
+            if self.memory.try_resize(bytes).is_err() {
+                break;
+            }
+        }
+        if total == 0 {
+            return Ok(None);
+        }
+        let mut columns = keys.map_or(Ok(Vec::new()), |mut keys| keys.emit(EmitTo::All))?;
+        for mut accumulator in accumulators {
+            columns.extend(accumulator.state(EmitTo::All)?);
+        }
+        self.memory.free();
+        self.baseline.record_output(total);
+        Ok(Some(RecordBatch::try_new(self.plan.schema(), columns)?))
+    }
+
+    /// Returns the number of each row's group.
+    fn assign_groups(&mut self, known: &mut dyn GroupValues, batch: &RecordBatch) -> Result<Vec<usize>> {
+        let (mut groups, rows) = (Vec::with_capacity(batch.num_rows()), batch.num_rows());
+        if self.paused_batches > 0 {
+            self.paused_batches -= 1;
+            known.intern(&evaluate_all(&self.plan.keys, batch)?, &mut groups)?;
+            return Ok(groups);
+        }
+        let (starts, mut run_groups) = (UInt32Array::from(find_run_starts(&self.plan.keys, batch)?), Vec::new());
+        if starts.len() * RUN_ROWS_MIN > rows {
+            self.paused_batches = PAUSE_BATCHES;
+        }
+        let firsts = if batch.num_columns() == 0 { batch.slice(0, 1) } else { take_record_batch(batch, &starts)? };
+        known.intern(&evaluate_all(&self.plan.keys, &firsts)?, &mut run_groups)?;
+        let ends = starts.values()[1..].iter().map(|end| *end as usize).chain([rows]);
+        ends.zip(run_groups).for_each(|(end, group)| groups.resize(end, group));
+        Ok(groups)
+    }
+}
+
+impl AggregateCall {
+    fn create_accumulator(&self) -> Result<Box<dyn GroupsAccumulator>> {
+        if self.function.groups_accumulator_supported() {
+            return self.function.create_groups_accumulator();
+        }
+        let function = Arc::clone(&self.function);
+        Ok(Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())))
+    }
+
+    fn update(
+        &self,
+        accumulator: &mut dyn GroupsAccumulator,
+        batch: &RecordBatch,
+        groups: &[usize],
+        total: usize,
+    ) -> Result<()> {
+        let read_counts = |at: usize, null: i64| {
+            batch.column(at).as_primitive::<Int64Type>().iter().map(move |count| count.unwrap_or(null))
+        };
+        let counts = || read_counts(batch.num_columns() - 1, 1);
+
+        let evaluate =
+            || evaluate_all(&[self.function.expressions(), Vec::from_iter(self.filter.clone())].concat(), batch);
+        let mut add_rows = |columns: &[ArrayRef], groups: &[usize]| {
+            let (args, filter) = columns.split_at(columns.len() - usize::from(self.filter.is_some()));
+            accumulator.update_batch(
+                args,
+                groups,
+                filter.first().map(|filter| as_boolean_array(filter)).transpose()?,
+                total,
+            )
+        };
+        match &self.input {
+            CallInput::Rows => add_rows(&evaluate()?, groups),
+            CallInput::RepeatedRows => {
+                let columns = evaluate()?;
+                // An accumulator assumes that each new group has a row in the batch.
+                add_rows(&columns, groups)?;
+                let mut rows = (0..)
+                    .zip(counts())
+                    .flat_map(|(row, count)| std::iter::repeat_n(row, count as usize - 1))
+                    .peekable();
+                while rows.peek().is_some() {
+                    check_cancelled()?;
+                    let rows = UInt32Array::from(Vec::from_iter(rows.by_ref().take(REPEATED_ROWS_MAX)));
+                    let groups: Vec<_> = rows.values().iter().map(|row| groups[*row as usize]).collect();
+                    add_rows(&take_arrays(&columns, &rows, None)?, &groups)?;
+                }
+                Ok(())
+            }
+            CallInput::Weight => {
+                accumulator.merge_batch(&[Arc::new(Int64Array::from_iter_values(counts()))], groups, total)
+            }
+            CallInput::States(columns) if self.function.fun().name() == "count" => accumulator.merge_batch(
+                &[Arc::new(Int64Array::from_iter_values(read_counts(columns.start, 0)))],
+                groups,
+                total,
+            ),
+            CallInput::States(columns) => accumulator.merge_batch(&batch.columns()[columns.clone()], groups, total),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Substitutes [`RunAggregateExec`] for the partial aggregations whose keys are likely to come in runs.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::config::ConfigOptions;
+use datafusion::physical_expr::PhysicalExprRef;
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, InputOrderMode, Partitioning};
+use model::scan::Output;
+
+use super::memoize::is_simple_partial;
+use crate::exec::memoized::MemoizedExpr;
+use crate::exec::run_aggregate::{AggregateCall, CallInput, RunAggregateExec};
+use crate::exec::scan::VgroupScanExec;
+use crate::plan::workarounds::dynamic_filters::find_source;
+use crate::tree::Tree;
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// The rule. It runs after DataFusion's, which look for their own operator.
+#[derive(Debug)]
+pub(super) struct RunAggregateRule;
+
+impl PhysicalOptimizerRule for RunAggregateRule {
+    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+        plan.transform_up(|node| Ok(replace_aggregate(&node).map_or(Transformed::no(node), Transformed::yes))).data()
+    }
+
+    fn name(&self) -> &'static str {
+        "run_aggregates"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+fn replace_aggregate(plan: &Plan) -> Option<Plan> {
+    let aggregate = plan.downcast_ref::<AggregateExec>().filter(|own| is_simple_partial(own))?;
+    let (input, keys) = (aggregate.input(), aggregate.group_expr().input_exprs());
+    // The operators above may rely on an order, a constant or a partitioning, which the replacement does not declare.
+    let has_properties = *aggregate.input_order_mode() != InputOrderMode::Linear
+        || !plan.equivalence_properties().eq_group().is_empty()
+        || matches!(plan.output_partitioning(), Partitioning::Hash(..));
+    if has_properties || keys.is_empty() || !keys.iter().all(|key| comes_in_runs(key, input)) {
+        return None;
+    }
+    let calls = aggregate.aggr_expr().iter().zip(aggregate.filter_expr()).map(|(function, filter)| {
+        has_small_state(function).then(|| AggregateCall {
+            function: Arc::clone(function),
+            filter: filter.clone(),
+            input: CallInput::Rows,
+        })
+    });
+    Some(Arc::new(RunAggregateExec::new(Arc::clone(input), keys.into(), calls.collect::<Option<_>>()?, plan.schema())))
+}
+
+/// Returns whether the state of a function has a fixed size.
+pub(super) fn has_small_state(function: &AggregateFunctionExpr) -> bool {
+    let is_fixed = |own: &arrow::datatypes::DataType| own.is_primitive() || *own == arrow::datatypes::DataType::Boolean;
+    function.groups_accumulator_supported()
+        && function.state_fields().is_ok_and(|states| states.iter().all(|state| is_fixed(state.data_type())))
+}
+
+/// Returns whether an expression over the output of `plan` depends only on tags and time windows.
+fn comes_in_runs(expr: &PhysicalExprRef, plan: &Plan) -> bool {
+    let Some(column) = expr.downcast_ref::<Column>() else {
+        return expr.downcast_ref::<MemoizedExpr>().is_some_and(|memoized| memoized.windows.is_some())
+            || !expr.is_volatile_node() && expr.children().into_iter().all(|part| comes_in_runs(part, plan));
+    };
+    if let Some(scan) = plan.downcast_ref::<VgroupScanExec>() {
+        return matches!(scan.output(column.index()), Some(Output::Tag(_) | Output::TableName));
+    }
+    let (children, source) = (plan.children(), |input| find_source(plan, input, column.index()));
+    let Some(last) = children.last().filter(|_| !plan.is::<AggregateExec>()) else { return false };
+    match (source(children.len() - 1), plan.downcast_ref::<HashJoinExec>()) {
+        _ if plan.schema().field(column.index()).data_type().is_nested() => false,
+        (Some(source), _) => comes_in_runs(&source, last),
+        // The partner of a row changes only with its key.
+        (None, Some(join)) => join.on().iter().all(|(_, key)| comes_in_runs(key, last)),
+        (None, None) => false,
+    }
+}
