@@ -10,23 +10,26 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array, RecordBatch};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type, SchemaRef};
-use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, Statistics};
 use datafusion::execution::TaskContext;
-use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExprRef};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
+    StatisticsArgs, apply_expression_roots,
 };
 use futures::StreamExt;
 use model::aggregate::{Aggregate, AggregateRequest, SeriesKey, Windows};
-use model::scan::{ScanRequest, Series, cell_bytes};
+use model::scan::{Output, ScanRequest, Series, cell_bytes};
 use model::{ColumnId, DataPlane, VgroupId};
 
 use super::boilerplate::plan_methods;
 use super::derived_groups::DerivedGroups;
-use super::scan::ScanTargets;
+use super::join_filter::narrow_request;
+use super::scan::{ScanTargets, VgroupScanExec, estimate_statistics};
 use super::{rebatch, vgroup_read};
 use sql_context::memory::query_context::check_row_width;
 
@@ -46,12 +49,17 @@ pub enum StateColumn {
 }
 
 /// Reads partial aggregates of one relation from the vgroups that store its rows.
+#[derive(Clone)]
 pub struct VgroupAggregateExec {
     plane: Arc<dyn DataPlane>,
     table: String,
     requests: Vec<(VgroupId, AggregateRequest)>,
     state_columns: Arc<[StateColumn]>,
     derived: Arc<DerivedGroups>,
+    /// The filters of the joins above, which can exclude tables.
+    dynamic_filters: Vec<PhysicalExprRef>,
+    /// The estimated number of rows before they are aggregated.
+    estimate: Option<usize>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -60,8 +68,7 @@ impl VgroupAggregateExec {
     /// Creates the operator with one partition per request. `parts` describes how each column of `schema` is computed.
     #[must_use]
     pub(crate) fn new(
-        plane: Arc<dyn DataPlane>,
-        table: String,
+        scan: &VgroupScanExec,
         requests: Vec<(VgroupId, AggregateRequest)>,
         parts: Vec<StateColumn>,
         derived: DerivedGroups,
@@ -75,8 +82,10 @@ impl VgroupAggregateExec {
         );
         let (parts, properties) = (parts.into(), Arc::new(properties));
         Self {
-            plane,
-            table,
+            plane: Arc::clone(scan.plane()),
+            table: scan.table().to_owned(),
+            dynamic_filters: Vec::new(),
+            estimate: scan.estimate,
             requests,
             state_columns: parts,
             derived: Arc::new(derived),
@@ -93,6 +102,37 @@ impl VgroupAggregateExec {
         }
         let one_vgroup = self.requests.len() == 1 && request.series.is_empty();
         one_vgroup || (request.series.contains(&SeriesKey::TableName) && !request.groups_by_text())
+    }
+
+    pub(crate) fn with_dynamic_filters(&self, dynamic_filters: Vec<PhysicalExprRef>) -> Self {
+        Self { dynamic_filters, ..self.clone() }
+    }
+
+    /// Builds the request of one partition for the tables that have partners. Returns `None` if there are none.
+    fn build_request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
+        let (vgroup, mut request) = self.requests[partition].clone();
+        let (plane, filters, columns) =
+            (Arc::clone(&self.plane), self.dynamic_filters.clone(), Arc::clone(&self.state_columns));
+        async move {
+            if !filters.is_empty() {
+                let to_output = |column: &StateColumn| match if let StateColumn::Column(at) = column {
+                    request.series.get(*at)
+                } else {
+                    None
+                } {
+                    Some(SeriesKey::Tag(id)) => Output::Tag(*id),
+                    Some(SeriesKey::TableName) => Output::TableName,
+                    // No filter on this is used.
+                    _ => Output::Sid,
+                };
+                let outputs: Vec<_> = columns.iter().map(to_output).collect();
+                let Some(rows) = narrow_request(plane.as_ref(), vgroup, request.rows, &filters, &outputs).await? else {
+                    return Ok(None);
+                };
+                request.rows = rows;
+            }
+            Ok(Some(ScanRequest::Aggregate(request)))
+        }
     }
 
     /// Returns the vgroup that each partition reads.
@@ -122,6 +162,8 @@ impl VgroupAggregateExec {
             requests,
             state_columns: Arc::clone(&self.state_columns),
             derived: Arc::clone(&self.derived),
+            dynamic_filters: Vec::new(),
+            estimate: self.estimate,
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
         })
@@ -177,17 +219,38 @@ impl DisplayAs for VgroupAggregateExec {
 }
 
 impl ExecutionPlan for VgroupAggregateExec {
-    plan_methods!(name = "VgroupAggregateExec", properties, leaf, no_expressions, metrics);
+    plan_methods!(name = "VgroupAggregateExec", properties, leaf, metrics);
+
+    fn apply_expressions(
+        &self,
+        f: &mut dyn FnMut(&PhysicalExprRef) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        apply_expression_roots(&self.dynamic_filters, f)
+    }
+
+    /// Drops the filters, which are valid for only one execution.
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(self.with_dynamic_filters(Vec::new())))
+    }
+
+    fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        Ok(estimate_statistics(self, self.estimate, args))
+    }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (vgroup, request) = self.requests[partition].clone();
+        let (vgroup, request) = &self.requests[partition];
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let (schema, parts) = (self.schema(), Arc::clone(&self.state_columns));
         // Text keys can be of any width, so their batches are limited like those of a scan.
         let batch_rows =
             (request.groups_by_text() || !self.derived.keys.is_empty()).then(|| context.session_config().batch_size());
-        let request = (vgroup, ScanRequest::Aggregate(request));
-        let groups = vgroup_read::read_vgroup(Arc::clone(&self.plane), request, &self.metrics, partition);
+        let groups = vgroup_read::read_vgroup(
+            Arc::clone(&self.plane),
+            *vgroup,
+            self.build_request(partition),
+            &self.metrics,
+            partition,
+        );
         let (output, derived) = (Arc::clone(&schema), Arc::clone(&self.derived));
         let batches = groups.map(move |batch| {
             let batch = batch?;

@@ -52,7 +52,7 @@ pub struct VgroupScanExec {
     /// Time bounds whose values are known once the plan's scalar subqueries have run.
     bounds: Vec<SubqueryBound>,
     /// The estimated number of rows, if the planner needs one.
-    estimate: Option<usize>,
+    pub(super) estimate: Option<usize>,
     /// The index of this scan among those of the logical plan. A cached plan uses it to give each scan its new tables
     /// and time range.
     number: usize,
@@ -61,6 +61,8 @@ pub struct VgroupScanExec {
     end_rows: Option<EndRows>,
     /// Set if a sort with a limit needs only the best rows.
     top_rows: Option<TopRows>,
+    /// The reason why the vgroups do not aggregate these rows themselves.
+    obstacle: Option<String>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -98,6 +100,7 @@ impl VgroupScanExec {
             number: 0,
             end_rows: None,
             top_rows: None,
+            obstacle: None,
             properties,
             metrics,
         }
@@ -137,6 +140,10 @@ impl VgroupScanExec {
         Self { top_rows: Some(top_rows), ..self.clone() }
     }
 
+    pub(crate) fn with_obstacle(&self, obstacle: String) -> Self {
+        Self { obstacle: Some(obstacle), ..self.clone() }
+    }
+
     pub(crate) fn has_dynamic_filters(&self) -> bool {
         !self.dynamic_filters.is_empty()
     }
@@ -160,6 +167,7 @@ impl VgroupScanExec {
             number: self.number,
             end_rows: self.end_rows.clone(),
             top_rows: self.top_rows.clone(),
+            obstacle: self.obstacle.clone(),
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
         }
@@ -180,7 +188,7 @@ impl VgroupScanExec {
             (request, _) => request,
         });
         let mut rows =
-            vgroup_read::read_vgroup_lazily(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
+            vgroup_read::read_vgroup(Arc::clone(&self.plane), vgroup, request, &self.metrics, partition).boxed();
         if let (Some(end_rows), ScanRequest::Aggregate(request)) = (&self.end_rows, &self.requests[partition].1) {
             rows = end_rows.read_rows(rows, vgroup, request, context);
         }
@@ -446,7 +454,7 @@ impl DisplayAs for VgroupScanExec {
                 if !self.dynamic_filters.is_empty() {
                     write!(f, ", with partners only")?;
                 }
-                Ok(())
+                self.obstacle.iter().try_for_each(|obstacle| write!(f, ", not aggregated because of {obstacle}"))
             }
             Some((_, ScanRequest::Tags(_))) => write!(f, ", tags only"),
             _ => Ok(()),
@@ -529,12 +537,7 @@ impl ExecutionPlan for VgroupScanExec {
     }
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
-        let mut statistics = Statistics::new_unknown(&self.schema());
-        if let Some(rows) = self.estimate {
-            let of = if args.partition().is_some() { rows / self.requests.len().max(1) } else { rows };
-            statistics.num_rows = Precision::Inexact(of);
-        }
-        Ok(Arc::new(statistics))
+        Ok(estimate_statistics(self, self.estimate, args))
     }
 
     /// Takes the filters that a hash join derives from its build side, and uses them to skip tables and time ranges.
@@ -563,3 +566,14 @@ impl ExecutionPlan for VgroupScanExec {
 
 /// The columns of a key, and the keys to look up, each with one value per column.
 pub(crate) type KeyList = (Vec<ColumnId>, Arc<[Vec<Value>]>);
+
+/// Returns the statistics of a leaf operator with about `rows` rows in all its partitions.
+pub(super) fn estimate_statistics(
+    leaf: &dyn ExecutionPlan,
+    rows: Option<usize>,
+    args: &StatisticsArgs,
+) -> Arc<Statistics> {
+    let shares = args.partition().map_or(1, |_| leaf.properties().partitioning.partition_count().max(1));
+    let rows = rows.map_or(Precision::Absent, |rows| Precision::Inexact(rows / shares));
+    Arc::new(Statistics::new_unknown(&leaf.schema()).with_num_rows(rows))
+}

@@ -20,18 +20,8 @@ const WAIT_METRIC: &str = "waited";
 
 /// Streams the response of a vgroup as partition `partition` of a leaf operator. Records the bytes read and the time
 /// spent waiting.
+/// The request is computed when the first batch is polled. If it is `None`, nothing is read.
 pub(super) fn read_vgroup(
-    plane: Arc<dyn DataPlane>,
-    (vgroup, request): (VgroupId, ScanRequest),
-    metrics: &ExecutionPlanMetricsSet,
-    partition: usize,
-) -> impl Stream<Item = Result<RecordBatch>> + Send + 'static {
-    read_vgroup_lazily(plane, vgroup, async { Ok(Some(request)) }, metrics, partition)
-}
-
-/// Like [`read_vgroup`], but computes the request only when the first batch is polled. If the request is `None`,
-/// nothing is read.
-pub(super) fn read_vgroup_lazily(
     plane: Arc<dyn DataPlane>,
     vgroup: VgroupId,
     request: impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static,

@@ -187,7 +187,7 @@ impl FastPathBuilder<'_> {
         let half = PartialAggregate { groups: &groups, functions: &functions, schema: Arc::new(Schema::new(states)) };
         let newest = asked.fetch().filter(|_| asked.order == Some(true)).map(|rows| TopK { column: 0, rows });
 
-        let Some(leaf) = half.push_down(scan, newest, self.context.pushdown) else { return Ok(None) };
+        let Some(leaf) = half.push_down(scan, newest, self.context.pushdown).ok() else { return Ok(None) };
         let (groups, whole) = (PhysicalGroupBy::new_single(groups).as_final(), leaf.has_local_groups());
         let finish = FinalAggregate {
             groups,

@@ -1,6 +1,7 @@
 //! Pushes work down to the vgroups.
 //!
 //! - A partial aggregation over a scan becomes a [`VgroupAggregateExec`].
+//! - One over joins is divided, so that its lower part is over a scan.
 //! - A final aggregation becomes a [`WholeGroupsExec`] if no group spans several vgroups.
 //! - A scan below a sort with a limit requests only the best rows.
 //!
@@ -11,6 +12,7 @@
 
 mod grouping;
 mod input;
+mod joins;
 mod limit;
 
 use std::sync::Arc;
@@ -33,9 +35,11 @@ use model::aggregate::{Aggregate, AggregateRequest, Function};
 use model::scan::{Output, RowsRequest, ScanRequest};
 use model::{ColumnId, DataType};
 
+use super::memoize::is_simple_partial;
 use crate::exec::aggregate::{StateColumn, VgroupAggregateExec};
 use crate::exec::local_aggregate::WholeGroupsExec;
 use crate::exec::scan::VgroupScanExec;
+use crate::plan::origin::replace_scan;
 use sql_context::settings::Pushdown;
 
 /// The physical rule that pushes aggregations, limits and time bounds down into the scans of vgroups.
@@ -65,7 +69,7 @@ pub(crate) struct TopK {
 }
 
 fn push_down(
-    plan: Arc<dyn ExecutionPlan>,
+    mut plan: Arc<dyn ExecutionPlan>,
     greatest: Option<TopK>,
     pushdown: Pushdown,
 ) -> Result<Arc<dyn ExecutionPlan>> {
@@ -90,10 +94,8 @@ fn push_down(
         });
     } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
         if *aggregate.mode() == AggregateMode::Partial {
-            if pushdown.aggregates
-                && let Some(leaf) = push_down_aggregate(aggregate, greatest, pushdown)
-            {
-                return Ok(Arc::new(leaf));
+            if pushdown.aggregates {
+                plan = rewrite_aggregate(aggregate, greatest, pushdown)?.unwrap_or(plan);
             }
         } else {
             below = greatest.filter(|greatest| greatest.column < aggregate.group_expr().num_group_exprs());
@@ -115,20 +117,34 @@ fn push_down(
     Ok(whole.unwrap_or(plan))
 }
 
-/// Returns an operator that runs a partial aggregation inside the vgroups, or `None` if they do not support all its
-/// keys, functions and filters.
-fn push_down_aggregate(
+/// Moves a partial aggregation into the vgroups, or below its joins. Otherwise tells its scan the reason, for EXPLAIN.
+fn rewrite_aggregate(
     aggregate: &AggregateExec,
     greatest: Option<TopK>,
     pushdown: Pushdown,
-) -> Option<VgroupAggregateExec> {
-    let groups = aggregate.group_expr();
-    let plain = (groups.is_empty() || groups.is_single())
-        && !groups.has_grouping_set()
-        && aggregate.filter_expr().iter().all(Option::is_none)
-        && aggregate.limit_options().is_none();
-    let half = PartialAggregate { groups: groups.expr(), functions: aggregate.aggr_expr(), schema: aggregate.schema() };
-    half.push_down(aggregate.input(), greatest, pushdown).filter(|_| plain)
+) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let (input, is_simple) = (aggregate.input(), is_simple_partial(aggregate));
+    let half = PartialAggregate {
+        groups: aggregate.group_expr().expr(),
+        functions: aggregate.aggr_expr(),
+        schema: aggregate.schema(),
+    };
+    let obstacle = if !is_simple {
+        "grouping sets or ordered aggregates".to_owned()
+    } else if aggregate.filter_expr().iter().any(Option::is_some) {
+        "FILTER".to_owned()
+    } else {
+        match half.push_down(input, greatest, pushdown) {
+            Ok(leaf) => return Ok(Some(Arc::new(leaf))),
+            Err(obstacle) => obstacle,
+        }
+    };
+    if is_simple && let Some(plan) = joins::aggregate_early(aggregate) {
+        return Ok(Some(plan));
+    }
+    let Some(found) = ScanInput::find(input) else { return Ok(None) };
+    let input = replace_scan(input, found.scan.with_obstacle(obstacle))?;
+    replace_children_if_necessary(Arc::new(aggregate.clone()), vec![input]).map(Some)
 }
 
 /// The partial phase of an aggregation: its grouping keys, its functions, and its output schema of keys and states.
@@ -139,15 +155,15 @@ pub(crate) struct PartialAggregate<'a> {
 }
 
 impl PartialAggregate<'_> {
-    /// Returns an operator that runs this aggregation inside the vgroups, replacing both it and `input`. Returns `None`
-    /// unless `input` is a possibly filtered scan and the vgroups support the aggregation.
+    /// Returns an operator that runs this aggregation inside the vgroups, replacing both it and `input`. The error names
+    /// what prevents that.
     pub(crate) fn push_down(
         self,
         input: &Arc<dyn ExecutionPlan>,
         greatest: Option<TopK>,
         pushdown: Pushdown,
-    ) -> Option<VgroupAggregateExec> {
-        let input = ScanInput::find(input)?;
+    ) -> Result<VgroupAggregateExec, String> {
+        let input = ScanInput::find(input).ok_or("the input")?;
         let scan = input.scan;
         let is_filtered = !input.bounds.is_empty() || !input.other_conditions.is_empty();
         let requests: Option<Vec<_>> = scan
@@ -161,16 +177,18 @@ impl PartialAggregate<'_> {
                 _ => None,
             })
             .collect();
-        let requests = requests?;
-        let (_, rows) = requests.first()?;
+        let requests = requests.unwrap_or_default();
+        let (_, rows) = requests.first().ok_or("this kind of scan")?;
         let mut pushing = RequestBuilder { input: &input, rows, aggregates: Vec::new() };
-        let keys: Vec<_> = self.groups.iter().map(|(expr, _)| input.inline(expr)).collect::<Option<_>>()?;
-        let grouping = Grouping::plan(&input, rows, &keys)?;
-        let wanted: Option<Vec<Vec<StateSource>>> =
-            self.functions.iter().map(|function| pushing.add_function(function)).collect();
-        let wanted = wanted?;
+        let keys: Vec<_> =
+            self.groups.iter().map(|(expr, _)| input.inline(expr)).collect::<Option<_>>().ok_or("GROUP BY")?;
+        let grouping = Grouping::plan(&input, rows, &keys)
+            .ok_or_else(|| Grouping::plan(&input, rows, &[]).map_or("WHERE", |_| "GROUP BY"))?;
+        let wanted =
+            self.functions.iter().map(|function| pushing.add_function(function).ok_or_else(|| describe_call(function)));
+        let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
         if pushing.aggregates.is_empty() && keys.is_empty() {
-            return None;
+            return Err("an empty list of aggregates".to_owned());
         }
         let newest = greatest.filter(|greatest| grouping.follows_windows(greatest.column));
         let requests_of = |rows: &RowsRequest| AggregateRequest {
@@ -188,23 +206,21 @@ impl PartialAggregate<'_> {
         };
         let request = requests_of(rows);
         if request.groups_by_text() && request.aggregates.iter().any(|aggregate| aggregate.function.selects_row()) {
-            return None;
+            return Err("first or last by text".to_owned());
         }
         let (mut parts, offsets) = (grouping.keys.clone(), request.state_offsets());
         parts.extend(wanted.into_iter().flatten().map(|state| state.locate(&offsets)));
         if parts.len() != self.schema.fields().len() {
-            return None;
+            return Err("the types of the aggregates".to_owned());
         }
         let requests = requests.iter().map(|(vgroup, rows)| (*vgroup, requests_of(rows))).collect();
-        Some(VgroupAggregateExec::new(
-            Arc::clone(scan.plane()),
-            scan.table().to_owned(),
-            requests,
-            parts,
-            grouping.derived,
-            self.schema,
-        ))
+        Ok(VgroupAggregateExec::new(scan, requests, parts, grouping.derived, self.schema))
     }
+}
+
+fn describe_call(function: &AggregateFunctionExpr) -> String {
+    let args: Vec<_> = function.expressions().iter().map(ToString::to_string).collect();
+    format!("{}({}{})", function.fun().name(), if function.is_distinct() { "DISTINCT " } else { "" }, args.join(", "))
 }
 
 /// Tells how to compute one column of DataFusion's partial aggregate state from the vgroups' response.

@@ -30,6 +30,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
+use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
@@ -48,6 +49,9 @@ pub(crate) fn connect_filters(plan: Arc<dyn ExecutionPlan>, config: &ConfigOptio
 fn route_filters(plan: Arc<dyn ExecutionPlan>, filters: Vec<PhysicalExprRef>) -> Result<Arc<dyn ExecutionPlan>> {
     if let Some(scan) = plan.downcast_ref::<VgroupScanExec>().filter(|scan| scan.has_dynamic_filters()) {
         return Ok(Arc::new(scan.with_dynamic_filters(filters)));
+    }
+    if let Some(groups) = plan.downcast_ref::<VgroupAggregateExec>().filter(|_| !filters.is_empty()) {
+        return Ok(Arc::new(groups.with_dynamic_filters(filters)));
     }
     let mut children = Vec::new();
     for (input, child) in plan.children().into_iter().enumerate() {
