@@ -5,6 +5,7 @@
 //!
 //! [`windows`] assigns rows to windows, and [`values`] implements DIFF and similar functions.
 
+pub mod neighbours;
 #[cfg(test)]
 mod tests;
 mod values;

@@ -25,6 +25,7 @@ pub(crate) mod rebatch;
 pub(crate) mod run_aggregate;
 pub mod scan;
 pub(crate) mod streaming_window;
+pub(crate) mod table_order;
 pub(crate) mod time_bounds;
 pub(crate) mod top_rows;
 pub(crate) mod vgroup_read;

@@ -63,6 +63,8 @@ pub struct VgroupScanExec {
     top_rows: Option<TopRows>,
     /// The reason why the vgroups do not aggregate these rows themselves.
     obstacle: Option<String>,
+    /// Tags in which any two of the scanned tables differ.
+    unique_tags: Option<Vec<ColumnId>>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -101,6 +103,7 @@ impl VgroupScanExec {
             end_rows: None,
             top_rows: None,
             obstacle: None,
+            unique_tags: None,
             properties,
             metrics,
         }
@@ -144,6 +147,17 @@ impl VgroupScanExec {
         Self { obstacle: Some(obstacle), ..self.clone() }
     }
 
+    pub(crate) fn with_unique_tags(self, unique_tags: Option<Vec<ColumnId>>) -> Self {
+        Self { unique_tags, ..self }
+    }
+
+    /// Returns whether two rows agree in `keys` exactly if they belong to the same table.
+    pub(crate) fn identifies_tables(&self, keys: &[Output]) -> bool {
+        let has_all = |tags: &Vec<ColumnId>| tags.iter().all(|tag| keys.contains(&Output::Tag(*tag)));
+        keys.iter().all(|key| matches!(key, Output::TableName | Output::Tag(_)))
+            && (keys.contains(&Output::TableName) || self.unique_tags.as_ref().is_some_and(has_all))
+    }
+
     pub(crate) fn has_dynamic_filters(&self) -> bool {
         !self.dynamic_filters.is_empty()
     }
@@ -168,6 +182,7 @@ impl VgroupScanExec {
             end_rows: self.end_rows.clone(),
             top_rows: self.top_rows.clone(),
             obstacle: self.obstacle.clone(),
+            unique_tags: self.unique_tags.clone(),
             properties: Arc::clone(&self.properties),
             metrics: ExecutionPlanMetricsSet::new(),
         }
@@ -321,10 +336,9 @@ impl VgroupScanExec {
                 _ => return None,
             }
         }
-        Some(
-            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.projection.clone(), self.schema())
-                .with_number(self.number),
-        )
+        let scan =
+            Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.projection.clone(), self.schema());
+        Some(Self { bounds: self.bounds.clone(), number: self.number, ..scan })
     }
 
     /// Returns a copy of the scan that reads the tables and time range in `places`. Returns `None` if the number of

@@ -11,16 +11,17 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::concat;
-use arrow::datatypes::SchemaRef;
-use datafusion::common::Result;
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::physical_expr::expressions::Literal;
 use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements, PhysicalExpr};
 use datafusion::physical_plan::distribution_requirements::InputDistributionRequirements;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::windows::{StandardWindowExpr, WindowAggExec, WindowExpr, WindowUDFExpr};
+use datafusion::physical_plan::windows::{StandardWindowExpr, WindowExpr, WindowUDFExpr};
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, SendableRecordBatchStream,
     apply_expression_roots,
@@ -30,7 +31,7 @@ use model::scan::cell_bytes;
 
 use super::boilerplate::plan_methods;
 use super::key_runs::{ascending, evaluate_all, split_into_runs};
-use sql_functions::streaming::{EvaluatorFactory, StreamingEvaluator, StreamingFunction};
+use sql_functions::streaming::{EvaluatorFactory, StreamingEvaluator, StreamingFunction, neighbours};
 
 /// The way in which the input of a streaming window function is brought into PARTITION BY and ORDER BY order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,45 +40,80 @@ pub(crate) enum InputOrder {
     Sorted,
     /// The vgroups return the rows table by table.
     ByTable,
-    /// The vgroups return the rows table by table, and [`WalkExec`] hides its input from the optimizer. Otherwise a
-    /// rule could repartition the input and destroy that order.
-    ByTableHidden,
 }
 
 /// The physical operator for streaming window functions. It outputs the input columns, followed by one column per
 /// function.
 #[derive(Clone, Debug)]
 pub(crate) struct WalkExec {
-    pub(crate) input: Arc<dyn ExecutionPlan>,
-    pub(crate) input_order: InputOrder,
+    input: Arc<dyn ExecutionPlan>,
+    input_order: InputOrder,
     /// The functions to compute. All have the same PARTITION BY and ORDER BY.
-    functions: Vec<(Arc<dyn WindowExpr>, EvaluatorFactory)>,
+    functions: Vec<StreamingCall>,
     properties: Arc<PlanProperties>,
 }
 
-impl WalkExec {
-    /// Returns a replacement for `windows` if all its functions are streaming window functions with the same
-    /// partitioning and order.
-    pub(crate) fn try_from_window(windows: &WindowAggExec) -> Option<Self> {
-        let first = windows.window_expr().first()?;
-        let walk = |expr: &Arc<dyn WindowExpr>| {
-            let call = expr.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr();
-            let walker =
-                call.as_any().downcast_ref::<WindowUDFExpr>()?.fun().inner().downcast_ref::<StreamingFunction>()?;
-            let alike = expr.partition_by() == first.partition_by() && expr.order_by() == first.order_by();
-            alike.then(|| (Arc::clone(expr), walker.new_evaluator))
+/// The greatest offset of `lag` and `lead`. So many rows are copied for each batch.
+const OFFSET_MAX: i64 = 1024;
+
+#[derive(Clone, Debug)]
+struct StreamingCall {
+    expr: Arc<dyn WindowExpr>,
+    arguments: Vec<Arc<dyn PhysicalExpr>>,
+    factory: EvaluatorFactory,
+}
+
+impl StreamingCall {
+    fn try_new(expr: &Arc<dyn WindowExpr>, input_order: InputOrder) -> Option<Self> {
+        let call: &WindowUDFExpr =
+            expr.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr().as_any().downcast_ref()?;
+        let (arguments, factory): (_, EvaluatorFactory) = match call.fun().name() {
+            _ if let Some(own) = call.fun().inner().downcast_ref::<StreamingFunction>() => {
+                (expr.expressions(), own.new_evaluator)
+            }
+            _ if input_order == InputOrder::Sorted => return None,
+            "lag" if is_simple_shift(call) => (call.args().to_vec(), neighbours::start_lag),
+            "lead" if is_simple_shift(call) => (call.args().to_vec(), neighbours::start_lead),
+            // The rows of a table never tie in their time.
+            "row_number" | "rank" | "dense_rank" => {
+                (vec![Arc::clone(&expr.order_by().first()?.expr)], neighbours::start_row_number)
+            }
+            _ => return None,
         };
-        let functions = windows.window_expr().iter().map(walk).collect::<Option<_>>()?;
-        let (input, properties) = (Arc::clone(windows.input()), Arc::clone(windows.properties()));
-        Some(
-            Self { input: Arc::clone(&input), input_order: InputOrder::Sorted, functions, properties }
-                .with_input(input, InputOrder::Sorted),
-        )
+        Some(Self { expr: Arc::clone(expr), arguments, factory })
+    }
+}
+
+/// Returns whether `lag` or `lead` has a small offset and a constant default, and respects NULLs.
+fn is_simple_shift(call: &WindowUDFExpr) -> bool {
+    let constants: Vec<_> = call.args().iter().map(|arg| arg.downcast_ref().map(Literal::value)).collect();
+    let is_small =
+        |offset: &ScalarValue| matches!(offset.cast_to(&DataType::Int64), Ok(ScalarValue::Int64(Some(0..=OFFSET_MAX))));
+    // DataFusion has no accessor for IGNORE NULLS.
+    !format!("{call:?}").contains("ignore_nulls: true")
+        && match constants[..] {
+            [None] => true,
+            [None, Some(offset)] | [None, Some(offset), Some(_)] => is_small(offset),
+            _ => false,
+        }
+}
+
+impl WalkExec {
+    /// Returns an operator for `calls`, which have one partitioning and order, if all can be computed batch by batch.
+    pub(crate) fn try_new(
+        window: &dyn ExecutionPlan,
+        calls: &[Arc<dyn WindowExpr>],
+        input: &Arc<dyn ExecutionPlan>,
+        input_order: InputOrder,
+    ) -> Option<Self> {
+        let functions = calls.iter().map(|call| StreamingCall::try_new(call, input_order)).collect::<Option<_>>()?;
+        let properties = Arc::clone(window.properties());
+        Some(Self { input: Arc::clone(input), input_order, functions, properties }.with_input(Arc::clone(input)))
     }
 
     /// Returns a copy of this operator that reads from `input`.
-    pub(crate) fn with_input(&self, input: Arc<dyn ExecutionPlan>, feed: InputOrder) -> Self {
-        let mut new = Self { input, input_order: feed, ..self.clone() };
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Self {
+        let mut new = Self { input, ..self.clone() };
         let order = EquivalenceProperties::new_with_orderings(self.schema(), new.order());
         let partitions = new.input.output_partitioning().clone();
         new.properties =
@@ -86,8 +122,8 @@ impl WalkExec {
     }
 
     /// Returns a window expression that has the partitioning and order common to all functions.
-    pub(crate) fn window(&self) -> &dyn WindowExpr {
-        self.functions[0].0.as_ref()
+    fn window(&self) -> &dyn WindowExpr {
+        self.functions[0].expr.as_ref()
     }
 
     /// Returns the order that the operator requires of its input and preserves in its output.
@@ -100,22 +136,17 @@ impl WalkExec {
 
 impl DisplayAs for WalkExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.functions.iter().filter_map(|(expr, _)| expr.name().trim_start_matches('_').split('(').next());
+        let names = self.functions.iter().filter_map(|call| call.expr.name().trim_start_matches('_').split('(').next());
         let feed = if self.input_order == InputOrder::Sorted { "" } else { ", table by table" };
         write!(f, "WalkExec: {}{feed}", names.collect::<Vec<_>>().join(", "))
     }
 }
 
 impl ExecutionPlan for WalkExec {
-    plan_methods!(name = "WalkExec", properties);
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        if self.input_order == InputOrder::ByTableHidden { Vec::new() } else { vec![&self.input] }
-    }
+    plan_methods!(name = "WalkExec", properties, one_input);
 
     fn input_distribution_requirements(&self) -> InputDistributionRequirements {
         InputDistributionRequirements::new(match (self.input_order, self.window().partition_by()) {
-            (InputOrder::ByTableHidden, _) => Vec::new(),
             (InputOrder::ByTable, _) => vec![Distribution::UnspecifiedDistribution],
             (InputOrder::Sorted, []) => vec![Distribution::SinglePartition],
             (InputOrder::Sorted, keys) => vec![Distribution::KeyPartitioned(keys.to_vec())],
@@ -123,7 +154,7 @@ impl ExecutionPlan for WalkExec {
     }
 
     fn required_input_ordering(&self) -> Vec<Option<OrderingRequirements>> {
-        vec![self.order().map(OrderingRequirements::from); self.children().len()]
+        vec![self.order().map(OrderingRequirements::from)]
     }
 
     fn apply_expressions(
@@ -134,16 +165,13 @@ impl ExecutionPlan for WalkExec {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(match children.pop() {
-            Some(input) => Arc::new(self.with_input(input, self.input_order)),
-            None => self,
-        })
+        Ok(Arc::new(self.with_input(children.swap_remove(0))))
     }
 
     fn execute(&self, at: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let lane = |(expr, begin): &(Arc<dyn WindowExpr>, EvaluatorFactory)| FunctionState {
-            arguments: expr.expressions(),
-            factory: *begin,
+        let lane = |call: &StreamingCall| FunctionState {
+            arguments: call.arguments.clone(),
+            factory: call.factory,
             evaluator: None,
             results: VecDeque::new(),
             result_count: 0,

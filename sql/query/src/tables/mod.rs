@@ -12,6 +12,7 @@ pub mod names;
 pub(crate) mod query_size;
 pub mod system;
 pub mod table;
+pub(crate) mod unique_tags;
 
 pub use context::{FollowerRead, PlanContext};
 pub use layout::LayoutCache;

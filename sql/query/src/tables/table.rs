@@ -31,6 +31,7 @@ use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 use super::filter::{ScanPredicate, classify};
 use super::keys::{LookupKey, extract_tag_filters};
 use super::layout::{LayoutCache, TableLayout};
+use super::unique_tags::WindowKeys;
 use crate::exec::end_rows::EndRows;
 use crate::exec::join_filter;
 use crate::exec::scan::{KeyList, ScanTargets, VgroupScanExec};
@@ -526,7 +527,12 @@ impl RelationTable {
         }
         let child = self.single_table.as_ref().filter(|_| self.relation.kind == RelationKind::Super);
         let name = child.unwrap_or(&self.relation.name).clone();
-        let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema);
+        let unique_tags = match state.config().get_extension::<WindowKeys>() {
+            Some(keys) => keys.find_unique_tags(self.plane.as_ref(), &mut requests).await?,
+            None => None,
+        };
+        let scan =
+            VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema).with_unique_tags(unique_tags);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
 }

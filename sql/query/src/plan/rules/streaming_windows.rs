@@ -8,17 +8,20 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::windows::WindowAggExec;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowExpr};
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use model::ColumnId;
 use model::scan::{Order, Output};
 
 use crate::exec::asof_join::NearestExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::{InputOrder, WalkExec};
+use crate::exec::table_order::TableOrderExec;
 use crate::plan::origin::{replace_scan, trace_to_scan};
 use crate::tree::Tree;
+use sql_context::settings::Pushdown;
 
 /// The rule that replaces DataFusion's window operator with [`WalkExec`] for functions that can be computed batch by
 /// batch, without buffering a whole partition. It runs before DataFusion's rules.
@@ -26,15 +29,10 @@ use crate::tree::Tree;
 pub(super) struct StreamingWindowRule;
 
 impl PhysicalOptimizerRule for StreamingWindowRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let is_optimizing = config.extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.optimizer);
         plan.transform_up(|node| {
-            let Some(mut walk) = node.downcast_ref::<WindowAggExec>().and_then(WalkExec::try_from_window) else {
-                return Ok(Transformed::no(node));
-            };
-            if let Some(scan) = scan_in_table_order(&walk) {
-                walk = walk.with_input(replace_scan(&walk.input, scan)?, InputOrder::ByTableHidden);
-            }
-            Ok(Transformed::yes(Arc::new(walk) as _))
+            Ok(rewrite_window(&node, is_optimizing)?.map_or(Transformed::no(node), Transformed::yes))
         })
         .data()
     }
@@ -50,7 +48,7 @@ impl PhysicalOptimizerRule for StreamingWindowRule {
 
 /// The optimizer rule that runs last and sets the final inputs of Marigraph's own operators.
 ///
-/// It makes the input of a [`WalkExec`] a child in the plan again, if it was left out to protect it from other rules.
+/// It makes the input of a [`TableOrderExec`] a child in the plan again, after it was hidden from the other rules.
 /// It also removes the sort operators below ASOF and WINDOW joins, which sort their inputs themselves.
 #[derive(Debug)]
 pub(super) struct FinalizeInputsRule;
@@ -61,12 +59,17 @@ impl PhysicalOptimizerRule for FinalizeInputsRule {
             if let Some(join) = node.downcast_ref::<NearestExec>() {
                 return Ok(Transformed::yes(Arc::new(join.with_internal_sort()) as _));
             }
-            Ok(match node.downcast_ref::<WalkExec>().filter(|walk| walk.input_order == InputOrder::ByTableHidden) {
-                Some(walk) => {
-                    Transformed::yes(Arc::new(walk.with_input(Arc::clone(&walk.input), InputOrder::ByTable)) as _)
-                }
-                None => Transformed::no(node),
-            })
+            Ok(
+                match node
+                    .downcast_ref::<TableOrderExec>()
+                    .filter(|own| own.is_hidden)
+                    .map(|own| Arc::clone(&own.input))
+                {
+                    Some(window) if window.is::<WalkExec>() => Transformed::yes(window),
+                    Some(window) => Transformed::yes(Arc::new(TableOrderExec::new(window, None, false)) as _),
+                    None => Transformed::no(node),
+                },
+            )
         })
         .data()
     }
@@ -80,13 +83,46 @@ impl PhysicalOptimizerRule for FinalizeInputsRule {
     }
 }
 
-/// Returns the scan below the window operator `walk`, changed to read table by table in time order, so that no sort is
-/// needed. Returns `None` unless the window is partitioned by table and ordered by ascending time.
-fn scan_in_table_order(walk: &WalkExec) -> Option<VgroupScanExec> {
-    let by = walk.window().order_by().first().filter(|by| !by.options.descending)?;
-    let time = trace_to_scan(&walk.input, &by.expr).filter(|time| time.output == Output::Column(ColumnId::KEY))?;
-    let keys = walk.window().partition_by().iter().map(|key| Some(trace_to_scan(&walk.input, key)?.output));
-    let keys = keys.collect::<Option<Vec<_>>>()?;
-    let fixed = keys.iter().all(|key| matches!(key, Output::TableName | Output::Tag(_)));
-    time.scan.map_requests(|rows| rows.order = Order::SeriesTime).filter(|_| fixed && keys.contains(&Output::TableName))
+fn rewrite_window(window: &Arc<dyn ExecutionPlan>, is_optimizing: bool) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let bounded = window.downcast_ref().map(BoundedWindowAggExec::window_expr);
+    let Some(calls @ [first, ..]) = bounded.or(window.downcast_ref().map(WindowAggExec::window_expr)) else {
+        return Ok(None);
+    };
+    if calls.iter().any(|call| call.partition_by() != first.partition_by() || call.order_by() != first.order_by()) {
+        return Ok(None);
+    }
+    let input = window.children()[0];
+    let walk = |input, order| {
+        WalkExec::try_new(window.as_ref(), calls, input, order).map(|walk| Arc::new(walk) as Arc<dyn ExecutionPlan>)
+    };
+    let sorted = walk(input, InputOrder::Sorted);
+    let Some(scan) = scan_by_table(input, first.as_ref()).filter(|_| is_optimizing || sorted.is_some()) else {
+        return Ok(sorted);
+    };
+    let input = replace_scan(input, scan)?;
+    let window = match walk(&input, InputOrder::ByTable) {
+        Some(walk) => walk,
+        None => {
+            let keys = first.partition_by().iter().cloned().map(PhysicalSortExpr::new_default);
+            let order = LexOrdering::new(keys.chain(first.order_by().iter().cloned()));
+            replace_children_if_necessary(
+                Arc::clone(window),
+                vec![Arc::new(TableOrderExec::new(Arc::clone(&input), order, false))],
+            )?
+        }
+    };
+    Ok(Some(Arc::new(TableOrderExec::new(window, None, true))))
+}
+
+/// Returns the scan in `input`, changed to read table by table. Returns `None` unless each partition of `call` is one
+/// table, in any order or by ascending time.
+fn scan_by_table(input: &Arc<dyn ExecutionPlan>, call: &dyn WindowExpr) -> Option<VgroupScanExec> {
+    if let Some(by) = call.order_by().first() {
+        trace_to_scan(input, &by.expr)
+            .filter(|time| time.output == Output::Column(ColumnId::KEY) && !by.options.descending)?;
+    }
+    let scan = trace_to_scan(input, call.partition_by().first()?)?.scan;
+    let keys =
+        call.partition_by().iter().map(|key| Some(trace_to_scan(input, key)?.output)).collect::<Option<Vec<_>>>()?;
+    scan.identifies_tables(&keys).then(|| scan.map_requests(|rows| rows.order = Order::SeriesTime))?
 }

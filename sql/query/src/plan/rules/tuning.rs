@@ -9,6 +9,7 @@ use crate::plan::latest::{all_scans_narrowed, has_narrowed_scan};
 use crate::plan::runtime::query_state::QueryState;
 use crate::plan::scans::{all_nodes, all_tables, list_scans, number_scans};
 use crate::tables::table::RelationTable;
+use crate::tables::unique_tags::WindowKeys;
 use crate::tree::Tree;
 
 /// The number of rows in the largest table from which joins are reordered.
@@ -23,6 +24,9 @@ const UNORDERED_AGGREGATES: [&str; 5] = ["count", "sum", "avg", "min", "max"];
 /// A plan that reads only a few tables of one relation, or only one row of each table, gets a single partition. Passing
 /// its rows between threads would take longer than reading them.
 pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Result<LogicalPlan> {
+    if let Some(keys) = find_window_keys(&plan).filter(|_| state.is_optimizing() && !has_narrowed_scan(&plan)) {
+        state.set_window_keys(keys);
+    }
     if is_narrow(&plan) {
         if !is_large_aggregation(state, &plan).await? {
             state.use_single_partition();
@@ -45,6 +49,22 @@ pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Resu
     }
     state.enable_row_estimates();
     Ok(plan)
+}
+
+/// Returns the columns by which the lowest window is partitioned.
+fn find_window_keys(plan: &LogicalPlan) -> Option<WindowKeys> {
+    plan.inputs().into_iter().find_map(find_window_keys).or_else(|| {
+        let LogicalPlan::Window(window) = plan else { return None };
+        let Expr::WindowFunction(call) = window.window_expr.first()?.clone().unalias() else { return None };
+        let names = call
+            .params
+            .partition_by
+            .iter()
+            .map(|key| Some(key.try_as_col()?.name.clone()))
+            .collect::<Option<Vec<_>>>()?;
+        (!names.is_empty() && all_nodes(plan, |node| !matches!(node, LogicalPlan::Aggregate(_))))
+            .then_some(WindowKeys(names))
+    })
 }
 
 pub(crate) fn has_join(plan: &LogicalPlan) -> bool {

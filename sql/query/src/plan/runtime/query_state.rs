@@ -31,6 +31,7 @@ use datafusion::prelude::SessionConfig;
 
 use crate::tables::PlanContext;
 use crate::tables::table::EstimateRows;
+use crate::tables::unique_tags::WindowKeys;
 use crate::tree::Tree;
 use sql_context::asynchronous;
 use sql_context::catalogs::CatalogContext;
@@ -74,6 +75,10 @@ impl QueryState {
     /// Makes scans estimate their row counts, which determine the side that a join holds in memory.
     pub(crate) fn enable_row_estimates(&mut self) {
         self.config.set_extension(Arc::new(EstimateRows));
+    }
+
+    pub(crate) fn set_window_keys(&mut self, keys: WindowKeys) {
+        self.config.set_extension(Arc::new(keys));
     }
 
     /// Makes the query run in a single partition, and so on one thread.
