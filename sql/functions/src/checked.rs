@@ -96,13 +96,15 @@ impl ScalarUDFImpl for CheckedOperator {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let to = args.return_type();
-        invoke_on_arrays(&args, |arrays, _| {
-            let (left, right) = (cast(&arrays[0], to)?, cast(&arrays[1], to)?);
+        // A constant is converted before it is repeated.
+        let operands = args.args.iter().map(|operand| operand.cast_to(to, None)).collect::<Result<_>>()?;
+        invoke_on_arrays(&ScalarFunctionArgs { args: operands, ..args.clone() }, |arrays, _| {
+            let (left, right) = (&arrays[0], &arrays[1]);
             let result = match self.operator {
-                Operator::Plus => add(&left, &right),
-                Operator::Minus => sub(&left, &right),
-                Operator::Divide => divide_floats(&left, &right),
-                _ => mul(&left, &right),
+                Operator::Plus => add(left, right),
+                Operator::Minus => sub(left, right),
+                Operator::Divide => divide_floats(left, right),
+                _ => mul(left, right),
             };
             result.map(normalize_nan).map_err(|failure| out_of_range(failure, to))
         })
@@ -127,7 +129,7 @@ fn divide_floats(left: &ArrayRef, right: &ArrayRef) -> std::result::Result<Array
     let divisors = cast(right, &DataType::Float64)?;
     let divisors = divisors.as_primitive::<Float64Type>();
     let by_zero = |row: usize| divisors.value(row) == 0.0 && !divisors.is_null(row) && !left.is_null(row);
-    if (0..divisors.len()).any(by_zero) {
+    if divisors.values().contains(&0.0) && (0..divisors.len()).any(by_zero) {
         return Err(ArrowError::DivideByZero);
     }
     div(left, right)

@@ -5,9 +5,9 @@ use std::fmt::Write;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, ArrowPrimitiveType, PrimitiveArray};
+use arrow::array::{ArrayRef, ArrowPrimitiveType, AsArray, PrimitiveArray};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Float32Type, Float64Type};
+use arrow::datatypes::{DataType, Decimal128Type, Float32Type, Float64Type};
 use datafusion::common::{Result, ScalarValue};
 
 use super::pg::numeric::to_unscaled;
@@ -26,6 +26,15 @@ pub fn rounds_twice(from: &DataType, to: &DataType) -> bool {
 pub fn cast_nearest(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     match (values.data_type(), to) {
         (from, _) if !rounds_twice(from, to) => Ok(cast(values, to)?),
+        (DataType::Decimal128(_, 0..=22), DataType::Float64)
+            if values
+                .as_primitive::<Decimal128Type>()
+                .values()
+                .iter()
+                .all(|digits| digits.unsigned_abs() <= 1 << 53) =>
+        {
+            Ok(cast(values, to)?)
+        }
         (DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale), DataType::Float32) => {
             parse::<Float32Type>(values, *scale)
         }

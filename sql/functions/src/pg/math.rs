@@ -263,6 +263,18 @@ fn power(base: f64, exponent: f64) -> Result<Cell> {
     check_finite(base.powf(exponent), &[base, exponent])
 }
 
+/// Like [`f64::round_ties_even`], which is a call that cannot be vectorized unless the target has SSE 4.1.
+fn round_to_even(value: f64) -> f64 {
+    /// From this number on, all doubles are integers.
+    const WHOLE: f64 = (1_u64 << 52) as f64;
+    if value.abs() < WHOLE { (value.abs() + WHOLE - WHOLE).copysign(value) } else { value }
+}
+
+fn round_down(value: f64) -> f64 {
+    let nearest = round_to_even(value);
+    if nearest > value { nearest - 1.0 } else { nearest }
+}
+
 impl RoundingFunction {
     /// Returns the number of fractional digits to keep, if the call gives it as a constant.
     fn constant_digits(args: &[Option<&ScalarValue>]) -> Option<i64> {
@@ -311,17 +323,18 @@ impl RoundingFunction {
     fn round_doubles(&self, values: &ArrayRef, digits: Option<&Int64Array>) -> Result<ArrayRef> {
         let values = cast(values, &DataType::Float64)?;
         let values = values.as_primitive::<Float64Type>();
-        let whole = |value: f64| match self.kind {
-            RoundingKind::Round => value.round_ties_even(),
-            RoundingKind::Trunc => value.trunc(),
-            RoundingKind::Ceil => value.ceil(),
-            RoundingKind::Floor => value.floor(),
-            _ if value == 0.0 || value.is_nan() => 0.0,
-            _ => value.signum(),
+        let Some(digits) = digits else {
+            return Ok(Arc::<Float64Array>::new(match self.kind {
+                RoundingKind::Round => values.unary(round_to_even),
+                RoundingKind::Trunc => values.unary(|value| round_down(value.abs()).copysign(value)),
+                RoundingKind::Ceil => values.unary(|value| -round_down(-value)),
+                RoundingKind::Floor => values.unary(round_down),
+                _ => values.unary(|value| if value == 0.0 || value.is_nan() { 0.0 } else { value.signum() }),
+            }));
         };
         let one = |row: usize| {
             let value = values.is_valid(row).then(|| values.value(row))?;
-            let Some(digits) = digits else { return Some(whole(value)) };
+
             let places = digits.is_valid(row).then(|| digits.value(row).clamp(-300, 300))? as i32;
             // As in TDengine, a double is rounded to a number of digits half away from zero.
             let factor = 10_f64.powi(places);
@@ -357,6 +370,9 @@ impl RoundingFunction {
                     None => i256::ZERO,
                     Some(power) => {
                         let cut = self.divide_rounded(value, power).ok_or_else(too_long)?;
+                        if places == i64::from(wanted.scale) {
+                            return Ok(Some(cut));
+                        }
                         cut.checked_mul(power).ok_or_else(too_long)?
                     }
                 }
@@ -376,10 +392,12 @@ impl RoundingFunction {
     /// Divides `value` by `power`, a power of ten, to drop its last digits. The quotient is rounded according to
     /// `self.kind`: to the nearest integer, up, down or toward zero.
     fn divide_rounded(&self, value: i256, power: i256) -> Option<i256> {
-        let whole = value.checked_div(power)?;
-        let rest = value.checked_rem(power)?;
+        if self.kind == RoundingKind::Round {
+            return numeric::divide_rounded(value, power);
+        }
+        let whole = numeric::divide(value, power)?;
+        let rest = value.wrapping_sub(whole.wrapping_mul(power));
         Some(match self.kind {
-            RoundingKind::Round => return numeric::divide_rounded(value, power),
             RoundingKind::Ceil if rest > i256::ZERO => whole.checked_add(i256::ONE)?,
             RoundingKind::Floor if rest < i256::ZERO => whole.checked_sub(i256::ONE)?,
             _ => whole,

@@ -191,8 +191,8 @@ impl ScalarUDFImpl for RowFunction {
         let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let count = if scalar && self.signature.volatility != Volatility::Volatile { 1 } else { args.number_rows };
         let to_array = |(arg, letter): (&ColumnarValue, &char)| match letter {
-            'f' => floats::cast_nearest(&arg.to_array(count)?, &DataType::Float64),
-            _ => arg.to_array(count),
+            'f' => floats::cast_nearest(&arg.to_array(1)?, &DataType::Float64),
+            _ => arg.to_array(1),
         };
         let arrays = args.args.iter().zip(&letters).map(to_array).collect::<Result<Vec<_>>>()?;
         let mut results = Vec::with_capacity(count);
@@ -204,7 +204,14 @@ impl ScalarUDFImpl for RowFunction {
             for ((cell, array), (letter, field)) in
                 cells.iter_mut().zip(&arrays).zip(letters.iter().zip(&args.arg_fields))
             {
-                *cell = read_argument(&call, *letter, array, field, row)?;
+                match cell {
+                    // A constant has one row, and keeps its cell.
+                    _ if row >= array.len() => {}
+                    Cell::Text(text) if *letter == 't' && array.is_valid(row) => {
+                        array.as_string::<i32>().value(row).clone_into(text)
+                    }
+                    _ => *cell = read_argument(&call, *letter, array, field, row)?,
+                }
             }
             let null = self.strict && cells.contains(&Cell::Null);
             results.push(if null { Cell::Null } else { (self.body)(&call, &cells)? });

@@ -315,7 +315,8 @@ pub fn rescale_value(value: i256, from: u8, to: u8) -> Option<i256> {
 }
 
 /// Divides in 128 bits if possible, which is much faster.
-fn divide(value: i256, by: i256) -> Option<i256> {
+#[must_use]
+pub fn divide(value: i256, by: i256) -> Option<i256> {
     let narrow = value.to_i128().zip(by.to_i128()).and_then(|(value, by)| value.checked_div(by));
     narrow.map(i256::from_i128).or_else(|| value.checked_div(by))
 }
@@ -365,6 +366,13 @@ pub fn from_float(value: f64, single: bool) -> Option<i256> {
     if !value.is_finite() {
         return None;
     }
+    // Most readings are short decimals. If such a decimal converts to the same float, printing would yield its digits.
+    let (scale, factor, limit) = if single { (2, 1e2, 1e6) } else { (6, 1e6, 1e15) };
+    let digits = (value * factor + 0.5_f64.copysign(value)) as i64;
+    let restored = digits as f64 / factor;
+    if (digits as f64).abs() < limit && value == if single { f64::from(restored as f32) } else { restored } {
+        return rescale_value(i256::from(digits), scale, VARIABLE_SCALE);
+    }
     let text = if single { format!("{value:.5e}") } else { format!("{value:.14e}") };
     let (mantissa, exponent) = text.split_once('e')?;
     let exponent: i32 = exponent.parse().ok()?;
@@ -406,6 +414,17 @@ pub fn count_digits(value: i256) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_decimals_convert_as_if_printed() {
+        let printed =
+            |text: String| parse(&text).and_then(|(value, scale)| rescale_value(value, scale, VARIABLE_SCALE));
+        for value in (-9..12).flat_map(|exponent| (-300..300).map(move |n| f64::from(n * 3343) * 10_f64.powi(exponent)))
+        {
+            assert_eq!(from_float(value, false), printed(format!("{value:.14e}")));
+            assert_eq!(from_float((value as f32).into(), true), printed(format!("{:.5e}", value as f32)));
+        }
+    }
 
     #[test]
     fn quotients_have_postgres_scales() {

@@ -195,6 +195,12 @@ impl FieldValue {
         let (dividend, divisor): (i128, i128) = match self {
             Self::Integer(value) | Self::Julian { day: value, .. } => return Ok(value.into()),
             Self::Seconds { nanos, unit_nanos } => (nanos.into(), unit_nanos.into()),
+            Self::Epoch { nanos }
+                if scale == 6
+                    && let Ok(nanos @ 500..) = i64::try_from(nanos + 500) =>
+            {
+                return Ok((nanos / 1000).into());
+            }
             Self::Epoch { nanos } => (nanos, SECOND_NS.into()),
             Self::Infinite { .. } => {
                 let error = error!(
