@@ -1,11 +1,17 @@
 //! `percentile_cont` and `percentile_disc`, computed from a list of values. `sql_query::compat` rewrites the aggregates
 //! so that they collect this list.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, UInt32Array, new_empty_array};
+use arrow::array::{
+    Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, Float64Array, PrimitiveArray, UInt32Array,
+    new_empty_array,
+};
 use arrow::compute::{SortOptions, sort_to_indices, take};
-use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef, Float64Type, IntervalMonthDayNanoType};
+use arrow::datatypes::{
+    DataType, Decimal128Type, Field, FieldRef, Float32Type, Float64Type, Int32Type, Int64Type, IntervalMonthDayNanoType,
+};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
@@ -18,6 +24,9 @@ use crate::to_numbers;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
+
+/// For more fractions, one sort is faster than selecting each.
+const SELECTED_FRACTIONS_MAX: usize = 8;
 
 /// Returns the two percentile functions. Their arguments are the list, a fraction or an array of fractions, and whether
 /// to sort in descending order.
@@ -74,7 +83,15 @@ fn compute_percentiles(args: &[ArrayRef], result: &FieldRef, percentile: Percent
             results.push(result.data_type().try_into()?);
             continue;
         };
-        let sorted = sort_values(&values, args[2].as_boolean_opt().is_some_and(|descending| descending.value(row)))?;
+        let descending = args[2].as_boolean_opt().is_some_and(|descending| descending.value(row));
+        let sorted = match values.data_type() {
+            _ if fractions.len() > SELECTED_FRACTIONS_MAX => sort_values(&values, descending)?,
+            DataType::Float64 => select_ranks::<Float64Type>(&values, &fractions, descending),
+            DataType::Float32 => select_ranks::<Float32Type>(&values, &fractions, descending),
+            DataType::Int64 => select_ranks::<Int64Type>(&values, &fractions, descending),
+            DataType::Int32 => select_ranks::<Int32Type>(&values, &fractions, descending),
+            _ => sort_values(&values, descending)?,
+        };
         let found = fractions
             .iter()
             .map(|fraction| fraction.map_or_else(|| item.try_into(), |fraction| percentile(&sorted, fraction)));
@@ -97,6 +114,31 @@ fn check_fractions(fractions: &ArrayRef) -> Result<Float64Array> {
     }
 }
 
+/// Drops the NULLs, and moves those values to their sorted positions that the percentiles read. This takes linear time.
+fn select_ranks<T: ArrowPrimitiveType>(values: &ArrayRef, fractions: &Float64Array, descending: bool) -> ArrayRef {
+    let values = values.as_primitive::<T>();
+    let mut values =
+        if values.null_count() == 0 { values.values().to_vec() } else { values.iter().flatten().collect() };
+    let last = values.len() - 1;
+    let near = |fraction: f64| {
+        [(fraction * last as f64) as usize, (fraction * last as f64).ceil() as usize, find_rank(last + 1, fraction)]
+    };
+    let mut placed = 0;
+    for rank in BTreeSet::from_iter(fractions.iter().flatten().flat_map(near)) {
+        match descending {
+            true => values[placed..].select_nth_unstable_by(rank - placed, |one, other| other.compare(*one)),
+            false => values[placed..].select_nth_unstable_by(rank - placed, |one, other| one.compare(*other)),
+        };
+        placed = rank + 1;
+    }
+    Arc::new(PrimitiveArray::<T>::new(values.into(), None))
+}
+
+/// Returns the position of a discrete percentile among `count` sorted values.
+fn find_rank(count: usize, fraction: f64) -> usize {
+    ((fraction * count as f64).ceil() as usize).clamp(1, count) - 1
+}
+
 /// Sorts values, and drops the NULLs.
 fn sort_values(values: &ArrayRef, descending: bool) -> Result<ArrayRef> {
     let keys = match values.as_primitive_opt::<IntervalMonthDayNanoType>() {
@@ -109,8 +151,7 @@ fn sort_values(values: &ArrayRef, descending: bool) -> Result<ArrayRef> {
 
 /// Implements `percentile_disc`.
 fn pick(sorted: &ArrayRef, fraction: f64) -> Result<ScalarValue> {
-    let rank = (fraction * sorted.len() as f64).ceil() as usize;
-    ScalarValue::try_from_array(sorted, rank.clamp(1, sorted.len()) - 1)
+    ScalarValue::try_from_array(sorted, find_rank(sorted.len(), fraction))
 }
 
 /// Implements `percentile_cont`, which interpolates between the two nearest values.
