@@ -18,6 +18,7 @@ mod percentile;
 mod regexp;
 pub mod scalar;
 pub mod series;
+mod session_state;
 pub mod system;
 mod tdengine;
 pub mod time;
@@ -45,7 +46,7 @@ pub(crate) use regexp::regex_translate::compile_regex;
 pub use regexp::regexp_like_function;
 use regexp::similar;
 pub use series::series_table::{TIMESTAMP_SERIES, TimestampSeriesFunction};
-use system::{acl, advisory, info, notify, objects, privileges, sequences, sleep, statistics_reset, system_values};
+pub use session_state::reads_session;
 pub use tdengine::dialect::{as_decimal, as_double, as_timestamp};
 pub use tdengine::iso8601_function;
 use tdengine::{dialect, finalizers};
@@ -70,10 +71,7 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
 
 fn all() -> Vec<ScalarUDF> {
     let lists = [
-        acl::functions(),
-        info::functions(),
-        privileges::functions(),
-        objects::functions(),
+        session_state::system_functions(),
         json::functions(),
         arrays::functions(),
         time::functions(),
@@ -84,13 +82,7 @@ fn all() -> Vec<ScalarUDF> {
         dialect::functions(),
         finalizers::functions(),
         series::functions(),
-        sleep::functions(),
-        statistics_reset::functions(),
-        advisory::functions(),
-        notify::functions(),
-        sequences::functions(),
         precision::functions(),
-        system_values::functions(),
         text_casts::functions(),
         regexp::functions(),
         percentile::functions(),

@@ -8,6 +8,7 @@
 
 mod asof_join;
 pub mod coerce;
+pub mod compiled;
 pub(crate) mod decorrelate;
 mod dependencies;
 mod depth;

@@ -11,6 +11,7 @@
 //!
 //! Start reading at [`Planner::build_template`].
 
+mod derived;
 pub mod literal_type;
 mod physical;
 pub(crate) mod relative_time;
@@ -22,9 +23,9 @@ use datafusion::arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::catalog::default_table_source::source_as_provider;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
-use datafusion::common::{Result as DataFusionResult, ScalarValue};
+use datafusion::common::{DFSchema, Result as DataFusionResult, ScalarValue};
 
-use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::Optimizer;
 use datafusion::optimizer::push_down_limit::PushDownLimit;
 use futures::StreamExt;
@@ -33,6 +34,7 @@ use model::{Result, SqlState};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
+use super::compiled::{CompiledExpressions, is_shareable};
 use super::dependencies::PlanDependencies;
 use super::latest::has_narrowed_scan;
 use super::rules::spills::Strategy;
@@ -47,12 +49,7 @@ use crate::tables::filter::{ScanPredicate, has_parameter};
 use crate::tables::table::RelationTable;
 use crate::tree::{PlanTree, Tree};
 use physical::{CachedPhysicalPlan, PlanInstance, TemplateTargets, is_optimized_away};
-use sql_functions::pg::is_conversion;
 use syntax::pgtype::{OutputColumn, PgType};
-
-/// Functions that a template may call although they are not immutable. The only session state that they read is the
-/// time zone.
-const TIME_ZONE_FUNCTIONS: [&str; 6] = ["date_trunc", "date_bin", "timezone", "time_bucket", "pg_extract", "date_part"];
 
 /// A reusable plan for queries that differ only in their literal values.
 pub struct PlanTemplate {
@@ -65,8 +62,10 @@ pub struct PlanTemplate {
     is_simple: bool,
     /// The indexes of the parameters in LIMIT and OFFSET.
     limit_parameters: Vec<usize>,
-    /// The distances from `now()` of the last parameters, which the template supplies itself.
+    /// The distances from `now()` of the parameters after the client's, which the template supplies itself.
     time_offsets: Vec<i64>,
+    /// Computes the parameters after those.
+    derived: Option<CompiledExpressions>,
     /// The physical plans that earlier executions have cached.
     cache: Mutex<PhysicalPlanCache>,
 }
@@ -259,7 +258,14 @@ impl Planner {
         let context = Arc::new(planned.context.detached());
         let catalogs = crate::tables::system::catalog_context(&self.plane, &context.catalog, &context);
         let state = self.states.for_execution(&planned.plan, &context, &catalogs);
-        let plan = Session::optimize(&state, &planned.plan).and_then(number_scans).ok()?;
+        let (plan, derived) = derived::extract_parameters(planned.plan.clone(), values.len()).ok()?;
+        let derived = if derived.is_empty() {
+            None
+        } else {
+            Some(CompiledExpressions::compile(derived, &DFSchema::empty(), &state, &context)?)
+        };
+        let values = &append_derived(values, derived.as_ref())?;
+        let plan = Session::optimize(&state, &plan).and_then(number_scans).ok()?;
         let scans: Vec<_> = list_scans(&plan)?.into_iter().map(TemplateScan::new).collect();
         let keeps_physical = match scans.first() {
             None => {
@@ -287,6 +293,7 @@ impl Planner {
             is_simple,
             limit_parameters: counts,
             time_offsets: Vec::new(),
+            derived,
             cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: !keeps_physical }),
         })
     }
@@ -311,6 +318,7 @@ impl Planner {
             return Ok(None);
         }
         let values = &relative_time::append_values(values, &template.time_offsets, context.now_us);
+        let Some(values) = &append_derived(values, template.derived.as_ref()) else { return Ok(None) };
         let Some(filters) = template.bind_filters(values) else { return Ok(None) };
         let making = async {
             if child.is_none() && !template.planned.revalidate_lookups(self.plane.as_ref()).await? {
@@ -437,25 +445,23 @@ fn find_limit_parameters(plan: &LogicalPlan) -> Vec<usize> {
 }
 
 /// Returns the zero-based index of the parameter if `expr` is one.
-fn parameter_index(expr: &Expr) -> Option<usize> {
+pub(super) fn parameter_index(expr: &Expr) -> Option<usize> {
     let Expr::Placeholder(parameter) = expr else { return None };
     parameter.id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
 fn has_only_cacheable_functions(plan: &LogicalPlan) -> bool {
-    let lasting = |expr: &Expr| match expr {
-        Expr::ScalarFunction(call) => match call.func.signature().volatility {
-            Volatility::Immutable => true,
-            Volatility::Stable => {
-                TIME_ZONE_FUNCTIONS.contains(&call.name()) || is_conversion(&call.func) && call.name() == "int8"
-            }
-            Volatility::Volatile => false,
-        },
-        Expr::HigherOrderFunction(_) | Expr::ScalarVariable(..) => false,
-        _ => true,
-    };
-    let only = |expr: &Expr| !expr.exists(|expr| Ok(!lasting(expr))).unwrap_or(true);
-    all_nodes(plan, |node| node.expressions().iter().all(only))
+    all_nodes(plan, |node| {
+        let schema = datafusion::logical_expr::utils::merge_schema(&node.inputs());
+        node.expressions().iter().all(|expr| !expr.is_volatile() && is_shareable(expr, &schema))
+    })
+}
+
+/// Appends the values of the derived parameters.
+fn append_derived(values: &[ScalarValue], derived: Option<&CompiledExpressions>) -> Option<Vec<ScalarValue>> {
+    let more =
+        derived.map_or(Some(Vec::new()), |derived| derived.evaluate_values(&|index| values.get(index).cloned()))?;
+    Some(values.iter().cloned().chain(more).collect())
 }
 
 /// Substitutes `values` for the parameters of a plan. Then pushes limits down, which is possible only once they are

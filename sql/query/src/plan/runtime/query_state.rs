@@ -12,7 +12,7 @@ use chrono::{DateTime, Utc};
 use datafusion::catalog::{CatalogProviderList, Session};
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::config::{ConfigOptions, TableOptions};
-use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue};
 use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{FunctionRegistry, TaskContext};
@@ -130,9 +130,9 @@ impl QueryState {
         });
     }
 
-    fn simplifier(&self, schema: &DFSchema) -> ExprSimplifier {
+    fn simplifier(&self, schema: DFSchemaRef) -> ExprSimplifier {
         let context = SimplifyContext::builder()
-            .with_schema(Arc::new(schema.clone()))
+            .with_schema(schema)
             .with_config_options(Arc::clone(self.config.options()))
             .with_query_execution_start_time(self.props.query_execution_start_time);
         ExprSimplifier::new(context.build())
@@ -141,8 +141,16 @@ impl QueryState {
     /// Returns the value of an expression that reads no columns, or `None` if it is known only when the query runs.
     pub(crate) fn simplify_constant(&self, expr: Expr) -> Result<Option<ScalarValue>> {
         let schema = DFSchema::empty();
-        let simplifier = self.simplifier(&schema);
+        let simplifier = self.simplifier(Arc::new(schema.clone()));
         Ok(simplifier.simplify(simplifier.coerce(expr.unalias_nested().data, &schema)?)?.as_literal().cloned())
+    }
+
+    /// Simplifies and compiles an expression of a select list.
+    pub(crate) fn compile_value(&self, expr: Expr, schema: &DFSchemaRef) -> Result<Arc<dyn PhysicalExpr>> {
+        let simplifier = self.simplifier(Arc::clone(schema));
+        let expr = simplifier.simplify(simplifier.coerce(expr.unalias_nested().data, schema)?)?;
+        let expr = crate::plan::semantics::guards::guard_value(expr, schema, &self.props)?.data;
+        create_physical_expr(&expr, schema, &self.props, &PhysicalPlanningContext::default())
     }
 
     /// Returns the shared state that provides the functions and rules.
@@ -219,7 +227,7 @@ impl Session for QueryState {
 
     fn create_physical_expr(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
         let options = self.config.options();
-        let mut expr = self.simplifier(schema).coerce(expr, schema)?;
+        let mut expr = self.simplifier(Arc::new(schema.clone())).coerce(expr, schema)?;
         for rewrite in self.shared.analyzer().function_rewrites() {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, options))?.data;
         }

@@ -126,7 +126,7 @@ pub(crate) fn guard_condition(condition: Expr, schema: &DFSchema, props: &Execut
     Ok(bounds.into_iter().fold(GuardedChain::build_call(condition, ChainKind::Filter, schema, props)?, Expr::and))
 }
 
-fn guard_value(value: Expr, schema: &DFSchema, props: &ExecutionProps) -> Result<Transformed<Expr>> {
+pub(crate) fn guard_value(value: Expr, schema: &DFSchema, props: &ExecutionProps) -> Result<Transformed<Expr>> {
     value.transform_down(|part| {
         let kind = match &part {
             Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) if can_fail(&part) => ChainKind::And,
@@ -200,7 +200,10 @@ impl GuardedChain {
         let infallible_count = infallible.len();
         let compile = |operand| {
             let operand = guard_value(operand, &schema, props)?.data;
-            create_physical_expr(&operand, &schema, props, &PhysicalPlanningContext::default())
+            crate::exec::memoized::memoize(
+                &create_physical_expr(&operand, &schema, props, &PhysicalPlanningContext::default())?,
+                &arguments,
+            )
         };
         let operands = infallible.into_iter().chain(fallible).map(compile).collect::<Result<_>>()?;
         let signature =

@@ -1,0 +1,194 @@
+//! Expressions that are compiled once, and then evaluated for any parameters and rows without a plan.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::logical_expr::{EmptyRelation, Expr, ExprSchemable, LogicalPlan, Projection};
+use datafusion::physical_expr::PhysicalExprRef;
+use datafusion::physical_expr::utils::collect_columns;
+use syntax::pgtype::OutputColumn;
+
+use super::runtime::query_state::QueryState;
+use super::template::parameter_index;
+use super::{PlannedQuery, Planner};
+use crate::tables::PlanContext;
+use crate::tree::Tree;
+
+/// Functions with these words in their names can take any time or memory, so they need a query's thread and limits.
+const UNBOUNDED_WORDS: [&str; 8] = ["repeat", "pad", "replace", "regexp", "format", "pg_substring", "series", "array"];
+
+/// Returns whether an expression means the same in every statement for which [`PlanContext::is_plan_compatible`] holds.
+pub(super) fn is_shareable(expr: &Expr, schema: &DFSchema) -> bool {
+    let reads_session = |part: &Expr| {
+        Ok(match part {
+            Expr::ScalarFunction(call) => {
+                let args = call
+                    .args
+                    .iter()
+                    .map(|arg| Ok(arg.to_field(schema)?.1))
+                    .collect::<datafusion::common::Result<Vec<_>>>()?;
+                sql_functions::pg::reads_session(&call.func, &args, &part.to_field(schema)?.1)
+            }
+            other => matches!(other, Expr::HigherOrderFunction(_) | Expr::ScalarVariable(..)),
+        })
+    };
+    expr.exists(reads_session).is_ok_and(|found| !found)
+}
+
+/// A list of compiled expressions.
+pub struct CompiledExpressions {
+    exprs: Vec<PhysicalExprRef>,
+    /// The input columns, followed by one for each of `parameters`.
+    schema: SchemaRef,
+    parameters: Vec<ParameterUse>,
+}
+
+struct ParameterUse {
+    index: usize,
+    /// Whether it is in an expression with times, so that text may be read as one.
+    may_be_time: bool,
+}
+
+impl CompiledExpressions {
+    /// Returns `None` if an expression must be planned with its values.
+    pub(super) fn compile(
+        exprs: Vec<Expr>,
+        input: &DFSchema,
+        state: &QueryState,
+        context: &PlanContext,
+    ) -> Option<Self> {
+        let (mut parameters, mut fields, mut items) = (Vec::new(), Vec::new(), Vec::new());
+        for (position, expr) in exprs.into_iter().enumerate() {
+            let has_type = |is_wanted: fn(&DataType) -> bool| {
+                expr.exists(|part| Ok(is_wanted(&part.get_type(input)?))).unwrap_or(true)
+            };
+            // The scale of a numeric follows from a literal's digits, and shows in text.
+            if !is_shareable(&expr, input)
+                || is_unbounded(&expr)
+                || has_type(DataType::is_decimal) && has_type(DataType::is_string)
+            {
+                return None;
+            }
+            let may_be_time = has_type(DataType::is_temporal);
+            let to_column = |part: Expr| {
+                let Some(index) = parameter_index(&part) else { return Ok(Transformed::no(part)) };
+                let name = format!("\u{1}{}", fields.len());
+                fields.push(Field::clone(&part.to_field(input)?.1).with_name(&name).with_nullable(true));
+                parameters.push(ParameterUse { index, may_be_time });
+                Ok(Transformed::yes(datafusion::logical_expr::ident(name)))
+            };
+            items.push(expr.unalias().transform_up(to_column).ok()?.data.alias(position.to_string()));
+        }
+        let schema = Arc::new(input.join(&DFSchema::try_from(Schema::new(fields)).ok()?).ok()?);
+        let rows = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::clone(&schema) });
+        let plan =
+            super::coerce::coerce(LogicalPlan::Projection(Projection::try_new(items, Arc::new(rows)).ok()?), context)
+                .ok()?;
+        let exprs = plan
+            .expressions()
+            .into_iter()
+            .map(|expr| state.compile_value(expr, &schema).ok())
+            .collect::<Option<_>>()?;
+        Some(Self { exprs, schema: Arc::clone(schema.inner()), parameters })
+    }
+
+    /// Returns whether an expression reads this input column.
+    pub fn reads_column(&self, index: usize) -> bool {
+        self.exprs.iter().flat_map(collect_columns).any(|column| column.index() == index)
+    }
+
+    /// Evaluates the expressions for the rows of `input`, or once. Returns `None` if the caller must plan them with
+    /// these values instead, which also reports any error. They have no side effects.
+    pub fn evaluate(
+        &self,
+        input: Option<&RecordBatch>,
+        parameter: &dyn Fn(usize) -> Option<ScalarValue>,
+    ) -> Option<Vec<ArrayRef>> {
+        let (mut columns, rows) = input.map_or((Vec::new(), 1), |input| (input.columns().to_vec(), input.num_rows()));
+        for ParameterUse { index, may_be_time } in &self.parameters {
+            let value = parameter(*index)
+                .filter(|value| !may_be_time || value.try_as_str().flatten().is_none_or(is_ordinary_time))?;
+            columns.push(value.to_array_of_size(rows).ok()?);
+        }
+        // This fails if a value has a type of its own, such as a time with nanoseconds.
+        let batch = RecordBatch::try_new_with_options(
+            Arc::clone(&self.schema),
+            columns,
+            &RecordBatchOptions::new().with_row_count(Some(rows)),
+        )
+        .ok()?;
+        self.exprs.iter().map(|expr| expr.evaluate(&batch).ok()?.into_array(rows).ok()).collect()
+    }
+
+    /// Evaluates expressions that read no columns.
+    pub fn evaluate_values(&self, parameter: &dyn Fn(usize) -> Option<ScalarValue>) -> Option<Vec<ScalarValue>> {
+        self.evaluate(None, parameter)?.iter().map(|array| ScalarValue::try_from_array(array, 0).ok()).collect()
+    }
+}
+
+/// Returns false for `now`, ticks and nanoseconds, which only the planner understands.
+fn is_ordinary_time(text: &str) -> bool {
+    let mut numbers = text.split(|letter: char| !letter.is_ascii_digit());
+    numbers.next().is_some_and(|first| (1..=4).contains(&first.len()) && first.len() < text.len())
+        && numbers.all(|digits| digits.len() <= 6)
+}
+
+fn is_unbounded(expr: &Expr) -> bool {
+    let is_unbounded = |part: &Expr| {
+        Ok(match part {
+            Expr::ScalarFunction(call) => UNBOUNDED_WORDS.iter().any(|word| call.name().contains(word)),
+            other => matches!(other, Expr::Like(_) | Expr::SimilarTo(_)),
+        })
+    };
+    expr.exists(is_unbounded).unwrap_or(true)
+}
+
+/// A compiled query that has only a select list, over no table or over one table of changed rows.
+pub struct CompiledSelect {
+    /// The select list.
+    pub expressions: CompiledExpressions,
+    /// The columns of the result, for the client.
+    pub columns: Arc<[OutputColumn]>,
+    /// The same for Arrow.
+    pub schema: SchemaRef,
+    context: PlanContext,
+}
+
+impl CompiledSelect {
+    /// Returns whether a statement in `context` would be planned in the same way.
+    pub fn is_valid_for(&self, context: &PlanContext) -> bool {
+        self.context.is_plan_compatible(context) && Arc::ptr_eq(&self.context.catalog, &context.catalog)
+    }
+}
+
+impl Planner {
+    /// Compiles a query, if it has the shape of a [`CompiledSelect`].
+    pub fn compile_select(&self, planned: &PlannedQuery) -> Option<CompiledSelect> {
+        let LogicalPlan::Projection(list) = &planned.plan else { return None };
+        let is_bare = super::scans::all_nodes(&planned.plan, |node| {
+            std::ptr::eq(node, &planned.plan)
+                || matches!(
+                    node,
+                    LogicalPlan::EmptyRelation(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
+                )
+        });
+        if !is_bare || planned.context.embeds_now() {
+            return None;
+        }
+        let context = PlanContext { changed_rows: Vec::new(), ..planned.context.detached() };
+        let state = self
+            .states
+            .for_planning(&context, &crate::tables::system::catalog_context(&self.plane, &context.catalog, &context));
+        let expressions = CompiledExpressions::compile(list.expr.clone(), list.input.schema(), &state, &context)
+            .filter(|_| !context.embeds_now())?;
+        Some(CompiledSelect {
+            expressions,
+            columns: Arc::clone(&planned.columns),
+            schema: Arc::clone(list.schema.inner()),
+            context,
+        })
+    }
+}
