@@ -23,7 +23,8 @@ use crate::staging::StagedRows;
 use crate::statement::StatementContext;
 use crate::statement::constraints::rows::add_generated_columns;
 use crate::statement::internal_queries::internal_select;
-use crate::values::scalar_to_cell;
+use crate::statement::plan_cache::select_lists::evaluate_list;
+use crate::values::{BoundParameters, scalar_to_cell};
 use sql_context::plain_table::PlainTable;
 use syntax::insert::{self, InsertBatch};
 use syntax::parser::nextval_argument;
@@ -134,9 +135,13 @@ pub(crate) async fn evaluate_default(
         let all = UInt32Array::from(vec![0; rows]);
         return take(&constant, &all, None).map_err(model::Error::internal);
     }
-    let mut select = internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))?;
-    select.projection = vec![ast::SelectItem::UnnamedExpr(expr)];
-    let settings = Arc::new(context.value_settings());
+    let (projection, settings) = (vec![ast::SelectItem::UnnamedExpr(expr)], Arc::new(context.value_settings()));
+    if rows == 1
+        && let Some(values) = evaluate_list(context, &projection, &BoundParameters { values: &[], types: &[] }).await
+    {
+        return insert::cells_to_array(&[scalar_to_cell(&values[0], column, &settings)?], column, precision, &reading);
+    }
+    let select = ast::Select { projection, ..internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))? };
     let mut cells = Vec::with_capacity(rows);
     for batch in context.run_internal(select, Vec::new()).await? {
         for row in 0..batch.num_rows() {

@@ -22,12 +22,13 @@ use crate::staging::TimeOrderTracker;
 use crate::statement::StatementContext;
 use crate::statement::constraints::check_new_rows;
 use crate::statement::internal_queries::{inline_parameters, internal_select};
+use crate::statement::plan_cache::select_lists::{SelectList, evaluate_list, read_parameters};
 use crate::statement::resolve::{self, TableOrView};
 use crate::values::{BoundParameters, Outcome, parameter_number, scalar_to_cell};
 use sql_context::access::Need;
 use sql_query::compat;
 use syntax::insert::template::{InsertBuffer, InsertTemplate};
-use syntax::insert::{self, FastInsertParser, InsertBatch, ResolvedTable, TableResolver};
+use syntax::insert::{self, FastInsertParser, InsertBatch, ResolvedTable, TableResolver, is_literal};
 use syntax::literal::{LiteralRules, radix_to_decimal};
 use syntax::statement::{Insert, InsertSource, InsertTarget, TableName};
 
@@ -111,7 +112,7 @@ pub(crate) async fn parse_and_insert(context: &mut StatementContext, text: &str)
     run_insert(context, general, &BoundParameters { values: &[], types: &[] }).await
 }
 
-/// Runs a prepared INSERT whose values are only parameters and literals. In a transaction, the rows of successive
+/// Runs a prepared INSERT from its template. In a transaction, the rows of successive
 /// executions accumulate in the session until [`flush_pending_rows`] is called. Returns `None` if the
 /// statement must be run from its AST instead.
 pub(crate) async fn insert_template(
@@ -119,6 +120,7 @@ pub(crate) async fn insert_template(
     template: &Arc<InsertTemplate>,
     bound: &BoundParameters<'_>,
 ) -> Result<Option<String>> {
+    let Some(computed) = evaluate_list(context, &template.expressions, bound).await else { return Ok(None) };
     let catalog = context.plane().catalog();
     if !context.pending_rows.as_ref().is_some_and(|open| open.matches_catalog(&catalog)) {
         flush_pending_rows(context).await?;
@@ -139,7 +141,7 @@ pub(crate) async fn insert_template(
         context.pending_rows = Some(open);
         return Ok(None);
     };
-    add_pending_rows(context, &mut open, at, bound)?;
+    add_pending_rows(context, &mut open, at, bound, &computed)?;
     if context.transaction.is_open() {
         let large = open.is_large();
         context.pending_rows = Some(open);
@@ -160,13 +162,22 @@ pub(crate) fn try_insert_sync(
     template: &Arc<InsertTemplate>,
     bound: &BoundParameters<'_>,
 ) -> Option<Result<String>> {
+    context.pending_rows.as_ref()?;
+    let computed = match &template.expressions[..] {
+        [] => Vec::new(),
+        items => context
+            .select_lists
+            .find(SelectList { items, types: bound.types, rows: None })?
+            .expressions
+            .evaluate_values(&read_parameters(context, bound))?,
+    };
     let mut open = context.pending_rows.take()?;
     let known = if context.transaction.is_open() && !open.is_large() { open.find_template(template) } else { None };
     let Some(at) = known.filter(|_| open.matches_catalog(&context.plane().catalog())) else {
         context.pending_rows = Some(open);
         return None;
     };
-    Some(add_pending_rows(context, &mut open, at, bound).map(|()| {
+    Some(add_pending_rows(context, &mut open, at, bound, &computed).map(|()| {
         context.pending_rows = Some(open);
         template.command_tag()
     }))
@@ -179,10 +190,11 @@ fn add_pending_rows(
     open: &mut InsertBuffer,
     at: usize,
     bound: &BoundParameters<'_>,
+    computed: &[ScalarValue],
 ) -> Result<()> {
-    let mut settings = None;
-    open.append_rows(at, &mut |n, column| {
-        bound.value_for_column(n, column, || settings.get_or_insert_with(|| Arc::new(context.value_settings())).clone())
+    let settings = std::cell::LazyCell::new(|| Arc::new(context.value_settings()));
+    open.append_rows(at, &mut |n, column| bound.value_for_column(n, column, || Arc::clone(&settings)), &|n, column| {
+        scalar_to_cell(&computed[n], column, &settings)
     })
 }
 
@@ -376,6 +388,10 @@ async fn evaluate_cells(
             cells.extend(using.values.iter().filter(|expr| !is_literal(expr)));
         }
     }
+    let items: Vec<_> = cells.iter().map(|expr| ast::SelectItem::UnnamedExpr((*expr).clone())).collect();
+    if let Some(values) = evaluate_list(context, &items, bound).await {
+        return Ok(cells.into_iter().map(|expr| std::ptr::from_ref(expr) as usize).zip(values).collect());
+    }
     let mut values = HashMap::with_capacity(cells.len());
     for some in cells.chunks(CELLS_PER_QUERY) {
         let mut select = internal_select("SELECT 1")?;
@@ -394,18 +410,6 @@ async fn evaluate_cells(
         }
     }
     Ok(values)
-}
-
-/// Returns whether `expr` is a literal that [`insert::from_ast`] can read without evaluating a query.
-fn is_literal(expr: &Expr) -> bool {
-    match expr {
-        Expr::Value(_) => true,
-        Expr::UnaryOp { op: ast::UnaryOperator::Minus | ast::UnaryOperator::Plus, expr } => {
-            is_literal(expr) && !syntax::build::is_placeholder(expr)
-        }
-        Expr::Identifier(name) => ["now", "today", "default"].contains(&name.value.to_ascii_lowercase().as_str()),
-        _ => insert::is_literal_with_durations(expr),
-    }
 }
 
 fn table_names(insert: &Insert) -> Vec<TableName> {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch, new_null_array};
-use datafusion::arrow::compute::{filter_record_batch, interleave_record_batch};
+use datafusion::arrow::array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray, new_null_array};
+use datafusion::arrow::compute::{cast, filter_record_batch, interleave_record_batch};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::access::Privileges;
@@ -21,6 +21,7 @@ use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::stored_column_names;
 use crate::values::{BoundParameters, Description, Rows, declared_or_text};
 use sql_context::access::Need;
+use sql_query::plan::compiled::CompiledExpressions;
 use syntax::build;
 use syntax::insert::InsertBatch;
 use syntax::pgtype::PgType;
@@ -75,7 +76,7 @@ pub(super) async fn return_inserted_rows(
         return Err(concurrent_change(relation));
     }
     if relation.is_time_series() && !batches.is_empty() {
-        add_series_rows(context, &table, &batches, &mut returning).await?;
+        add_series_rows(context, &table, &batches, &mut returning, bound.types).await?;
     } else {
         for rows in batches {
             returning.push(&plain_columns(relation, rows, table.database.options.precision))?;
@@ -119,6 +120,7 @@ async fn add_series_rows(
     table: &ResolvedObject,
     batches: &[&RowBatch],
     returning: &mut Returning<'_>,
+    types: &[PgType],
 ) -> Result<()> {
     let relation = table.relation()?;
     let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
@@ -133,6 +135,14 @@ async fn add_series_rows(
     let changes = batches.iter().map(|rows| Change::Rows(RowBatch::clone(rows))).collect();
     let write = WriteBatch { database: table.database.id, changes };
     sql_context::access::tags::check_returned_rows(context.plane(), &context.current_user(), &write).await?;
+    if let [rows] = batches
+        && locations.values().map(HashMap::len).sum::<usize>() == rows.rows()
+        && let Some(compiled) = returning.compile(context, types).await
+        && let Some(columns) =
+            list_given_columns(relation, rows, table.database.options.precision, &compiled.expressions)
+    {
+        return returning.push(&columns);
+    }
     let mut planning = context.plan_context();
     let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
@@ -160,6 +170,32 @@ async fn add_series_rows(
         returning.push(interleave_record_batch(&found, &order).map_err(Error::internal)?.columns())?;
     }
     Ok(())
+}
+
+/// Returns the columns of new rows of a time series, unless `returned` reads one that stored data could supply.
+fn list_given_columns(
+    relation: &Relation,
+    rows: &RowBatch,
+    precision: Precision,
+    returned: &CompiledExpressions,
+) -> Option<Vec<ArrayRef>> {
+    let keys = Int64Array::from_iter_values(row_keys(rows).map(|(_, key)| key));
+    let mut columns = vec![cast(&keys, &relation.columns[0].data_type.arrow(precision)).ok()?];
+    for (at, column) in relation.columns.iter().chain(&relation.tags).enumerate().skip(1) {
+        columns.push(
+            match rows
+                .columns
+                .iter()
+                .find(|given| at < relation.columns.len() && given.id == column.id && given.absent.is_none())
+            {
+                Some(given) => Arc::clone(&given.values),
+                None if returned.reads_column(at) => return None,
+                None => new_null_array(&column.data_type.arrow(precision), rows.rows()),
+            },
+        );
+    }
+    columns.push(Arc::new(StringArray::from_iter_values(row_keys(rows).map(|(name, _)| name))));
+    Some(columns)
 }
 
 /// Returns the table name and the timestamp of each row.

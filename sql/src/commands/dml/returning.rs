@@ -4,8 +4,9 @@
 //! tables as they were before the statement. The client receives the rows only after the write has succeeded.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use datafusion::arrow::datatypes::{Field, FieldRef};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::LogicalPlan;
@@ -17,10 +18,12 @@ use sqlparser::ast::SelectItem;
 
 use super::returned_sources::{ALL_TABLES, ReturnedSources, select_all_of};
 use crate::statement::StatementContext;
+use crate::statement::plan_cache::select_lists::{SelectList, read_parameters};
 use crate::statement::resolve::{ResolvedObject, TableOrView};
 use crate::statement::row_query::{RowQuery, empty_table_like};
 use crate::values::{BoundParameters, Description, Rows, typed_field};
 use sql_query::plan::PlannedQuery;
+use sql_query::plan::compiled::CompiledSelect;
 use sql_query::tables::changed_rows::ChangedRowsTable;
 use syntax::build;
 use syntax::pgtype::{OutputColumn, PgType};
@@ -29,12 +32,16 @@ use syntax::pgtype::{OutputColumn, PgType};
 /// each table in FROM or USING. For table `t`, it is called `#columns of t`.
 pub(super) const SEPARATOR: &str = "#columns of ";
 
+/// The most rows for which RETURNING is evaluated on the connection's task.
+const COMPILED_ROWS_MAX: usize = 1024;
+
 /// A RETURNING clause, with the changed rows collected so far.
 pub(super) struct Returning<'a> {
     items: Cow<'a, [SelectItem]>,
     /// The written table, followed by those of FROM or USING. Each has one row for each changed row.
     query: RowQuery,
     reserved: MemoryReservation,
+    compiled: Option<Arc<CompiledSelect>>,
 }
 
 impl<'a> Returning<'a> {
@@ -49,7 +56,8 @@ impl<'a> Returning<'a> {
         let (relation, precision) = (table.relation()?, table.database.options.precision);
         let rows = empty_table_like(context, &table.database, relation, qualifier);
         let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
-        let mut returning = Self { items: items.into(), query: RowQuery { tables: vec![rows], precision }, reserved };
+        let mut returning =
+            Self { items: items.into(), query: RowQuery { tables: vec![rows], precision }, reserved, compiled: None };
         if matches!(table.object, TableOrView::Table(Table::Child(_))) {
             returning.hide_tags(relation);
         }
@@ -114,13 +122,49 @@ impl<'a> Returning<'a> {
         Ok((planned.parameters, Some(planned.columns)))
     }
 
+    /// Returns the compiled clause, if the session has repeated it.
+    pub(super) async fn compile(
+        &mut self,
+        context: &StatementContext,
+        types: &[PgType],
+    ) -> Option<Arc<CompiledSelect>> {
+        if let ([table], None) = (&self.query.tables[..], &self.compiled) {
+            let empty = RowQuery {
+                tables: vec![ChangedRowsTable { batches: Vec::new(), rows: 0, ..table.clone() }],
+                precision: self.query.precision,
+            };
+            self.compiled = context
+                .select_lists
+                .find_or_compile(context, SelectList { items: &self.items, types, rows: Some(&empty) })
+                .await;
+        }
+        self.compiled.clone()
+    }
+
     /// Computes the whole result, in the order of the rows, because ORMs match returned ids to objects by position.
     pub(super) async fn evaluate(
-        self,
+        mut self,
         context: &StatementContext,
         bound: &BoundParameters<'_>,
         tag: &'static str,
     ) -> Result<Rows> {
+        if let Some(compiled) = self.compile(context, bound.types).await
+            && let [changed] = &self.query.tables[0].batches[..]
+            && changed.num_rows() <= COMPILED_ROWS_MAX
+            && let Some(batch) = compiled
+                .expressions
+                .evaluate(Some(changed), &read_parameters(context, bound))
+                .and_then(|columns| RecordBatch::try_new(Arc::clone(&compiled.schema), columns).ok())
+        {
+            let (columns, schema) = (Arc::clone(&compiled.columns), batch.schema());
+            return Ok(Rows {
+                columns,
+                schema,
+                stream: futures::stream::iter([Ok(batch)]).boxed(),
+                tag,
+                binary: false,
+            });
+        }
         let planned = self.plan(context, bound.types).await?;
         let rows = context.run_planned(&planned, context.parameter_values(bound)?).await?;
         buffer_rows(Rows { tag, ..rows }, self.reserved.new_empty()).await

@@ -6,6 +6,7 @@
 mod child_names;
 pub(crate) mod normalized;
 pub(crate) mod reuse;
+pub(crate) mod select_lists;
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};

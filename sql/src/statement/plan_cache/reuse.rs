@@ -33,7 +33,7 @@ pub struct PreparedStatement {
     pub parameters: Vec<PgType>,
     /// The result columns, or `None` if the statement returns no rows.
     pub columns: Option<Arc<[OutputColumn]>>,
-    /// For an INSERT of only parameters and literals, a precompiled form that turns parameter values into rows without
+    /// For a simple INSERT, a precompiled form that turns parameter values into rows without
     /// walking the AST.
     pub(crate) insert: Option<Arc<syntax::insert::template::InsertTemplate>>,
     /// The query plan, kept so that executions can reuse it. It is empty if the statement is not a query.

@@ -83,7 +83,7 @@ impl ConstantReader {
 
 /// Returns whether `expr` adds durations of a fixed length to a literal, as `1767225600000 + 1h` does.
 #[must_use]
-pub fn is_literal_with_durations(expr: &Expr) -> bool {
+fn is_literal_with_durations(expr: &Expr) -> bool {
     split_durations(expr).is_some_and(|(start, steps)| {
         !steps.is_empty()
             && steps.iter().all(|step| step.unit.nanos().is_some())
@@ -156,5 +156,18 @@ fn has_no_arguments(args: &FunctionArguments) -> bool {
         FunctionArguments::None => true,
         FunctionArguments::List(list) => list.args.is_empty(),
         FunctionArguments::Subquery(_) => false,
+    }
+}
+
+/// Returns whether `expr` is a literal or parameter that [`super::from_ast`] can read without evaluating a query.
+#[must_use]
+pub fn is_literal(expr: &Expr) -> bool {
+    match expr {
+        Expr::Value(_) => true,
+        Expr::UnaryOp { op: UnaryOperator::Minus | UnaryOperator::Plus, expr } => {
+            is_literal(expr) && !crate::build::is_placeholder(expr)
+        }
+        Expr::Identifier(name) => ["now", "today", "default"].contains(&name.value.to_ascii_lowercase().as_str()),
+        _ => is_literal_with_durations(expr),
     }
 }

@@ -27,7 +27,7 @@ use sqlparser::ast;
 
 use crate::literal::{ColumnBuilder, LiteralContext, LiteralRules};
 use crate::statement::{Insert, TableName};
-pub use constants::{ConstantReader, is_literal_with_durations};
+pub use constants::{ConstantReader, is_literal};
 
 /// A resolved table, with the properties of its database that apply to inserted rows.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Fast execution of a prepared INSERT … VALUES that contains only parameters and literals.
+//! Fast execution of a prepared INSERT … VALUES.
 //!
 //! A [`InsertTemplate`] is the analyzed statement. Each execution writes its values directly into the columns of an
 //! [`InsertBuffer`] buffer, without using the AST. All executions in a transaction share that buffer, so a pipeline of
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use model::schema::{Column, Table};
 use model::{Catalog, ColumnId, Result, error};
-use sqlparser::ast::{Expr, UnaryOperator, Value as Sql};
+use sqlparser::ast::{Expr, SelectItem, UnaryOperator, Value as Sql};
 
 use super::constants::clock_word;
 use super::stage::{RowStage, RowTarget, Slot};
@@ -21,11 +21,13 @@ const BUFFER_BYTES_MAX: usize = 16 << 20;
 /// The number of rows between two checks of the buffer's size.
 const SIZE_CHECK_ROWS: usize = 1024;
 
-/// A prepared INSERT into one table, whose values are all parameters or literals.
+/// A prepared INSERT into one table.
 #[derive(Debug, PartialEq)]
 pub struct InsertTemplate {
     /// The table.
     pub table: TableName,
+    /// The values that are neither literals nor parameters. The caller evaluates them for each execution.
+    pub expressions: Vec<SelectItem>,
     columns: Option<Vec<ColumnName>>,
     rows: Vec<TemplateRow>,
     /// The number of values in each row.
@@ -46,11 +48,13 @@ struct TemplateItem {
     value: TemplateValue,
 }
 
-/// A value in a template: a parameter, a literal or the current time.
+/// A value in a template: a parameter, an expression, a literal or the current time.
 #[derive(Debug, PartialEq)]
 enum TemplateValue {
     /// A parameter by its 0-based index, so `$1` is 0.
     Parameter(usize),
+    /// An expression by its index.
+    Computed(usize),
     Null,
     Bool(bool),
     Number(String),
@@ -74,7 +78,7 @@ impl InsertTemplate {
         self.columns.as_ref().map_or(at < self.width, |listed| listed.iter().any(|column| column.name == name))
     }
 
-    /// Builds the template of an INSERT. Returns `None` if a value must be evaluated, or if the statement has clauses
+    /// Builds the template of an INSERT. Returns `None` if the statement has literals or clauses
     /// that only the general path supports.
     pub fn from_insert(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
@@ -83,16 +87,23 @@ impl InsertTemplate {
             return None;
         }
         let width = values.first()?.values.len();
-        let mut rows = Vec::with_capacity(values.len());
+        let (mut rows, mut expressions) = (Vec::with_capacity(values.len()), Vec::new());
         for row in values {
             let items = row.values.iter().zip(&row.positions);
             let items = items.map(|(expr, position)| {
-                Some(TemplateItem { position: *position, value: TemplateValue::from_expr(expr)? })
+                let value = match TemplateValue::from_expr(expr) {
+                    None if !super::is_literal(expr) => {
+                        expressions.push(SelectItem::UnnamedExpr(expr.clone()));
+                        TemplateValue::Computed(expressions.len() - 1)
+                    }
+                    value => value?,
+                };
+                Some(TemplateItem { position: *position, value })
             });
             let items = items.collect::<Option<Vec<TemplateItem>>>().filter(|items| items.len() == width)?;
             rows.push(TemplateRow { position: row.position, items });
         }
-        Some(Self { table: target.table.clone(), columns: target.columns.clone(), rows, width })
+        Some(Self { table: target.table.clone(), columns: target.columns.clone(), expressions, rows, width })
     }
 
     /// Returns PostgreSQL's command tag for one execution of this INSERT, such as `INSERT 0 3`.
@@ -185,8 +196,8 @@ impl InsertBuffer {
     }
 
     /// Buffers the rows of one execution of a prepared INSERT. `at` is the index returned by `add_template`, and
-    /// `given` supplies the parameter values. After an error, the transaction has failed and the buffer must not be
-    /// used again.
+    /// `given` and `computed` supply the values of parameters and expressions. After an error, the transaction has failed
+    /// and the buffer must not be used again.
     ///
     /// # Errors
     ///
@@ -195,13 +206,15 @@ impl InsertBuffer {
         &mut self,
         at: usize,
         given: &mut dyn FnMut(usize, &Column) -> Result<BoundValue<'a>>,
+        computed: &dyn Fn(usize, &Column) -> Result<CellValue>,
     ) -> Result<()> {
         let Self { stage, targets, rows, .. } = self;
         let (template, target) = &targets[at];
         for row in &template.rows {
             stage.begin_row(target);
             for (slot, item) in target.slots.iter().zip(&row.items) {
-                put_item(stage, target, *slot, &item.value, given).map_err(|error| error.or_at(item.position))?;
+                put_item(stage, target, *slot, &item.value, given, computed)
+                    .map_err(|error| error.or_at(item.position))?;
             }
             stage.end_row(target).map_err(|error| error.or_at(row.position))?;
             *rows += 1;
@@ -230,6 +243,7 @@ fn put_item<'a>(
     slot: Slot,
     what: &TemplateValue,
     given: &mut dyn FnMut(usize, &Column) -> Result<BoundValue<'a>>,
+    computed: &dyn Fn(usize, &Column) -> Result<CellValue>,
 ) -> Result<()> {
     let literal = match what {
         TemplateValue::Parameter(at) => {
@@ -243,6 +257,12 @@ fn put_item<'a>(
                     return super::general::with_cell_literal(&cell, |literal| stage.put(target, slot, literal));
                 }
             }
+        }
+        TemplateValue::Computed(at) => {
+            let cell = stage
+                .column(target, slot)
+                .map_or_else(|| computed(*at, &super::tbname_column()), |column| computed(*at, column))?;
+            return super::general::with_cell_literal(&cell, |literal| stage.put(target, slot, literal));
         }
         TemplateValue::Null => Literal::Null,
         TemplateValue::Bool(value) => Literal::Bool(*value),

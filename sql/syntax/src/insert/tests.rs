@@ -319,7 +319,9 @@ fn execute_template(text: &str, executions: &[&[CellValue]]) -> (String, String)
         };
         for cells in executions {
             assert_eq!(open.find_template(&template), Some(at));
-            open.append_rows(at, &mut |n, _| Ok(BoundValue::Cell(cells[n].clone())))?;
+            open.append_rows(at, &mut |n, _| Ok(BoundValue::Cell(cells[n].clone())), &|_, _| {
+                unreachable!("there is no expression")
+            })?;
         }
         Ok(print(&open.finish()))
     };
@@ -373,10 +375,9 @@ fn executions_of_a_template_share_a_stage() {
 }
 
 #[test]
-fn template_accepts_only_parameters_and_literals() {
+fn template_refuses_what_needs_the_general_path() {
     for text in [
-        "INSERT INTO d1 VALUES ($1, $2 + 1)",
-        "INSERT INTO d1 VALUES (now + 1s, $1)",
+        "INSERT INTO d1 VALUES ('2026-01-01' + 1s, $1)",
         "INSERT INTO d1 VALUES ($1, DEFAULT)",
         "INSERT INTO d9 USING st TAGS ('x', 1) VALUES ($1)",
         "INSERT INTO d1 VALUES ($1) d2 VALUES ($2)",
