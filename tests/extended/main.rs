@@ -8,6 +8,7 @@ mod backup;
 mod backup_schedules;
 mod clients;
 mod column_types;
+mod dashboard_plans;
 mod disk_space;
 mod drills;
 mod durability;

@@ -10,7 +10,7 @@ mod report;
 use std::cell::RefCell;
 use std::ops::Range;
 
-use tests::grammar::{self, Query, schema};
+use tests::grammar::{self, Query, dashboards, schema};
 use tests::postgres::Postgres;
 use tests::{Options, Server};
 use tokio_postgres::Client;
@@ -96,16 +96,25 @@ async fn with_setup(client: Client, sql: &str) -> Client {
     client
 }
 
-async fn load_databases(server: &Server) {
+/// Returns the statements that create and fill the tables, for PostgreSQL if its argument is true, in two halves.
+type Dataset = fn(bool) -> [Vec<String>; 2];
+
+fn list_ordinary_statements(is_postgres: bool) -> [Vec<String>; 2] {
+    if is_postgres {
+        return [vec![schema::postgres_tables()], schema::inserts()];
+    }
+    let mut halves = [0, 1].map(|half| schema::inserts().into_iter().skip(half).step_by(2).collect::<Vec<_>>());
+    halves[0].insert(0, schema::marigraph_tables());
+    halves
+}
+
+async fn load_databases(server: &Server, dataset: Dataset) {
     let mut client = server.connect("postgres").await;
     for (name, options, flushes) in DATABASES {
-        let mut statements = vec![
-            format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 {options}"),
-            format!("USE {name}"),
-            schema::marigraph_tables(),
-        ];
-        for (half, is_flushed) in flushes.into_iter().enumerate() {
-            statements.extend(schema::inserts().into_iter().skip(half).step_by(2));
+        let mut statements =
+            vec![format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 {options}"), format!("USE {name}")];
+        for (half, is_flushed) in dataset(false).into_iter().zip(flushes) {
+            statements.extend(half);
             statements.extend(is_flushed.then(|| format!("FLUSH DATABASE {name}")));
         }
         for sql in statements {
@@ -114,13 +123,9 @@ async fn load_databases(server: &Server) {
     }
 }
 
-async fn start_postgres() -> Postgres {
+async fn start_postgres(dataset: Dataset) -> Postgres {
     let postgres = Postgres::start().await;
-    let sql = format!(
-        "{} {}; ANALYZE; ALTER USER root SET jit = off",
-        schema::postgres_tables(),
-        schema::inserts().join(";")
-    );
+    let sql = format!("{}; ANALYZE; ALTER USER root SET jit = off", dataset(true).concat().join(";"));
     with_setup(postgres.connect().await, &sql).await;
     postgres
 }
@@ -145,6 +150,12 @@ fn with_partitions(count: usize) -> Options {
 #[tokio::test]
 async fn ordinary_queries() {
     check_queries(&with_partitions(2), read_seeds(1000), grammar::generate).await;
+}
+
+#[tokio::test]
+async fn dashboard_queries() {
+    let options = with_partitions(2).set("query_batch_rows=200");
+    check_queries_on(dashboards::list_statements, &options, read_seeds(400), dashboards::generate).await;
 }
 
 #[tokio::test]
@@ -176,12 +187,16 @@ async fn many_partitions_with_little_memory() {
 }
 
 async fn check_queries(options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
+    check_queries_on(list_ordinary_statements, options, seeds, generate).await;
+}
+
+async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let oracle = std::env::var("ORACLE").unwrap_or_default();
     assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), options).await;
-    load_databases(&server).await;
-    let postgres = if oracle == "optimizer" { None } else { Some(start_postgres().await) };
+    load_databases(&server, dataset).await;
+    let postgres = if oracle == "optimizer" { None } else { Some(start_postgres(dataset).await) };
     let (seeds, report) = (RefCell::new(seeds), RefCell::new(Report::default()));
     let connect = async |optimizer: bool| {
         let settings = format!("SET statement_timeout = '60s'; SET optimizer = {optimizer}");

@@ -38,8 +38,11 @@ fn run_statement(client: &mut RawClient, sql: &str, values: &[&str]) -> QueryRes
 #[tokio::test]
 async fn untyped_parameters() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (server, postgres) = (Server::start(folder.path(), &with_partitions(2)).await, start_postgres().await);
-    load_databases(&server).await;
+    let (server, postgres) = (
+        Server::start(folder.path(), &with_partitions(2)).await,
+        start_postgres(super::list_ordinary_statements).await,
+    );
+    load_databases(&server, super::list_ordinary_statements).await;
     let mut clients = [RawClient::connect(server.port, "mixed"), RawClient::connect(postgres.port, "postgres")];
     for client in &mut clients {
         client.query("CREATE TABLE w (LIKE x); INSERT INTO w SELECT * FROM x");

@@ -5,6 +5,7 @@
 
 mod aggregates;
 mod conditions;
+pub mod dashboards;
 mod edges;
 mod expressions;
 mod json;
