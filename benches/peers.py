@@ -2,7 +2,8 @@
 
 usage: peers.py DuckDB|ClickHouse DATA QUERIES.tsv FOLDER
 
-DATA is rows of cpu (`.csv`), or statements to run first, one a line (`.sql`; `.load` to time the queries).
+DATA is rows of cpu (`.csv`), or statements to run first, one a line (`.sql`; `.load` to time the queries;
+`.cpu` for their CPU time).
 Lines on stdout: `load, seconds, CPU
 seconds, bytes on disk`, then `query, times in ms, rows, sum of all numbers`; the first instance of each query only warms
 up. Counting rows and adding numbers up is not timed. The answer of the first instance, after statements of all of them,
@@ -75,7 +76,7 @@ class ClickHouse:
         self.session.query(sql)
 
     def run(self, sql):
-        return self.session.query(sql.replace(" FROM cpu", " FROM b.cpu") + " SETTINGS max_threads = 1", "TabSeparated")
+        return self.session.query(sql.rstrip(";").replace(" FROM cpu", " FROM b.cpu") + " SETTINGS max_threads = 1", "TabSeparated")
 
     def rows(self, sql):
         return str(self.run(sql)).splitlines()
@@ -96,6 +97,7 @@ def main():
     name, data, queries, folder = sys.argv[1:]
     engine = {"DuckDB": DuckDB, "ClickHouse": ClickHouse}[name]()
     every = data.endswith(".sql")
+    clock = time.process_time if data.endswith(".cpu") else time.perf_counter
     start, cpu = time.perf_counter(), time.process_time()
     if not data.endswith(".csv"):
         for sql in open(data):
@@ -113,9 +115,9 @@ def main():
                     out.writelines(row + "\n" for row in engine.rows(sql))
             if every:
                 continue
-            start = time.perf_counter()
+            start = clock()
             answer = engine.run(sql)
-            elapsed = time.perf_counter() - start
+            elapsed = clock() - start
             if number > 0:
                 times.append(elapsed * 1e3)
                 more, numbers = engine.digest(answer)

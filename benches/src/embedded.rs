@@ -88,18 +88,21 @@ pub(crate) async fn duckdb_results<'a>(
     Some(answers)
 }
 
-/// Times queries on DuckDB after `statements` have loaded `rows` rows. Returns `None` if DuckDB is not installed.
-pub(crate) async fn time_duckdb<'a>(
+/// Times queries on an engine after `statements` have loaded `rows` rows. Returns `None` if it is not installed.
+pub(crate) async fn time_engine<'a>(
+    engine: &str,
+    uses_cpu_time: bool,
     statements: &[String],
     rows: usize,
     texts: impl Iterator<Item = (&'a str, Vec<String>)>,
     report: &mut Report,
 ) -> Option<HashMap<String, QueryTiming>> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (script, list) = (folder.path().join("rows.load"), folder.path().join("queries.tsv"));
+    let (script, list) =
+        (folder.path().join(if uses_cpu_time { "rows.cpu" } else { "rows.load" }), folder.path().join("queries.tsv"));
     std::fs::write(&script, statements.join("\n")).expect("statements can be written");
     write_queries(&list, texts).expect("queries can be written");
-    run_engine("DuckDB", &[&script, &list, folder.path()], rows, report).await
+    run_engine(engine, &[&script, &list, folder.path()], rows, report).await
 }
 
 fn export_rows(data: &Path, arguments: &Arguments) -> std::io::Result<usize> {

@@ -16,6 +16,8 @@ use crate::servers::{BenchSubject, MarigraphServer, Peer};
 
 /// A query that takes longer counts as failed.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
+/// The CPU time of a server is counted in ticks of 10 ms, so one run repeats its query for at least this long.
+const CPU_RUN: Duration = Duration::from_millis(50);
 /// The size of the messages of a COPY.
 const MESSAGE_BYTES: usize = 1 << 16;
 
@@ -37,6 +39,10 @@ pub(crate) struct Workload<'a> {
     pub(crate) zone: &'static str,
     /// Whether each query determines the order of all its rows.
     pub(crate) is_ordered: bool,
+    /// Whether to report CPU time instead of elapsed time.
+    pub(crate) uses_cpu_time: bool,
+    /// The parts of the queries that ClickHouse spells differently. Without any, it does not run.
+    pub(crate) clickhouse_spellings: &'static [(&'static str, &'static str)],
 }
 
 /// Returns false if one of our queries failed, or if answers differ.
@@ -51,8 +57,12 @@ pub(crate) async fn run(workload: &Workload<'_>, arguments: &Arguments, report: 
     if arguments.embedded {
         engines.extend(measure_duckdb(workload, arguments, report).await);
     }
+    let agree = compare_answers(workload, &engines, report);
+    if arguments.embedded && !workload.clickhouse_spellings.is_empty() {
+        engines.extend(measure_clickhouse(workload, arguments, report).await);
+    }
     report_times(workload, &engines, report);
-    compare_answers(workload, &engines, report)
+    agree
 }
 
 fn count_cores() -> usize {
@@ -93,7 +103,10 @@ async fn measure_server(
     }
     let mut timings = Vec::new();
     for (name, sql) in &workload.queries {
-        let timing = time_query(subject, sql, arguments.instances).await;
+        let timing = match workload.uses_cpu_time {
+            true => measure_cpu_time(subject, sql, arguments.instances).await,
+            false => time_query(subject, sql, arguments.instances).await,
+        };
         let describe =
             |error: tokio_postgres::Error| error.as_db_error().map_or(error.to_string(), ToString::to_string);
         timings.push(
@@ -114,6 +127,26 @@ async fn time_query(subject: &BenchSubject, sql: &str, runs: usize) -> Result<Qu
     Ok(QueryTiming::new(times, answer.len(), 0.0, answer))
 }
 
+/// Runs a query once for its answer, and then returns the server's mean CPU time.
+async fn measure_cpu_time(
+    subject: &BenchSubject,
+    sql: &str,
+    runs: usize,
+) -> Result<QueryTiming, tokio_postgres::Error> {
+    let answer = QueryResult::from_messages(&subject.client().simple_query(sql).await?);
+    let (before, started, mut count) = (crate::cpu::seconds(subject.pid), Instant::now(), 0);
+    while started.elapsed() < CPU_RUN * runs as u32 {
+        subject.client().simple_query(sql).await?;
+        count += 1;
+    }
+    Ok(QueryTiming::new(
+        vec![(crate::cpu::seconds(subject.pid) - before) * 1e3 / f64::from(count)],
+        answer.len(),
+        0.0,
+        answer,
+    ))
+}
+
 async fn measure_duckdb(workload: &Workload<'_>, arguments: &Arguments, report: &mut Report) -> Option<EngineTimings> {
     let mut statements = vec![format!("SET threads = {}; SET TimeZone = '{}'", count_cores(), workload.zone)];
     for (name, create) in (workload.define_tables)(Dialect::DuckDb) {
@@ -121,10 +154,42 @@ async fn measure_duckdb(workload: &Workload<'_>, arguments: &Arguments, report: 
         statements.extend([create, format!("COPY {name} FROM '{file}' (FORMAT csv, DELIMITER '|', HEADER false)")]);
     }
     statements.push("CHECKPOINT".to_owned());
-    let queries = &workload.queries;
-    let texts = queries.iter().map(|(name, sql)| (name.as_str(), vec![sql.clone(); arguments.instances + 1]));
-    let mut timings = embedded::time_duckdb(&statements, workload.rows, texts, report).await?;
-    Some(("DuckDB".to_owned(), queries.iter().map(|(name, _)| timings.remove(name)).collect()))
+    measure_embedded("DuckDB", &statements, &[], workload, arguments, report).await
+}
+
+async fn measure_clickhouse(
+    workload: &Workload<'_>,
+    arguments: &Arguments,
+    report: &mut Report,
+) -> Option<EngineTimings> {
+    let mut statements = vec![format!(
+        "SET session_timezone = '{}', format_csv_delimiter = '|', date_time_input_format = 'best_effort'",
+        workload.zone
+    )];
+    for (name, create) in (workload.define_tables)(Dialect::ClickHouse) {
+        let file = workload.folder.join(name).display().to_string().replace('\'', "''");
+        statements.extend([
+            create,
+            format!("INSERT INTO {name} SELECT * FROM file('{file}', 'CSV')"),
+            format!("OPTIMIZE TABLE {name} FINAL"),
+        ]);
+    }
+    measure_embedded("ClickHouse", &statements, workload.clickhouse_spellings, workload, arguments, report).await
+}
+
+async fn measure_embedded(
+    engine: &str,
+    statements: &[String],
+    spellings: &[(&str, &str)],
+    workload: &Workload<'_>,
+    arguments: &Arguments,
+    report: &mut Report,
+) -> Option<EngineTimings> {
+    let respell = |sql: &String| spellings.iter().fold(sql.clone(), |sql, (ours, theirs)| sql.replace(ours, theirs));
+    let texts = workload.queries.iter().map(|(name, sql)| (name.as_str(), vec![respell(sql); arguments.instances + 1]));
+    let mut timings =
+        embedded::time_engine(engine, workload.uses_cpu_time, statements, workload.rows, texts, report).await?;
+    Some((engine.to_owned(), workload.queries.iter().map(|(name, _)| timings.remove(name)).collect()))
 }
 
 fn report_times(workload: &Workload<'_>, engines: &[EngineTimings], report: &mut Report) {

@@ -12,7 +12,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let rows = dashboards::write_tables(folder.path(), arguments.rows).expect("the tables can be written");
     let mut agree = true;
     for zone in ["UTC", "Europe/Berlin"] {
-        report.line(&format!("In the time zone {zone}:\n"));
+        report.line(&format!("CPU time in the time zone {zone}:\n"));
         let workload = Workload {
             folder: folder.path(),
             rows,
@@ -21,6 +21,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             queries: dashboards::list_queries(),
             zone,
             is_ordered: true,
+            uses_cpu_time: true,
+            clickhouse_spellings: &dashboards::CLICKHOUSE_SPELLINGS,
         };
         agree &= same_text::run(&workload, arguments, report).await;
     }

@@ -14,17 +14,30 @@ const TURNS: usize = 3;
 
 const INSERT: &str = "INSERT INTO events VALUES (now(), :row)";
 const NEWEST: &str = "SELECT ts, v FROM readings WHERE device = :device ORDER BY ts DESC LIMIT 1";
+const NEWEST_BY_EXPRESSION: &str =
+    "SELECT ts, v FROM readings WHERE device = abs(:device::int) ORDER BY ts DESC LIMIT 1";
 const LOOKUP: &str = "SELECT name, balance FROM accounts WHERE id = :row";
 
 /// The name, pgbench's query mode, whether each commit is synced, and the text of each statement.
-const STATEMENTS: [(&str, &str, bool, &str); 7] = [
+const STATEMENTS: [(&str, &str, bool, &str); 8] = [
     ("SELECT 1", "simple", false, "SELECT 1"),
     ("newest row by tag", "prepared", false, NEWEST),
     ("newest row by tag", "simple", false, NEWEST),
+    ("newest row by an expression", "prepared", false, NEWEST_BY_EXPRESSION),
     ("lookup by primary key", "prepared", false, LOOKUP),
     ("lookup by primary key", "simple", false, LOOKUP),
     ("INSERT, no sync", "prepared", false, INSERT),
     ("INSERT, each synced", "prepared", true, INSERT),
+];
+
+/// The number of statements in one pipeline.
+const BATCH_STATEMENTS: usize = 200;
+/// The name and the text of each statement that is sent in batches.
+const BATCHES: [(&str, &str); 4] = [
+    ("casts", "INSERT INTO events VALUES (timestamptz 'epoch' + :second::int * interval '1 s', :row::int)"),
+    ("a function", "INSERT INTO events VALUES (to_timestamp(:second), :row)"),
+    ("RETURNING", "INSERT INTO events VALUES (to_timestamp(:second), :row) RETURNING ts"),
+    ("a SERIAL key and RETURNING", "INSERT INTO orders (v) VALUES (:row) RETURNING id"),
 ];
 
 /// Runs the mode. It panics if a statement fails or returns a wrong row.
@@ -50,15 +63,38 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         }
         rates.iter_mut().for_each(|rates| rates.sort_by(f64::total_cmp));
         let medians: Vec<f64> = rates.iter().map(|rates| rates[TURNS / 2]).collect();
-        let mut row = vec![format!("{name}, {mode}"), format_count(medians[0])];
-        row.extend(
-            medians[1..].iter().flat_map(|theirs| [format_count(*theirs), format!("{:.2}", medians[0] / theirs)]),
-        );
-        rows.push(row);
+        rows.push(format_rates(&format!("{name}, {mode}"), &medians));
     }
     let mut head = vec!["statements per second", "ours"];
     head.extend(subjects[1..].iter().flat_map(|peer| [peer.name.as_str(), "ours / peer"]));
     report.table(&head, &rows);
+    head[0] = "batched INSERTs per CPU second, with";
+    for subject in &subjects {
+        set_durability(subject, false).await;
+    }
+    report.table(
+        &head,
+        &BATCHES.map(|(name, sql)| {
+            format_rates(
+                name,
+                &subjects.iter().map(|subject| measure_batches(subject, sql, arguments)).collect::<Vec<_>>(),
+            )
+        }),
+    );
+}
+
+fn format_rates(name: &str, rates: &[f64]) -> Vec<String> {
+    let peers = rates[1..].iter().flat_map(|theirs| [format_count(*theirs), format!("{:.2}", rates[0] / theirs)]);
+    [name.to_owned(), format_count(rates[0])].into_iter().chain(peers).collect()
+}
+
+/// Returns the statements per second of the server's CPU time.
+fn measure_batches(subject: &BenchSubject, sql: &str, arguments: &Arguments) -> f64 {
+    let statements = format!("\\set second :second + 1\n{sql};\n").repeat(BATCH_STATEMENTS);
+    let script = format!("\\set second 1790000000 + :row\n\\startpipeline\n{statements}\\endpipeline");
+    let before = crate::cpu::seconds(subject.pid);
+    let batches = run_pgbench(subject, "prepared", &script, arguments) * arguments.seconds as f64;
+    batches * BATCH_STATEMENTS as f64 / (crate::cpu::seconds(subject.pid) - before)
 }
 
 async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
@@ -78,6 +114,7 @@ async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
     for sql in [
         readings,
         events,
+        "CREATE TABLE orders (id serial PRIMARY KEY, v int)",
         "CREATE TABLE accounts (id int PRIMARY KEY, name text, balance bigint)",
         &format!("INSERT INTO readings (tbname, ts, v, device) SELECT {reading} FROM {numbers}"),
         &format!("INSERT INTO accounts SELECT n, 'account ' || n, n * 7 FROM {numbers} ORDER BY n"),

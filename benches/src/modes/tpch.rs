@@ -17,6 +17,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         queries: tpch::list_queries(),
         zone: "UTC",
         is_ordered: false,
+        uses_cpu_time: false,
+        clickhouse_spellings: &[],
     };
     same_text::run(&workload, arguments, report).await
 }

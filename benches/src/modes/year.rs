@@ -164,7 +164,9 @@ async fn add_duckdb(lines: &mut [queries::QueryComparison], arguments: &Argument
         Some((question.name, question.instances(instances, extent(arguments), Dialect::DuckDb)?))
     });
     let rows = arguments.hosts * arguments.days * TICKS_PER_DAY;
-    let Some(mut runs) = embedded::time_duckdb(&statements, rows, texts, report).await else { return false };
+    let Some(mut runs) = embedded::time_engine("DuckDB", false, &statements, rows, texts, report).await else {
+        return false;
+    };
     lines.iter_mut().for_each(|line| line.peers.push(runs.remove(line.name)));
     true
 }

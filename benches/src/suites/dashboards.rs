@@ -24,16 +24,35 @@ const EVENTS: [(&str, &str); 4] = [
 pub(crate) const INDEXES: [&str; 3] =
     ["CREATE INDEX ON readings (ts)", "CREATE INDEX ON readings (device, ts)", "CREATE INDEX ON logs (ts)"];
 
+/// PostgreSQL's spellings that ClickHouse lacks, with its own.
+pub(crate) const CLICKHOUSE_SPELLINGS: [(&str, &str); 5] = [
+    ("T12:00:00Z'", "T12:00:00Z'::DateTime64(3)"),
+    ("percentile_cont", "quantileExactInclusive"),
+    (" WITHIN GROUP (ORDER BY ", "("),
+    ("stddev(", "stddevSamp("),
+    ("::numeric", "::Nullable(Decimal(18, 6))"),
+];
+
 /// Returns the name and the CREATE statement of each table.
 pub(crate) fn define_tables(dialect: Dialect) -> Vec<(&'static str, String)> {
-    let series = |name, columns| match dialect {
+    let series = |name, columns: &str| match dialect {
+        Dialect::ClickHouse => {
+            let columns = columns.replacen("float8", "Nullable(double)", 1).replace("float8", "double");
+            let labels = "LowCardinality(String)";
+            (
+                name,
+                format!(
+                    "CREATE TABLE {name} (tbname {labels}, ts DateTime64(3), {columns}, device {labels}) ORDER BY (device, ts)"
+                ),
+            )
+        }
         Dialect::Marigraph => (name, format!("CREATE STABLE {name} (ts timestamp, {columns}) TAGS (device text)")),
         _ => (name, format!("CREATE TABLE {name} (tbname text, ts timestamptz, {columns}, device text)")),
     };
     vec![
         series("readings", "temperature float8, power float8, battery int"),
         series("logs", "level text, message text"),
-        ("devices", "CREATE TABLE devices (device text PRIMARY KEY, region text, rated float8)".to_owned()),
+        ("devices", "CREATE TABLE devices (device text PRIMARY KEY, region text, rated double precision)".to_owned()),
     ]
 }
 
