@@ -19,8 +19,8 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use super::asof_join;
 use super::runtime::planner_pool::CancellableRule;
 use super::workarounds::{
-    duplicates, dynamic_filters, equal_literals, false_orders, filters, in_lists, lost_orders, merge_joins, merges,
-    nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
+    duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists, lost_orders,
+    merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
 };
 use rule_wrapper::{PhysicalRule, Rule};
 
@@ -134,6 +134,7 @@ impl RuleSet {
         rules = corrected.map(|rule| Arc::new(CancellableRule(rule)) as _).collect();
         rules.insert(0, Arc::new(pushdown::PushdownRule));
         rules.insert(1, Arc::new(crate::exec::grouping_sets::GroupingSetsRule));
+        rules.insert(2, Arc::new(false_constants::FalseConstantRule));
         if self != Self::Required {
             rules.insert(2, Arc::new(memoize::MemoizeRule));
             rules.push(Arc::new(run_aggregates::RunAggregateRule));

@@ -34,6 +34,7 @@ use crate::plan::rules::spills::has_hash_join;
 use crate::plan::runtime::inline;
 use crate::plan::runtime::query_state::QueryState;
 use crate::plan::scans::all_nodes;
+use crate::plan::workarounds::false_constants::hide_equations;
 use crate::tables::filter::{has_parameter, without_qualifiers};
 use crate::tree::Tree;
 
@@ -140,6 +141,7 @@ impl CachedPhysicalPlan {
         if let Some((filter, predicate)) = plan.downcast_ref::<FilterExec>().zip(self.predicate.as_ref()) {
             let schema = DFSchema::try_from(filter.input().schema())?;
             let predicate = self.state.create_physical_expr(bind_expr(predicate.clone(), values)?.data, &schema)?;
+            let predicate = hide_equations(&predicate, schema.inner()).unwrap_or(predicate);
             return Ok(Some(Arc::new(
                 FilterExecBuilder::from(filter)
                     .with_input(Arc::clone(&children[0]))

@@ -6,6 +6,7 @@
 pub(crate) mod duplicates;
 pub(crate) mod dynamic_filters;
 pub(crate) mod equal_literals;
+pub(crate) mod false_constants;
 pub(crate) mod false_orders;
 pub(crate) mod fence;
 pub(crate) mod filters;
