@@ -4,6 +4,7 @@
 pub mod bytea_agg;
 mod distinct;
 mod exact;
+mod extremes;
 pub mod histogram;
 mod interval_average;
 mod mode;
@@ -17,13 +18,14 @@ use datafusion::arrow::array::{ArrayRef, BooleanArray};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumulator};
 
-/// Returns all aggregate functions defined here. `sum`, `avg`, the standard deviations and the variances replace
-/// DataFusion's.
+/// Returns all aggregate functions defined here. `sum`, `avg`, `min`, `max`, the standard deviations and the
+/// variances replace DataFusion's.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
     let mut all = selection::all();
     all.extend(sum::all());
     all.extend(twa::all());
+    all.extend(extremes::all());
     all.extend(moving::all());
     all.extend([mode::function(), histogram::function()]);
     all
