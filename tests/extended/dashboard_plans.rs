@@ -11,6 +11,7 @@ SELECT * FROM flat ORDER BY ts DESC, tbname LIMIT 5 => top 5 by ts => 50
 SELECT * FROM fleet WHERE level LIKE '%1' ORDER BY ts DESC, tbname LIMIT 5 => top 5 by ts => 600
 SELECT region, ts::date, avg(w), sum(rated) FROM fleet JOIN owners USING (device) GROUP BY 1, 2 => VgroupAggregate => 50
 SELECT count(*), sum(n) FROM fleet JOIN owners USING (device) WHERE rated = 15 => VgroupAggregate => 1
+SELECT sum(n) FROM fleet WHERE extract(hour FROM ts) > 4 AND extract(day FROM ts) < 6 => VgroupAggregate => 50
 SELECT count(DISTINCT device), avg(w) FROM fleet => VgroupAggregate => 6
 SELECT sum(10 / site * n) FROM fleet JOIN owners USING (device) WHERE rated = 0 => HashJoin => 2400
 SELECT device, ts::date, sum(w * 2) FROM fleet GROUP BY 1, 2 => RunAggregate => 2400

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray, RecordBatch, new_null_array};
 use datafusion::arrow::compute::{cast, filter_record_batch};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Int64Type, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Int64Type, SchemaRef};
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use model::TimeRange;
@@ -15,6 +15,7 @@ pub(crate) struct DerivedGroups {
     pub(crate) conditions: Vec<Arc<dyn PhysicalExpr>>,
     /// The times for which the requested windows are right.
     pub(crate) valid: TimeRange,
+    /// The columns of the scan, all nullable.
     pub(crate) scan_schema: SchemaRef,
     /// For each column of the scan, the column of the response that has its value.
     pub(crate) sources: Vec<Option<usize>>,
@@ -53,7 +54,6 @@ impl DerivedGroups {
         };
         let fields = self.scan_schema.fields();
         let columns = fields.iter().zip(&self.sources).map(build_column).collect::<Result<_, _>>()?;
-        let nullable: Vec<_> = fields.iter().map(|field| Field::clone(field).with_nullable(true)).collect();
-        Ok(RecordBatch::try_new(Arc::new(Schema::new(nullable)), columns)?)
+        Ok(RecordBatch::try_new(Arc::clone(&self.scan_schema), columns)?)
     }
 }

@@ -51,6 +51,17 @@ pub(crate) fn memoize(expr: &PhysicalExprRef, schema: &Schema) -> Result<Physica
     Arc::clone(expr).transform_down(wrap).data()
 }
 
+/// Reverses [`memoize`].
+pub(crate) fn unwrap_memoized(expr: &PhysicalExprRef) -> Result<PhysicalExprRef> {
+    let unwrap = |part: PhysicalExprRef| {
+        Ok(match part.downcast_ref::<MemoizedExpr>() {
+            Some(memoized) => Transformed::yes(replace_column(&memoized.body, &memoized.operand)?),
+            None => Transformed::no(part),
+        })
+    };
+    Arc::clone(expr).transform_up(unwrap).data()
+}
+
 /// Returns whether one operation takes much longer than hashing its argument.
 fn is_costly(expr: &PhysicalExprRef, schema: &Schema) -> bool {
     let has_slow_type = |part: &PhysicalExprRef| {
@@ -141,6 +152,18 @@ impl MemoizedExpr {
         self.body.evaluate(&batch)?.into_array(batch.num_rows())
     }
 
+    /// Returns the result for each value of the operand.
+    pub(super) fn apply_to_distinct(&self, values: ArrayRef) -> Result<ArrayRef> {
+        if let Some(DistinctRows { firsts, positions }) = self.find_distinct(&values)? {
+            let results = self.apply(take(&values, &firsts, None)?)?;
+            let longest = results.as_string_opt::<i32>().and_then(|texts| texts.offsets().lengths().max());
+            if longest.unwrap_or_else(|| column_bytes(&results) / results.len()) <= RESULT_BYTES_MAX {
+                return Ok(take(&results, &positions, None)?);
+            }
+        }
+        self.apply(values)
+    }
+
     fn find_distinct(&self, values: &ArrayRef) -> Result<Option<DistinctRows>> {
         Ok(match (&self.windows, values.data_type()) {
             _ if values.len() < ROWS_MIN => None,
@@ -160,7 +183,7 @@ impl MemoizedExpr {
 }
 
 /// Replaces the only column of an expression.
-pub(crate) fn replace_column(expr: &PhysicalExprRef, with: &PhysicalExprRef) -> Result<PhysicalExprRef> {
+fn replace_column(expr: &PhysicalExprRef, with: &PhysicalExprRef) -> Result<PhysicalExprRef> {
     let replace = |part: PhysicalExprRef| {
         Ok(if part.is::<Column>() { Transformed::yes(Arc::clone(with)) } else { Transformed::no(part) })
     };
@@ -185,7 +208,8 @@ impl DistinctRows {
                     firsts.push(row as u32);
                     firsts.len() as u32 - 1
                 });
-                if firsts.len() > DISTINCT_ALLOWANCE + row / 2 {
+                // Windows come back with the next series.
+                if firsts.len() > DISTINCT_ALLOWANCE + row / 2 && !values.data_type().is_temporal() {
                     return None;
                 }
             }
@@ -201,15 +225,7 @@ impl PhysicalExpr for MemoizedExpr {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        let values = self.operand.evaluate(batch)?.into_array(batch.num_rows())?;
-        if let Some(DistinctRows { firsts, positions }) = self.find_distinct(&values)? {
-            let results = self.apply(take(&values, &firsts, None)?)?;
-            let longest = results.as_string_opt::<i32>().and_then(|texts| texts.offsets().lengths().max());
-            if longest.unwrap_or_else(|| column_bytes(&results) / results.len()) <= RESULT_BYTES_MAX {
-                return Ok(take(&results, &positions, None)?.into());
-            }
-        }
-        Ok(self.apply(values)?.into())
+        Ok(self.apply_to_distinct(self.operand.evaluate(batch)?.into_array(batch.num_rows())?)?.into())
     }
 
     fn children(&self) -> Vec<&PhysicalExprRef> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Array};
 use arrow::compute::{take_arrays, take_record_batch};
-use arrow::datatypes::{Int64Type, SchemaRef};
+use arrow::datatypes::{Field, Int64Type, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::common::cast::as_boolean_array;
 use datafusion::execution::TaskContext;
@@ -31,6 +31,7 @@ use sql_context::memory::query_context::check_cancelled;
 
 use super::boilerplate::plan_methods;
 use super::key_runs::{evaluate_all, find_run_starts};
+use super::memoized::MemoizedExpr;
 use super::rebatch::split_batches;
 
 /// The states are passed on when they would fill this many batches.
@@ -141,7 +142,14 @@ struct RunReader {
 impl RunReader {
     /// Reads until the input ends, or the groups are too many to keep.
     async fn next_states(&mut self) -> Result<Option<RecordBatch>> {
-        let key_schema = Arc::new(self.plan.schema().project(&Vec::from_iter(0..self.plan.keys.len()))?);
+        let describe_key = |key| {
+            Ok(Field::new(
+                "key",
+                as_window_key(key).map_or(key, |own| &own.operand).data_type(&self.plan.input.schema())?,
+                true,
+            ))
+        };
+        let key_schema = Arc::new(Schema::new(self.plan.keys.iter().map(describe_key).collect::<Result<Vec<_>>>()?));
         let mut keys =
             (!self.plan.keys.is_empty()).then(|| new_group_values(key_schema, &GroupOrdering::None)).transpose()?;
         let mut accumulators =
@@ -170,6 +178,11 @@ impl RunReader {
             return Ok(None);
         }
         let mut columns = keys.map_or(Ok(Vec::new()), |mut keys| keys.emit(EmitTo::All))?;
+        for (key, column) in self.plan.keys.iter().zip(&mut columns) {
+            if let Some(function) = as_window_key(key) {
+                *column = function.apply_to_distinct(Arc::clone(column))?;
+            }
+        }
         for mut accumulator in accumulators {
             columns.extend(accumulator.state(EmitTo::All)?);
         }
@@ -183,7 +196,7 @@ impl RunReader {
         let (mut groups, rows) = (Vec::with_capacity(batch.num_rows()), batch.num_rows());
         if self.paused_batches > 0 {
             self.paused_batches -= 1;
-            known.intern(&evaluate_all(&self.plan.keys, batch)?, &mut groups)?;
+            known.intern(&evaluate_keys(&self.plan.keys, batch)?, &mut groups)?;
             return Ok(groups);
         }
         let (starts, mut run_groups) = (UInt32Array::from(find_run_starts(&self.plan.keys, batch)?), Vec::new());
@@ -191,11 +204,28 @@ impl RunReader {
             self.paused_batches = PAUSE_BATCHES;
         }
         let firsts = if batch.num_columns() == 0 { batch.slice(0, 1) } else { take_record_batch(batch, &starts)? };
-        known.intern(&evaluate_all(&self.plan.keys, &firsts)?, &mut run_groups)?;
+        known.intern(&evaluate_keys(&self.plan.keys, &firsts)?, &mut run_groups)?;
         let ends = starts.values()[1..].iter().map(|end| *end as usize).chain([rows]);
         ends.zip(run_groups).for_each(|(end, group)| groups.resize(end, group));
         Ok(groups)
     }
+}
+
+/// Returns a key that is constant within time windows. Rows are grouped by the window, and the key is computed at the end.
+fn as_window_key(key: &PhysicalExprRef) -> Option<&MemoizedExpr> {
+    key.downcast_ref::<MemoizedExpr>().filter(|own| own.windows.is_some())
+}
+
+fn evaluate_keys(keys: &[PhysicalExprRef], batch: &RecordBatch) -> Result<Vec<ArrayRef>> {
+    let evaluate = |key| match as_window_key(key) {
+        Some(MemoizedExpr { operand, windows: Some(windows), .. }) => {
+            let times = operand.evaluate(batch)?.into_array(batch.num_rows())?;
+            let starts = windows.list_starts(sql_functions::to_numbers::<Int64Type>(&times)?.values()).collect();
+            Ok(arrow::compute::cast(&Int64Array::new(starts, times.nulls().cloned()), times.data_type())?)
+        }
+        _ => key.evaluate(batch)?.into_array(batch.num_rows()),
+    };
+    keys.iter().map(evaluate).collect()
 }
 
 impl AggregateCall {

@@ -137,7 +137,6 @@ impl RuleSet {
         rules.insert(2, Arc::new(false_constants::FalseConstantRule));
         if self != Self::Required {
             rules.insert(2, Arc::new(memoize::MemoizeRule));
-            rules.push(Arc::new(run_aggregates::RunAggregateRule));
         }
         rules.push(Arc::new(top_k::PartitionedTopKRule));
         rules.push(Arc::new(merges::FullMergeOrderRule));
@@ -151,6 +150,9 @@ impl RuleSet {
         }
         if self == Self::All {
             rules.push(Arc::new(crate::exec::rank::SortedRankRule));
+        }
+        if self != Self::Required {
+            rules.push(Arc::new(run_aggregates::RunAggregateRule));
         }
         rules
     }

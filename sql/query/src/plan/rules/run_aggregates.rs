@@ -11,6 +11,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::windows::BoundedWindowAggExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, InputOrderMode, Partitioning};
 use model::scan::Output;
 
@@ -18,6 +19,8 @@ use super::memoize::is_simple_partial;
 use crate::exec::memoized::MemoizedExpr;
 use crate::exec::run_aggregate::{AggregateCall, CallInput, RunAggregateExec};
 use crate::exec::scan::VgroupScanExec;
+use crate::exec::streaming_window::WalkExec;
+use crate::exec::table_order::TableOrderExec;
 use crate::plan::workarounds::dynamic_filters::find_source;
 use crate::tree::Tree;
 
@@ -46,7 +49,7 @@ fn replace_aggregate(plan: &Plan) -> Option<Plan> {
     let (input, keys) = (aggregate.input(), aggregate.group_expr().input_exprs());
     // The operators above may rely on an order, a constant or a partitioning, which the replacement does not declare.
     let has_properties = *aggregate.input_order_mode() != InputOrderMode::Linear
-        || !plan.equivalence_properties().eq_group().is_empty()
+        || plan.equivalence_properties().eq_group().iter().any(|class| class.iter().any(|own| own.is::<Column>()))
         || matches!(plan.output_partitioning(), Partitioning::Hash(..));
     if has_properties || keys.is_empty() || !keys.iter().all(|key| comes_in_runs(key, input)) {
         return None;
@@ -84,6 +87,10 @@ fn comes_in_runs(expr: &PhysicalExprRef, plan: &Plan) -> bool {
         (Some(source), _) => comes_in_runs(&source, last),
         // The partner of a row changes only with its key.
         (None, Some(join)) => join.on().iter().all(|(_, key)| comes_in_runs(key, last)),
-        (None, None) => false,
+        (None, None) => {
+            let appends_columns =
+                plan.is::<WalkExec>() || plan.is::<TableOrderExec>() || plan.is::<BoundedWindowAggExec>();
+            appends_columns && column.index() < last.schema().fields().len() && comes_in_runs(expr, last)
+        }
     }
 }

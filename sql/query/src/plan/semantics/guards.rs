@@ -278,3 +278,29 @@ impl ScalarUDFImpl for GuardedChain {
         Ok(ColumnarValue::Array(Arc::new(self.evaluate(&batch)?)))
     }
 }
+
+/// Replaces guarded chains with AND and OR. The result is fit for analysis, but not for evaluation.
+pub(crate) fn remove_guards(expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+    use datafusion::physical_expr::{ScalarFunctionExpr, expressions};
+    Arc::clone(expr)
+        .transform_down(|part| {
+            let call = part.downcast_ref::<ScalarFunctionExpr>();
+            let Some((call, chain)) =
+                call.and_then(|call| Some((call, call.fun().inner().downcast_ref::<GuardedChain>()?)))
+            else {
+                return Ok(Transformed::no(part));
+            };
+            let operator = if chain.kind == ChainKind::Or { Operator::Or } else { Operator::And };
+            let joined = chain.operands[1..].iter().cloned().fold(Arc::clone(&chain.operands[0]), |all, next| {
+                Arc::new(expressions::BinaryExpr::new(all, operator, next))
+            });
+            let bind = |inner: Arc<dyn PhysicalExpr>| {
+                Ok(match inner.downcast_ref::<expressions::Column>() {
+                    Some(column) => Transformed::yes(Arc::clone(&call.args()[column.index()])),
+                    None => Transformed::no(inner),
+                })
+            };
+            Ok(Transformed::yes(crate::exec::memoized::unwrap_memoized(&joined)?.transform_up(bind)?.data))
+        })
+        .data()
+}

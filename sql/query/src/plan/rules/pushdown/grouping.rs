@@ -17,7 +17,9 @@ use sql_functions::window;
 use super::input::ScanInput;
 use crate::exec::aggregate::StateColumn;
 use crate::exec::derived_groups::DerivedGroups;
+use crate::exec::memoized::memoize;
 use crate::exec::scan::VgroupScanExec;
+use crate::plan::semantics::guards::remove_guards;
 
 type Expr = Arc<dyn PhysicalExpr>;
 
@@ -44,7 +46,7 @@ impl Grouping {
             is_clause.push(of_clause.is_some());
             match of_clause {
                 Some(windows) => all_windows.push(windows),
-                None => steps.collect_borders(expr, &mut borders).then_some(())?,
+                None => steps.collect_borders(&remove_guards(expr).ok()?, &mut borders).then_some(())?,
             }
             let mut used: Vec<usize> = collect_columns(expr).iter().map(Column::index).collect();
             used.sort_unstable();
@@ -71,12 +73,15 @@ impl Grouping {
                 Some(StateColumn::Column(window))
             }
             None => {
-                derived_keys.push(Arc::clone(key));
+                derived_keys.push(memoize(key, &scan_schema).ok()?);
                 Some(StateColumn::Derived(derived_keys.len() - 1))
             }
         };
-        let (keys, conditions) =
-            (keys.iter().zip(is_clause).map(locate).collect::<Option<_>>()?, input.other_conditions.clone());
+        let keys = keys.iter().zip(is_clause).map(locate).collect::<Option<_>>()?;
+        let conditions =
+            input.other_conditions.iter().map(|own| memoize(own, &scan_schema).ok()).collect::<Option<_>>()?;
+        let nullable = scan_schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
+        let scan_schema = Arc::new(arrow::datatypes::Schema::new(nullable.collect::<Vec<_>>()));
         let derived =
             DerivedGroups { keys: derived_keys, conditions, valid: steps.valid, scan_schema, sources, window };
         (all_windows.len() <= 1).then(|| Self { series, windows: all_windows.pop(), keys, derived })

@@ -28,7 +28,7 @@ use model::ColumnId;
 use model::scan::{Output, ScanRequest};
 
 use super::input::ScanInput;
-use crate::exec::memoized::ConstantWindows;
+use crate::exec::memoized::{ConstantWindows, memoize};
 use crate::exec::run_aggregate::{AggregateCall, CallInput, RunAggregateExec};
 use crate::plan::rules::run_aggregates::has_small_state;
 use crate::tree::Tree as _;
@@ -57,7 +57,8 @@ pub(super) fn aggregate_early(aggregate: &AggregateExec) -> Option<Plan> {
     // Without keys, there would be a group even if there are no rows.
     early.keys.first()?;
     let input = replace_series(aggregate.input(), early.series, &early.build().ok()?).ok()??;
-    Some(Arc::new(RunAggregateExec::new(input, keys.into(), calls.into(), aggregate.schema())))
+    let keys = keys.iter().map(|key| memoize(key, &input.schema()).ok()).collect::<Option<_>>()?;
+    Some(Arc::new(RunAggregateExec::new(input, keys, calls.into(), aggregate.schema())))
 }
 
 /// The aggregation below the joins. Its expressions refer to the output of `series`.
