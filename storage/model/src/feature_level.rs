@@ -100,6 +100,8 @@ levels! {
     MANY_TAGS "0.4.0",
     /// The request `ScanRequest::Top`.
     TOP_ROWS "0.4.0",
+    /// Column format 4, with packed floats.
+    PACKED_FLOATS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

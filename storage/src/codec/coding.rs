@@ -43,11 +43,13 @@ pub(crate) enum GeneralCompression {
 pub struct Coding {
     pub(crate) light: LightEncoding,
     pub(crate) general: GeneralCompression,
+    /// Whether floats may be stored as packed bit patterns, which needs column format 4.
+    pub(crate) packs_floats: bool,
 }
 
 impl Default for Coding {
     fn default() -> Self {
-        Self { light: LightEncoding::Any, general: GeneralCompression::Needed }
+        Self { light: LightEncoding::Any, general: GeneralCompression::Needed, packs_floats: false }
     }
 }
 
@@ -57,9 +59,9 @@ impl Coding {
     #[must_use]
     pub fn from_options(wanted: Option<&Compression>, data_type: DataType, comp: u8, last: bool) -> Self {
         let usual = match (comp, last) {
-            (0, _) => Self { light: LightEncoding::Off, general: GeneralCompression::Off },
+            (0, _) => Self { light: LightEncoding::Off, general: GeneralCompression::Off, packs_floats: false },
             (1, _) | (_, false) => Self::default(),
-            _ => Self { light: LightEncoding::Any, general: GeneralCompression::Best },
+            _ => Self { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false },
         };
         let Some(wanted) = wanted else { return usual };
         let light = match wanted.encode.as_deref() {
@@ -76,7 +78,7 @@ impl Coding {
             (Some("tsz"), _) => GeneralCompression::Pco,
             (name, level) => GeneralCompression::Zstd(zstd_level(name.unwrap_or("lz4"), level.unwrap_or("medium"))),
         };
-        Self { light, general }
+        Self { light, general, packs_floats: false }
     }
 
     /// Returns the zstd level for numbers and booleans after the lightweight encoding, or `None` to skip zstd.
@@ -149,32 +151,35 @@ mod tests {
         let of = |encode, compress, level, comp, last| {
             Coding::from_options(Some(&wanted(encode, compress, level)), DataType::Int, comp, last)
         };
-        let plain = Coding { light: LightEncoding::Off, general: GeneralCompression::Off };
+        let plain = Coding { light: LightEncoding::Off, general: GeneralCompression::Off, packs_floats: false };
         assert_eq!(Coding::from_options(None, DataType::Int, 0, true), plain);
         assert_eq!(Coding::from_options(None, DataType::Int, 1, true), Coding::default());
         assert_eq!(Coding::from_options(None, DataType::Int, 2, false), Coding::default());
         assert_eq!(
             Coding::from_options(None, DataType::Int, 2, true),
-            Coding { light: LightEncoding::Any, general: GeneralCompression::Best }
+            Coding { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false }
         );
-        assert_eq!(of("", "", "", 2, true), Coding { light: LightEncoding::Any, general: GeneralCompression::Best });
+        assert_eq!(
+            of("", "", "", 2, true),
+            Coding { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false }
+        );
         assert_eq!(
             of("simple8b", "", "", 0, false),
-            Coding { light: LightEncoding::Frame, general: GeneralCompression::Off }
+            Coding { light: LightEncoding::Frame, general: GeneralCompression::Off, packs_floats: false }
         );
         assert_eq!(of("disabled", "disabled", "", 2, true), plain);
         assert_eq!(
             of("", "zstd", "high", 0, false),
-            Coding { light: LightEncoding::Off, general: GeneralCompression::Zstd(9) }
+            Coding { light: LightEncoding::Off, general: GeneralCompression::Zstd(9), packs_floats: false }
         );
         assert_eq!(
             of("", "", "low", 2, true),
-            Coding { light: LightEncoding::Any, general: GeneralCompression::Zstd(-5) }
+            Coding { light: LightEncoding::Any, general: GeneralCompression::Zstd(-5), packs_floats: false }
         );
         assert_eq!(of("", "", "disabled", 1, false), Coding::default());
         assert_eq!(
             of("delta-i", "tsz", "low", 1, false),
-            Coding { light: LightEncoding::Delta, general: GeneralCompression::Pco }
+            Coding { light: LightEncoding::Delta, general: GeneralCompression::Pco, packs_floats: false }
         );
         let float = Coding::from_options(Some(&wanted("delta-d", "", "")), DataType::Double, 1, false);
         assert_eq!(float, Coding::default());

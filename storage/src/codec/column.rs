@@ -19,9 +19,10 @@ use crate::codec::{Coding, Corrupt, ROWS_MAX, VECTOR_ROWS, bitset, float, int, t
 /// The format version written at the start of an encoded column that needs none of the additions of [`FORMAT_GENERAL`]
 /// (zstd on whole vectors, pco on integers).
 const FORMAT: u8 = 1;
-/// The newest format version of an encoded column. It allows compressing whole vectors with zstd, and integers with
-/// pco.
+/// The format that allows compressing whole vectors with zstd, and integers with pco.
 const FORMAT_GENERAL: u8 = 2;
+/// The newest format, which also allows packed floats. The number 3 marks a column of row versions.
+const FORMAT_PACKED: u8 = 4;
 pub(super) const ERROR_CONTEXT: &str = "column";
 
 const HAS_NULLS: u8 = 1;
@@ -60,10 +61,15 @@ pub(crate) fn encode_column_as(
         let start = out.len();
         encode_cells(valid.as_ref(), absent.as_ref(), out);
         let rows = Rows { start: rows.start, len: rows.len(), valid };
-        let general = encode_values(values, data_type, &rows, coding, out);
-        // The text encoding applies zstd itself.
-        let level = coding.zstd_level().filter(|_| !general && !is_text(data_type));
-        level.map_or(general, |level| try_zstd(start, level, &mut coding, out))
+        let first_value = out.len();
+        let general = encode_values(values, data_type, &rows, &mut coding, out);
+        match out.get(first_value).copied().filter(|_| data_type.is_float()) {
+            Some(float::PACKED) => FORMAT_PACKED,
+            Some(float::PCO) => FORMAT,
+            // The text encoding applies zstd itself.
+            _ if general || !is_text(data_type) && try_zstd(start, &mut coding, out) => FORMAT_GENERAL,
+            _ => FORMAT,
+        }
     });
 }
 
@@ -83,14 +89,15 @@ pub(crate) fn encode_longs_as(values: &[i64], mut coding: Coding, out: &mut Vec<
         let start = out.len();
         out.push(0);
         let general = int::encode_as(&values[rows], LONG, coding, out);
-        general || coding.zstd_level().is_some_and(|level| try_zstd(start, level, &mut coding, out))
+        if general || try_zstd(start, &mut coding, out) { FORMAT_GENERAL } else { FORMAT }
     });
 }
 
 /// Compresses a vector on which pco has gained nothing. If zstd gains nothing either, the rest of the column skips both.
-fn try_zstd(start: usize, level: i32, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
-    let is_compressed = compress_vector(start, level, *coding, out);
-    if !is_compressed && coding.general == GeneralCompression::Best {
+fn try_zstd(start: usize, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
+    let is_compressed = coding.zstd_level().is_some_and(|level| compress_vector(start, level, *coding, out));
+    // A constant or empty vector says nothing about the others.
+    if !is_compressed && out.len() - start >= VECTOR_ROWS / 8 && coding.general == GeneralCompression::Best {
         coding.general = GeneralCompression::Needed;
     }
     is_compressed
@@ -214,17 +221,17 @@ pub(crate) fn valid_cells(values: &dyn Array, absent: Option<&BooleanBuffer>) ->
     }
 }
 
-/// Appends a column's format byte, vector lengths and vectors. `encode` encodes one vector, and returns whether it used
-/// general-purpose compression.
-fn encode_vectors(total: usize, out: &mut Vec<u8>, mut encode: impl FnMut(Range<usize>, &mut Vec<u8>) -> bool) {
-    let mut general = false;
+/// Appends a column's format byte, vector lengths and vectors. `encode` encodes one vector, and returns the format that
+/// it needs.
+fn encode_vectors(total: usize, out: &mut Vec<u8>, mut encode: impl FnMut(Range<usize>, &mut Vec<u8>) -> u8) {
+    let mut format = FORMAT;
     let mut vectors = Vec::new();
     let mut ends = Vec::with_capacity(ROWS_MAX / VECTOR_ROWS);
     for start in (0..total).step_by(VECTOR_ROWS) {
-        general |= encode(start..total.min(start + VECTOR_ROWS), &mut vectors);
+        format = format.max(encode(start..total.min(start + VECTOR_ROWS), &mut vectors));
         ends.push(vectors.len());
     }
-    out.push(if general { FORMAT_GENERAL } else { FORMAT });
+    out.push(format);
     let mut start = 0;
     for end in ends {
         put_varint(out, (end - start) as u64);
@@ -274,12 +281,12 @@ fn is_text(data_type: DataType) -> bool {
 
 /// Encodes the non-null `values` of `rows` and appends them to `out`. Returns whether the chosen encoding requires the
 /// newer column format, [`FORMAT_GENERAL`].
-fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: Coding, out: &mut Vec<u8>) -> bool {
+fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
     let none = rows.valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0);
     if none {
         return false;
     }
-    let mut ints = |values: &[i64], width: Width| int::encode_as(values, width, coding, out);
+    let mut ints = |values: &[i64], width: Width| int::encode_as(values, width, *coding, out);
     match data_type {
         timestamp_types!() | DataType::Time(_) | DataType::BigInt => {
             return ints(&rows.pick(&native_values::<i64>(values), |v| v), LONG);
@@ -318,12 +325,12 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: C
         text_types!() => {
             let texts = values.as_string::<i32>();
             let picked: Vec<&[u8]> = rows.indices().into_iter().map(|row| texts.value(row).as_bytes()).collect();
-            text::encode(&picked, coding, out);
+            text::encode(&picked, *coding, out);
         }
         binary_types!() => {
             let blobs = values.as_binary::<i32>();
             let picked: Vec<&[u8]> = rows.indices().into_iter().map(|row| blobs.value(row)).collect();
-            text::encode(&picked, coding, out);
+            text::encode(&picked, *coding, out);
         }
     }
     false
@@ -355,7 +362,7 @@ pub(super) fn decompress_column<'a>(
     total: usize,
     rows: &Range<usize>,
 ) -> Result<Cow<'a, [u8]>, Corrupt> {
-    if bytes.first() != Some(&FORMAT_GENERAL) {
+    if !matches!(bytes.first(), Some(&(FORMAT_GENERAL | FORMAT_PACKED))) {
         return Ok(Cow::Borrowed(bytes));
     }
     let mut vectors = Vec::new();
@@ -414,8 +421,8 @@ pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>)
     );
     let mut reader = Reader::new(bytes, ERROR_CONTEXT);
     let format = reader.u8()?;
-    if !(FORMAT..=FORMAT_GENERAL).contains(&format) {
-        return Err(Corrupt::Format { place: ERROR_CONTEXT, found: format, known: FORMAT_GENERAL });
+    if ![FORMAT, FORMAT_GENERAL, FORMAT_PACKED].contains(&format) {
+        return Err(Corrupt::Format { place: ERROR_CONTEXT, found: format, known: FORMAT_PACKED });
     }
     let starts = (0..total).step_by(VECTOR_ROWS);
     let mut lengths = [0; ROWS_MAX / VECTOR_ROWS];

@@ -8,6 +8,7 @@
 //!   1 DECIMAL   k u8 | patches varint | position u16 × patches | bits × patches | integers
 //!   2 PCO       length varint | pco standalone file
 //!   3 RAW       bits × values
+//!   4 PACKED    rotation u8 | integers      rotl(bits, rotation) xor (rotation << 63); column format 4
 //! ```
 
 use pco::ChunkConfig;
@@ -19,8 +20,9 @@ use crate::codec::{Coding, Corrupt, VECTOR_ROWS, int};
 
 const CONSTANT: u8 = 0;
 const DECIMAL: u8 = 1;
-const PCO: u8 = 2;
+pub(super) const PCO: u8 = 2;
 const RAW: u8 = 3;
+pub(super) const PACKED: u8 = 4;
 
 const POWERS: [f64; 15] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14];
 /// The pco compression level. Levels above 4 are much slower and gain little on 1,024 values.
@@ -72,8 +74,9 @@ impl Float for f32 {
     }
 }
 
-/// Encodes at most [`VECTOR_ROWS`] floats and appends them to `out`.
-pub(super) fn encode<T: Float>(values: &[T], coding: Coding, out: &mut Vec<u8>) {
+/// Encodes at most [`VECTOR_ROWS`] floats and appends them to `out`. If pco gains too little on noisy values, it is
+/// switched off in `coding`, for the rest of the column.
+pub(super) fn encode<T: Float>(values: &[T], coding: &mut Coding, out: &mut Vec<u8>) {
     let start = out.len();
     let raw = values.len() * T::BYTES;
     let light = coding.light != LightEncoding::Off;
@@ -91,18 +94,34 @@ pub(super) fn encode<T: Float>(values: &[T], coding: Coding, out: &mut Vec<u8>) 
     if decimal && level.is_none() && out.len() - start <= raw / 2 {
         return;
     }
-    let best = if decimal { out.len() - start } else { raw };
+    let may_pack = light
+        && coding.packs_floats
+        && !matches!(coding.general, GeneralCompression::Pco | GeneralCompression::Zstd(_));
+    let packed = !decimal && may_pack;
+    if packed {
+        encode_packed(values, out);
+    }
+    let best = if decimal || packed { out.len() - start } else { raw };
+    let is_worthwhile = |bytes: usize| {
+        if packed {
+            bytes * 4 <= best * 3
+        } else {
+            coding.is_worthwhile(bytes, best) || best >= raw / 2 && bytes < best
+        }
+    };
     let config = ChunkConfig::default().with_compression_level(level.unwrap_or(PCO_LEVEL));
     if values.len() >= 64
         && coding.general != GeneralCompression::Off
         && (light || level.is_some())
         && let Ok(file) = simple_compress(values, &config)
-        && (coding.is_worthwhile(file.len() + 4, best) || best >= raw / 2 && file.len() + 4 < best)
+        && is_worthwhile(file.len() + 4)
     {
         out.truncate(start);
         out.push(PCO);
         put_varint(out, file.len() as u64);
         out.extend_from_slice(&file);
+    } else if packed && best <= raw {
+        coding.general = GeneralCompression::Off;
     } else if !decimal || best > raw {
         out.truncate(start);
         out.push(RAW);
@@ -118,6 +137,14 @@ pub(super) fn decode<T: Float>(reader: &mut Reader<'_>, total: usize, values: &m
             values.fill(T::from_bits(bits));
         }
         DECIMAL => decode_decimal(reader, total, values)?,
+        PACKED => {
+            let (rotation, mut patterns) = (u32::from(reader.u8()?), [0; VECTOR_ROWS]);
+            let patterns = patterns.get_mut(..values.len()).ok_or_else(|| reader.damaged("a vector is too long"))?;
+            int::decode_first(reader, total, patterns)?;
+            values.iter_mut().zip(patterns).for_each(|(value, bits)| {
+                *value = T::from_bits((bits.cast_unsigned() ^ (u64::from(rotation) << 63)).rotate_right(rotation))
+            });
+        }
         PCO => {
             let length = reader.varint_up_to(reader.rest().len())?;
             let file = reader.take(length)?;
@@ -139,6 +166,20 @@ pub(super) fn decode<T: Float>(reader: &mut Reader<'_>, total: usize, values: &m
     Ok(())
 }
 
+/// Appends the bit patterns as integers. If doubles differ in sign, that bit moves to the end, where it widens them least.
+fn encode_packed<T: Float>(values: &[T], out: &mut Vec<u8>) {
+    let rotation = u8::from(values.iter().any(|value| (value.bits() ^ values[0].bits()) >> 63 == 1));
+    out.extend([PACKED, rotation]);
+    // The exponents around 1 then lie around 2^63, so that is made zero.
+    int::encode(
+        &values
+            .iter()
+            .map(|value| (value.bits().rotate_left(rotation.into()) ^ (u64::from(rotation) << 63)).cast_signed())
+            .collect::<Vec<_>>(),
+        out,
+    );
+}
+
 fn decompress<T: Float>(reader: &Reader<'_>, file: &[u8], values: &mut [T]) -> Result<(), Corrupt> {
     let progress = simple_decompress_into(file, values).map_err(|_| reader.damaged("pco decompression failed"))?;
     if progress.n_processed == values.len() && progress.finished {
@@ -153,6 +194,7 @@ pub(super) fn describe(bytes: &[u8]) -> String {
         [CONSTANT, ..] => "constant".to_owned(),
         [DECIMAL, power, ..] => format!("decimal {power}"),
         [PCO, ..] => "pco".to_owned(),
+        [PACKED, ..] => "packed".to_owned(),
         [RAW, ..] => "raw".to_owned(),
         _ => "unknown".to_owned(),
     }

@@ -225,7 +225,7 @@ proptest! {
         let name = |name: &str| (!name.is_empty()).then(|| name.to_owned());
         let (encode, compress, level) = (name(ENCODES[encode]), name(COMPRESSES[compress]), name(LEVELS[level]));
         let wanted = model::schema::Compression { encode, compress, level };
-        let coding = Coding::from_options(Some(&wanted), data_type, comp, last);
+        let coding = Coding { packs_floats: last, ..Coding::from_options(Some(&wanted), data_type, comp, last) };
         let nulls = (null > 0).then(|| NullBuffer::new(!&bits(rows, null, seed ^ 1)));
         let absent = (null > 1).then(|| bits(rows, null, seed ^ 2));
         let values = column(data_type, shape, rows, nulls, seed);
@@ -343,7 +343,7 @@ fn newer_formats_and_encodings_are_rejected() {
     encode_longs(&[1, 2, 3], &mut bytes);
     bytes[0] = 9;
     let error = decode_longs(&bytes, 3, 0..3).unwrap_err();
-    assert_eq!(error.to_string(), "column has format version 9, but this server supports only versions up to 2");
+    assert_eq!(error.to_string(), "column has format version 9, but this server supports only versions up to 4");
     (bytes[0], bytes[3]) = (1, 0x0e);
     let error = decode_longs(&bytes, 3, 0..3).unwrap_err();
     assert_eq!(error.to_string(), "integer vector has encoding 14, which this server does not support");
@@ -413,6 +413,20 @@ fn encoding_and_size(data_type: DataType, shape: u8, coding: Coding) -> (String,
     encode_column_as(&values, data_type, None, coding, &mut bytes);
     let described = describe_column(&bytes, data_type, 4096).unwrap();
     (described[0].split(' ').next().unwrap_or_default().to_owned(), bytes.len())
+}
+
+#[test]
+fn computed_doubles_are_packed_if_the_cluster_can_read_them() {
+    for (offset, packs_floats, encoding) in [(0.0, true, "packed"), (9.0, true, "packed"), (9.0, false, "pco")] {
+        let values: Vec<f64> = (1..=3000).map(|row| f64::from(row * row).sin() * 7.0 + offset).collect();
+        let (mut bytes, mut decoded) = (Vec::new(), super::NumberBuffer::<f64>::default());
+        let array = arrow::array::Float64Array::from(values.clone());
+        encode_column_as(&array, DataType::Double, None, Coding { packs_floats, ..Coding::default() }, &mut bytes);
+        assert!(describe_column(&bytes, DataType::Double, 3000).unwrap()[0].starts_with(encoding));
+        assert_eq!((bytes[0], bytes.len() < 22_000), (if packs_floats { 4 } else { 1 }, true));
+        super::numbers::decode_numbers(&bytes, 3000, 5..2900, &mut decoded).unwrap();
+        assert_eq!(decoded.values(), &values[5..2900]);
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use model::schema::Compression;
@@ -63,21 +64,33 @@ pub struct VnodeOptions {
 /// The `ENCODE`, `COMPRESS` and `LEVEL` options of the columns that have any. They can change while a vnode is open,
 /// and clones share the same values.
 #[derive(Clone, Debug, Default)]
-pub struct ColumnOptions(Arc<RwLock<Columns>>);
+pub struct ColumnOptions {
+    columns: Arc<RwLock<Columns>>,
+    packs_floats: Arc<AtomicBool>,
+}
 
 type Columns = Arc<BTreeMap<(Suid, ColumnId), Compression>>;
 
 impl ColumnOptions {
     /// Replaces the options. They apply to blocks that are written from now on.
     pub fn set(&self, columns: BTreeMap<(Suid, ColumnId), Compression>) {
-        if **self.0.read() != columns {
-            *self.0.write() = Arc::new(columns);
+        if **self.columns.read() != columns {
+            *self.columns.write() = Arc::new(columns);
         }
+    }
+
+    /// Allows the encodings that all dnodes of this feature level can read.
+    pub fn set_feature_level(&self, level: u32) {
+        self.packs_floats.store(level >= model::feature_level::PACKED_FLOATS, Ordering::Relaxed);
+    }
+
+    pub(crate) fn packs_floats(&self) -> bool {
+        self.packs_floats.load(Ordering::Relaxed)
     }
 
     /// Returns the current options.
     pub(crate) fn current(&self) -> Columns {
-        Arc::clone(&self.0.read())
+        Arc::clone(&self.columns.read())
     }
 }
 

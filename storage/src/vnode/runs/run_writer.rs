@@ -208,7 +208,13 @@ impl<'a> RunWriter<'a> {
     }
 
     fn coding(&self, suid: Suid, id: ColumnId, data_type: DataType) -> Coding {
-        Coding::from_options(self.column_options.get(&(suid, id)), data_type, self.options.comp, self.header.is_final)
+        let coding = Coding::from_options(
+            self.column_options.get(&(suid, id)),
+            data_type,
+            self.options.comp,
+            self.header.is_final,
+        );
+        Coding { packs_floats: self.options.columns.packs_floats(), ..coding }
     }
 
     fn update_header(&mut self, suid: Suid, input: &BlockInput<'_>, bytes: u64) {
