@@ -118,7 +118,7 @@ bench [MODE] [OPTIONS]
   --seconds N      scan, points and small: how long each query is repeated (2)
   --against FILE   suite and points: next to this other build of the server instead of PostgreSQL; small, tpch and dashboards: next to both
   --no-peer        without PostgreSQL
-  --embedded       suite, scan, walks, tpch, dashboards, year and answers on DuckDB, suite and scan on ClickHouse (chdb) too, where Python has them
+  --embedded       suite, scan, walks, tpch, dashboards, year and answers on DuckDB, suite, scan and dashboards on ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them
   --report FILE    appends the report to this file
   --wait           suite: leave the server running at the end, to look at it";
