@@ -44,6 +44,8 @@ pub(crate) struct Conditions {
     list: Vec<(usize, ColumnFilter)>,
     /// Whether rows that fail must be dropped. Otherwise the caller tests them again.
     is_exact: bool,
+    /// Whether keys only serve to merge the sources. Those of a disjoint block then need not be decoded.
+    pub(crate) ignores_keys: bool,
 }
 
 impl Conditions {
@@ -70,6 +72,7 @@ impl Conditions {
         Self {
             list: all.map(|filter| (place(filter), filter.clone())).collect(),
             is_exact: !request.conditions.is_empty(),
+            ignores_keys: false,
         }
     }
 
@@ -77,7 +80,7 @@ impl Conditions {
     /// versions of a row can supply its parts.
     pub(crate) fn for_key(keys: &KeySet) -> Self {
         let is_usable = matches!(&keys.columns[..], [column] if filter::is_filtered_by_row(column.data_type));
-        Self { list: keys.bounds().into_iter().enumerate().filter(|_| is_usable).collect(), is_exact: false }
+        Self { list: keys.bounds().into_iter().enumerate().filter(|_| is_usable).collect(), ..Self::default() }
     }
 
     /// Returns whether there are no conditions.
@@ -259,6 +262,10 @@ impl MatchCollector {
         }
         let keys = match keys {
             Some(keys) => keys,
+            // Any ascending keys within the block's range give its rows the same place in the merge.
+            None if self.conditions.ignores_keys && header.is_single_series() => {
+                Keys::Even { first: header.key_min, step: 1, rows: header.rows }
+            }
             None => reading.keys(wanted.range)?,
         };
         drop(reading);

@@ -270,7 +270,9 @@ impl RowsScan {
                 columns.push(ScanColumn::new(*id, column.data_type, request.precision));
             }
         }
-        let conditions = Arc::new(Conditions::new(&request, &mut columns));
+        let mut conditions = Conditions::new(&request, &mut columns);
+        conditions.ignores_keys =
+            keys.is_none() && request.order == Order::Any && !request.output.contains(&Output::Column(ColumnId::KEY));
         let (series, tombstones) = (prepared.series.clone(), prepared.tombstones());
         let wanted = Arc::new(ScanSpec { columns, series, range: request.range, tombstones });
         // A limit counts rows before the filters are applied, so filters must not skip blocks.
@@ -284,7 +286,7 @@ impl RowsScan {
             schema: request.schema(),
             output: request.output,
             wanted,
-            conditions,
+            conditions: Arc::new(conditions),
             keys,
             tables: prepared.tables(),
             relation: request.relation,
