@@ -10,11 +10,12 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Array};
 use arrow::compute::{take_arrays, take_record_batch};
 use arrow::datatypes::{Field, Int64Type, Schema, SchemaRef};
+use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::common::Result;
 use datafusion::common::cast::as_boolean_array;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use datafusion::logical_expr::{ColumnarValue, EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::{EquivalenceProperties, GroupsAccumulatorAdapter, PhysicalExprRef};
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
@@ -163,7 +164,7 @@ impl RunReader {
             }
             let groups = match &mut keys {
                 Some(keys) => self.assign_groups(keys.as_mut(), &batch)?,
-                None => vec![0; batch.num_rows()],
+                None => BatchGroups::from_runs(vec![0, batch.num_rows()], vec![0]),
             };
             total = keys.as_ref().map_or(1, |keys| keys.len());
             for (call, accumulator) in self.plan.calls.iter().zip(&mut accumulators) {
@@ -191,23 +192,43 @@ impl RunReader {
         Ok(Some(RecordBatch::try_new(self.plan.schema(), columns)?))
     }
 
-    /// Returns the number of each row's group.
-    fn assign_groups(&mut self, known: &mut dyn GroupValues, batch: &RecordBatch) -> Result<Vec<usize>> {
-        let (mut groups, rows) = (Vec::with_capacity(batch.num_rows()), batch.num_rows());
+    fn assign_groups(&mut self, known: &mut dyn GroupValues, batch: &RecordBatch) -> Result<BatchGroups> {
+        let (mut groups, rows) = (Vec::new(), batch.num_rows());
         if self.paused_batches > 0 {
             self.paused_batches -= 1;
             known.intern(&evaluate_keys(&self.plan.keys, batch)?, &mut groups)?;
-            return Ok(groups);
+            return Ok(BatchGroups { of_rows: groups.into(), ..BatchGroups::default() });
         }
-        let (starts, mut run_groups) = (UInt32Array::from(find_run_starts(&self.plan.keys, batch)?), Vec::new());
+        let starts = UInt32Array::from(find_run_starts(&self.plan.keys, batch)?);
         if starts.len() * RUN_ROWS_MIN > rows {
             self.paused_batches = PAUSE_BATCHES;
         }
         let firsts = if batch.num_columns() == 0 { batch.slice(0, 1) } else { take_record_batch(batch, &starts)? };
-        known.intern(&evaluate_keys(&self.plan.keys, &firsts)?, &mut run_groups)?;
-        let ends = starts.values()[1..].iter().map(|end| *end as usize).chain([rows]);
-        ends.zip(run_groups).for_each(|(end, group)| groups.resize(end, group));
-        Ok(groups)
+        known.intern(&evaluate_keys(&self.plan.keys, &firsts)?, &mut groups)?;
+        Ok(BatchGroups::from_runs(starts.values().iter().map(|start| *start as usize).chain([rows]).collect(), groups))
+    }
+}
+
+/// The group numbers of the rows of a batch.
+#[derive(Default)]
+struct BatchGroups {
+    /// The first row of each run, followed by the number of rows. Empty if the rows were hashed one by one.
+    borders: Vec<usize>,
+    of_runs: Vec<usize>,
+    of_rows: std::cell::OnceCell<Vec<usize>>,
+}
+
+impl BatchGroups {
+    fn from_runs(borders: Vec<usize>, of_runs: Vec<usize>) -> Self {
+        Self { borders, of_runs, ..Self::default() }
+    }
+
+    fn list_by_row(&self) -> &[usize] {
+        self.of_rows.get_or_init(|| {
+            let mut groups = Vec::with_capacity(self.borders[self.of_runs.len()]);
+            self.borders[1..].iter().zip(&self.of_runs).for_each(|(end, group)| groups.resize(*end, *group));
+            groups
+        })
     }
 }
 
@@ -237,13 +258,42 @@ impl AggregateCall {
         Ok(Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())))
     }
 
+    /// Computes `count` for each run between `borders`.
+    fn count_runs(&self, batch: &RecordBatch, borders: &[usize]) -> Result<ArrayRef> {
+        let mut counted = BooleanBuffer::new_set(batch.num_rows());
+        for argument in self.function.expressions() {
+            match argument.evaluate(batch)? {
+                ColumnarValue::Scalar(value) if !value.is_null() => {}
+                values => {
+                    if let Some(nulls) = values.into_array(batch.num_rows())?.logical_nulls() {
+                        counted &= nulls.inner();
+                    }
+                }
+            }
+        }
+        if let Some(filter) = &self.filter {
+            let passed = filter.evaluate(batch)?.into_array(batch.num_rows())?;
+            counted &= as_boolean_array(&passed)?.values();
+            if let Some(nulls) = passed.nulls() {
+                counted &= nulls.inner();
+            }
+        }
+        let count = |run: &[usize]| counted.slice(run[0], run[1] - run[0]).count_set_bits() as i64;
+        Ok(Arc::new(Int64Array::from_iter_values(borders.windows(2).map(count))))
+    }
+
     fn update(
         &self,
         accumulator: &mut dyn GroupsAccumulator,
         batch: &RecordBatch,
-        groups: &[usize],
+        groups: &BatchGroups,
         total: usize,
     ) -> Result<()> {
+        let is_count = self.function.fun().name() == "count" && !self.function.is_distinct();
+        if is_count && matches!(self.input, CallInput::Rows) && !groups.borders.is_empty() {
+            return accumulator.merge_batch(&[self.count_runs(batch, &groups.borders)?], &groups.of_runs, total);
+        }
+        let groups = groups.list_by_row();
         let read_counts = |at: usize, null: i64| {
             batch.column(at).as_primitive::<Int64Type>().iter().map(move |count| count.unwrap_or(null))
         };
@@ -281,7 +331,7 @@ impl AggregateCall {
             CallInput::Weight => {
                 accumulator.merge_batch(&[Arc::new(Int64Array::from_iter_values(counts()))], groups, total)
             }
-            CallInput::States(columns) if self.function.fun().name() == "count" => accumulator.merge_batch(
+            CallInput::States(columns) if is_count => accumulator.merge_batch(
                 &[Arc::new(Int64Array::from_iter_values(read_counts(columns.start, 0)))],
                 groups,
                 total,
