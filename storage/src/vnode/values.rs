@@ -20,6 +20,8 @@ pub(crate) fn array_of<'a>(
     precision: Precision,
     values: impl Iterator<Item = &'a Value>,
 ) -> ArrayRef {
+    // All NaNs are equal in SQL, but Arrow compares their bits.
+    let float = |value| float(value).map(|x| if x.is_nan() { f64::NAN } else { x });
     let wanted = data_type.arrow(precision);
     match data_type {
         timestamp_types!() | DataType::Time(_) => {

@@ -70,6 +70,11 @@ pub(super) async fn narrow_request(
         series: request.series.clone(),
         bare: false,
     };
+    // Unlike the join, its filter tells 0 from -0, and its bounds can omit NaN.
+    let schema = tables.schema();
+    if predicate.exists(|part| Ok(part.data_type(&schema)?.is_floating()))? {
+        return Ok(Some(request));
+    }
     let (sids, all) = select_tables(plane, vgroup, ScanRequest::Tags(tables), &predicate).await?;
     if sids.is_empty() {
         return Ok(None);

@@ -39,7 +39,8 @@ impl PredicateBinder<'_> {
                 Some(Expr::Between(Between::new(Box::new(column_expr(column)), false, low?, high?)))
             }
             ast::Expr::InList { expr, list, negated: false } => {
-                let column = self.resolve_column(expr)?;
+                // Only the regular planner makes 0 and -0 equal in a list.
+                let column = self.resolve_column(expr).filter(|column| !column.data_type().is_floating())?;
                 let list = list.iter().map(|item| self.bind_value(column, item)).collect::<Option<Vec<_>>>()?;
                 Some(Expr::InList(InList::new(Box::new(column_expr(column)), list, false)))
             }
