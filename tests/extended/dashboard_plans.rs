@@ -15,6 +15,7 @@ SELECT sum(n) FROM fleet WHERE extract(hour FROM ts) > 4 AND extract(day FROM ts
 SELECT count(DISTINCT device), avg(w) FROM fleet => VgroupAggregate => 6
 SELECT sum(10 / site * n) FROM fleet JOIN owners USING (device) WHERE rated = 0 => HashJoin => 2400
 SELECT device, ts::date, sum(w * 2) FROM fleet GROUP BY 1, 2 => RunAggregate => 2400
+SELECT ts::date, tbname, sum(n) FROM fleet GROUP BY 1, 2 ORDER BY 1, 2 => GroupSortExec => 50
 SELECT sum(w * 2) FROM fleet => not aggregated because of sum( => 2400
 SELECT lag(n) OVER (PARTITION BY device ORDER BY ts) FROM fleet => table by table => 2400
 SELECT lag(n) IGNORE NULLS OVER (PARTITION BY device ORDER BY ts) FROM fleet => TableOrderExec => 2400
@@ -23,7 +24,7 @@ SELECT lag(n) OVER (PARTITION BY site ORDER BY ts, tbname) FROM fleet => SortExe
 #[tokio::test]
 async fn plans_read_no_more_than_they_need() {
     let site = Site::new();
-    let server = site.start("data", &[]).await;
+    let server = site.start("data", &["query_partitions=2"]).await;
     run(&server.connect("postgres").await, "CREATE DATABASE d KEEP 36500").await;
     let (client, plain) = (server.connect("d").await, server.connect("d").await);
     for sql in dashboards::list_statements(false).join(&"FLUSH DATABASE d".to_owned()) {

@@ -10,6 +10,7 @@ pub(crate) mod end_rows;
 pub mod fill;
 pub(crate) mod fused;
 pub mod gapfill;
+pub(crate) mod group_sort;
 pub(crate) mod grouping_sets;
 mod interp;
 mod interpolation;

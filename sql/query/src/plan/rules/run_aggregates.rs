@@ -1,4 +1,5 @@
-//! Substitutes [`RunAggregateExec`] for the partial aggregations whose keys are likely to come in runs.
+//! Substitutes [`RunAggregateExec`] for the partial aggregations whose keys are likely to come in runs, and
+//! [`GroupSortExec`] for the sorts of groups.
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, InputOrd
 use model::scan::Output;
 
 use super::memoize::is_simple_partial;
+use crate::exec::group_sort::GroupSortExec;
 use crate::exec::memoized::MemoizedExpr;
 use crate::exec::run_aggregate::{AggregateCall, CallInput, RunAggregateExec};
 use crate::exec::scan::VgroupScanExec;
@@ -32,7 +34,12 @@ pub(super) struct RunAggregateRule;
 
 impl PhysicalOptimizerRule for RunAggregateRule {
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|node| Ok(replace_aggregate(&node).map_or(Transformed::no(node), Transformed::yes))).data()
+        plan.transform_up(|node| {
+            Ok(replace_aggregate(&node)
+                .or_else(|| GroupSortExec::replace(&node))
+                .map_or(Transformed::no(node), Transformed::yes))
+        })
+        .data()
     }
 
     fn name(&self) -> &'static str {

@@ -26,6 +26,7 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use super::{PlanTemplate, bind_expr};
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::fused::ShortExec;
+use crate::exec::group_sort::GroupSortExec;
 use crate::exec::local_aggregate::WholeGroupsExec;
 use crate::exec::rank::RankExec;
 use crate::exec::run_aggregate::RunAggregateExec;
@@ -205,6 +206,7 @@ fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || plan.is::<LocalLimitExec>()
         || plan.is::<WholeGroupsExec>()
         || plan.is::<RankExec>()
+        || plan.is::<GroupSortExec>()
         || plan.is::<RunAggregateExec>()
         || plan.is::<HashJoinExec>()
         || plan.is::<UnionExec>()
