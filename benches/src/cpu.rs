@@ -5,6 +5,13 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Returns the CPU seconds, in user and kernel mode, used by a process and its running or reaped children.
 pub(crate) fn seconds(pid: u32) -> f64 {
+    // A child that ends during a reading can be missed, or counted twice.
+    let mut readings = [pid; 3].map(read_seconds);
+    readings.sort_by(f64::total_cmp);
+    readings[1]
+}
+
+fn read_seconds(pid: u32) -> f64 {
     let processes = std::fs::read_dir("/proc").expect("Linux has /proc").flatten();
     let own_and_children = processes.filter_map(|entry| {
         let of: u32 = entry.file_name().to_str()?.parse().ok()?;
