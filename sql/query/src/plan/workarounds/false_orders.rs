@@ -1,7 +1,8 @@
 //! Hides sort orders that DataFusion's operators report but do not have, so that the sorts above them are not removed.
 //!
 //! A join appends the order of one side to that of the other, which is wrong when keys repeat. A window operator
-//! reports a running `min` or `max` as sorted, which is wrong when some of its values are NULL.
+//! reports a running `min` or `max` as sorted, which is wrong when some of its values are NULL. An outer join keeps
+//! the constants of a side that it pads with NULL.
 //!
 //! Without this module, the SQL case `query/planner_sorts_and_joins` fails at:
 //!
@@ -15,9 +16,10 @@ use std::sync::Arc;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinType, Result};
 use datafusion::logical_expr::SetMonotonicity;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::joins::{HashJoinExec, SortMergeJoinExec};
+use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 
 use super::fence::{FenceExec, VisibleOrder};
@@ -38,6 +40,9 @@ pub(crate) fn hide_false_orders(rule: PhysicalRule) -> PhysicalRule {
 }
 
 fn find_true_order(node: &Arc<dyn ExecutionPlan>) -> Result<VisibleOrder> {
+    if has_false_equalities(node) {
+        return Ok(VisibleOrder::None);
+    }
     if let Some(join) = node.downcast_ref::<SortMergeJoinExec>() {
         return Ok(match join.join_type() {
             JoinType::Inner | JoinType::Left => VisibleOrder::FirstChild,
@@ -54,6 +59,27 @@ fn find_true_order(node: &Arc<dyn ExecutionPlan>) -> Result<VisibleOrder> {
     let windows = bounded.or_else(|| node.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr));
     let has_false_order = windows.unwrap_or_default().iter().any(is_reported_sorted);
     Ok(if has_false_order { VisibleOrder::FirstChild } else { VisibleOrder::All })
+}
+
+/// Returns whether `node` is an outer join that reports equalities which do not hold for its unmatched rows.
+fn has_false_equalities(node: &Arc<dyn ExecutionPlan>) -> bool {
+    let join_type = (node.downcast_ref().map(HashJoinExec::join_type))
+        .or_else(|| node.downcast_ref().map(NestedLoopJoinExec::join_type))
+        .copied()
+        .or_else(|| node.downcast_ref().map(SortMergeJoinExec::join_type));
+    let padded_sides = match join_type {
+        Some(JoinType::Left) => 1..2,
+        Some(JoinType::Right) => 0..1,
+        Some(JoinType::Full) => 0..2,
+        _ => return false,
+    };
+    // Equal columns become NULL together.
+    let has_other_equalities = |plan: &Arc<dyn ExecutionPlan>| {
+        let known = plan.properties().equivalence_properties();
+        !known.constants().is_empty()
+            || known.eq_group().iter().any(|class| class.iter().any(|own| !own.is::<Column>()))
+    };
+    has_other_equalities(node) && node.children()[padded_sides].iter().copied().any(has_other_equalities)
 }
 
 /// Returns whether the output of `plan` may end up sorted once DataFusion has added sorts, because one of its operators
