@@ -148,6 +148,11 @@ async fn lose_quorum_behind_the_archive(site: &Site, missed: &str) -> [Server; 2
     servers[2].stop().await;
     run_each(&client, &format!("{missed}; INSERT INTO d.t DEFAULT VALUES")).await;
     wait_for(&copy, "SELECT count(*) FROM d.t", 1).await;
+    // These changes are in later segments of the archive.
+    run_each(&client, "UPDATE d.t SET id = -1").await;
+    wait_for(&copy, "SELECT id FROM d.t", -1).await;
+    run_each(&client, "UPDATE d.t SET id = 1").await;
+    wait_for(&copy, "SELECT id FROM d.t", 1).await;
     drop(servers);
     recover_metadata(&site.path("dnode3"), port).expect("the metadata is recovered");
     let options = Options::default().dnode(port, None).set(&format!("backup_dir={}", site.path("store").display()));

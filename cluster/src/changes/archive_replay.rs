@@ -7,7 +7,7 @@ use archive::{Archive, ArchiveSegment};
 use bytes::Bytes;
 use model::catalog::counter::{Counter, CounterChange};
 use model::catalog::{Catalog, CatalogChange, Replica, Vgroup};
-use model::recovery::{ArchiveState, TimelinePosition};
+use model::recovery::{ArchiveEvent, ArchiveState, RecoveryChange, TimelinePosition};
 use model::{Result, error, fail};
 use storage::wal::Position;
 
@@ -36,13 +36,14 @@ impl ArchiveReplay<'_> {
             return Ok(());
         }
         self.replay(state).await.map_err(|error| {
-let (name, url) = (&database.name, &state.url);
-let hint = format!(
-                "RESTORE DATABASE \"{name}\" AS another_name FROM '{url}' has everything that was archived. To continue \
-                 without that, first run ALTER DATABASE \"{name}\" WAL_ARCHIVE ''"
+            let (name, url) = (&database.name, &state.url);
+            let hint = format!(
+                "RESTORE DATABASE \"{name}\" AS another_name FROM '{url}' has everything that was archived. \
+                 To continue without that, first run ALTER DATABASE \"{name}\" WAL_ARCHIVE ''"
             );
-super::quorum_recovery::cannot_restore(self.vgroup.id, &format!("its WAL archive cannot be replayed: {error}"), hint)
-})
+            let why = format!("its WAL archive cannot be replayed: {error}");
+            super::quorum_recovery::cannot_restore(self.vgroup.id, &why, hint)
+        })
     }
 
     async fn replay(&self, state: &ArchiveState) -> Result<()> {
@@ -58,6 +59,16 @@ super::quorum_recovery::cannot_restore(self.vgroup.id, &format!("its WAL archive
             archive.record_divergence(timeline, end).await?;
         }
         replayed?;
+        // The archiver would take segments that the surviving metadata has missed for those of a copy of this cluster.
+        for number in state.segments..=end {
+            let event = ArchiveEvent::Segment {
+                number,
+                until_ms: last.moment.began_ms,
+                edited: last.edited,
+                author: last.author,
+            };
+            self.changes.router.apply_recovery_change(RecoveryChange::Archived(timeline, event)).await?;
+        }
         self.advance_sequences(&last).await
     }
 
