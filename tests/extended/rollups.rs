@@ -133,6 +133,27 @@ async fn a_view_can_be_changed_without_losing_final_windows() {
 }
 
 #[tokio::test]
+async fn a_final_group_never_gets_two_results() {
+    let insert = |table: &str, site: &str| {
+        format!("INSERT INTO _mv_days (tbname, site, t, s) VALUES ('{table}', '{site}', '2026-01-01', 1000)")
+    };
+    let both = format!("BEGIN; {}; {}; COMMIT => ERROR: already has a result", insert("p", "x"), insert("q", "x"));
+    let two_batches = "INSERT INTO _mv_days (tbname, site, t, s) SELECT 'r', 'y', today() - 300d, 1000 \
+        UNION ALL SELECT 's', 'y', today() - 300d, 1000 => ERROR: already has a result";
+    let fixture = start(&[DAYS, DISCARD_ROWS, &both, two_batches]).await;
+    let (first, second) = (fixture.server.connect("d").await, fixture.server.connect("d").await);
+    run(&first, &format!("BEGIN; {}", insert("u", "z"))).await;
+    let rival = insert("v", "z");
+    run(&second, "SET lock_timeout = 200").await;
+    let find_error = async || second.simple_query(&rival).await.unwrap_err().code().unwrap().code().to_owned();
+    assert_eq!(find_error().await, "55P03");
+    run(&first, "COMMIT").await;
+    run(&second, "RESET lock_timeout").await;
+    assert_eq!(find_error().await, "23505");
+    check(&fixture, &["SELECT count(*), min(site) FROM days WHERE s = 1000 => 1|z"]);
+}
+
+#[tokio::test]
 async fn views_follow_renames_and_keep_their_meaning() {
     let (in_schema, of_child) =
         (DAYS.replace("days", "rep.days"), DAYS.replace("days", "one").replace("FROM m", "FROM a"));

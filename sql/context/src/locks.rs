@@ -88,6 +88,12 @@ impl SessionLocks {
         Ok(true)
     }
 
+    /// Keeps other sessions from writing results to the target of a stream.
+    pub async fn lock_target(&self, stream: &model::stream::Stream) -> Result<()> {
+        let table = PlainTable { database: Arc::clone(&stream.database), relation: Arc::clone(&stream.target) };
+        self.lock_table(&table, LockMode::Exclusive, true).await.map(drop)
+    }
+
     /// Returns whether the transaction has locked a table exclusively.
     pub fn holds_exclusively(&self, table: Suid) -> bool {
         self.transaction.lock().tables.contains_key(&(table, LockMode::Exclusive))

@@ -9,18 +9,25 @@ use model::stream::{ChildNaming, Stream};
 use model::write::RowBatch;
 use model::{ColumnId, DataPlane, Name, Result, TimeRange, Value, error};
 
+use super::StatementContext;
 use super::internal_queries::{to_strings, to_ticks};
 use super::stream_checks::given_keys;
 use crate::values::coerce::value_at;
 
-/// Fails if one of `rows` has the time and the tags of a row in another child table.
-pub(crate) async fn check_unique_results(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) -> Result<()> {
+/// Fails if one of `rows` has the time and the tags of a row in another child table, be it stored or buffered. Other
+/// sessions cannot write to the target until the transaction ends.
+pub(super) async fn check_unique_results(context: &StatementContext, stream: &Stream, rows: &RowBatch) -> Result<()> {
     let Some(keys) = given_keys(rows).filter(|_| !stream.target.tags.is_empty()) else { return Ok(()) };
+    context.locks.lock_target(stream).await?;
+    let plane = context.plane();
     let groups = list_groups(plane, stream, rows).await?;
     let mut sizes = HashMap::<&Name, usize>::new();
     groups.values().for_each(|group| *sizes.entry(group).or_default() += 1);
     let twins: Arc<[String]> =
         groups.iter().filter(|(_, group)| sizes[group] > 1).map(|(name, _)| name.clone()).collect();
+    if twins.is_empty() {
+        return Ok(());
+    }
     let conflict = |table: &str| {
         error!(UniqueViolation, "child table \"{table}\" already has a result with this time and these tags")
             .with_hint("Update that row.")
@@ -44,7 +51,7 @@ pub(crate) async fn check_unique_results(plane: &dyn DataPlane, stream: &Stream,
         conditions: Vec::new(),
         order: Order::Any,
         limit: None,
-        overlay: Default::default(),
+        overlay: context.transaction.overlay(rows.suid),
         cachemodel: stream.database.options.cachemodel,
     };
     for vgroup in &stream.database.vgroups {

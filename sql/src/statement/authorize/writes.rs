@@ -8,7 +8,7 @@ use sqlparser::ast::SelectItem;
 
 use super::Authorizer;
 use super::column_reads::ColumnFinder;
-use crate::statement::duplicate_results::check_unique_results;
+
 use crate::statement::resolve::ResolvedObject;
 use crate::statement::stream_checks::{check_final_windows, given_keys};
 use crate::values::group_by_database;
@@ -86,9 +86,6 @@ impl Authorizer<'_> {
             let catalog = self.plane.catalog();
             for InsertBatch { rows, .. } in batches {
                 check_final_windows(&catalog, rows.suid, given_keys(rows))?;
-                if let Some(stream) = catalog.stream(rows.suid) {
-                    Box::pin(check_unique_results(self.plane, &stream, rows)).await?;
-                }
             }
             for write in group_by_database(batches.to_vec()) {
                 Box::pin(tags::check_write(self.plane, &self.user, &write)).await?;

@@ -2,10 +2,11 @@
 
 use futures::future::BoxFuture;
 use model::write::{Change, Effect, NewTable, TableRef, WriteBatch};
-use model::{Result, SqlState};
+use model::{Catalog, Result, SqlState, fail};
 
 use crate::statement::StatementContext;
 use crate::statement::constraints::CheckTime;
+use crate::statement::duplicate_results::check_unique_results;
 use crate::statement::stream_checks::{check_final_windows, given_keys};
 use sql_context::plain_table::PlainTable;
 
@@ -38,7 +39,7 @@ impl StatementContext {
 
     /// Writes a batch and returns the counts of what it changed. In a transaction, only buffers the batch and returns
     /// zero counts.
-    pub(crate) async fn write(&mut self, mut batch: model::write::WriteBatch) -> Result<model::write::Effect> {
+    pub(crate) async fn write(&mut self, batch: WriteBatch) -> Result<Effect> {
         let catalog = self.plane().catalog();
         for change in &batch.changes {
             let keys = match change {
@@ -48,12 +49,31 @@ impl StatementContext {
             };
             check_final_windows(&catalog, change.suid(), keys)?;
         }
-        if self.transaction.is_open() {
-            self.create_buffered_children(&mut batch).await?;
-            self.transaction.buffer_write(batch)?;
-            return Ok(model::write::Effect::default());
+        if has_results(&catalog, &batch) {
+            Box::pin(self.buffer_results(&catalog, batch)).await?;
+        } else if self.transaction.is_open() {
+            self.buffer(batch).await?;
+        } else {
+            return self.store(batch).await;
         }
-        self.store(batch).await
+        Ok(Effect::default())
+    }
+
+    /// Buffers changes to a stream's target one by one, so that the check of each sees all earlier ones.
+    async fn buffer_results(&mut self, catalog: &Catalog, batch: WriteBatch) -> Result<()> {
+        self.transaction.begin_single_statement();
+        for change in batch.changes {
+            if let (Change::Rows(rows), Some(stream)) = (&change, catalog.stream(change.suid())) {
+                check_unique_results(self, &stream, rows).await?;
+            }
+            self.buffer(WriteBatch { database: batch.database, changes: vec![change] }).await?;
+        }
+        Ok(())
+    }
+
+    async fn buffer(&mut self, mut batch: WriteBatch) -> Result<()> {
+        self.create_buffered_children(&mut batch).await?;
+        self.transaction.buffer_write(batch)
     }
 
     /// Sends the final changes of a statement or transaction to the cluster, provided that its keys are valid and its
@@ -94,6 +114,9 @@ impl StatementContext {
                 attempts += 1;
                 let (mut guards, was_interrupted) = self.locks.guards()?;
                 guards.retain(|guard| is_guarded && guard.database == batch.database);
+                if was_interrupted && has_results(&catalog, &batch) {
+                    fail!(SerializationFailure, "the lock on the target of a stream was lost in a failover");
+                }
                 if was_interrupted && checks_keys {
                     self.check_keys(CheckTime::AfterFailover(batch.database)).await?;
                 }
@@ -131,4 +154,9 @@ impl StatementContext {
         }
         Ok(())
     }
+}
+
+/// Returns whether a batch writes rows to the target of a stream.
+fn has_results(catalog: &Catalog, batch: &WriteBatch) -> bool {
+    batch.changes.iter().any(|change| matches!(change, Change::Rows(rows) if catalog.stream(rows.suid).is_some()))
 }
