@@ -27,9 +27,8 @@ use crate::suites::{DataExtent, SuiteQuery, suite_queries};
 /// The number of rows that are written at once.
 const BATCH: usize = 1_000;
 /// The settings that switch off an optimization, which must not change results.
-const COMPARISON_SETTINGS: [&str; 9] = [
+const COMPARISON_SETTINGS: [&str; 8] = [
     "block_statistics",
-    "direct_plans",
     "distributed",
     "last_cache",
     "optimizer",

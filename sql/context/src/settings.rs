@@ -205,12 +205,6 @@ impl Settings {
         self.value("postgres_tables") == "on"
     }
 
-    /// Returns whether the most common queries are planned without DataFusion's planner.
-    #[must_use]
-    pub fn plans_directly(&self) -> bool {
-        self.derived.pushdown.optimizer && self.value("direct_plans") == "on"
-    }
-
     /// Returns the settings that control which parts of a query are pushed down to vgroups.
     #[must_use]
     pub fn pushdown(&self) -> Pushdown {

@@ -12,8 +12,8 @@ use model::Result;
 use sqlparser::ast::{Expr, Query};
 
 use super::Session;
-use crate::commands::dml::insert::flush_pending_rows;
 use crate::commands::dml::locking_query;
+use crate::commands::dml::insert::flush_pending_rows;
 use crate::commands::dml::returning::{buffer_rows, reserve};
 use crate::statement::plan_cache::reuse::PreparedStatement;
 use crate::statement::steps::Steps;
@@ -81,7 +81,7 @@ pub(super) fn run<'a>(
 
 async fn prepare_step(session: &mut Session, statement: Statement, oids: &[u32]) -> Result<PreparedStatement> {
     let parsed = ParsedStatement { statement, text: session.context.text.to_string(), offset: 0 };
-    Box::pin(session.prepare_statement(parsed, oids, false)).await
+    Box::pin(session.prepare(parsed, oids)).await
 }
 
 /// Runs the locking subqueries of a statement, the innermost first, and then the statement itself.

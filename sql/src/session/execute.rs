@@ -56,7 +56,7 @@ impl Session {
     async fn prepare_and_run(&mut self, parsed: ParsedStatement) -> Result<Outcome> {
         // Flush pending rows first, because planning determines which of the transaction's writes a query sees.
         flush_pending_rows(&mut self.context).await?;
-        let prepared = self.prepare_statement(parsed, &[], true).await;
+        let prepared = self.prepare(parsed, &[]).await;
         let repeating = self.plans.take_text_to_cache();
         let prepared = prepared?;
         prepared.plan.set_text_to_cache(repeating);

@@ -76,16 +76,6 @@ impl Session {
     ///
     /// Errors in the statement's names and types.
     pub async fn prepare(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
-        self.prepare_statement(parsed, types, false).await
-    }
-
-    /// Prepares a statement. `once` is true if it will run only once, immediately.
-    pub(super) async fn prepare_statement(
-        &mut self,
-        parsed: ParsedStatement,
-        types: &[u32],
-        once: bool,
-    ) -> Result<PreparedStatement> {
         self.context.check_role(&parsed.statement)?;
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
@@ -105,10 +95,6 @@ impl Session {
             _ => parsed,
         };
         if let Statement::Query(query) = &parsed.statement {
-            if once && let Some(direct) = self.plans.try_plan_directly(&self.context, query).await? {
-                let (columns, plan) = (Some(Arc::clone(&direct.columns)), PlanCell::from_direct(direct));
-                return Ok(PreparedStatement { parsed, parameters: Vec::new(), columns, insert: None, plan });
-            }
             let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
             let planned = self
                 .context

@@ -126,7 +126,7 @@ settings! {
     "default_table_access_method" = "heap", Check::Text, false, "Accepted, without effect.";
     "check_function_bodies" = "on", Check::Bool, false, "Accepted, without effect.";
     "session_replication_role" = "origin", Check::OneOf(&["origin", "replica", "local"]), false, "Accepted, without effect.";
-    "direct_plans" = "on", Check::Bool, false, "Whether the most common single-table queries use a faster planner. Turn off to compare.";
+    "direct_plans" = "on", Check::Bool, false, "Accepted for compatibility. It has no effect.";
     "plan_cache" = "on", Check::Bool, false, "Whether plans are cached and reused across statements. Turn off to compare.";
     "plan_cache_mode" = "auto", Check::OneOf(&["auto", "force_generic_plan", "force_custom_plan"]), false, "Accepted, without effect.";
     "enable_async_append" = "on", Check::Bool, false, "Accepted, without effect.";

@@ -4,7 +4,7 @@
 //! and starting DataFusion's operators. Those operators are therefore created only if the leaf returns a second batch
 //! or a large one.
 //!
-//! Start reading at [`ShortExec::build_plan`].
+//! Start reading at [`ShortExec::try_from_plan`].
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -89,19 +89,6 @@ pub(crate) struct ShortExec {
 }
 
 impl ShortExec {
-    /// Builds a plan that applies `steps` to `leaf`. The plan is a fused operator if possible, and a chain of
-    /// DataFusion's operators otherwise.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the steps refer to columns that the leaf does not have.
-    pub(crate) fn build_plan(leaf: Plan, steps: Vec<FusedStep>) -> Result<Plan> {
-        match Self::try_new(leaf, steps) {
-            Ok(short) => Ok(Arc::new(short)),
-            Err((leaf, steps)) => build_unfused_plan(leaf, &steps),
-        }
-    }
-
     fn try_new(leaf: Plan, steps: Vec<FusedStep>) -> std::result::Result<Self, (Plan, Vec<FusedStep>)> {
         let whole = leaf.downcast_ref::<VgroupAggregateExec>().is_none_or(VgroupAggregateExec::has_local_groups);
         let one = leaf.output_partitioning().partition_count() == 1;
@@ -358,7 +345,10 @@ mod tests {
     /// Returns the result rows, and whether DataFusion's operators were needed.
     async fn run_steps(leaf: SchemaRef, batches: Vec<RecordBatch>, steps: Vec<FusedStep>) -> (RecordBatch, bool) {
         let leaf = stream_to_plan(leaf, futures::stream::iter(batches.into_iter().map(Ok)).boxed()).expect("a leaf");
-        let plan = ShortExec::build_plan(leaf, steps).expect("a plan");
+        let plan: Plan = match ShortExec::try_new(leaf, steps) {
+            Ok(short) => Arc::new(short),
+            Err((leaf, steps)) => build_unfused_plan(leaf, &steps).expect("a plan"),
+        };
         let rows: Vec<_> = plan.execute(0, Arc::default()).expect("it begins").try_collect().await.expect("it ends");
         let operators = !plan.is::<ShortExec>() || plan.metrics().is_some_and(|metrics| metrics.iter().count() > 0);
         (concat_batches(&plan.schema(), &rows).expect("batches of one schema"), operators)

@@ -14,7 +14,6 @@ mod dependencies;
 mod depth;
 mod error_position;
 mod explain;
-pub mod fast_path;
 pub mod fill;
 mod join_order;
 mod latest;

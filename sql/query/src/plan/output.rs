@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, Fields};
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::Column;
 use datafusion::common::ExprSchema as _;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -19,12 +19,6 @@ use crate::tree::Tree as _;
 use sql_context::error::strip_name_suffix;
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
 use syntax::visit::{Visit, Visitor};
-
-/// Returns the descriptions of the result columns for the given Arrow fields.
-#[must_use]
-pub(super) fn describe_columns(fields: &Fields) -> Arc<[OutputColumn]> {
-    fields.iter().map(|field| describe_column(field)).collect()
-}
 
 /// Returns the descriptions of a plan's result columns.
 pub(super) fn describe_plan(plan: &LogicalPlan) -> Arc<[OutputColumn]> {

@@ -72,26 +72,13 @@ impl Fixture {
         Self { planner, context }
     }
 
-    /// Runs a query and returns a header line followed by the rows, with `|` between columns. If the query qualifies
-    /// for the fast path, also checks that it returns the same result there.
+    /// Runs a query and returns a header line followed by the rows, with `|` between columns.
     pub(crate) async fn rows(&self, sql: &str, values: Vec<ScalarValue>) -> model::Result<Vec<String>> {
         let query = parse(sql)?;
         let context = Arc::new(self.context.clone());
         let planned = self.planner.plan_query(&query, Arc::clone(&context), &[]).await?;
         let (_, stream) = self.planner.execute(&planned, values).await?;
-        let lines = format_result(&planned.columns, stream).await?;
-        if let Some(direct) = self.planner.plan_fast_path(&query, &context).await? {
-            assert_eq!(direct.columns, planned.columns, "{sql}");
-            let columns = Arc::clone(&direct.columns);
-            let mut direct = format_result(&columns, self.planner.run_fast_path(direct)?.1).await?;
-            let mut whole = lines.clone();
-            if !sql.to_lowercase().contains("order by") && !sql.to_lowercase().contains("interval") {
-                direct.sort();
-                whole.sort();
-            }
-            assert_eq!(direct, whole, "{sql}");
-        }
-        Ok(lines)
+        format_result(&planned.columns, stream).await
     }
 
     /// Returns the output of EXPLAIN ANALYZE for a query.

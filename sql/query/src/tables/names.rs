@@ -9,22 +9,19 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use model::access::{Object, Privileges};
 use model::catalog::{Catalog, Database, View};
 use model::schema::namespace::{PUBLIC, SearchPath, split_name};
 use model::schema::sequence::Sequence;
 use model::schema::{ChildTable, Relation, Table};
 use model::{DataPlane, DatabaseId, Result};
-use sqlparser::ast::{ObjectName, Query};
+use sqlparser::ast::Query;
 
 use super::PlanContext;
 use super::context::TablePrecision;
 use super::query_size::{QuerySize, ReferenceCounts, TableReferences, collect_references};
-use sql_context::access::{AccessCheck, Need};
 use sql_context::catalogs::is_system_schema;
 use sql_context::catalogs::names::quote_ident;
 use sql_context::catalogs::namespaces::qualified_name;
-use syntax::build::fold_name_parts;
 
 /// The object that a table name refers to.
 #[derive(Clone, Debug)]
@@ -182,43 +179,6 @@ pub async fn resolve(plane: &dyn DataPlane, query: &Query, context: &PlanContext
     }
     let refreshed = context.catalog_plane(plane).refresh().await?;
     Ok(try_resolve(plane, query, context, refreshed).await?.0)
-}
-
-/// Resolves a single table name. Returns `None` for views, system tables, unknown names and tables that the user may
-/// not read entirely, without refreshing the catalog.
-///
-/// # Errors
-///
-/// Fails as [`DataPlane::lookup`] does.
-pub(crate) async fn resolve_table(
-    plane: &dyn DataPlane,
-    name: &ObjectName,
-    context: &PlanContext,
-) -> Result<Option<(Arc<Database>, Table)>> {
-    let is_readable = |(database, table): &(Arc<Database>, Table)| {
-        let relation = match table {
-            Table::Relation(relation) => relation,
-            Table::Child(child) => &child.parent,
-        };
-        let missing = context.catalogs.as_ref().map(|own| Arc::clone(&own.missing_privileges)).unwrap_or_default();
-        let check = AccessCheck { catalog: &context.catalog, user: &context.user, missing: &missing };
-        relation.is_table()
-            && matches!(
-                check.require(Need::Any(Privileges::SELECT), database, &Object::Relation(relation.suid), ""),
-                Ok(None)
-            )
-    };
-    match lookup_in_catalog(&context.catalog, &context.database, &fold_name_parts(name), &context.search_path)? {
-        CatalogMatch::Table(ResolvedTable::Relation(database, relation)) => {
-            Ok(Some((database, Table::Relation(relation))).filter(is_readable))
-        }
-        CatalogMatch::MayBeChild(owner, name) => {
-            let Some(database) = context.catalog.database(&owner).cloned() else { return Ok(None) };
-            let found = context.lookup_plane(plane).lookup(database.id, &[name]).await?.pop().flatten();
-            Ok(found.map(|table| (database, table)).filter(is_readable))
-        }
-        _ => Ok(None),
-    }
 }
 
 /// Resolves the names against one catalog version. Also returns the names that are neither tables nor CTEs.

@@ -205,17 +205,6 @@ impl RelationTable {
         &self.layout.outputs
     }
 
-    /// Returns the position of the timestamp key column, if the table is a time series.
-    pub(crate) fn key(&self) -> Option<usize> {
-        self.relation.is_time_series().then_some(0)
-    }
-
-    /// Returns the number of leading columns that `*` expands to.
-    pub(crate) fn star_column_count(&self) -> usize {
-        let child = self.relation.kind == RelationKind::Super && self.single_table.is_some();
-        self.relation.columns.len() + if child { 0 } else { self.relation.tags.len() }
-    }
-
     /// Returns whether `filters` select so few tables that one thread reads them faster than several.
     #[must_use]
     pub fn is_narrow(&self, filters: &[Expr]) -> bool {

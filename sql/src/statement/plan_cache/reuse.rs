@@ -17,7 +17,6 @@ use super::normalized::{CacheCandidate, NormalizedText, PlanMatch};
 use crate::statement::StatementContext;
 use crate::values::Rows;
 use sql_query::plan::PlannedQuery;
-use sql_query::plan::fast_path::FastPathPlan;
 use sql_query::plan::template::PlanTemplate;
 use sql_query::tables::PlanContext;
 use syntax::message::shift_position;
@@ -52,8 +51,6 @@ pub(crate) struct PlanState {
     has_run: bool,
     /// The cached plan and its values, if the statement matched the plan cache.
     matched: Option<PlanMatch>,
-    /// The plan of a one-off query that bypassed DataFusion's planner.
-    direct: Option<FastPathPlan>,
     /// The key under which to add this query's plan to the plan cache. Set if the query has been seen before but has no
     /// matching cached plan.
     text_to_cache: Option<NormalizedText>,
@@ -75,12 +72,6 @@ impl PlanCell {
     /// Creates the plan handle of a prepared statement from a plan found in the plan cache.
     pub(crate) fn from_match(matched: PlanMatch) -> Self {
         let plan = PlanState { matched: Some(matched), ..PlanState::default() };
-        Self(Arc::new(Mutex::new(plan)))
-    }
-
-    /// Creates a handle for a one-off query that was planned without DataFusion's planner.
-    pub(crate) fn from_direct(direct: FastPathPlan) -> Self {
-        let plan = PlanState { direct: Some(direct), ..PlanState::default() };
         Self(Arc::new(Mutex::new(plan)))
     }
 
@@ -161,32 +152,6 @@ impl PlanCell {
 }
 
 impl QueryPlans {
-    /// Tries to plan a query on the fast path, without DataFusion's planner.
-    ///
-    /// Returns `None` if the caller should use DataFusion's planner. That planner handles unsupported queries and
-    /// reports the errors of invalid ones. It also plans repeated queries, so that their plans can be cached.
-    ///
-    /// # Errors
-    ///
-    /// Errors from vgroups contacted during planning. Falling back would only wait for the same vgroups again.
-    pub(crate) async fn try_plan_directly(
-        &self,
-        context: &StatementContext,
-        query: &ast::Query,
-    ) -> Result<Option<FastPathPlan>> {
-        if !context.settings.snapshot().plans_directly()
-            || self.text_to_cache.is_some()
-            || context.transaction.is_dirty()
-        {
-            return Ok(None);
-        }
-        match context.engine.planner.plan_fast_path(query, &context.client_query_context()).await {
-            // A vgroup has been split in the meantime. The full planner starts from scratch.
-            Err(error) if error.state() == SqlState::SerializationFailure => Ok(None),
-            direct => direct,
-        }
-    }
-
     /// Runs a query immediately after it was prepared, using the plan that preparation produced.
     pub(crate) async fn run_fresh_plan(
         &mut self,
@@ -195,14 +160,6 @@ impl QueryPlans {
         query: &ast::Query,
         values: Vec<ScalarValue>,
     ) -> Result<Rows> {
-        let direct = prepared.plan.0.lock().direct.take();
-        if let Some(direct) = direct {
-            let columns = Arc::clone(&direct.columns);
-            let (schema, stream) = context.engine.planner.run_fast_path(direct)?;
-            let planning = self.take_planning_time();
-            context.engine.plans.record_miss(planning);
-            return Ok(Rows { columns, schema, stream, tag: "SELECT", binary: false });
-        }
         let Some(planned) = prepared.plan.planned() else {
             return context.run_client_query(query, values, &prepared.parameters).await;
         };
