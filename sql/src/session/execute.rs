@@ -57,7 +57,7 @@ impl Session {
         // Flush pending rows first, because planning determines which of the transaction's writes a query sees.
         flush_pending_rows(&mut self.context).await?;
         let prepared = self.prepare(parsed, &[]).await;
-        let repeating = self.plans.take_text_to_cache();
+        let repeating = self.context.plans.take_text_to_cache();
         let prepared = prepared?;
         prepared.plan.set_text_to_cache(repeating);
         self.run_with_timeout(&prepared, Vec::new(), true).await
@@ -70,7 +70,7 @@ impl Session {
     /// The statement's error. The session stays usable. The caller must call [`Session::abort_transaction`] once it has
     /// sent the error to the client.
     pub async fn execute(&mut self, prepared: &PreparedStatement, parameters: Vec<Parameter>) -> Result<Outcome> {
-        self.plans.start_timer();
+        self.context.plans.start_timer();
         self.context.check_role(&prepared.parsed.statement)?;
         self.reject_if_aborted(&prepared.parsed.statement)?;
         self.begin_statement(&prepared.parsed);
@@ -143,12 +143,12 @@ impl Session {
             Statement::Query(query) => {
                 let values = context.parameter_values(&bound)?;
                 let rows = match described {
-                    true => self.plans.run_fresh_plan(context, prepared, query, values).await?,
-                    false => self.plans.run_prepared_query(context, prepared, query, values).await?,
+                    true => context.plans.run_fresh_plan(context, prepared, query, values).await?,
+                    false => context.plans.run_prepared_query(context, prepared, query, values).await?,
                 };
                 return Ok(Outcome::Rows(rows));
             }
-            Statement::CachedQuery => return self.plans.run_cached_plan(context, prepared).await.map(Outcome::Rows),
+            Statement::CachedQuery => return context.plans.run_cached_plan(context, prepared).await.map(Outcome::Rows),
             Statement::Modify(modification) => {
                 let need = modification_need(modification);
                 return Box::pin(run_modification(context, modification, need, &bound, &prepared.plan)).await;

@@ -9,7 +9,6 @@ mod cursor;
 mod execute;
 mod named_statements;
 mod prepare;
-mod statement_cache;
 pub mod summary;
 #[cfg(test)]
 mod tests;
@@ -23,7 +22,6 @@ use model::Result;
 use crate::commands::admin::grants::effects;
 use crate::commands::dml::copy::finish_copy;
 use crate::copy::CopyIn;
-use crate::statement::plan_cache::QueryPlans;
 use crate::statement::{Engine, Login, StatementContext};
 use sql_context::settings::Settings;
 use syntax::statement::ParsedStatement;
@@ -39,13 +37,10 @@ pub struct Session {
     pub cursors: Cursors,
     /// The named prepared statements.
     pub statements: NamedStatements,
-    plans: QueryPlans,
     /// The settings as they were last reported to the client.
     reported_settings: Arc<Settings>,
     /// The settings at the start of the transaction, which ROLLBACK restores.
     rollback_settings: Arc<Settings>,
-    /// The session's cache of parameterized statements whose text was prepared more than once.
-    statement_cache: statement_cache::StatementCache,
 }
 
 impl Session {
@@ -60,22 +55,20 @@ impl Session {
         Ok(Self {
             cursors: Cursors::new(&context),
             statements: NamedStatements::new(&context),
-            plans: QueryPlans::default(),
             reported_settings: context.settings(),
             rollback_settings: context.settings(),
-            statement_cache: Default::default(),
             context,
         })
     }
 
     /// Returns a statement that needs no parsing, if the message is a query that has a cached plan.
     pub fn find_cached_query(&mut self, text: &str) -> Option<ParsedStatement> {
-        self.plans.find_cached_query(&self.context, text)
+        self.context.plans.find_cached_query(&self.context, text)
     }
 
     /// Caches the plan of the last query if it is worth it. Call it between messages, so that no result waits for it.
     pub async fn cache_last_plan(&mut self) {
-        self.plans.cache_last_plan(&self.context).await;
+        self.context.plans.cache_last_plan(&self.context).await;
     }
 
     /// Writes the rows of a COPY FROM whose data has ended, and returns the command tag.

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use model::Result;
+use model::{Result, fail};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
+use super::NamedStatement;
 use super::{Session, compound};
 use crate::commands::dml::inserted_rows::describe_insert;
 use crate::commands::dml::merge;
@@ -17,6 +19,7 @@ use crate::commands::show::show_columns;
 use crate::commands::streams;
 use crate::statement::LONG_MESSAGE_BYTES;
 use crate::statement::plan_cache::reuse::{PlanCell, PreparedStatement};
+use crate::statement::plan_cache::statements::StatementKey;
 use crate::values::{Description, TransactionStatus, declared_or_text};
 use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
@@ -50,7 +53,7 @@ impl Session {
 
     /// Runs `parse` on a message. A long message is parsed on a planner thread, so that it does not delay other
     /// clients.
-    pub(super) async fn parse_with(
+    async fn parse_with(
         &self,
         sql: &str,
         parse: fn(&str, &ParserOptions) -> Result<Vec<ParsedStatement>>,
@@ -69,6 +72,54 @@ impl Session {
         parsed
     }
 
+    /// Parses and prepares a text with one statement, like [`StatementContext::parse`] and [`Session::prepare`],
+    /// reusing a cached result if possible. Returns `None` if the text holds no statement.
+    ///
+    /// # Errors
+    ///
+    /// As those two methods, and `SyntaxError` if the text holds several statements.
+    pub async fn prepare_text(&mut self, text: &str, types: &[u32]) -> Result<Option<Arc<PreparedStatement>>> {
+        Ok(self.prepare_or_find(text, types, false).await?.map(|(prepared, _)| prepared))
+    }
+
+    /// Prepares the text of a named statement. Also returns whether the result came from the cache.
+    pub(super) async fn prepare_named(&mut self, kept: &NamedStatement) -> Result<(Arc<PreparedStatement>, bool)> {
+        match self.prepare_or_find(&kept.text, &kept.types, true).await? {
+            Some(found) => Ok(found),
+            None => fail!(SyntaxError, "the prepared statement is empty"),
+        }
+    }
+
+    async fn prepare_or_find(
+        &mut self,
+        text: &str,
+        types: &[u32],
+        comes_again: bool,
+    ) -> Result<Option<(Arc<PreparedStatement>, bool)>> {
+        let began = Instant::now();
+        let key = StatementKey::new(text, types, &self.context.settings.snapshot());
+        if let Some(found) = key.as_ref().and_then(|key| self.context.plans.find_statement(key)) {
+            self.reject_if_aborted(&found.parsed.statement)?;
+            self.begin_statement(&found.parsed);
+            let context = self.context.client_query_context();
+            if found.plan.is_valid_for(&self.context.engine.plane, context, &found).await? {
+                found.plan.set_planning_time(began.elapsed());
+                return Ok(Some((found, true)));
+            }
+        }
+        let mut parsed = self.parse_with(text, syntax::message::parse).await?;
+        if parsed.len() > 1 {
+            fail!(SyntaxError, "cannot insert multiple commands into a prepared statement");
+        }
+        let Some(parsed) = parsed.pop() else { return Ok(None) };
+        let prepared = Arc::new(self.prepare(parsed, types).await?);
+        prepared.plan.set_planning_time(began.elapsed());
+        if let Some(key) = key.filter(|_| matches!(prepared.parsed.statement, Statement::Query(_))) {
+            self.context.plans.insert_statement(key, &prepared, comes_again);
+        }
+        Ok(Some((prepared, false)))
+    }
+
     /// Prepares a statement, determining its parameter types and result columns. `types` are the oids that the client
     /// declared for the parameters, with 0 for an unspecified type.
     ///
@@ -80,7 +131,7 @@ impl Session {
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
         let parsed = match &parsed.statement {
-            Statement::CachedQuery => match self.plans.match_cached_plan(&self.context).await? {
+            Statement::CachedQuery => match self.context.plans.match_cached_plan(&self.context).await? {
                 Some(matched) => {
                     let columns = Some(matched.cached.template.columns());
                     let plan = PlanCell::from_match(matched);

@@ -31,7 +31,7 @@ pub struct Engine {
     /// Locks on the rows of time series that sessions are about to change.
     pub(crate) row_locks: txn::row_locks::LockTable<i64>,
     /// Cached plans for frequently repeated query texts.
-    pub(crate) plans: plan_cache::PlanCache,
+    pub(super) plans: Arc<plan_cache::SharedPlans>,
     pub(crate) ingest: IngestState,
     pub(crate) missing_privileges: Arc<sql_context::access::MissingPrivileges>,
 }

@@ -81,7 +81,7 @@ impl StatementContext {
                 engine.memory().staging_reservation("the writes of a transaction"),
             ),
             pending_rows: None,
-            select_lists: Default::default(),
+            plans: super::plan_cache::PlanCache::new(&engine.plans),
             pending_ddl: None,
             sequences: sequences::SessionSequences::new(&engine.sequences),
             temporary: Default::default(),

@@ -69,7 +69,7 @@ pub struct StatementContext {
     pub(crate) steps: Steps,
     /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
     pub(crate) pending_rows: Option<syntax::insert::template::InsertBuffer>,
-    pub(crate) select_lists: plan_cache::select_lists::SelectLists,
+    pub(crate) plans: plan_cache::PlanCache,
     pub(crate) pending_ddl: Option<txn::transactional::PendingDdl>,
     pub(crate) sequences: Arc<sequences::SessionSequences>,
     pub(crate) temporary: TemporarySchema,

@@ -166,8 +166,8 @@ pub(crate) fn try_insert_sync(
     let computed = match &template.expressions[..] {
         [] => Vec::new(),
         items => context
-            .select_lists
-            .find(SelectList { items, types: bound.types, rows: None })?
+            .plans
+            .find_list(SelectList { items, types: bound.types, rows: None })?
             .expressions
             .evaluate_values(&read_parameters(context, bound))?,
     };

@@ -133,10 +133,8 @@ impl<'a> Returning<'a> {
                 tables: vec![ChangedRowsTable { batches: Vec::new(), rows: 0, ..table.clone() }],
                 precision: self.query.precision,
             };
-            self.compiled = context
-                .select_lists
-                .find_or_compile(context, SelectList { items: &self.items, types, rows: Some(&empty) })
-                .await;
+            self.compiled =
+                context.plans.compile_list(context, SelectList { items: &self.items, types, rows: Some(&empty) }).await;
         }
         self.compiled.clone()
     }

@@ -1,13 +1,13 @@
 //! Reuses plans for simple-protocol queries that differ only in their literals, as sent by programs that do not use
 //! parameters.
 //!
-//! Quoted literals and numbers are removed from the text ([`NormalizedText`]), and the rest is looked up in [`super`].
+//! Quoted literals and numbers are removed from the text ([`NormalizedText`]), and the rest is looked up in the shared plans.
 //! [`parameterize`] decides once which literals become parameters. These are the counts of LIMIT and OFFSET, and
 //! literals that are compared directly with a column in a conjunct of WHERE, so that the column gives their type. All
 //! other literals must match exactly.
 //!
 //! Nothing here can fail: in case of doubt the query is planned normally, which reports any error. Start reading at
-//! [`QueryPlans::find_cached_query`].
+//! [`PlanCache::find_cached_query`].
 
 use std::sync::Arc;
 
@@ -16,8 +16,9 @@ use datafusion::common::ScalarValue;
 use sqlparser::ast::{self, BinaryOperator, Expr, LimitClause, SetExpr, TableFactor, UnaryOperator};
 use tokio::time::Instant;
 
+use super::PlanCache;
 use super::child_names::{ChildName, ChildSlot};
-use super::{CacheLookup, CachedPlan, LiteralSlot, QueryPlans};
+use super::shared::{CacheLookup, CachedPlan, LiteralSlot};
 use crate::statement::StatementContext;
 use crate::values::TransactionStatus;
 use sql_query::plan::PlannedQuery;
@@ -146,35 +147,36 @@ pub(crate) struct CacheCandidate {
     pub(crate) planned: PlannedQuery,
 }
 
-impl QueryPlans {
+impl PlanCache {
     /// Looks up a simple-protocol message in the plan cache. If it is a single query that was planned before with other
     /// literals, returns it as a statement that needs no parsing. Returns `None` if the message must be parsed.
-    pub(crate) fn find_cached_query(&mut self, context: &StatementContext, text: &str) -> Option<ParsedStatement> {
-        (self.text_to_cache, self.cache_hit) = (None, None);
-        self.parse_started = Some(Instant::now());
+    pub(crate) fn find_cached_query(&self, context: &StatementContext, text: &str) -> Option<ParsedStatement> {
+        self.current.lock().text_to_cache = None;
+        self.current.lock().cache_hit = None;
+        self.start_timer();
         let settings = context.settings.snapshot();
         if !settings.caches_plans() || context.status() == TransactionStatus::Failed || context.transaction.is_dirty() {
             return None;
         }
         let mut normalized = NormalizedText::parse(text, settings.parser_options())?;
         normalized.child = ChildName::extract(&mut normalized.key, context);
-        match context.engine.plans.find(&normalized.key) {
+        match self.shared.find(&normalized.key) {
             CacheLookup::Unseen | CacheLookup::Uncacheable => None,
             CacheLookup::SeenBefore => {
-                self.text_to_cache = Some(normalized);
+                self.current.lock().text_to_cache = Some(normalized);
                 None
             }
             CacheLookup::Plans(plans) => {
-                self.cache_hit = Some(CacheHit { normalized, plans });
+                self.current.lock().cache_hit = Some(CacheHit { normalized, plans });
                 Some(ParsedStatement { statement: Statement::CachedQuery, text: text.to_owned(), offset: 0 })
             }
         }
     }
 
-    /// Returns the cached plan that matches the statement found by [`QueryPlans::find_cached_query`]. If there is none,
+    /// Returns the cached plan that matches the statement found by [`PlanCache::find_cached_query`]. If there is none,
     /// the statement must be planned normally, and its plan may then be cached.
-    pub(crate) async fn match_cached_plan(&mut self, context: &StatementContext) -> model::Result<Option<PlanMatch>> {
-        let Some(CacheHit { normalized, plans }) = self.cache_hit.take() else { return Ok(None) };
+    pub(crate) async fn match_cached_plan(&self, context: &StatementContext) -> model::Result<Option<PlanMatch>> {
+        let Some(CacheHit { normalized, plans }) = self.current.lock().cache_hit.take() else { return Ok(None) };
         let planning = context.client_query_context();
         let parent = match &normalized.child {
             Some(child) => child.find_parent(context, &planning).await?,
@@ -190,24 +192,23 @@ impl QueryPlans {
                 return Ok(Some(PlanMatch { cached, values, key: normalized.key, child }));
             }
         }
-        if context.engine.plans.can_insert(&normalized.key) {
-            self.text_to_cache = Some(normalized);
+        if self.shared.can_insert(&normalized.key) {
+            self.current.lock().text_to_cache = Some(normalized);
         }
         Ok(None)
     }
 
     /// Caches a reusable plan for the last query, if its text had been seen before. Call it between messages, so that
     /// this work does not delay the client's result.
-    pub(crate) async fn cache_last_plan(&mut self, context: &StatementContext) {
-        let Some(candidate) = self
-            .cache_candidate
-            .take()
-            .filter(|candidate| candidate.planned.context.overlay.is_empty() && !candidate.planned.large)
+    pub(crate) async fn cache_last_plan(&self, context: &StatementContext) {
+        let candidate = self.current.lock().cache_candidate.take();
+        let Some(candidate) =
+            candidate.filter(|candidate| candidate.planned.context.overlay.is_empty() && !candidate.planned.large)
         else {
             return;
         };
-        let known = build_cached_plan(context, &candidate).await;
-        context.engine.plans.insert(&candidate.normalized.key, known, &candidate.planned.context);
+        let known = Box::pin(build_cached_plan(context, &candidate)).await;
+        self.shared.insert(&candidate.normalized.key, known, &candidate.planned.context);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A plan is reused only if the statement would be planned in the same way ([`PlanContext::is_plan_compatible`]). From
 //! the second run on, it becomes a [`PlanTemplate`] if possible. In all other cases the query is planned again. Start
-//! reading at [`QueryPlans::run_fresh_plan`] and [`QueryPlans::run_prepared_query`].
+//! reading at [`PlanCache::run_fresh_plan`] and [`PlanCache::run_prepared_query`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use model::{DataPlane, Result, SqlState, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::QueryPlans;
+use super::PlanCache;
 use super::normalized::{CacheCandidate, NormalizedText, PlanMatch};
 use crate::statement::StatementContext;
 use crate::values::Rows;
@@ -151,10 +151,10 @@ impl PlanCell {
     }
 }
 
-impl QueryPlans {
+impl PlanCache {
     /// Runs a query immediately after it was prepared, using the plan that preparation produced.
     pub(crate) async fn run_fresh_plan(
-        &mut self,
+        &self,
         context: &StatementContext,
         prepared: &PreparedStatement,
         query: &ast::Query,
@@ -165,9 +165,9 @@ impl QueryPlans {
         };
         let rows = context.run_planned(&planned, values).await;
         let planning = self.take_planning_time() + prepared.plan.take_planning_time();
-        context.engine.plans.record_miss(planning);
+        self.shared.record_miss(planning);
         let repeats = prepared.plan.0.lock().text_to_cache.take();
-        self.cache_candidate = repeats.map(|normalized| {
+        self.current.lock().cache_candidate = repeats.map(|normalized| {
             let (query, offset) = (query.clone(), prepared.parsed.offset);
             Box::new(CacheCandidate { normalized, query, offset, planned })
         });
@@ -176,7 +176,7 @@ impl QueryPlans {
 
     /// Runs a query that was prepared earlier, reusing its plan if that is still valid.
     pub(crate) async fn run_prepared_query(
-        &mut self,
+        &self,
         context: &StatementContext,
         prepared: &PreparedStatement,
         query: &ast::Query,
@@ -188,7 +188,7 @@ impl QueryPlans {
                 && let Some(rows) = run_template(context, &template, &values, None).await
             {
                 let planning = self.take_planning_time() + cell.take_planning_time();
-                context.engine.plans.record_hit(None, planning);
+                self.shared.record_hit(None, planning);
                 return Ok(rows);
             }
             if let Some(planned) = cell.planned()
@@ -201,7 +201,7 @@ impl QueryPlans {
                 }
                 let rows = context.run_planned(&planned, values).await;
                 let planning = self.take_planning_time() + cell.take_planning_time();
-                context.engine.plans.record_hit(None, planning);
+                self.shared.record_hit(None, planning);
                 return rows;
             }
         }
@@ -214,15 +214,15 @@ impl QueryPlans {
         }
         let rows = context.run_planned(&planned, values).await;
         let planning = self.take_planning_time() + cell.take_planning_time();
-        context.engine.plans.record_miss(planning);
+        self.shared.record_miss(planning);
         rows
     }
 
     /// Runs a statement that matched the plan cache. If the cached plan is no longer valid, plans the statement
     /// normally.
     pub(crate) async fn run_cached_plan(
-        &mut self,
-        context: &mut StatementContext,
+        &self,
+        context: &StatementContext,
         prepared: &PreparedStatement,
     ) -> Result<Rows> {
         let matched = prepared.plan.0.lock().matched.clone();
@@ -230,23 +230,28 @@ impl QueryPlans {
             && let Some(rows) = run_template(context, &known.template, &values, child.as_deref()).await
         {
             let planning = self.take_planning_time();
-            context.engine.plans.record_hit(Some(&key), planning);
+            self.shared.record_hit(Some(&key), planning);
             return Ok(rows);
         }
         let parsed = context.parse_one(&prepared.parsed.text)?;
         let Statement::Query(query) = &parsed.statement else {
             fail!(InternalError, "a cached query no longer parses as a query");
         };
-        context.text = Arc::from(parsed.text.as_str());
-        let rows = context.run_client_query(query, Vec::new(), &[]).await;
+        let mut planning = context.client_query_context();
+        Arc::make_mut(&mut planning).text = Arc::from(parsed.text.as_str());
+        let rows = Box::pin(async {
+            let planned = context.engine.planner.plan_query(query, planning, &[]).await?;
+            context.run_planned(&planned, Vec::new()).await
+        })
+        .await;
         let planning = self.take_planning_time();
-        context.engine.plans.record_miss(planning);
+        self.shared.record_miss(planning);
         rows.map_err(|error| shift_position(error, parsed.offset))
     }
 
     /// Returns the time since parsing of the statement started. Later calls return zero, so that it is counted once.
-    fn take_planning_time(&mut self) -> Duration {
-        self.parse_started.take().map_or(Duration::ZERO, |began| began.elapsed())
+    fn take_planning_time(&self) -> Duration {
+        self.current.lock().parse_started.take().map_or(Duration::ZERO, |began| began.elapsed())
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct SelectList<'a> {
     pub(crate) rows: Option<&'a RowQuery>,
 }
 
-struct Entry {
+pub(super) struct ListEntry {
     items: Vec<SelectItem>,
     types: Vec<PgType>,
     table: Option<ChangedRowsTable>,
@@ -39,7 +39,7 @@ struct Entry {
     compiled: Option<Arc<CompiledSelect>>,
 }
 
-impl Entry {
+impl ListEntry {
     fn matches(&self, list: SelectList<'_>) -> bool {
         let identify = |table: &ChangedRowsTable| {
             (
@@ -54,18 +54,14 @@ impl Entry {
     }
 }
 
-/// The lists of one session, the most recently used first.
-#[derive(Default)]
-pub(crate) struct SelectLists(Mutex<VecDeque<Entry>>);
-
-impl SelectLists {
-    /// Returns a list for which [`Self::find_or_compile`] has succeeded since the settings or the catalog last changed.
-    pub(crate) fn find(&self, list: SelectList<'_>) -> Option<Arc<CompiledSelect>> {
-        self.0.lock().iter().find(|entry| entry.matches(list))?.compiled.clone()
+impl super::PlanCache {
+    /// Returns a list for which [`Self::compile_list`] has succeeded since the settings or the catalog last changed.
+    pub(crate) fn find_list(&self, list: SelectList<'_>) -> Option<Arc<CompiledSelect>> {
+        self.lists.lock().iter().find(|entry| entry.matches(list))?.compiled.clone()
     }
 
     /// Returns `None` if the list is new or cannot be compiled. The caller then runs it as a query.
-    pub(crate) async fn find_or_compile(
+    pub(crate) async fn compile_list(
         &self,
         context: &StatementContext,
         list: SelectList<'_>,
@@ -73,7 +69,7 @@ impl SelectLists {
         if !context.settings.snapshot().caches_plans() || context.text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let mut entry = self.take_entry(list);
+        let mut entry = self.take_list(list);
         if entry.compiled.take_if(|compiled| !compiled.is_valid_for(&context.committed_context())).is_some() {
             entry.uses = 0;
         }
@@ -81,16 +77,16 @@ impl SelectLists {
         if entry.uses == COMPILE_AT_USE {
             entry.compiled = Box::pin(compile(context, list)).await.map(Arc::new);
         }
-        let (compiled, mut entries) = (entry.compiled.clone(), self.0.lock());
+        let (compiled, mut entries) = (entry.compiled.clone(), self.lists.lock());
         entries.push_front(entry);
         entries.truncate(LISTS_MAX);
         compiled
     }
 
-    fn take_entry(&self, list: SelectList<'_>) -> Entry {
-        let mut entries = self.0.lock();
+    fn take_list(&self, list: SelectList<'_>) -> ListEntry {
+        let mut entries = self.lists.lock();
         entries.iter().position(|entry| entry.matches(list)).and_then(|at| entries.remove(at)).unwrap_or_else(|| {
-            Entry {
+            ListEntry {
                 items: list.items.to_vec(),
                 types: list.types.to_vec(),
                 table: list.rows.map(|rows| rows.tables[0].clone()),
@@ -146,7 +142,6 @@ pub(crate) async fn evaluate_list(
     if items.is_empty() {
         return Some(Vec::new());
     }
-    let compiled =
-        context.select_lists.find_or_compile(context, SelectList { items, types: bound.types, rows: None }).await?;
+    let compiled = context.plans.compile_list(context, SelectList { items, types: bound.types, rows: None }).await?;
     compiled.expressions.evaluate_values(&read_parameters(context, bound))
 }
