@@ -16,6 +16,7 @@ SELECT count(DISTINCT device), avg(w) FROM fleet => VgroupAggregate => 6
 SELECT sum(10 / site * n) FROM fleet JOIN owners USING (device) WHERE rated = 0 => HashJoin => 2400
 SELECT device, ts::date, sum(w * 2) FROM fleet GROUP BY 1, 2 => RunAggregate => 2400
 SELECT ts::date, tbname, sum(n) FROM fleet GROUP BY 1, 2 ORDER BY 1, 2 => GroupSortExec => 50
+SELECT count(*) FROM fleet WHERE n > 95 OR w < -9 => any of 2 filters => 2000
 SELECT sum(w * 2) FROM fleet => not aggregated because of sum( => 2400
 SELECT lag(n) OVER (PARTITION BY device ORDER BY ts) FROM fleet => table by table => 2400
 SELECT lag(n) IGNORE NULLS OVER (PARTITION BY device ORDER BY ts) FROM fleet => TableOrderExec => 2400

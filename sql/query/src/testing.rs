@@ -490,7 +490,7 @@ impl DataPlane for FakePlane {
         Box::pin(async move {
             let mut inner = self.inner.lock();
             let batch = match &request {
-                ScanRequest::Rows(rows) | ScanRequest::Top(rows, _) => {
+                ScanRequest::Rows(rows) | ScanRequest::Top(rows, _) | ScanRequest::AnyOf(rows, _) => {
                     let overlay = rows.overlay.clone();
                     let kept = inner.series.clone();
                     for change in &overlay {

@@ -102,6 +102,8 @@ levels! {
     TOP_ROWS "0.4.0",
     /// Column format 4, with packed floats.
     PACKED_FLOATS "0.4.0",
+    /// The request `ScanRequest::AnyOf`.
+    ALTERNATIVE_FILTERS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -61,6 +61,9 @@ pub enum ScanRequest {
     /// Like [`Self::Rows`] without a limit, but may omit the rows that rank behind the best ones. If it returns a row, it
     /// returns all that rank equal or better. Requires [`crate::feature_level::TOP_ROWS`].
     Top(RowsRequest, Ranking),
+    /// Like [`Self::Rows`] without a limit, but may omit the rows that satisfy none of the filters. Requires
+    /// [`crate::feature_level::ALTERNATIVE_FILTERS`]. Their columns must have text, or allow exact filters.
+    AnyOf(RowsRequest, Vec<ColumnFilter>),
 }
 
 /// An order of rows by one column, in which NaN is greater than every number.

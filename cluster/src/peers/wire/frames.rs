@@ -63,7 +63,7 @@ struct PackedColumns {
 /// Returns the uncommitted changes (the overlay) that a scan must see, if this kind of request has them.
 fn overlay_mut(request: &mut ScanRequest) -> Option<&mut Overlay> {
     match request {
-        ScanRequest::Rows(rows) | ScanRequest::Top(rows, _) => Some(&mut rows.overlay),
+        ScanRequest::Rows(rows) | ScanRequest::Top(rows, _) | ScanRequest::AnyOf(rows, _) => Some(&mut rows.overlay),
         ScanRequest::Aggregate(aggregate) => Some(&mut aggregate.rows.overlay),
         ScanRequest::Keyed(keyed) => Some(&mut keyed.rows.overlay),
         ScanRequest::Tags(_) | ScanRequest::Statistics(_) | ScanRequest::Reserved(_) => None,

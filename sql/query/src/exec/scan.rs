@@ -61,6 +61,8 @@ pub struct VgroupScanExec {
     end_rows: Option<EndRows>,
     /// Set if a sort with a limit needs only the best rows.
     top_rows: Option<TopRows>,
+    /// The bounds of the operands of an OR above the scan.
+    alternatives: Vec<ColumnFilter>,
     /// The reason why the vgroups do not aggregate these rows themselves.
     obstacle: Option<String>,
     /// Tags in which any two of the scanned tables differ.
@@ -102,6 +104,7 @@ impl VgroupScanExec {
             number: 0,
             end_rows: None,
             top_rows: None,
+            alternatives: Vec::new(),
             obstacle: None,
             unique_tags: None,
             properties,
@@ -143,6 +146,10 @@ impl VgroupScanExec {
         Self { top_rows: Some(top_rows), ..self.clone() }
     }
 
+    pub(crate) fn with_alternatives(self, alternatives: Vec<ColumnFilter>) -> Self {
+        Self { alternatives, ..self }
+    }
+
     pub(crate) fn with_obstacle(&self, obstacle: String) -> Self {
         Self { obstacle: Some(obstacle), ..self.clone() }
     }
@@ -181,6 +188,7 @@ impl VgroupScanExec {
             number: self.number,
             end_rows: self.end_rows.clone(),
             top_rows: self.top_rows.clone(),
+            alternatives: self.alternatives.clone(),
             obstacle: self.obstacle.clone(),
             unique_tags: self.unique_tags.clone(),
             properties: Arc::clone(&self.properties),
@@ -198,8 +206,12 @@ impl VgroupScanExec {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let (schema, keep) = (self.schema(), self.projection.clone());
         let (vgroup, request) = (self.requests[partition].0, self.build_request(partition));
+        let alternatives = self.alternatives.clone();
         let request = request.map_ok(move |request| match (request, ranking) {
             (Some(ScanRequest::Rows(rows)), Some(ranking)) => Some(ScanRequest::Top(rows, ranking)),
+            (Some(ScanRequest::Rows(rows)), None) if rows.limit.is_none() && !alternatives.is_empty() => {
+                Some(ScanRequest::AnyOf(rows, alternatives))
+            }
             (request, _) => request,
         });
         let mut rows =
@@ -304,6 +316,8 @@ pub(crate) struct ScanTargets {
     pub(crate) range: TimeRange,
     /// Inexact bounds on column values.
     pub(crate) bounds: Vec<ColumnFilter>,
+    /// Inexact bounds of which a row must satisfy one.
+    pub(crate) alternatives: Vec<ColumnFilter>,
     /// Bounds on column values that the rows must satisfy. When a cached plan is reused, the bounds may change but the
     /// length of this list does not.
     pub(crate) conditions: Vec<ColumnFilter>,
@@ -338,7 +352,7 @@ impl VgroupScanExec {
         }
         let scan =
             Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.projection.clone(), self.schema());
-        Some(Self { bounds: self.bounds.clone(), number: self.number, ..scan })
+        Some(Self { bounds: self.bounds.clone(), alternatives: self.alternatives.clone(), number: self.number, ..scan })
     }
 
     /// Returns a copy of the scan that reads the tables and time range in `places`. Returns `None` if the number of
@@ -363,7 +377,12 @@ impl VgroupScanExec {
         let pairs = self.requests.iter().zip(&places.targets);
         let requests =
             (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
-        Some(Self { dynamic_filters: Vec::new(), bounds: Vec::new(), ..self.with_requests(requests) })
+        Some(Self {
+            dynamic_filters: Vec::new(),
+            alternatives: places.alternatives.clone(),
+            bounds: Vec::new(),
+            ..self.with_requests(requests)
+        })
     }
 
     /// Returns the column, tag or pseudo-column that is read into the output at position `column`.
@@ -461,6 +480,9 @@ impl DisplayAs for VgroupScanExec {
                 if let Some(TopRows { ranking, .. }) = &self.top_rows {
                     let column = rows.relation.column_by_id(ranking.column).map_or("", |column| &column.name);
                     write!(f, ", top {} by {column}", ranking.rows)?;
+                }
+                if !self.alternatives.is_empty() {
+                    write!(f, ", any of {} filters", self.alternatives.len())?;
                 }
                 if !self.bounds.is_empty() {
                     write!(f, ", range from a subquery")?;

@@ -14,6 +14,7 @@ use datafusion::arrow::datatypes::DataType as Arrow;
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::expr::InList;
+use datafusion::logical_expr::utils::split_binary;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 use model::aggregate::supports_exact_filter;
 use model::scan::ColumnFilter;
@@ -24,6 +25,9 @@ use crate::exec::time_bounds::{EMPTY_RANGE, comparison_to_range};
 use crate::tree::Tree;
 use sql_functions::pg::arrays::any::{in_set_bounds, in_set_values};
 use syntax::pgvalue::unit_nanos;
+
+/// The most operands of an OR that a vgroup evaluates. Each takes a pass over a column.
+const ALTERNATIVES_MAX: usize = 8;
 
 /// The way in which a scan can use one conjunct of WHERE.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,6 +44,8 @@ pub enum ScanPredicate {
     Tags,
     /// Only rows within these bounds can satisfy the predicate, but not all of them do.
     InexactBounds(ColumnFilter),
+    /// Only rows within one of these bounds can satisfy the predicate.
+    Alternatives(Vec<ColumnFilter>),
     /// The scan cannot use the predicate.
     Unsupported,
 }
@@ -81,7 +87,22 @@ pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> Sca
     if let Some(condition) = exact_bounds(filter, relation, precision) {
         return ScanPredicate::ExactBounds(condition);
     }
-    inexact_bounds(filter, relation, precision).map_or(ScanPredicate::Unsupported, ScanPredicate::InexactBounds)
+    if let Some(bounds) = inexact_bounds(filter, relation, precision) {
+        return ScanPredicate::InexactBounds(bounds);
+    }
+    list_alternatives(filter, relation, precision).map_or(ScanPredicate::Unsupported, ScanPredicate::Alternatives)
+}
+
+/// Returns bounds for each operand of an OR, if all have some.
+fn list_alternatives(filter: &Expr, relation: &Relation, precision: Precision) -> Option<Vec<ColumnFilter>> {
+    let find_bounds = |operand: &Expr| {
+        let bounds =
+            exact_bounds(operand, relation, precision).or_else(|| inexact_bounds(operand, relation, precision))?;
+        let column = relation.column_by_id(bounds.column).filter(|column| column.id != ColumnId::KEY)?;
+        (supports_exact_filter(column.data_type) || column.data_type.is_plain_text()).then_some(bounds)
+    };
+    let operands = split_binary(filter, Operator::Or);
+    (2..=ALTERNATIVES_MAX).contains(&operands.len()).then(|| operands.into_iter().map(find_bounds).collect())?
 }
 
 /// Returns whether a predicate is constant FALSE or NULL.

@@ -221,7 +221,10 @@ impl RelationTable {
         match self.classify(filter) {
             ScanPredicate::ExactRange(_) | ScanPredicate::Names(_) | ScanPredicate::Tags => true,
             ScanPredicate::ExactBounds(_) => self.exact_filters,
-            ScanPredicate::InexactRange(_) | ScanPredicate::InexactBounds(_) | ScanPredicate::Unsupported => false,
+            ScanPredicate::InexactRange(_)
+            | ScanPredicate::InexactBounds(_)
+            | ScanPredicate::Alternatives(_)
+            | ScanPredicate::Unsupported => false,
         }
     }
 
@@ -301,8 +304,9 @@ impl RelationTable {
         let targets = self.resolve_vgroups(state, chosen.names, chosen.tags).await?;
         let tables: Option<usize> = targets.iter().map(|(_, series)| series.count()).sum();
         let narrow = tables.is_some_and(|tables| tables <= NARROW_TABLES_MAX);
-        let ScanRestrictions { range, bounds, conditions, keys, .. } = chosen;
-        Ok((!targets.is_empty()).then_some((ScanTargets { targets, range, bounds, conditions, keys }, narrow)))
+        let ScanRestrictions { range, bounds, alternatives, conditions, keys, .. } = chosen;
+        Ok((!targets.is_empty())
+            .then_some((ScanTargets { targets, range, bounds, alternatives, conditions, keys }, narrow)))
     }
 
     /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
@@ -520,8 +524,9 @@ impl RelationTable {
             Some(keys) => keys.find_unique_tags(self.plane.as_ref(), &mut requests).await?,
             None => None,
         };
-        let scan =
-            VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema).with_unique_tags(unique_tags);
+        let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema)
+            .with_unique_tags(unique_tags)
+            .with_alternatives(chosen.alternatives);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
 }
@@ -532,6 +537,7 @@ struct ScanRestrictions {
     range: TimeRange,
     names: Option<Vec<String>>,
     bounds: Vec<ColumnFilter>,
+    alternatives: Vec<ColumnFilter>,
     conditions: Vec<ColumnFilter>,
     tags: Vec<Expr>,
     keys: Option<KeyList>,
@@ -561,10 +567,17 @@ impl RelationTable {
 
     fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {
         let names = self.single_table.clone().map(|name| vec![name]);
-        let (bounds, conditions, tags) = (Vec::new(), Vec::new(), Vec::new());
+        let (bounds, alternatives, conditions, tags) = Default::default();
         let keys = self.lookup_keys().iter().find_map(|key| key.extract_keys(filters));
-        let mut chosen =
-            ScanRestrictions { range: self.retention_range(now_us), names, bounds, conditions, tags, keys };
+        let mut chosen = ScanRestrictions {
+            range: self.retention_range(now_us),
+            names,
+            bounds,
+            alternatives,
+            conditions,
+            tags,
+            keys,
+        };
         for filter in filters {
             match self.classify(filter) {
                 ScanPredicate::ExactRange(range) | ScanPredicate::InexactRange(range) => {
@@ -580,7 +593,12 @@ impl RelationTable {
                 ScanPredicate::Tags => chosen.tags.push(filter.clone()),
                 ScanPredicate::ExactBounds(condition) if self.exact_filters => chosen.conditions.push(condition),
                 ScanPredicate::ExactBounds(bounds) | ScanPredicate::InexactBounds(bounds) => chosen.bounds.push(bounds),
-                ScanPredicate::Unsupported => {}
+                ScanPredicate::Alternatives(filters)
+                    if self.exact_filters && self.catalog.level >= model::feature_level::ALTERNATIVE_FILTERS =>
+                {
+                    chosen.alternatives = filters
+                }
+                ScanPredicate::Alternatives(_) | ScanPredicate::Unsupported => {}
             }
         }
         chosen
@@ -603,7 +621,10 @@ impl TableProvider for RelationTable {
             ScanPredicate::ExactBounds(_) if !self.tags_only && self.exact_filters => {
                 TableProviderFilterPushDown::Exact
             }
-            ScanPredicate::ExactBounds(_) | ScanPredicate::InexactRange(_) | ScanPredicate::InexactBounds(_)
+            ScanPredicate::ExactBounds(_)
+            | ScanPredicate::InexactRange(_)
+            | ScanPredicate::InexactBounds(_)
+            | ScanPredicate::Alternatives(_)
                 if !self.tags_only =>
             {
                 TableProviderFilterPushDown::Inexact

@@ -52,7 +52,7 @@ impl DataPlane for TakenRowsPlane {
                 .is_some_and(|own| own.hashes().intersect(self.batch.hashes).is_none());
             let request = match request {
                 _ if is_outside => return Ok(futures::stream::empty().boxed()),
-                ScanRequest::Rows(rows) => ScanRequest::Taken(TakenRowsRequest {
+                ScanRequest::Rows(rows) | ScanRequest::AnyOf(rows, _) => ScanRequest::Taken(TakenRowsRequest {
                     rows,
                     watcher: self.group.watcher.clone(),
                     round: self.batch.round,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use model::TimeRange;
 use model::aggregate::AggregateRequest;
-use model::scan::{Order, RowsRequest, ScanRequest};
+use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest};
 
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::Aggregation;
@@ -23,6 +23,7 @@ pub struct ScanParts {
     /// Its series are those being read.
     input: ScanInput,
     rows: RowsRequest,
+    alternatives: Vec<ColumnFilter>,
     /// The unread keys of those series.
     unread: TimeRange,
     later_series: std::vec::IntoIter<u32>,
@@ -38,7 +39,11 @@ impl Vnode {
     #[must_use]
     pub fn divide_scan(&self, request: &ScanRequest, cores: usize) -> Option<ScanParts> {
         let (rows, aggregate) = match request {
-            ScanRequest::Rows(rows) if rows.limit.is_none() && rows.order != Order::TimeDescending => (rows, None),
+            ScanRequest::Rows(rows) | ScanRequest::AnyOf(rows, _)
+                if rows.limit.is_none() && rows.order != Order::TimeDescending =>
+            {
+                (rows, None)
+            }
             ScanRequest::Aggregate(aggregate) if decodes_many_rows(aggregate) => (&aggregate.rows, Some(aggregate)),
             _ => return None,
         };
@@ -57,6 +62,7 @@ impl Vnode {
             series_rows,
             input,
             rows: rows.clone(),
+            alternatives: if let ScanRequest::AnyOf(_, filters) = request { filters.clone() } else { Vec::new() },
             aggregate: aggregate.cloned(),
             started_parts: 0,
             vnode,
@@ -105,7 +111,7 @@ impl ScanParts {
         }
         let batches: Batches = match self.aggregate.clone() {
             Some(aggregate) => Box::new(Aggregation::start(input, AggregateRequest { rows, ..aggregate })?),
-            None => Box::new(RowsScan::new(input, rows, None)),
+            None => Box::new(RowsScan::new(input, rows, None, &self.alternatives)),
         };
         Ok(Some(Box::new(PinnedScan { batches, _vnode: Some(Arc::clone(&self.vnode)) })))
     }

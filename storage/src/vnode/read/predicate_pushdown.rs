@@ -42,6 +42,8 @@ const UNSELECTIVE_PERCENT: usize = 80;
 pub(crate) struct Conditions {
     /// Each filter condition, paired with the index in [`ScanSpec::columns`] of the column that it tests.
     list: Vec<(usize, ColumnFilter)>,
+    /// Filters in the same form, of which a row must satisfy one, if there are any. The caller tests them again.
+    alternatives: Vec<(usize, ColumnFilter)>,
     /// Whether rows that fail must be dropped. Otherwise the caller tests them again.
     is_exact: bool,
     /// Whether keys only serve to merge the sources. Those of a disjoint block then need not be decoded.
@@ -51,7 +53,7 @@ pub(crate) struct Conditions {
 impl Conditions {
     /// Collects the filter conditions of `request`, and adds the columns that they test to `columns`, the list that the
     /// scan reads. A tested column that the relation lacks is NULL in every row.
-    pub(crate) fn new(request: &RowsRequest, columns: &mut Vec<ScanColumn>) -> Self {
+    pub(crate) fn new(request: &RowsRequest, alternatives: &[ColumnFilter], columns: &mut Vec<ScanColumn>) -> Self {
         let mut place = |filter: &ColumnFilter| {
             columns.iter().position(|column| column.id == filter.column).unwrap_or_else(|| {
                 let column = request.relation.columns.iter().find(|column| column.id == filter.column);
@@ -71,6 +73,7 @@ impl Conditions {
         let all = request.conditions.iter().chain(request.filters.iter().filter(is_usable));
         Self {
             list: all.map(|filter| (place(filter), filter.clone())).collect(),
+            alternatives: alternatives.iter().map(|filter| (place(filter), filter.clone())).collect(),
             is_exact: !request.conditions.is_empty(),
             ignores_keys: false,
         }
@@ -85,13 +88,14 @@ impl Conditions {
 
     /// Returns whether there are no conditions.
     pub(crate) fn is_empty(&self) -> bool {
-        self.list.is_empty()
+        self.list.is_empty() && self.alternatives.is_empty()
     }
 
     /// Returns whether a block's statistics prove that none of its rows satisfy the conditions. Use it only for a block
     /// whose rows have no other versions elsewhere.
     pub(crate) fn exclude(&self, header: &Header) -> bool {
-        self.list.iter().any(|(_, filter)| match_header(header, filter) == BlockMatch::None)
+        let fails = |(_, filter): &(usize, ColumnFilter)| match_header(header, filter) == BlockMatch::None;
+        self.list.iter().any(fails) || !self.alternatives.is_empty() && self.alternatives.iter().all(fails)
     }
 
     /// Evaluates the conditions on a batch of `rows` rows, and returns a bitmap of those that satisfy all. `cells(i)`
@@ -206,9 +210,7 @@ impl MatchCollector {
     /// blocks that will probably be added next, for readahead.
     fn add_block<'a>(&mut self, run: &Run, block: &Block, next: impl Iterator<Item = &'a Block>) -> Result<(), Halt> {
         let header = &block.header;
-        let verdicts: Vec<BlockMatch> =
-            self.conditions.list.iter().map(|(_, filter)| match_header(header, filter)).collect();
-        if verdicts.contains(&BlockMatch::None) {
+        if self.conditions.exclude(header) {
             return Ok(());
         }
         self.ahead.prefetch(run, block, next)?;
@@ -221,21 +223,24 @@ impl MatchCollector {
         let span = first.start..last.end;
         let mut mask = ranges_to_mask(&ranges, &span);
         let mut decoded = vec![false; wanted.columns.len()];
-        for ((at, filter), verdict) in self.conditions.list.iter().zip(verdicts) {
-            if verdict == BlockMatch::All {
+        let alternatives = Some(&self.conditions.alternatives[..]).filter(|filters| !filters.is_empty());
+        for filters in self.conditions.list.chunks(1).chain(alternatives) {
+            if filters.iter().any(|(_, filter)| match_header(header, filter) == BlockMatch::All) {
                 continue;
             }
-            let (want, cells) = (&wanted.columns[*at], &mut self.cells[*at]);
-            let found = match reading.match_texts(filter, span.clone())? {
-                Some(found) => Some(found),
-                None => {
-                    if !std::mem::replace(&mut decoded[*at], true) {
-                        reading.cells(want, span.clone(), cells)?;
-                    }
-                    cells.column().mask(filter, want.data_type)
+            let mut matches = Vec::new();
+            for (at, filter) in filters.iter().filter(|(_, filter)| match_header(header, filter) != BlockMatch::None) {
+                let (want, cells) = (&wanted.columns[*at], &mut self.cells[*at]);
+                if let Some(found) = reading.match_texts(filter, span.clone())? {
+                    matches.push(found);
+                    continue;
                 }
-            };
-            let Some(found) = found else { return Ok(()) };
+                if !std::mem::replace(&mut decoded[*at], true) {
+                    reading.cells(want, span.clone(), cells)?;
+                }
+                matches.extend(cells.column().mask(filter, want.data_type));
+            }
+            let Some(found) = matches.into_iter().reduce(|left, right| &left | &right) else { return Ok(()) };
             mask = &mask & &found;
             if mask.count_set_bits() == 0 {
                 return Ok(());

@@ -49,6 +49,7 @@ impl Vnode {
             ScanRequest::Keyed(keyed) => keyed.keys.len() <= SERIES_MAX && keyed.rows.overlay.is_empty(),
             ScanRequest::Rows(rows)
             | ScanRequest::Top(rows, _)
+            | ScanRequest::AnyOf(rows, _)
             | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => self.has_few_rows(rows),
             ScanRequest::Watchers(_) | ScanRequest::Taken(_) => false,
             ScanRequest::Reserved(never) => match *never {},

@@ -44,7 +44,10 @@ impl Vnode {
     /// Starts the scan for a request. The returned iterator keeps the vnode alive.
     pub(crate) fn start_scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
         let batches: Batches = match request {
-            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request, None)),
+            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request, None, &[])),
+            ScanRequest::AnyOf(request, alternatives) => {
+                Box::new(RowsScan::new(self.prepare_scan(&request), request, None, &alternatives))
+            }
             ScanRequest::Top(request, ranking) => Box::new(TopScan::new(self.prepare_scan(&request), request, ranking)),
             ScanRequest::Tags(request) => Box::new(self.scan_tags(request, &[])),
             ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, &filters)),
@@ -101,7 +104,7 @@ impl Vnode {
         let (input, keys) = (self.prepare_scan(&request.rows), KeySet::new(&request));
         let candidates = find_candidates(&input, &keys)?;
         tracing::trace!(ranges = candidates.ranges.len(), rows_hashed = candidates.rows_hashed, "searched for keys");
-        let mut scan = RowsScan::new(input, request.rows, Some(keys));
+        let mut scan = RowsScan::new(input, request.rows, Some(keys), &[]);
         scan.steps.restrict_to(&candidates.ranges);
         Ok(scan)
     }
@@ -112,7 +115,7 @@ impl Vnode {
         let mut input = self.prepare_scan(&request.rows);
         input.series = SeriesFilter::Set(input.sids().into_iter().filter(|sid| taken.has_table(*sid)).collect());
         let ranges: Vec<_> = merge_ranges(&[&taken], request.rows.range).into_iter().map(|(range, _)| range).collect();
-        let mut scan = RowsScan::new(input, request.rows, None);
+        let mut scan = RowsScan::new(input, request.rows, None, &[]);
         scan.steps.restrict_to(&ranges);
         RowsScan { taken: Some(taken), ..scan }
     }
@@ -259,7 +262,12 @@ impl TableLookup {
 }
 
 impl RowsScan {
-    pub(super) fn new(prepared: ScanInput, request: RowsRequest, keys: Option<KeySet>) -> Self {
+    pub(super) fn new(
+        prepared: ScanInput,
+        request: RowsRequest,
+        keys: Option<KeySet>,
+        alternatives: &[ColumnFilter],
+    ) -> Self {
         let mut columns = keys.as_ref().map_or_else(Vec::new, |keys| keys.columns.clone());
         for output in &request.output {
             if let Output::Column(id) = output
@@ -270,7 +278,7 @@ impl RowsScan {
                 columns.push(ScanColumn::new(*id, column.data_type, request.precision));
             }
         }
-        let mut conditions = Conditions::new(&request, &mut columns);
+        let mut conditions = Conditions::new(&request, alternatives, &mut columns);
         conditions.ignores_keys =
             keys.is_none() && request.order == Order::Any && !request.output.contains(&Output::Column(ColumnId::KEY));
         let (series, tombstones) = (prepared.series.clone(), prepared.tombstones());

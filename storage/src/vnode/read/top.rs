@@ -38,7 +38,7 @@ impl TopScan {
         let mut columns =
             Vec::from_iter(ranked.map(|column| ScanColumn::new(column.id, column.data_type, request.precision)));
         let request = RowsRequest { filters: Vec::new(), ..request };
-        let conditions = Arc::new(Conditions::new(&request, &mut columns));
+        let conditions = Arc::new(Conditions::new(&request, &[], &mut columns));
         let order = match ranking.column {
             ColumnId::KEY if ranking.descending => Order::TimeDescending,
             ColumnId::KEY => Order::TimeAscending,
@@ -77,7 +77,8 @@ impl Iterator for TopScan {
                     return Some(Ok(RecordBatch::new_empty(search.request.schema())));
                 }
                 Ok(false) => {
-                    *self = Self::Reading(Box::new(RowsScan::new(search.input.clone(), search.narrow_request(), None)))
+                    *self =
+                        Self::Reading(Box::new(RowsScan::new(search.input.clone(), search.narrow_request(), None, &[])))
                 }
                 Err(halt) => {
                     *self = Self::Failed;
