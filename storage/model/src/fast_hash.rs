@@ -27,6 +27,7 @@ impl Default for FastHashState {
 impl BuildHasher for FastHashState {
     type Hasher = FastHasher;
 
+    #[inline]
     fn build_hasher(&self) -> FastHasher {
         FastHasher { state: self.seed, seed: self.seed }
     }
@@ -46,24 +47,29 @@ const NUMBER_KEY: u64 = 0x243f_6a88_85a3_08d3;
 
 /// Returns the XOR of both halves of the 128-bit product, so that every bit of either factor affects every bit of the
 /// result.
+#[inline]
 fn fold(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     product as u64 ^ (product >> 64) as u64
 }
 
+#[inline]
 fn read_u64(bytes: &[u8], at: usize) -> u64 {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
+#[inline]
 fn read_u32(bytes: &[u8], at: usize) -> u64 {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u32::from_le_bytes(*bytes).into())
 }
 
 impl Hasher for FastHasher {
+    #[inline]
     fn finish(&self) -> u64 {
         self.state
     }
 
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
         let length = bytes.len();
         let mut state = self.state ^ (length as u64).wrapping_mul(LENGTH_KEY);
@@ -85,18 +91,22 @@ impl Hasher for FastHasher {
         self.state = fold(low ^ state, high ^ self.seed ^ LENGTH_KEY);
     }
 
+    #[inline]
     fn write_u8(&mut self, number: u8) {
         self.write_u64(number.into());
     }
 
+    #[inline]
     fn write_u32(&mut self, number: u32) {
         self.write_u64(number.into());
     }
 
+    #[inline]
     fn write_u64(&mut self, number: u64) {
         self.state = fold(self.state ^ number, self.seed ^ NUMBER_KEY);
     }
 
+    #[inline]
     fn write_usize(&mut self, number: usize) {
         self.write_u64(number as u64);
     }

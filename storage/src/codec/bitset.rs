@@ -8,7 +8,8 @@
 //!   3 RUNS    runs varint | lengths as integers: false, true, false, … (the first may be 0)
 //! ```
 
-use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer};
+use arrow::array::BooleanBufferBuilder;
+use arrow::buffer::{BooleanBuffer, Buffer};
 
 use crate::codec::bytes::{Reader, put_varint};
 use crate::codec::{Corrupt, VECTOR_ROWS, int};
@@ -90,20 +91,16 @@ fn decode_runs(reader: &mut Reader<'_>, count: usize) -> Result<BooleanBuffer, C
     let runs = reader.varint_up_to(count.min(VECTOR_ROWS))?;
     let mut lengths = [0; VECTOR_ROWS];
     int::decode(reader, &mut lengths[..runs])?;
-    let mut bits = MutableBuffer::from_len_zeroed(count.div_ceil(8));
+    let mut bits = BooleanBufferBuilder::new(count);
     let (mut at, mut value) = (0_usize, false);
     for length in &lengths[..runs] {
         let end = usize::try_from(*length).ok().and_then(|length| at.checked_add(length)).filter(|end| *end <= count);
         let Some(end) = end else { return Err(reader.damaged("run lengths exceed the vector length")) };
-        if value {
-            for bit in at..end {
-                bits[bit / 8] |= 1 << (bit % 8);
-            }
-        }
+        bits.append_n(end - at, value);
         (at, value) = (end, !value);
     }
     if at != count {
         return Err(reader.damaged("run lengths add up to less than the vector length"));
     }
-    Ok(BooleanBuffer::new(bits.into(), 0, count))
+    Ok(bits.finish())
 }

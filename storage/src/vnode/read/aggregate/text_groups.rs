@@ -1,10 +1,13 @@
 //! Subdivides the groups of series and time windows by the values of text columns, one column after the other. A value
 //! is hashed once for each entry of a block's dictionary, not for each row.
 
+use std::hash::BuildHasher;
+
 use arrow::array::{ArrayBuilder, ArrayRef, BinaryBuilder, StringArray, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
-use model::fast_hash::FastMap;
+use hashbrown::HashTable;
+use model::fast_hash::{FastHashState, FastMap};
 
 use crate::codec::CodedTexts;
 use crate::halt::Halt;
@@ -14,8 +17,9 @@ use crate::vnode::read::aggregate::groups::GroupSpan;
 #[derive(Default)]
 struct TextKey {
     values: BinaryBuilder,
-    /// The position of each text in `values`.
-    positions: FastMap<Box<[u8]>, u32>,
+    /// The position of each text in `values`. Without the texts themselves, the table stays in the CPU's cache.
+    positions: HashTable<u32>,
+    hasher: FastHashState,
     null_position: Option<u32>,
     longest_value: usize,
     /// For each group, the group that it was divided from and the position of its value.
@@ -56,10 +60,12 @@ impl TextKey {
         let next = self.values.len() as u32;
         let position = match text {
             None => *self.null_position.get_or_insert(next),
-            Some(text) => self.positions.get(text).copied().unwrap_or_else(|| {
-                self.positions.insert(text.into(), next);
-                next
-            }),
+            Some(text) => {
+                let (offsets, bytes) = (self.values.offsets_slice(), self.values.values_slice());
+                let read = |at: &u32| &bytes[offsets[*at as usize] as usize..offsets[*at as usize + 1] as usize];
+                let hash = |text: &[u8]| self.hasher.hash_one(text);
+                *self.positions.entry(hash(text), |at| read(at) == text, |at| hash(read(at))).or_insert(next).get()
+            }
         };
         if position == next {
             self.longest_value = self.longest_value.max(text.map_or(0, <[u8]>::len));
