@@ -3,6 +3,7 @@
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::{query_lines, run};
 use tests::grammar::dashboards;
+use tests::raw::{self, RawClient};
 
 /// Each line has a query, a text in its plan, and the most rows that the vgroups may return from `fleet` or `flat`.
 const PLANS: &str = "\
@@ -84,12 +85,13 @@ async fn compiled_inserts_agree_with_planned_ones() {
             run(&client, &format!("SET plan_cache = {is_cached}; DROP TABLE IF EXISTS t")).await;
             run(&client, &format!("CREATE TABLE t (ts timestamp, v {column})")).await;
             run(&client, &format!("PREPARE a {insert}; PREPARE b {insert} RETURNING *, v IS NULL")).await;
+            run(&client, &format!("PREPARE c {insert} RETURNING v, ts")).await;
             for (round, settings) in
                 ["TIME ZONE 'UTC'", "TIME ZONE 'Europe/Berlin'", "DateStyle = German"].into_iter().enumerate()
             {
                 run(&client, &format!("SET {settings}")).await;
                 for (key, (value, name)) in (round * 100..)
-                    .zip(values.split(';').cycle().take(6).flat_map(|value| [(value, 'a'), (value, 'b')]))
+                    .zip(values.split(';').cycle().take(6).flat_map(|value| [(value, 'a'), (value, 'b'), (value, 'c')]))
                 {
                     outcomes.push(match client.simple_query(&format!("EXECUTE {name} ({key}, {value})")).await {
                         Ok(messages) => format!("{messages:?}"),
@@ -123,4 +125,35 @@ async fn repeated_statements_see_the_present() {
         assert_eq!(query_lines(&client, "INSERT INTO h1 (ts, v) VALUES ('2026-01-01', 9) RETURNING w").await, ["1"]);
     }
     assert_eq!(query_lines(&client, "SELECT count(DISTINCT at), count(DISTINCT r) FROM p").await, ["6|6"]);
+}
+
+#[tokio::test]
+async fn batches_return_the_same_as_planned_statements() {
+    let site = Site::new();
+    let server = site.start("data", &[]).await;
+    run(&server.connect("postgres").await, "CREATE DATABASE d KEEP 36500").await;
+    let inserts = [
+        "s (ts, v, t) VALUES (to_timestamp($1::int), $1::int, nullif($1::int, 3)::text) RETURNING t, ts, v",
+        "s (ts, v) VALUES (to_timestamp($1::int), 0) RETURNING t",
+        "s (ts, v) VALUES (7, $1::int), (7, 0) RETURNING v",
+        "p (v) VALUES ($1::int), (-$1::int) RETURNING *",
+    ];
+    let [cached, planned] = [true, false].map(|is_cached| {
+        let mut client = RawClient::connect(server.port, "d");
+        client.query(&format!("SET plan_cache = {is_cached}; DROP TABLE IF EXISTS s, p"));
+        client.query("CREATE TABLE s (ts timestamp, v int, t text); CREATE TABLE p (id serial, v int UNIQUE, t text)");
+        let mut responses = Vec::new();
+        // The second batch fails at its third value.
+        for values in [["1", "2", "3", "4", "5"], ["6", "7", "6", "8", "9"], ["10", "11", "12", "13", "14"]] {
+            let mut batch = Vec::new();
+            for insert in inserts {
+                batch.push(raw::parse("", &format!("INSERT INTO {insert}"), &[]));
+                batch.extend(values.iter().flat_map(|value| [raw::bind("", "", &[value]), raw::execute("", 0)]));
+            }
+            responses.extend(client.exchange(&[batch.concat(), raw::sync()].concat()));
+        }
+        [responses, client.query("SELECT * FROM s; SELECT * FROM p")].concat().join("\n")
+    });
+    assert_eq!(cached, planned);
+    assert_eq!((cached.matches("INSERT 0").count(), cached.matches("23505").count()), (57, 1), "{cached}");
 }

@@ -149,7 +149,7 @@ impl WireSession for Session {
     }
 
     fn settings(&self) -> Arc<ValueSettings> {
-        Arc::new(self.context.value_settings())
+        self.context.shared_value_settings()
     }
 
     fn charset(&self) -> Charset {

@@ -13,7 +13,7 @@ use sqlparser::ast::{Expr, Query};
 
 use super::Session;
 use crate::commands::dml::locking_query;
-use crate::commands::dml::insert::flush_pending_rows;
+use crate::commands::dml::prepared_insert::flush_pending_rows;
 use crate::commands::dml::returning::{buffer_rows, reserve};
 use crate::statement::plan_cache::reuse::PreparedStatement;
 use crate::statement::steps::Steps;

@@ -9,7 +9,7 @@ use model::{Result, fail};
 
 use super::Session;
 use crate::commands::completion::after_commit;
-use crate::commands::dml::insert::flush_pending_rows;
+use crate::commands::dml::prepared_insert::flush_pending_rows;
 use crate::commands::settings::warn_about_isolation;
 use crate::statement::wall_clock_us;
 use crate::values::TransactionStatus;

@@ -9,12 +9,10 @@ use crate::commands::admin::replication::subscribe;
 use crate::commands::admin::verify::verify_replica;
 use crate::commands::completion::{after_commit, finish_statement};
 use crate::commands::dml::copy::begin_copy;
-use crate::commands::dml::insert::{
-    flush_pending_rows, insert_template, insert_text, parse_and_insert, parse_fast_insert, run_insert, try_insert_sync,
-    write_rows,
-};
+use crate::commands::dml::insert::{insert_text, parse_and_insert, parse_fast_insert, run_insert, write_rows};
 use crate::commands::dml::merge;
 use crate::commands::dml::modify::run_modification;
+use crate::commands::dml::prepared_insert::{flush_pending_rows, insert_template, try_insert_sync};
 use crate::commands::explain::run_explain;
 use crate::commands::locks::{lock_tables, set_constraints};
 use crate::commands::objects::temporary;
@@ -88,7 +86,7 @@ impl Session {
         let template = prepared.insert.as_ref().filter(|_| parameters.len() == prepared.parameters.len())?;
         let bound = BoundParameters { values: parameters, types: &prepared.parameters };
         let inserted = try_insert_sync(&mut self.context, template, &bound)?;
-        Some(inserted.map(Outcome::Command).map_err(|error| shift_position(error, prepared.parsed.offset)))
+        Some(inserted.map_err(|error| shift_position(error, prepared.parsed.offset)))
     }
 
     /// Runs a statement under the statement timeout. `described` is true if the statement was prepared immediately
@@ -133,10 +131,10 @@ impl Session {
         authorize(context, &prepared.parsed.statement).await?;
         convert_tick_parameters(context, prepared, &mut parameters)?;
         let bound = BoundParameters { values: &parameters, types: &prepared.parameters };
-        if let Some(template) = &prepared.insert
-            && let Some(tag) = insert_template(context, template, &bound).await?
+        if let (Some(template), Statement::Insert(insert)) = (&prepared.insert, &prepared.parsed.statement)
+            && let Some(outcome) = insert_template(context, insert, template, &bound).await?
         {
-            return Ok(Outcome::Command(tag));
+            return Ok(outcome);
         }
         flush_pending_rows(context).await?;
         match &prepared.parsed.statement {

@@ -9,6 +9,7 @@ mod engine;
 pub(crate) mod ingest;
 pub(crate) mod internal_queries;
 mod login;
+pub(crate) mod pending_rows;
 pub(crate) mod plan_cache;
 mod planning;
 pub(crate) mod resolve;
@@ -68,7 +69,7 @@ pub struct StatementContext {
     /// The state of a running statement that has several steps.
     pub(crate) steps: Steps,
     /// Rows from prepared INSERTs that have not been added to the transaction's buffered writes yet.
-    pub(crate) pending_rows: Option<syntax::insert::template::InsertBuffer>,
+    pub(crate) pending_rows: Option<Box<pending_rows::PendingRows>>,
     pub(crate) plans: plan_cache::PlanCache,
     pub(crate) pending_ddl: Option<txn::transactional::PendingDdl>,
     pub(crate) sequences: Arc<sequences::SessionSequences>,
@@ -210,6 +211,14 @@ impl StatementContext {
         let mut of = self.settings.snapshot().values();
         of.oid_names = Some(Arc::new(self.catalog_context()));
         of
+    }
+
+    /// Like [`Self::value_settings`], but a batch of INSERTs builds them only once.
+    #[must_use]
+    pub fn shared_value_settings(&self) -> Arc<ValueSettings> {
+        self.pending_rows
+            .as_ref()
+            .map_or_else(|| Arc::new(self.value_settings()), |pending| Arc::clone(&pending.settings))
     }
 
     /// Parses a text that must contain exactly one statement.

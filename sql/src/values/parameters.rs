@@ -39,7 +39,7 @@ impl<'a> BoundParameters<'a> {
         &self,
         at: usize,
         column: &model::schema::Column,
-        settings: impl FnOnce() -> Arc<pgvalue::ValueSettings>,
+        settings: &Arc<pgvalue::ValueSettings>,
     ) -> Result<BoundValue<'a>> {
         let parameter = self.values.get(at);
         match parameter.and_then(|parameter| Some((parameter.binary, parameter.value.as_ref()?))) {
@@ -48,7 +48,7 @@ impl<'a> BoundParameters<'a> {
                 Ok(BoundValue::Literal(Literal::Binary(bytes)))
             }
             None if parameter.is_some() => Ok(BoundValue::Literal(Literal::Null)),
-            _ => self.cell(at + 1, column, &settings()).map(BoundValue::Cell),
+            _ => self.cell(at + 1, column, settings).map(BoundValue::Cell),
         }
     }
 }
@@ -137,6 +137,11 @@ pub(crate) fn scalar_to_cell(
         }
         ScalarValue::Binary(Some(bytes)) | ScalarValue::BinaryView(Some(bytes)) => {
             CellValue::Value(Value::Bytes(bytes.clone()))
+        }
+        ScalarValue::TimestampMicrosecond(Some(micros), Some(_))
+            if (0..i64::MAX).contains(micros) && column.data_type == DataType::Timestamp =>
+        {
+            CellValue::Binary((micros - syntax::literal::EPOCH_SECONDS * 1_000_000).to_be_bytes().into())
         }
         ScalarValue::List(_) if matches!(column.data_type, DataType::Array(_)) => {
             let texts =

@@ -24,7 +24,6 @@ pub(crate) mod windows;
 
 use std::ops::ControlFlow;
 
-pub(crate) use exprs::is_keyword_function;
 pub(crate) use json::populated_table;
 use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 

@@ -8,6 +8,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::{EmptyRelation, Expr, ExprSchemable, LogicalPlan, Projection};
 use datafusion::physical_expr::PhysicalExprRef;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::utils::collect_columns;
 use syntax::pgtype::OutputColumn;
 
@@ -93,6 +94,12 @@ impl CompiledExpressions {
             .map(|expr| state.compile_value(expr, &schema).ok())
             .collect::<Option<_>>()?;
         Some(Self { exprs, schema: Arc::clone(schema.inner()), parameters })
+    }
+
+    /// Returns the index of the input column that each expression is, if all are bare columns.
+    pub fn as_columns(&self) -> Option<Vec<usize>> {
+        let columns = self.exprs.iter().map(|expr| Some(expr.downcast_ref::<Column>()?.index()));
+        self.parameters.is_empty().then(|| columns.collect())?
     }
 
     /// Returns whether an expression reads this input column.

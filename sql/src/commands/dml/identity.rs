@@ -26,8 +26,8 @@ pub(crate) fn check_batches(catalog: &Catalog, batches: &[InsertBatch]) -> Resul
 }
 
 /// Rejects values for GENERATED ALWAYS columns in a prepared INSERT.
-pub(crate) fn check_template(template: &InsertTemplate, resolved: Option<&ResolvedTable>) -> Result<()> {
-    let Some(ResolvedTable { table: Table::Relation(table), .. }) = resolved else { return Ok(()) };
+pub(crate) fn check_template(template: &InsertTemplate, resolved: &ResolvedTable) -> Result<()> {
+    let Table::Relation(table) = &resolved.table else { return Ok(()) };
     for (at, column) in table.columns.iter().enumerate() {
         if table.identity(column.id).is_some() && template.assigns(at, &column.name) {
             accepts_value(table, column, None)?;

@@ -22,12 +22,11 @@ use crate::staging::TimeOrderTracker;
 use crate::statement::StatementContext;
 use crate::statement::constraints::check_new_rows;
 use crate::statement::internal_queries::{inline_parameters, internal_select};
-use crate::statement::plan_cache::select_lists::{SelectList, evaluate_list, read_parameters};
+use crate::statement::plan_cache::select_lists::evaluate_list;
 use crate::statement::resolve::{self, TableOrView};
 use crate::values::{BoundParameters, Outcome, parameter_number, scalar_to_cell};
 use sql_context::access::Need;
 use sql_query::compat;
-use syntax::insert::template::{InsertBuffer, InsertTemplate};
 use syntax::insert::{self, FastInsertParser, InsertBatch, ResolvedTable, TableResolver, is_literal};
 use syntax::literal::{LiteralRules, radix_to_decimal};
 use syntax::statement::{Insert, InsertSource, InsertTarget, TableName};
@@ -112,105 +111,6 @@ pub(crate) async fn parse_and_insert(context: &mut StatementContext, text: &str)
     run_insert(context, general, &BoundParameters { values: &[], types: &[] }).await
 }
 
-/// Runs a prepared INSERT from its template. In a transaction, the rows of successive
-/// executions accumulate in the session until [`flush_pending_rows`] is called. Returns `None` if the
-/// statement must be run from its AST instead.
-pub(crate) async fn insert_template(
-    context: &mut StatementContext,
-    template: &Arc<InsertTemplate>,
-    bound: &BoundParameters<'_>,
-) -> Result<Option<String>> {
-    let Some(computed) = evaluate_list(context, &template.expressions, bound).await else { return Ok(None) };
-    let catalog = context.plane().catalog();
-    if !context.pending_rows.as_ref().is_some_and(|open| open.matches_catalog(&catalog)) {
-        flush_pending_rows(context).await?;
-    }
-    let known = context.pending_rows.as_ref().and_then(|open| open.find_template(template));
-    let table = match known {
-        Some(_) => None,
-        None => resolve_insert_tables(context, std::slice::from_ref(&template.table)).await.ok(),
-    };
-    let reading = context.literal_context();
-    // The pending rows are put back only after the new rows have been added, so that a failure leaves nothing
-    // behind.
-    let mut open = context.pending_rows.take().unwrap_or_else(|| InsertBuffer::new(catalog, reading));
-    open.set_context(reading);
-    let resolved = table.as_ref().and_then(|tables| tables.resolve(&template.table));
-    identity::check_template(template, resolved)?;
-    let Some(at) = known.or_else(|| open.add_template(template, resolved?)) else {
-        context.pending_rows = Some(open);
-        return Ok(None);
-    };
-    add_pending_rows(context, &mut open, at, bound, &computed)?;
-    if context.transaction.is_open() {
-        let large = open.is_large();
-        context.pending_rows = Some(open);
-        if large {
-            flush_pending_rows(context).await?;
-        }
-    } else {
-        write_rows(context, open.finish()).await?;
-    }
-    Ok(Some(template.command_tag()))
-}
-
-/// A synchronous fast path of [`insert_template`] for repeated executions of a prepared INSERT. It only
-/// converts the parameter values and appends them to the rows still pending from the previous execution. Returns
-/// `None`, without side effects, if the fast path does not apply.
-pub(crate) fn try_insert_sync(
-    context: &mut StatementContext,
-    template: &Arc<InsertTemplate>,
-    bound: &BoundParameters<'_>,
-) -> Option<Result<String>> {
-    context.pending_rows.as_ref()?;
-    let computed = match &template.expressions[..] {
-        [] => Vec::new(),
-        items => context
-            .plans
-            .find_list(SelectList { items, types: bound.types, rows: None })?
-            .expressions
-            .evaluate_values(&read_parameters(context, bound))?,
-    };
-    let mut open = context.pending_rows.take()?;
-    let known = if context.transaction.is_open() && !open.is_large() { open.find_template(template) } else { None };
-    let Some(at) = known.filter(|_| open.matches_catalog(&context.plane().catalog())) else {
-        context.pending_rows = Some(open);
-        return None;
-    };
-    Some(add_pending_rows(context, &mut open, at, bound, &computed).map(|()| {
-        context.pending_rows = Some(open);
-        template.command_tag()
-    }))
-}
-
-/// Appends the rows of one execution of a prepared INSERT to the buffer `open`, using the `bound` parameter values.
-/// `at` is the index under which the buffer has registered that statement.
-fn add_pending_rows(
-    context: &StatementContext,
-    open: &mut InsertBuffer,
-    at: usize,
-    bound: &BoundParameters<'_>,
-    computed: &[ScalarValue],
-) -> Result<()> {
-    let settings = std::cell::LazyCell::new(|| Arc::new(context.value_settings()));
-    open.append_rows(at, &mut |n, column| bound.value_for_column(n, column, || Arc::clone(&settings)), &|n, column| {
-        scalar_to_cell(&computed[n], column, &settings)
-    })
-}
-
-/// Moves the rows that prepared INSERTs have accumulated ([`insert_template`]) into the transaction's
-/// write buffer. Must be called before the transaction does anything else.
-///
-/// # Errors
-///
-/// As [`StatementContext::write`].
-pub(crate) async fn flush_pending_rows(context: &mut StatementContext) -> Result<()> {
-    match context.pending_rows.take() {
-        Some(open) => write_batches(context, open.finish()).await,
-        None => Ok(()),
-    }
-}
-
 /// Runs an INSERT from its AST.
 pub(crate) async fn run_insert(
     context: &mut StatementContext,
@@ -291,7 +191,7 @@ fn values_to_select(target: &mut InsertTarget) -> Result<()> {
 
 /// Resolves the tables of an INSERT and locks the plain ones. A table that does not exist is left out, because USING
 /// may create it.
-async fn resolve_insert_tables(context: &StatementContext, names: &[TableName]) -> Result<InsertTables> {
+pub(super) async fn resolve_insert_tables(context: &StatementContext, names: &[TableName]) -> Result<InsertTables> {
     let found = resolve::tables(context.plane(), &context.name_scope(), names, Need::Any(Privileges::INSERT)).await?;
     let mut tables = InsertTables::default();
     for (name, found) in names.iter().zip(found) {
@@ -364,7 +264,7 @@ pub(super) async fn write_complete_rows(context: &mut StatementContext, batches:
     Ok(Outcome::Command(format!("INSERT 0 {rows}")))
 }
 
-async fn write_batches(context: &mut StatementContext, batches: Vec<InsertBatch>) -> Result<()> {
+pub(super) async fn write_batches(context: &mut StatementContext, batches: Vec<InsertBatch>) -> Result<()> {
     context.authorizer().check_inserted_tags(&batches).await?;
     if batches.iter().any(|batch| is_plain_table(context, batch.rows.suid)) {
         Box::pin(check_new_rows(context, &batches, None)).await?;

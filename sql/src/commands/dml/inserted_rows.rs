@@ -104,7 +104,7 @@ pub(super) async fn resolve_returning<'a>(
 }
 
 /// Returns all columns of new rows of a plain table. An omitted column is NULL.
-fn plain_columns(relation: &Relation, rows: &RowBatch, precision: Precision) -> Vec<ArrayRef> {
+pub(super) fn plain_columns(relation: &Relation, rows: &RowBatch, precision: Precision) -> Vec<ArrayRef> {
     let values = |column: &Column| match rows.columns.iter().find(|given| given.id == column.id) {
         Some(given) => Arc::clone(&given.values),
         None => new_null_array(&column.data_type.arrow(precision), rows.rows()),

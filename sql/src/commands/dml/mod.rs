@@ -12,6 +12,7 @@ pub(crate) mod locking_query;
 pub(crate) mod merge;
 pub(crate) mod modify;
 pub(crate) mod parameter_types;
+pub(crate) mod prepared_insert;
 mod query_rows;
 mod range_delete;
 mod restored_tags;

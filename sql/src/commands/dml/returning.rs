@@ -154,14 +154,7 @@ impl<'a> Returning<'a> {
                 .evaluate(Some(changed), &read_parameters(context, bound))
                 .and_then(|columns| RecordBatch::try_new(Arc::clone(&compiled.schema), columns).ok())
         {
-            let (columns, schema) = (Arc::clone(&compiled.columns), batch.schema());
-            return Ok(Rows {
-                columns,
-                schema,
-                stream: futures::stream::iter([Ok(batch)]).boxed(),
-                tag,
-                binary: false,
-            });
+            return Ok(batch_to_rows(&compiled, batch, tag));
         }
         let planned = self.plan(context, bound.types).await?;
         let rows = context.run_planned(&planned, context.parameter_values(bound)?).await?;
@@ -172,6 +165,12 @@ impl<'a> Returning<'a> {
         let types: Vec<_> = parameters.iter().copied().map(Some).collect();
         self.query.plan(context, self.items.to_vec(), None, context.plan_context(), &types).await
     }
+}
+
+/// Returns the result of a compiled clause.
+pub(super) fn batch_to_rows(select: &CompiledSelect, batch: RecordBatch, tag: &'static str) -> Rows {
+    let (columns, schema) = (Arc::clone(&select.columns), batch.schema());
+    Rows { columns, schema, stream: futures::stream::iter([Ok(batch)]).boxed(), tag, binary: false }
 }
 
 /// Reserves memory for rows that a statement must keep until it writes. Fails with 53200 if there is not enough.

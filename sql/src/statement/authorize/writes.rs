@@ -80,6 +80,13 @@ impl Authorizer<'_> {
         Ok(has_condition)
     }
 
+    /// Returns whether the user may insert and read all rows of a table, whatever their tags.
+    pub(crate) fn may_return_all_rows(&self, found: &ResolvedObject) -> Result<bool> {
+        let table = found.relation()?;
+        let condition = self.check_relation(Need::Any(Privileges::SELECT), &found.database, table.suid, &table.name);
+        Ok(matches!(condition, Ok(None)) && !self.has_insert_condition([table.suid].into_iter())?)
+    }
+
     /// Checks that new rows go only to child tables within the user's conditions, and only to a target's final windows.
     pub(crate) async fn check_inserted_tags(&self, batches: &[InsertBatch]) -> Result<()> {
         if self.has_insert_condition(batches.iter().map(|batch| batch.rows.suid))? {

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{Field, FieldRef};
 use datafusion::common::ScalarValue;
 use sqlparser::ast::{self, BinaryOperator, Expr, LimitClause, SetExpr, TableFactor, UnaryOperator};
-use tokio::time::Instant;
 
 use super::PlanCache;
 use super::child_names::{ChildName, ChildSlot};

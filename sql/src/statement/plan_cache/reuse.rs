@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datafusion::common::ScalarValue;
-use model::{DataPlane, Result, SqlState, fail};
+use model::{DataPlane, Result, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 

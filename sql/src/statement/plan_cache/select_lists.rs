@@ -1,11 +1,9 @@
 //! Compiles the select lists that the writes of a session repeat: the expressions of VALUES, defaults and RETURNING.
 
-use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
-use parking_lot::Mutex;
 use sql_query::plan::compiled::CompiledSelect;
 use sql_query::tables::changed_rows::ChangedRowsTable;
 use sqlparser::ast::{self, Expr, SelectItem};
@@ -126,7 +124,7 @@ pub(crate) fn read_parameters(
     context: &StatementContext,
     bound: &BoundParameters<'_>,
 ) -> impl Fn(usize) -> Option<ScalarValue> {
-    let settings = std::cell::LazyCell::new(|| context.value_settings());
+    let settings = std::cell::LazyCell::new(|| context.shared_value_settings());
     move |index| match bound.value(index, &settings) {
         Some((_, value)) => value.ok(),
         None => Some(ScalarValue::TimestampMicrosecond(Some(context.now_us()), Some("UTC".into()))),

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
-use model::schema::{Column, Table};
-use model::{Catalog, ColumnId, Result, error};
+use arrow::array::ArrayRef;
+use model::schema::Column;
+use model::{Catalog, Result, error};
 use sqlparser::ast::{Expr, SelectItem, UnaryOperator, Value as Sql};
 
 use super::constants::clock_word;
@@ -28,6 +29,8 @@ pub struct InsertTemplate {
     pub table: TableName,
     /// The values that are neither literals nor parameters. The caller evaluates them for each execution.
     pub expressions: Vec<SelectItem>,
+    /// The RETURNING clause, and the alias by which it knows the table.
+    returning: (Vec<SelectItem>, Option<String>),
     columns: Option<Vec<ColumnName>>,
     rows: Vec<TemplateRow>,
     /// The number of values in each row.
@@ -83,7 +86,7 @@ impl InsertTemplate {
     pub fn from_insert(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
         let (InsertSource::Values(values), None) = (&target.source, target.overriding) else { return None };
-        if !insert.returning.is_empty() || insert.on_conflict.is_some() || target.using.is_some() {
+        if insert.on_conflict.is_some() || target.using.is_some() {
             return None;
         }
         let width = values.first()?.values.len();
@@ -103,7 +106,8 @@ impl InsertTemplate {
             let items = items.collect::<Option<Vec<TemplateItem>>>().filter(|items| items.len() == width)?;
             rows.push(TemplateRow { position: row.position, items });
         }
-        Some(Self { table: target.table.clone(), columns: target.columns.clone(), expressions, rows, width })
+        let returning = (insert.returning.clone(), target.alias.clone());
+        Some(Self { table: target.table.clone(), returning, columns: target.columns.clone(), expressions, rows, width })
     }
 
     /// Returns PostgreSQL's command tag for one execution of this INSERT, such as `INSERT 0 3`.
@@ -176,18 +180,11 @@ impl InsertBuffer {
     /// Registers a prepared INSERT into `table`, and returns the index to pass to `append_rows`. Returns `None` if this
     /// buffer cannot handle the INSERT, for example because it sets tags, so that it must run as an ordinary statement.
     pub fn add_template(&mut self, template: &Arc<InsertTemplate>, table: &ResolvedTable) -> Option<usize> {
-        let relation = match &table.table {
-            Table::Relation(relation) => relation,
-            Table::Child(child) => &child.parent,
-        };
-        if !relation.is_time_series() {
-            return None;
-        }
         let target = self.stage.add_target(&template.table, table, None, template.columns.as_deref()).ok()?;
         let tags = target.slots.iter().any(|slot| matches!(slot, Slot::Tag(_)));
-        let is_key = |slot: &Slot| self.stage.column(&target, *slot).is_some_and(|column| column.id == ColumnId::KEY);
+
         let mut items = template.rows.iter().flat_map(|row| target.slots.iter().zip(&row.items));
-        let needs_cast = items.any(|(slot, item)| item.value == TemplateValue::Now && !is_key(slot));
+        let needs_cast = items.any(|(slot, item)| item.value == TemplateValue::Now && *slot != Slot::Key);
         if tags || needs_cast || target.slots.len() != template.width {
             return None;
         }
@@ -231,9 +228,24 @@ impl InsertBuffer {
         self.large
     }
 
-    /// Returns the buffered rows.
-    pub fn finish(self) -> Vec<InsertBatch> {
-        self.stage.finish()
+    /// Returns whether the template `at` has one row, with a value for each of these columns of its relation.
+    pub fn gives_one_row(&self, at: usize, columns: &[usize]) -> bool {
+        let (template, target) = &self.targets[at];
+        let is_given = |column: &usize| {
+            target.slots.contains(&Slot::Column(*column)) || *column == 0 && target.slots.contains(&Slot::Key)
+        };
+        template.rows.len() == 1 && columns.iter().all(is_given)
+    }
+
+    /// Copies a value of the row that the template `at` has just added to a time series.
+    pub fn copy_last_value(&self, at: usize, column: usize) -> ArrayRef {
+        self.stage.copy_last_value(&self.targets[at].1, column)
+    }
+
+    /// Removes and returns the buffered rows. The templates stay registered.
+    pub fn take(&mut self) -> Vec<InsertBatch> {
+        (self.rows, self.checked_rows, self.large) = (0, 0, false);
+        self.stage.take()
     }
 }
 

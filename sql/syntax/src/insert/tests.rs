@@ -312,7 +312,7 @@ fn execute_template(text: &str, executions: &[&[CellValue]]) -> (String, String)
     let insert = parse_insert(text, &ParserOptions::default()).expect("it parses");
     let template = std::sync::Arc::new(InsertTemplate::from_insert(&insert).expect("parameters and literals"));
     let mut open = InsertBuffer::new(std::sync::Arc::default(), reading());
-    let once = || -> model::Result<String> {
+    let mut once = || -> model::Result<String> {
         let Some(at) = open.add_template(&template, tables.resolve(&template.table).expect("the table is there"))
         else {
             return Ok("general".to_owned());
@@ -323,7 +323,7 @@ fn execute_template(text: &str, executions: &[&[CellValue]]) -> (String, String)
                 unreachable!("there is no expression")
             })?;
         }
-        Ok(print(&open.finish()))
+        Ok(print(&open.take()))
     };
     let mut general = String::new();
     for cells in executions {
@@ -369,9 +369,9 @@ fn executions_of_a_template_share_a_stage() {
         assert_eq!(once, general, "{wrong}");
         assert!(once.starts_with("Error: "), "{wrong}: {once}");
     }
-    for other in ["INSERT INTO p (id, name) VALUES ($1, $2)", "INSERT INTO st (tbname, ts, g) VALUES ('d1', $1, $2)"] {
-        assert_eq!(execute_template(other, &[]).0, "general", "{other}");
-    }
+    let (once, general) = execute_template("INSERT INTO p (id, name) VALUES ($1, $2)", &[&[text("1"), text("a")]]);
+    assert_eq!(once, general);
+    assert_eq!(execute_template("INSERT INTO st (tbname, ts, g) VALUES ('d1', $1, $2)", &[]).0, "general");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use model::{DataType, Precision, Result, Value, error};
 use super::pg_type_name;
 
 /// Seconds from 1970-01-01 to 2000-01-01, PostgreSQL's epoch.
-const EPOCH_SECONDS: i64 = 946_684_800;
+pub const EPOCH_SECONDS: i64 = 946_684_800;
 
 /// Days from 1970-01-01 to 2000-01-01, PostgreSQL's epoch.
 const EPOCH_DAYS: i64 = 10_957;

@@ -390,9 +390,7 @@ impl ColumnBuilder {
             (Store::I32(v), DataType::Date) => Arc::new(Date32Array::new(v.into(), nulls)),
             (Store::I32(v), _) => primitive::<Int32Type>(v, nulls),
             (Store::I64(v), timestamp_types!() | DataType::Time(_)) => {
-                let ticks = primitive::<Int64Type>(v, nulls);
-                arrow::compute::cast(&ticks, &self.data_type.arrow(self.precision))
-                    .expect("times are stored as integers")
+                ticks_to_array(v, nulls, self.data_type.arrow(self.precision))
             }
             (Store::I128(v), DataType::Interval(..)) => {
                 primitive::<IntervalMonthDayNanoType>(v.into_iter().map(interval::unpack).collect(), nulls)
@@ -418,6 +416,32 @@ impl ColumnBuilder {
             }
         };
         (array, absent)
+    }
+
+    /// Returns an array with the value of one row.
+    pub(crate) fn copy_row(&self, row: usize) -> ArrayRef {
+        if self.valid.as_ref().is_some_and(|valid| !valid.get_bit(row)) {
+            return arrow::array::new_null_array(&self.data_type.arrow(self.precision), 1);
+        }
+        let store = match &self.store {
+            Store::Bool(v) => Store::Bool(vec![v[row]]),
+            Store::I8(v) => Store::I8(vec![v[row]]),
+            Store::I16(v) => Store::I16(vec![v[row]]),
+            Store::I32(v) => Store::I32(vec![v[row]]),
+            Store::I64(v) => Store::I64(vec![v[row]]),
+            Store::U8(v) => Store::U8(vec![v[row]]),
+            Store::U16(v) => Store::U16(vec![v[row]]),
+            Store::U32(v) => Store::U32(vec![v[row]]),
+            Store::U64(v) => Store::U64(vec![v[row]]),
+            Store::F32(v) => Store::F32(vec![v[row]]),
+            Store::F64(v) => Store::F64(vec![v[row]]),
+            Store::I128(v) => Store::I128(vec![v[row]]),
+            Store::Bytes { offsets, data } => {
+                let (start, end) = (offsets[row], offsets[row + 1]);
+                Store::Bytes { offsets: vec![0, end - start], data: data[start as usize..end as usize].to_vec() }
+            }
+        };
+        Self { store, valid: None, absent: None, rows: 1, ..*self }.finish().0
     }
 
     // ---- Conversion of each kind of literal ----
@@ -583,4 +607,14 @@ impl ColumnBuilder {
         }
         Ok(())
     }
+}
+
+/// Returns an array of timestamps or times of day.
+pub(crate) fn ticks_to_array(
+    ticks: Vec<i64>,
+    nulls: Option<NullBuffer>,
+    data_type: arrow::datatypes::DataType,
+) -> ArrayRef {
+    let ticks = PrimitiveArray::<Int64Type>::new(ticks.into(), nulls);
+    arrow::compute::cast(&ticks, &data_type).expect("times are stored as integers")
 }

@@ -18,8 +18,9 @@ use model::{DataType, Value};
 use crate::pgvalue::{DateOrder, IntervalStyle, TimeZone};
 
 pub use array::to_query_array;
-pub use binary::timestamp as binary_timestamp;
+pub use binary::{EPOCH_SECONDS, timestamp as binary_timestamp};
 pub use builder::ColumnBuilder;
+pub(crate) use builder::ticks_to_array;
 pub use nan::normalize_nan;
 pub use number::{leading_integer, scale_overflow};
 pub(crate) use rules::is_string;

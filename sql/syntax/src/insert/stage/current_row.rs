@@ -1,9 +1,11 @@
-//! Inspects or discards the row that has been started but not ended.
+//! Inspects or discards the newest row.
 
+use arrow::array::ArrayRef;
 use model::schema::Column;
-use model::{ColumnId, Value};
+use model::{ColumnId, DataType, Value};
 
 use super::{RowStage, RowTable, RowTarget, TableNameIndex};
+use crate::literal::ticks_to_array;
 
 impl RowStage {
     /// Returns the tags that the current row has specified, with their values.
@@ -11,6 +13,15 @@ impl RowStage {
         let rows = &self.relations[target.relation];
         let given = rows.relation.tags.iter().zip(&rows.tags).filter(|(_, builder)| !builder.is_empty());
         given.map(|(tag, builder)| (tag, builder.value(0)))
+    }
+
+    /// Copies a value that the last complete row of a time series has given. `column` is an index in the relation.
+    pub(crate) fn copy_last_value(&self, target: &RowTarget, column: usize) -> ArrayRef {
+        let rows = &self.relations[target.relation];
+        match &rows.columns[column] {
+            Some(values) => values.copy_row(rows.rows - 1),
+            None => ticks_to_array(vec![rows.keys[rows.rows - 1]], None, DataType::Timestamp.arrow(rows.precision)),
+        }
     }
 
     /// Discards the current row, and its child table if no other row has named it. Must not be called after
