@@ -164,14 +164,14 @@ impl Session {
             Statement::Empty => return Ok(Outcome::Empty),
             Statement::Explain { analyze, verbose, format, statement } => {
                 let options = ExplainOptions { analyze, verbose, format };
-                return run_explain(context, *statement, options, &bound).await.map(Outcome::Rows);
+                return Box::pin(run_explain(context, *statement, options, &bound)).await.map(Outcome::Rows);
             }
             Statement::InsertValues => return insert_text(context, text).await,
             Statement::InsertUnparsed => return self.insert_unparsed(text).await,
-            Statement::Insert(insert) => return run_insert(context, *insert, &bound).await,
-            Statement::Copy(copy) => return begin_copy(context, *copy).await,
+            Statement::Insert(insert) => return Box::pin(run_insert(context, *insert, &bound)).await,
+            Statement::Copy(copy) => return Box::pin(begin_copy(context, *copy)).await,
             Statement::Show(_) | Statement::Describe(_) => {
-                return run_show(context, &prepared.parsed.statement).await.map(Outcome::Rows);
+                return Box::pin(run_show(context, &prepared.parsed.statement)).await.map(Outcome::Rows);
             }
             Statement::Subscribe => return subscribe(context, &parameters).await.map(Outcome::Rows),
             Statement::VerifyReplica(request) => {
@@ -179,12 +179,13 @@ impl Session {
             }
             Statement::ShowSetting(name) => return show_setting(context, &name).map(Outcome::Rows),
             Statement::Declare { name, hold, scroll, query, binary } => {
-                self.cursors.declare(context, CursorOptions { name, hold, scroll, binary }, &query, &bound).await?
+                Box::pin(self.cursors.declare(context, CursorOptions { name, hold, scroll, binary }, &query, &bound))
+                    .await?
             }
             Statement::Fetch { cursor, count, only_move } => {
                 return self.cursors.fetch(context, &cursor, count, only_move).await;
             }
-            Statement::Execute { name, arguments } => return self.execute_named(&name, arguments).await,
+            Statement::Execute { name, arguments } => return Box::pin(self.execute_named(&name, arguments)).await,
             other => self.run_command(other).await?,
         };
         Ok(Outcome::Command(command))
@@ -311,11 +312,11 @@ impl Session {
             }
             Statement::InsertValues => parse_and_insert(&mut self.context, &prepared.parsed.text).await,
             Statement::Insert(insert) => {
-                run_insert(
+                Box::pin(run_insert(
                     &mut self.context,
                     Insert::clone(insert),
                     &BoundParameters { values: &[], types: &prepared.parameters },
-                )
+                ))
                 .await
             }
             other => Err(model::Error::internal(format!("an INSERT was parsed as {other:?}"))),

@@ -185,7 +185,7 @@ impl Session {
                 Ok((self.context.plan_client_query(query, &given).await?.parameters, None))
             }
             Statement::Insert(insert) => {
-                let parameters = infer_insert_parameters(&self.context, insert, &given).await?;
+                let parameters = Box::pin(infer_insert_parameters(&self.context, insert, &given)).await?;
                 describe_insert(&self.context, insert, parameters).await
             }
             Statement::Merge(statement) => Ok((merge::describe(&self.context, statement, given).await?, None)),
@@ -201,7 +201,7 @@ impl Session {
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
                 authorize(&self.context, &parsed.statement).await?;
-                Ok((Vec::new(), Some(show_columns(&self.context, &parsed.statement).await?)))
+                Ok((Vec::new(), Some(Box::pin(show_columns(&self.context, &parsed.statement)).await?)))
             }
             Statement::Execute { name, .. } => {
                 let kept = self.statements.require(name)?;

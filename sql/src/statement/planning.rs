@@ -81,7 +81,7 @@ impl StatementContext {
 
     /// Plans a query whose rows go to the client.
     pub(crate) async fn plan_client_query(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<PlannedQuery> {
-        self.engine.planner.plan_query(query, self.client_query_context(), types).await
+        Box::pin(self.engine.planner.plan_query(query, self.client_query_context(), types)).await
     }
 
     /// Plans and runs a query whose rows go to the client. `types` are the types of its parameters.
@@ -97,7 +97,7 @@ impl StatementContext {
 
     /// Executes a planned query with these parameter values.
     pub(crate) async fn run_planned(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<Rows> {
-        let (schema, stream) = self.engine.planner.execute(planned, values).await?;
+        let (schema, stream) = Box::pin(self.engine.planner.execute(planned, values)).await?;
         Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })
     }
 

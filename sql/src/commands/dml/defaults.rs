@@ -143,7 +143,7 @@ pub(crate) async fn evaluate_default(
     }
     let select = ast::Select { projection, ..internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))? };
     let mut cells = Vec::with_capacity(rows);
-    for batch in context.run_internal(select, Vec::new()).await? {
+    for batch in Box::pin(context.run_internal(select, Vec::new())).await? {
         for row in 0..batch.num_rows() {
             let value = ScalarValue::try_from_array(batch.column(0), row).map_err(model::Error::internal)?;
             cells.push(scalar_to_cell(&value, column, &settings)?);

@@ -108,7 +108,7 @@ pub(crate) async fn parse_and_insert(context: &mut StatementContext, text: &str)
     }
     let general = syntax::parser::parse_insert(text, &context.parser_options())?;
     context.text = Arc::from(text);
-    run_insert(context, general, &BoundParameters { values: &[], types: &[] }).await
+    Box::pin(run_insert(context, general, &BoundParameters { values: &[], types: &[] })).await
 }
 
 /// Runs an INSERT from its AST.
@@ -130,7 +130,7 @@ pub(crate) async fn run_insert(
         && let InsertSource::Query(query) = &target.source
     {
         let values = context.parameter_values(bound)?;
-        let whole = stage_query(context, target, &tables, query, values, bound.types).await?;
+        let whole = Box::pin(stage_query(context, target, &tables, query, values, bound.types)).await?;
         if has_conflict_clause {
             let reserved = context.engine.memory().query_reservation("the rows of ON CONFLICT");
             let batches = super::inserted_rows::load_staged_rows(&whole, &reserved).await?;
@@ -300,7 +300,7 @@ async fn evaluate_cells(
             items.push(ast::SelectItem::UnnamedExpr(inline_parameters(context, (*expr).clone(), bound)?));
         }
         select.projection = items;
-        let batches = context.run_internal(select, Vec::new()).await?;
+        let batches = Box::pin(context.run_internal(select, Vec::new())).await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else {
             return Err(model::Error::internal("a SELECT without FROM returned no row"));
         };

@@ -147,7 +147,8 @@ async fn add_series_rows(
     let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
     let select = covering_query(&table.database.name, relation, batches);
-    let (mut stream, mut found) = (context.stream_in_context(select, Vec::new(), planning).await?, Vec::new());
+    let (mut stream, mut found) =
+        (Box::pin(context.stream_in_context(select, Vec::new(), planning)).await?, Vec::new());
     while let Some(batch) = stream.try_next().await? {
         let (keys, names) = (to_ticks(batch.column(0))?, to_strings(batch.column(batch.num_columns() - 1))?);
         let (mut is_new, mut kept) = (vec![false; batch.num_rows()], 0);

@@ -46,7 +46,7 @@ pub(crate) async fn evaluate_for_rows(
     let mut planning = context.committed_context();
     (planning.double_division, planning.tdengine_functions, planning.tdengine_results) = (false, false, false);
     let query = RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?;
-    let planned = query.plan_values(context, expressions, None, Arc::new(planning), &[]).await?;
+    let planned = Box::pin(query.plan_values(context, expressions, None, Arc::new(planning), &[])).await?;
     Ok(collect_batch(context.run_planned(&planned, Vec::new()).await?, None).await?.columns().to_vec())
 }
 

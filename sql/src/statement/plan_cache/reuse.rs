@@ -285,7 +285,7 @@ async fn run_template(
     child: Option<&str>,
 ) -> Option<Rows> {
     let planning = context.client_query_context();
-    let run = context.engine.planner.run_template(template, values, child, &planning).await;
+    let run = Box::pin(context.engine.planner.run_template(template, values, child, &planning)).await;
     let (schema, stream) = run.ok().flatten()?;
     Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
 }

@@ -128,7 +128,7 @@ impl SequenceAllocator {
         let previous = previous.filter(|range| term.is_some() && range.term == term);
         let largest_used = match previous {
             Some(_) => None,
-            None => self.find_largest_used(sequence, context()).await?,
+            None => Box::pin(self.find_largest_used(sequence, context())).await?,
         };
         let recent = previous.filter(|range| range.reserved_at.elapsed() < RANGE_LIFETIME);
         let size = recent.map_or(0, |range| range.size * 2).clamp(RANGE_SIZES.0, RANGE_SIZES.1);
