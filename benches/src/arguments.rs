@@ -33,11 +33,12 @@ pub(crate) enum Mode {
     Small,
     Tpch,
     Dashboards,
+    Functions,
     Lines,
     Streams,
 }
 
-const MODES: [(&str, Mode); 27] = [
+const MODES: [(&str, Mode); 28] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -63,6 +64,7 @@ const MODES: [(&str, Mode); 27] = [
     ("small", Mode::Small),
     ("tpch", Mode::Tpch),
     ("dashboards", Mode::Dashboards),
+    ("functions", Mode::Functions),
     ("lines", Mode::Lines),
     ("streams", Mode::Streams),
 ];
@@ -94,7 +96,8 @@ bench [MODE] [OPTIONS]
   small         single INSERTs, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
   lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
-  dashboards    the same for 31 queries of Grafana, BI tools and analysts, in UTC and across a clock change
+  dashboards    the same for the queries of Grafana, BI tools and analysts, in UTC and across a clock change
+  functions     lists the scalar functions and casts that take more than 500 ns a row
   streams       what a stream costs ingest, its delay, a late row, and memory while it fills --days of history
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
@@ -110,7 +113,7 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain, keys, small, dashboards: rows per run (4000000)
+  --rows N         cardinality, plain, keys, small, dashboards, functions: rows per run (4000000)
   --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      flat: hours of data; history and latest: days (1,12,168)

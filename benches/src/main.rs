@@ -93,6 +93,7 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Streams => "Streams",
         Mode::Tpch => "TPC-H",
         Mode::Dashboards => "Dashboards",
+        Mode::Functions => "Functions and casts",
         Mode::Lines => "Line protocol",
         Mode::Keys => "Plain tables by key",
     }
@@ -119,6 +120,7 @@ async fn run_mode(arguments: &Arguments, report: &mut Report) -> bool {
         Mode::Lines => drop(line_protocol_peers::run(&mut [], &[], arguments, report).await),
         Mode::Tpch => return modes::tpch::run(arguments, report).await,
         Mode::Dashboards => return modes::dashboards::run(arguments, report).await,
+        Mode::Functions => modes::functions::run(arguments, report).await,
         Mode::Keys => modes::keys::run(arguments, report).await,
         Mode::Plain => return modes::plain::run(arguments, report).await,
         Mode::Latency => modes::latency::run(arguments, report).await,

@@ -7,6 +7,7 @@ pub(crate) mod dashboards;
 pub(crate) mod disorder;
 pub(crate) mod dnodes;
 pub(crate) mod flat;
+pub(crate) mod functions;
 pub(crate) mod history;
 pub(crate) mod idle;
 pub(crate) mod ingest;
