@@ -3,6 +3,7 @@
 //! This works on columns of rows, for INSERT … VALUES, INSERT … SELECT and COPY alike. A value that a row gives
 //! explicitly is kept, even if it is NULL.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array, UInt32Array};
@@ -12,12 +13,13 @@ use datafusion::common::ScalarValue;
 use model::access::Privileges;
 use model::catalog::Database;
 use model::schema::sequence::Sequence;
-use model::schema::{Column, Relation, RelationKind};
+use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, WriteColumn};
-use model::{Result, Suid};
+use model::{Catalog, Result, Suid};
 use sqlparser::ast;
 
 use super::bulk_write::staging_buffer;
+use super::identity::is_default_keyword;
 use crate::commands::objects::{default_expression, referenced_sequence};
 use crate::staging::StagedRows;
 use crate::statement::StatementContext;
@@ -26,8 +28,9 @@ use crate::statement::internal_queries::internal_select;
 use crate::statement::plan_cache::select_lists::evaluate_list;
 use crate::values::{BoundParameters, scalar_to_cell};
 use sql_context::plain_table::PlainTable;
-use syntax::insert::{self, InsertBatch};
+use syntax::insert::{self, InsertBatch, ResolvedTable, TableResolver};
 use syntax::parser::nextval_argument;
+use syntax::statement::{ColumnName, InsertSource, InsertTarget};
 
 /// Returns the batches with all their defaults filled in.
 pub(super) async fn fill_all_defaults(
@@ -159,4 +162,71 @@ fn merge_defaults(given: &ArrayRef, absent: &BooleanBuffer, defaults: &ArrayRef)
     let cell = |(row, absent)| if absent { (1, next.next().unwrap_or(0)) } else { (0, row) };
     let cells: Vec<(usize, usize)> = absent.iter().enumerate().map(cell).collect();
     interleave(&[given.as_ref(), defaults.as_ref()], &cells).map_err(model::Error::internal)
+}
+
+/// If VALUES calls `currval` or `lastval`, writes out the defaults that advance sequences and puts each row in the
+/// table's order. The calls then see the columns before theirs, as in PostgreSQL.
+pub(super) fn expand_sequence_defaults(
+    catalog: &Catalog,
+    target: &mut InsertTarget,
+    tables: &impl TableResolver,
+) -> Result<()> {
+    let (InsertSource::Values(rows), Some(ResolvedTable { table: Table::Relation(relation), .. })) =
+        (&mut target.source, tables.resolve(&target.table))
+    else {
+        return Ok(());
+    };
+    let Some(table) = PlainTable::find(catalog, relation.suid)
+        .filter(|_| rows.iter_mut().flat_map(|row| &mut row.values).any(reads_sequence))
+    else {
+        return Ok(());
+    };
+    let width = target.columns.as_ref().map_or(rows[0].values.len(), Vec::len);
+    let mut columns = Vec::new();
+    for (at, column) in relation.columns.iter().enumerate() {
+        let given = target
+            .columns
+            .as_ref()
+            .map_or((at < width).then_some(at), |names| names.iter().position(|own| own.name == column.name));
+        let sequence = default_sequence(&table.database, relation, column)?;
+        let default = sequence.map(|_| default_expression(&table.database, relation, column)).transpose()?;
+        columns.extend((given.is_some() || default.is_some()).then_some((&column.name, given, default)));
+    }
+    // An invalid statement stays as it is, for its error.
+    if columns.iter().filter(|(_, given, _)| given.is_some()).count() != width
+        || rows.iter().any(|row| row.values.len() != width)
+    {
+        return Ok(());
+    }
+    for row in rows {
+        let cells = columns.iter().filter_map(|(_, given, default)| match *given {
+            Some(at) if default.is_none() || !is_default_keyword(&row.values[at]) => {
+                Some((row.values[at].clone(), row.positions[at]))
+            }
+            _ => Some((default.clone()?, row.position)),
+        });
+        (row.values, row.positions) = cells.unzip();
+    }
+    target.columns = Some(
+        columns
+            .into_iter()
+            .map(|(name, ..)| ColumnName { name: name.clone(), position: target.table.position })
+            .collect(),
+    );
+    Ok(())
+}
+
+fn reads_sequence(value: &mut ast::Expr) -> bool {
+    let found = syntax::visit::visit_expressions_mut(value, |part| match part {
+        ast::Expr::Function(call)
+            if matches!(
+                call.name.to_string().to_ascii_lowercase().trim_start_matches("pg_catalog."),
+                "currval" | "lastval"
+            ) =>
+        {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    found.is_break()
 }

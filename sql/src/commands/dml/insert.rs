@@ -13,7 +13,7 @@ use model::{DatabaseId, Result, error, fail};
 use sqlparser::ast::{self, Expr};
 
 use super::bulk_write::{is_plain_table, stage_query, write_checked, write_staged};
-use super::defaults::fill_all_defaults;
+use super::defaults::{expand_sequence_defaults, fill_all_defaults};
 use super::duplicates::{duplicate_counter, report_duplicates};
 use super::inserted_rows::{return_inserted_rows, return_staged_rows};
 use super::{identity, upsert};
@@ -125,6 +125,9 @@ pub(crate) async fn run_insert(
     let names: Vec<TableName> = table_names(&insert);
     let tables = resolve_insert_tables(context, &names).await?;
     identity::check_insert(&mut insert, &tables)?;
+    for target in &mut insert.targets {
+        expand_sequence_defaults(&context.plane().catalog(), target, &tables)?;
+    }
     let has_conflict_clause = upsert::is_needed(&insert, &tables);
     if let [target] = insert.targets.as_slice()
         && let InsertSource::Query(query) = &target.source
