@@ -154,6 +154,30 @@ async fn a_final_group_never_gets_two_results() {
 }
 
 #[tokio::test]
+async fn nothing_takes_the_place_of_a_result() {
+    let stream = "CREATE STREAM s FILL_HISTORY 1 INTO t SUBTABLE(concat('p_', tbname)) AS \
+        SELECT _wstart AS ts, sum(v) AS v FROM m PARTITION BY tbname INTERVAL(1d)";
+    let fixture = start(&[
+        stream,
+        "REFRESH STREAM s; ALTER STREAM s SET (since = today() - 7d); BACKUP DATABASE d TO ''
+        RESTORE TABLE d.p_a FROM '' AS d.old => ERROR: a stream writes it
+        INSERT INTO p_c USING t TAGS ('a') VALUES (today() - 300d, 5) => ERROR: must have the tag 'c'",
+    ])
+    .await;
+    let client = fixture.server.connect("d").await;
+    for (before, meanwhile) in [("", "ALTER STREAM s SET (since = NULL) FORCE"), ("DROP STREAM s", stream)] {
+        check(&fixture, &[before]);
+        run(&client, "BEGIN; UPDATE t SET v = 999 WHERE ts = today() - 50d").await;
+        check(&fixture, &[meanwhile]);
+        assert_eq!(client.simple_query("COMMIT").await.unwrap_err().code().unwrap().code(), "40001");
+    }
+    let take_name = "DROP STREAM s; INSERT INTO p_c USING t TAGS ('a') VALUES (today() - 300d, 5)";
+    let need_name =
+        "INSERT INTO c USING m TAGS ('c') VALUES (now - 2d, 1); REFRESH STREAM s => ERROR: must have the tag";
+    check(&fixture, &[take_name, stream, need_name]);
+}
+
+#[tokio::test]
 async fn views_follow_renames_and_keep_their_meaning() {
     let (in_schema, of_child) =
         (DAYS.replace("days", "rep.days"), DAYS.replace("days", "one").replace("FROM m", "FROM a"));

@@ -235,6 +235,13 @@ impl TableRestorer<'_> {
             fail!(WrongObjectType, "CHILD_PREFIX requires a super table, but \"{name}\" is not one");
         }
         let target = match self.database.relations.get(&source.name).cloned() {
+            Some(existing) if is_child && existing.stream().is_some() => {
+                return Err(error!(
+                    WrongObjectType,
+                    "cannot add a child table to \"{}\": a stream writes it", existing.name
+                )
+                .with_hint("Restore it into another database, and copy its final results with INSERT."));
+            }
             Some(existing) if is_child && existing.kind == RelationKind::Super => existing,
             _ if is_child => {
                 self.notes.push(format!("created super table \"{}\" with only this child table", source.name));

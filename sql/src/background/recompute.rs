@@ -10,7 +10,7 @@ use datafusion::arrow::row::{RowConverter, Rows, SortField};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::replication::pair::HashRange;
-use model::schema::{Column, Relation};
+use model::schema::{Column, Relation, Table};
 use model::stream::{Annotation, Stream, StreamDefinition};
 use model::watch::{StreamClaim, WatchAction};
 use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
@@ -24,6 +24,7 @@ use crate::commands::streams::shape::QueryShape;
 use crate::commands::streams::source::open_owner_session;
 use crate::commands::streams::zone_rules::Seam;
 use crate::commands::streams::{control, is_data_error, now_ms, zone_rules};
+use crate::statement::duplicate_results::check_child_name;
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::row_query::numbered_items;
 use crate::statement::{Engine, StatementContext};
@@ -437,6 +438,23 @@ impl Recomputer {
         Ok(())
     }
 
+    /// Fails if a table of an adopted target has the name that SUBTABLE gives to another group.
+    async fn check_child_names(&self, tables: &[TableRef]) -> Result<()> {
+        let Stream { database, target, definition } = &self.stream;
+        if definition.naming.affixes.is_none() {
+            return Ok(());
+        }
+        let names: Vec<_> = tables.iter().map(|table| table.name.to_string()).collect();
+        for found in self.context.plane().lookup(database.id, &names).await? {
+            if let Some(Table::Child(child)) = found
+                && child.parent.suid == target.suid
+            {
+                check_child_name(&definition.naming, &child.name, &child.tags)?;
+            }
+        }
+        Ok(())
+    }
+
     async fn write_missing(&self, claim: &StreamClaim, batch: &ResultBatch, results: &Results) -> Result<()> {
         let target = &self.stream.target;
         let (mut rows, mut keys, mut ordinals, mut tables, mut numbers) =
@@ -452,6 +470,7 @@ impl Recomputer {
         if rows.is_empty() {
             return Ok(());
         }
+        self.check_child_names(&tables).await?;
         let values = take_arrays(&batch.values, &UInt32Array::from(rows), None).map_err(Error::internal)?;
         let columns = target.columns[1..].iter().zip(values);
         let columns = columns

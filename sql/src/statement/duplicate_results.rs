@@ -69,13 +69,15 @@ pub(super) async fn check_unique_results(context: &StatementContext, stream: &St
 
 /// Maps the stored child tables, and those that `rows` would create, to a hash of their tags.
 async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) -> Result<HashMap<String, Name>> {
-    let (mut groups, naming) = (HashMap::new(), ChildNaming::default());
+    let (mut groups, mut new_tables, naming) = (HashMap::new(), HashMap::new(), ChildNaming::default());
     let tags: Vec<ColumnId> = stream.target.tags.iter().map(|tag| tag.id).collect();
     for table in &rows.tables {
         let Some(given) = &table.create else { continue };
         let find =
             |id: &ColumnId| given.iter().find(|(own, _)| own == id).map_or(Value::Null, |(_, value)| value.clone());
-        groups.insert(table.name.to_string(), naming.name_child(&tags.iter().map(find).collect::<Vec<_>>())?);
+        let values: Vec<_> = tags.iter().map(find).collect();
+        new_tables.insert(table.name.as_str(), values.clone());
+        groups.insert(table.name.to_string(), naming.name_child(&values)?);
     }
     let (relation, precision) = (Arc::clone(&stream.target), stream.database.options.precision);
     let request = TagsRequest { relation, precision, tags, series: Series::All, bare: false };
@@ -85,9 +87,23 @@ async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) ->
             let tags = &batch.columns()[batch.num_columns() - request.tags.len()..];
             for (row, name) in to_strings(batch.column(1))?.into_iter().enumerate() {
                 let values = tags.iter().map(|tag| value_at(tag, row)).collect::<Result<Vec<_>>>()?;
+                new_tables.remove(name.as_str());
                 groups.insert(name, naming.name_child(&values)?);
             }
         }
     }
+    new_tables.iter().try_for_each(|(name, tags)| check_child_name(&stream.definition.naming, name, tags))?;
     Ok(groups)
+}
+
+/// Fails if SUBTABLE would give the name of a child table to a group with other tags.
+pub(crate) fn check_child_name(naming: &ChildNaming, name: &str, tags: &[Value]) -> Result<()> {
+    let source = naming.affixes.as_ref().and_then(|(prefix, suffix)| name.strip_prefix(prefix)?.strip_suffix(suffix));
+    match source.filter(|source| tags != [Value::Text((*source).to_owned())]) {
+        Some(source) => Err(error!(
+            InvalidName,
+            "child table \"{name}\" must have the tag '{source}', because SUBTABLE gives that group its name"
+        )),
+        None => Ok(()),
+    }
 }

@@ -4,7 +4,7 @@
 
 pub(crate) mod authorize;
 pub(crate) mod constraints;
-mod duplicate_results;
+pub(crate) mod duplicate_results;
 mod engine;
 pub(crate) mod ingest;
 pub(crate) mod internal_queries;

@@ -1,10 +1,13 @@
 //! Rejects statements that would disturb a stream or a topic.
 
+use std::collections::HashMap;
+
 use model::access::Privileges;
 use model::catalog::Database;
 use model::schema::{Relation, Table};
+use model::stream::Stream;
 use model::write::{Keys, RowBatch};
-use model::{Catalog, Error, Result, Suid, error, fail};
+use model::{Catalog, DataPlane, Error, Result, Suid, error, fail};
 
 use super::resolve::{ResolvedObject, TableOrView};
 use crate::statement::wall_clock_us;
@@ -52,7 +55,7 @@ pub(crate) fn given_keys(rows: &RowBatch) -> Option<&[i64]> {
 fn target_error(table: &Relation) -> Error {
     let writer = table.stream().map(|stream| format!("{} {}", stream.kind.noun(), stream.name)).unwrap_or_default();
     error!(WrongObjectType, "cannot change table \"{}\": {writer} writes it", table.name)
-        .with_hint("Its owner can insert, update and delete the rows of final windows.")
+        .with_hint("Its owner can change the rows of final windows with SQL. Other changes need DROP STREAM first.")
 }
 
 /// Rejects a statement for ordinary views if the view with this stored name is materialized.
@@ -77,4 +80,32 @@ pub(crate) fn check_database_drop(catalog: &Catalog, database: &Database) -> Res
         )
         .with_hint("Drop or pause the stream first."))
     })
+}
+
+/// The tables that a transaction has changed, each with the stream that wrote it at the time.
+#[derive(Default)]
+pub(crate) struct WrittenTargets(HashMap<Suid, Option<Stream>>);
+
+impl WrittenTargets {
+    pub(super) fn record(&mut self, catalog: &Catalog, table: Suid) {
+        self.0.entry(table).or_insert_with(|| catalog.stream(table));
+    }
+
+    /// Lets streams adopt the tables that were filled so far, as in the restore of a dump.
+    pub(crate) fn allow_adoption(&mut self) {
+        self.0.retain(|_, stream| stream.is_some());
+    }
+
+    /// Fails if a stream was created or altered since, so that the changed windows may not be final.
+    pub(super) async fn check(self, plane: &dyn DataPlane) -> Result<()> {
+        let catalog = if self.0.values().any(Option::is_some) { plane.refresh().await? } else { plane.catalog() };
+        for (table, former) in self.0 {
+            if let Some(stream) = catalog.stream(table)
+                && former.is_none_or(|former| former.definition != stream.definition)
+            {
+                fail!(SerializationFailure, "{} was created or altered during the transaction", stream.describe());
+            }
+        }
+        Ok(())
+    }
 }

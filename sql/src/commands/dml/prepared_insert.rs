@@ -137,16 +137,17 @@ async fn register_insert(
             found => found,
         },
     };
-    // The table may have been altered during the wait for its lock.
+    // The table may have been altered during the wait for its lock. The rows of a stream's target need checks at once.
     let catalog = context.plane().catalog();
-    if !pending.buffer.matches_catalog(&catalog) {
+    let relation = match &table.table {
+        Table::Relation(relation) => relation,
+        Table::Child(child) => &child.parent,
+    };
+    if !pending.buffer.matches_catalog(&catalog) || relation.stream().is_some() {
         return Ok(None);
     }
     let Some(at) = pending.buffer.add_template(template, table) else { return Ok(None) };
-    let plain_table = match &table.table {
-        Table::Relation(relation) => PlainTable::find(&catalog, relation.suid),
-        Table::Child(_) => None,
-    };
+    let plain_table = PlainTable::find(&catalog, relation.suid);
     // In a time series, an omitted value may come from a stored row, and two rows of a statement may merge.
     let has_values = plain_table.is_some()
         || returning.as_ref().is_none_or(|returned| pending.buffer.gives_one_row(at, &returned.columns));

@@ -15,6 +15,7 @@ use super::table::TableStage;
 use crate::commands::objects;
 use crate::statement::StatementContext;
 use crate::statement::resolve::{ResolvedObject, TableOrView};
+use crate::statement::stream_checks::check_final_windows;
 use sql_context::access::{Need, tags};
 
 /// The size of a database's definitions at which schemaless writes stop adding to them. BACKUP refuses 15 MiB.
@@ -39,6 +40,8 @@ impl Refusals {
     pub(super) async fn check_tables(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
         let (authorizer, database) = (context.authorizer(), &round.database);
         let admit = |need, stored: &Arc<Relation>| {
+            // The results of a stream can be written only in a transaction.
+            check_final_windows(&context.plane().catalog(), stored.suid, None)?;
             let object = TableOrView::Table(Table::Relation(Arc::clone(stored)));
             authorizer
                 .admit(need, ResolvedObject { database: Arc::clone(database), object, conditions: Vec::new() })

@@ -9,7 +9,6 @@ use super::convert::Converter;
 use super::stage::{PointStage, Refusals, Round, StageContext};
 use super::{IngestOptions, IngestPermit, IngestReport, schema};
 use crate::statement::ingest::series_cache::CachedSeries;
-use crate::statement::stream_checks::check_final_windows;
 use crate::statement::{Engine, LONG_MESSAGE_BYTES, StatementContext, resolve, wall_clock_us};
 use crate::values::group_by_database;
 use syntax::insert::InsertBatch;
@@ -207,8 +206,6 @@ async fn store_rows(context: &StatementContext, round: Round) -> Result<IngestRe
     let (mut batches, mut new_series) = (Vec::new(), Vec::new());
     for table in round.tables {
         let (suid, version) = (table.draft.suid, table.draft.version);
-        // Results must be written in a transaction.
-        check_final_windows(&context.plane().catalog(), suid, None)?;
         new_series.extend(table.new_series.iter().map(|(hash, child)| {
             (*hash, CachedSeries { suid, version, child: table.children[*child as usize].name.clone() })
         }));

@@ -16,6 +16,7 @@ use crate::statement::internal_queries::quote_table_name;
 use syntax::statement::streams::CreateStream;
 
 pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream) -> Result<()> {
+    context.transaction.targets.allow_adoption();
     if create.kind != StreamKind::View && create.target.qualifier.is_empty() {
         create.target.qualifier =
             if create.name.qualifier.is_empty() { vec![PUBLIC.to_owned()] } else { create.name.qualifier.clone() };

@@ -15,6 +15,7 @@ use model::{DatabaseId, Result, Suid, error, fail};
 
 use super::uncommitted_rows;
 use crate::statement::constraints::TrackerMark;
+use crate::statement::stream_checks::WrittenTargets;
 use crate::values::TransactionStatus;
 use sql_context::settings::Settings;
 
@@ -34,6 +35,7 @@ pub(crate) struct Transaction {
     /// The memory reserved for the buffered writes. Its size matches [`Self::bytes`].
     reserved: MemoryReservation,
     savepoints: Vec<Savepoint>,
+    pub(crate) targets: WrittenTargets,
 }
 
 /// The kind of transaction that is open.
@@ -81,6 +83,7 @@ impl Transaction {
             bytes: 0,
             reserved,
             savepoints: Vec::new(),
+            targets: WrittenTargets::default(),
         }
     }
 
@@ -156,6 +159,7 @@ impl Transaction {
 
     fn discard(&mut self) {
         self.buffered.clear();
+        self.targets = WrittenTargets::default();
         self.coalesced = 0;
         self.bytes = 0;
         self.reserved.free();

@@ -22,6 +22,8 @@ impl StatementContext {
         if self.locks.is_in_use() {
             self.check_keys(CheckTime::Commit).await.inspect_err(|_| self.transaction.clear())?;
         }
+        let targets = std::mem::take(&mut self.transaction.targets);
+        targets.check(self.plane()).await.inspect_err(|_| self.transaction.clear())?;
         let (mut batches, _reserved) = self.transaction.finish()?;
         let has_ddl = self.pending_ddl.is_some();
         if let Some(pending) = self.pending_ddl.take() {
@@ -52,7 +54,7 @@ impl StatementContext {
         if has_results(&catalog, &batch) {
             Box::pin(self.buffer_results(&catalog, batch)).await?;
         } else if self.transaction.is_open() {
-            self.buffer(batch).await?;
+            self.buffer(&catalog, batch).await?;
         } else {
             return self.store(batch).await;
         }
@@ -66,12 +68,13 @@ impl StatementContext {
             if let (Change::Rows(rows), Some(stream)) = (&change, catalog.stream(change.suid())) {
                 check_unique_results(self, &stream, rows).await?;
             }
-            self.buffer(WriteBatch { database: batch.database, changes: vec![change] }).await?;
+            self.buffer(catalog, WriteBatch { database: batch.database, changes: vec![change] }).await?;
         }
         Ok(())
     }
 
-    async fn buffer(&mut self, mut batch: WriteBatch) -> Result<()> {
+    async fn buffer(&mut self, catalog: &Catalog, mut batch: WriteBatch) -> Result<()> {
+        batch.changes.iter().for_each(|change| self.transaction.targets.record(catalog, change.suid()));
         self.create_buffered_children(&mut batch).await?;
         self.transaction.buffer_write(batch)
     }
