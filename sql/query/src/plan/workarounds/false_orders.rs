@@ -2,7 +2,7 @@
 //!
 //! A join appends the order of one side to that of the other, which is wrong when keys repeat. A window operator
 //! reports a running `min` or `max` as sorted, which is wrong when some of its values are NULL. An outer join keeps
-//! the constants of a side that it pads with NULL.
+//! the constants of a side that it pads with NULL. An outer merge join with a filter returns its last rows too early.
 //!
 //! Without this module, the SQL case `query/planner_sorts_and_joins` fails at:
 //!
@@ -45,6 +45,7 @@ fn find_true_order(node: &Arc<dyn ExecutionPlan>) -> Result<VisibleOrder> {
     }
     if let Some(join) = node.downcast_ref::<SortMergeJoinExec>() {
         return Ok(match join.join_type() {
+            JoinType::Left if join.filter().is_some() => VisibleOrder::None,
             JoinType::Inner | JoinType::Left => VisibleOrder::FirstChild,
             JoinType::Right => VisibleOrder::None,
             _ => VisibleOrder::All,
