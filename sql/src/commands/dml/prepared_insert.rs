@@ -25,6 +25,9 @@ use syntax::literal::to_query_array;
 use syntax::pgvalue::ValueSettings;
 use syntax::statement::Insert;
 
+/// The most statements that stay resolved. Each execution searches them.
+const TEMPLATES_MAX: usize = 4096;
+
 /// Runs `insert` from its template. In a transaction, the rows for time series accumulate until [`flush_pending_rows`]
 /// is called. Returns `None` if the statement must be run from its AST instead.
 pub(crate) async fn insert_template(
@@ -77,9 +80,9 @@ pub(crate) async fn insert_template(
             outcome
         }
     };
-    if pending.buffer.is_large() {
+    if pending.buffer.is_large() || pending.inserts.len() > TEMPLATES_MAX || context.transaction.is_single_statement() {
         write_batches(context, pending.buffer.take()).await?;
-    } else if context.transaction.is_open() && !context.transaction.is_single_statement() {
+    } else if context.transaction.is_open() {
         context.pending_rows = Some(pending);
     }
     Ok(Some(outcome))
