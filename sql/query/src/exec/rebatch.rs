@@ -16,6 +16,11 @@ pub(crate) fn limit_batch_size(input: Arc<dyn ExecutionPlan>) -> Arc<dyn Executi
     })
 }
 
+/// Wraps `input` in an operator that returns each row as a batch of its own.
+pub(crate) fn split_into_rows(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+    wrap_in_pipe("SingleRowsExec", input, |rows, _| split_batches(rows, 1).boxed())
+}
+
 /// Splits `batches` so that each has at most `most` rows. Empty batches are dropped.
 pub(super) fn split_batches(
     batches: impl Stream<Item = Result<RecordBatch>>,

@@ -426,8 +426,11 @@ impl Planner {
             }
         }
         tuning::keep_generated_order(&mut state, &plan);
-        let plan = state.query_planner().create_physical_plan(&plan, &state).await.map_err(planning_error)?;
-        Ok((state, plan))
+        let mut physical = state.query_planner().create_physical_plan(&plan, &state).await.map_err(planning_error)?;
+        if sequence_calls::reads_own_changes(&plan) {
+            physical = sequence_calls::evaluate_row_by_row(physical).map_err(planning_error)?;
+        }
+        Ok((state, physical))
     }
 
     /// Returns the logical plan with `values` substituted for its parameters.

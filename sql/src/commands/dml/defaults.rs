@@ -15,7 +15,7 @@ use model::catalog::Database;
 use model::schema::sequence::Sequence;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, WriteColumn};
-use model::{Catalog, Result, Suid};
+use model::{Catalog, Result, Suid, error};
 use sqlparser::ast;
 
 use super::bulk_write::staging_buffer;
@@ -31,6 +31,10 @@ use sql_context::plain_table::PlainTable;
 use syntax::insert::{self, InsertBatch, ResolvedTable, TableResolver};
 use syntax::parser::nextval_argument;
 use syntax::statement::{ColumnName, InsertSource, InsertTarget};
+
+/// The functions that return what `nextval` has returned last.
+const SEQUENCE_READERS: [&str; 2] = ["currval", "lastval"];
+const SEQUENCE_FUNCTIONS: [&str; 3] = ["currval", "lastval", "nextval"];
 
 /// Returns the batches with all their defaults filled in.
 pub(super) async fn fill_all_defaults(
@@ -55,10 +59,11 @@ pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertB
     if relation.kind != RelationKind::Plain || matches!(batch.rows.keys, Keys::Given(_)) || rows == 0 {
         return Ok(batch);
     }
+    let mut filled = Vec::new();
     for column in relation.columns.iter().filter(|column| column.default.is_some()) {
         let given = batch.rows.columns.iter_mut().find(|given| given.id == column.id);
         match given.map(|given| (given.absent.take(), given)) {
-            Some((None, _)) => {}
+            Some((None, _)) => continue,
             Some((Some(absent), given)) => {
                 let defaults = evaluate_default(context, database, relation, column, absent.count_set_bits()).await?;
                 given.values = merge_defaults(&given.values, &absent, &defaults)?;
@@ -69,11 +74,41 @@ pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertB
                 batch.rows.columns.push(WriteColumn { id, data_type, values, absent: None });
             }
         }
+        filled.push(column);
     }
+    check_call_order(context, database, relation, &filled)?;
     if let Some(table) = PlainTable::new(database, relation).filter(|_| relation.generated_columns().count() > 0) {
         Box::pin(add_generated_columns(context, &table, &mut batch.rows)).await?;
     }
     Ok(batch)
+}
+
+/// Fails if the defaults of `filled` advance or read a sequence whose calls must alternate from row to row. Defaults are
+/// computed for many rows at once, so `currval` and `lastval` would differ from PostgreSQL's.
+fn check_call_order(
+    context: &StatementContext,
+    database: &Database,
+    relation: &Arc<Relation>,
+    filled: &[&Column],
+) -> Result<()> {
+    let sequences = context.sequences.list_order_dependent();
+    for column in filled.iter().filter(|_| !sequences.is_empty()) {
+        let depends_on_order = match default_sequence(database, relation, column)? {
+            Some(sequence) => sequences.contains(&sequence.key()),
+            None => calls_any(&mut default_expression(database, relation, column)?, &SEQUENCE_FUNCTIONS),
+        };
+        if depends_on_order {
+            let name = &column.name;
+            return Err(error!(
+                FeatureNotSupported,
+                "currval and lastval cannot be combined with the default of column \"{name}\" for several rows"
+            )
+            .with_hint(
+                "Give the column its value in the statement, or write (SELECT currval(...)) to read the sequence once",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Fills omitted columns with their DEFAULT in a second pass over a statement's buffered rows. COPY needs this,
@@ -177,7 +212,7 @@ pub(super) fn expand_sequence_defaults(
         return Ok(());
     };
     let Some(table) = PlainTable::find(catalog, relation.suid)
-        .filter(|_| rows.iter_mut().flat_map(|row| &mut row.values).any(reads_sequence))
+        .filter(|_| rows.iter_mut().flat_map(|row| &mut row.values).any(|value| calls_any(value, &SEQUENCE_READERS)))
     else {
         return Ok(());
     };
@@ -216,13 +251,10 @@ pub(super) fn expand_sequence_defaults(
     Ok(())
 }
 
-fn reads_sequence(value: &mut ast::Expr) -> bool {
+fn calls_any(value: &mut ast::Expr, functions: &[&str]) -> bool {
     let found = syntax::visit::visit_expressions_mut(value, |part| match part {
         ast::Expr::Function(call)
-            if matches!(
-                call.name.to_string().to_ascii_lowercase().trim_start_matches("pg_catalog."),
-                "currval" | "lastval"
-            ) =>
+            if functions.contains(&call.name.to_string().to_ascii_lowercase().trim_start_matches("pg_catalog.")) =>
         {
             ControlFlow::Break(())
         }

@@ -37,6 +37,10 @@ struct SessionState {
     last_used: Option<CounterKey>,
     /// The restarts of the transaction, oldest first.
     restarts: Vec<Restart>,
+    /// The number of values that the current statement has taken from each sequence.
+    taken: HashMap<CounterKey, usize>,
+    /// The number of the current statement's calls of `currval` for each sequence. `None` stands for `lastval`.
+    reads: HashMap<Option<CounterKey>, usize>,
 }
 
 /// A sequence that the transaction has restarted.
@@ -71,8 +75,25 @@ impl SessionSequences {
             let mut state = self.state.lock();
             state.current.insert(sequence.key(), *last);
             state.last_used = Some(sequence.key());
+            *state.taken.entry(sequence.key()).or_default() += count;
         }
         Ok(values)
+    }
+
+    /// Starts counting the calls of a new statement.
+    pub(crate) fn begin_statement(&self) {
+        let mut state = self.state.lock();
+        state.taken.clear();
+        state.reads.clear();
+    }
+
+    /// Returns the sequences that the current statement has both advanced and read more than once. What it has read
+    /// then depends on the order of the calls.
+    pub(crate) fn list_order_dependent(&self) -> Vec<CounterKey> {
+        let state = self.state.lock();
+        let reads = |key| state.reads.get(&key).copied().unwrap_or(0);
+        let taken = state.taken.iter().filter(|(key, count)| **count > 1 && reads(Some(**key)) + reads(None) > 1);
+        taken.map(|(key, _)| *key).collect()
     }
 
     /// Makes `value` the next value of a sequence. Other sessions see that after [`Self::commit`].
@@ -148,7 +169,8 @@ impl SequenceValues for SessionSequences {
     }
 
     fn session_value(&self, sequence: Option<&Sequence>) -> Option<i64> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        *state.reads.entry(sequence.map(Sequence::key)).or_default() += 1;
         let key = sequence.map(Sequence::key).or(state.last_used.filter(|key| self.allocator.exists(*key)))?;
         state.current.get(&key).copied()
     }

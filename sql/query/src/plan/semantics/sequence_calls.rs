@@ -1,7 +1,8 @@
 //! Makes a plan call `nextval` and `setval` as often as PostgreSQL does, and in the same order.
 //!
 //! DataFusion assumes that functions have no side effects. It computes a select list before it sorts, drops the outputs
-//! of a subquery that nothing reads, and runs equal scalar subqueries only once.
+//! of a subquery that nothing reads, and runs equal scalar subqueries only once. It also computes one column for a whole
+//! batch before the next, so `currval` would see the `nextval` of a later row.
 
 use std::sync::Arc;
 
@@ -9,14 +10,32 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Sort, Subquery, SubqueryAlias, lit, when};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::projection::ProjectionExec;
 
+use crate::exec::rebatch::split_into_rows;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::system::sequences::{evaluation_marker, row_marker};
 
 /// Returns whether a plan calls a function that changes a sequence, at any depth.
 pub(crate) fn changes_sequences(plan: &LogicalPlan) -> bool {
-    let visit = |expr: &Expr| Ok(if has_call(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    matches!(plan.visit_nodes(|node| node.visit_exprs(visit)), Ok(TreeNodeRecursion::Stop))
+    contains(plan, is_call)
+}
+
+/// Returns whether a plan has calls whose results depend on how they alternate with its changes of sequences.
+pub(crate) fn reads_own_changes(plan: &LogicalPlan) -> bool {
+    changes_sequences(plan) && contains(plan, is_read)
+}
+
+fn contains(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> bool {
+    let find = |part: &Expr| Ok(if matches(part) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    matches!(plan.visit_nodes(|node| node.visit_exprs(|expr| expr.apply(find))), Ok(TreeNodeRecursion::Stop))
+}
+
+fn is_read(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if matches!(call.name(), "currval" | "lastval"))
 }
 
 fn is_call(expr: &Expr) -> bool {
@@ -50,6 +69,24 @@ pub(crate) fn preserve_calls(plan: LogicalPlan) -> Result<LogicalPlan> {
         }))
     };
     plan.rewrite_nodes_up(rewrite).data()
+}
+
+/// Makes the select lists and conditions with volatile calls take their rows one at a time.
+pub(crate) fn evaluate_row_by_row(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    plan.transform_up(|node| {
+        let node = if let Some(filter) = node.downcast_ref::<FilterExec>().filter(|own| is_volatile(own.predicate())) {
+            Arc::new(filter.with_batch_size(1)?)
+        } else if node
+            .downcast_ref()
+            .is_some_and(|list: &ProjectionExec| list.expr().iter().any(|own| is_volatile(&own.expr)))
+        {
+            node
+        } else {
+            return Ok(Transformed::no(node));
+        };
+        node.map_children(|input| Ok(Transformed::yes(split_into_rows(input))))
+    })
+    .data()
 }
 
 /// Wraps each call in a CASE. DataFusion takes any function of constants for a constant, and would not sort by it.
