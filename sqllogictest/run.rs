@@ -1,5 +1,6 @@
 //! Runs every script under `cases/` against one server. Those under `cases/tdengine/` also run against three dnodes
 //! (`…@3`). `BLESS=1` writes the server's results into the scripts. `SETTINGS="a=1 b=2"` configures the one server.
+//! `STAGES=1` divides the plan of every query into stages, which are encoded and decoded even on one server.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -69,9 +70,16 @@ async fn run_script(server: &Arc<Server>, script: &Path, name: &str, replicas: u
     );
     admin.batch_execute(&create).await.map_err(|error| format!("{error:?}\n{}", server.log()))?;
     let (kept, of) = (server.clone(), database.clone());
+    let has_stages = std::env::var_os("STAGES").is_some();
     let mut runner = Runner::new(move || {
         let (server, database) = (kept.clone(), of.clone());
-        async move { Ok(Connection::new(server.connect(&database).await)) }
+        async move {
+            let client = server.connect(&database).await;
+            if has_stages {
+                client.batch_execute("SET distributed_rows_min = 0").await?;
+            }
+            Ok(Connection::new(client))
+        }
     });
     runner.set_var("DATABASE".to_owned(), database.clone());
     let result = if std::env::var_os("BLESS").is_some() {
@@ -82,6 +90,9 @@ async fn run_script(server: &Arc<Server>, script: &Path, name: &str, replicas: u
         runner.run_file_async(script).await.map_err(|error| Failed::from(error.display(false).to_string()))
     };
     runner.shutdown_async().await;
+    if let Some(fallback) = server.log().lines().find(|line| line.contains("a query runs again without stages")) {
+        return Err(fallback.into());
+    }
     let dropped = admin.batch_execute(&format!("DROP DATABASE IF EXISTS {database}")).await;
     result.and(dropped.map_err(|error| Failed::from(format!("{error:?}"))))
 }

@@ -112,7 +112,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
 ];
 
 /// Third-party libraries, each with the only crates that may depend on it.
-const LIBRARY_OWNERS: [(&str, &[&str]); 11] = [
+const LIBRARY_OWNERS: [(&str, &[&str]); 12] = [
     ("object_store", &["archive"]),
     ("pgwire", &["marigraph"]),
     ("axum", &["marigraph"]),
@@ -120,7 +120,8 @@ const LIBRARY_OWNERS: [(&str, &[&str]); 11] = [
     ("sqlparser", &["syntax", "sql_context", "sql_functions", "sql_query", "sql"]),
     ("datafusion", &["sql_context", "sql_functions", "sql_query", "sql"]),
     ("openraft", &["cluster"]),
-    ("tonic", &["cluster"]),
+    ("datafusion-distributed", &["sql_query"]),
+    ("tonic", &["cluster", "sql_query"]),
     ("tokio-rustls", &["cluster"]),
     ("rcgen", &["cluster"]),
     ("rocksdb", &["storage"]),

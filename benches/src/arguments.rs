@@ -89,7 +89,7 @@ bench [MODE] [OPTIONS]
   latency       latency of 1000-row batches during compaction, without and with COMPACT DATABASE, and write amplification
   idle          CPU of --vgroups idle vgroups with one and three replicas; a write and a failover after a pause of --seconds
   split         the longest write and read while a vgroup with three replicas and --series tables is split
-  dnodes        queries over three dnodes that share the data, next to one dnode with all of it: results and network bytes
+  dnodes        queries over three dnodes that share the data, and large ones over three and six: results, CPU time and bytes
   memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
   keys          lookups by key and inserts in a small and a large plain table
@@ -113,7 +113,7 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain, keys, small, dashboards, functions: rows per run (4000000)
+  --rows N         cardinality, plain, keys, small, dashboards, dnodes, functions: rows per run (4000000)
   --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      flat: hours of data; history and latest: days (1,12,168)

@@ -22,6 +22,7 @@ pub(crate) mod scan;
 pub(crate) mod size;
 pub(crate) mod small;
 pub(crate) mod split;
+mod stages;
 pub(crate) mod streams;
 pub(crate) mod suite;
 pub(crate) mod tpch;

@@ -82,7 +82,7 @@ fn query_modes_finish() {
         ("latency --hosts 40 --form insert,binary --batch 100", "in a loop"),
         ("idle --vgroups 3 --seconds 1", "kill -9 to write"),
         ("split --series 100 --seconds 1", "longest write"),
-        ("dnodes --hosts 30 --instances 1", "All engines gave the same answers"),
+        ("dnodes --hosts 30 --rows 3000 --instances 1", "on 6 dnodes"),
         ("walks --hosts 4 --hours 1 --form binary", "WINDOW JOIN"),
         ("plain --rows 5000 --instances 2", "plain / series"),
         ("small --hosts 10 --rows 1000 --seconds 1 --no-peer", "each synced"),

@@ -57,6 +57,11 @@ impl Service for PeerService {
         Box::pin(self.dispatch_request(caller, request))
     }
 
+    fn authorize(&self, caller: &Caller) -> Result<()> {
+        self.peers.check_version(caller)?;
+        self.membership.authorize_peer(caller)
+    }
+
     fn scan<'a>(
         &'a self,
         caller: &'a Caller,
@@ -65,8 +70,7 @@ impl Service for PeerService {
         request: ScanRequest,
     ) -> BoxFuture<'a, Result<RowStream>> {
         Box::pin(async move {
-            self.peers.check_version(caller)?;
-            self.membership.authorize_peer(caller)?;
+            self.authorize(caller)?;
             let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
             let rows = async { self.vnodes.readable_replica(vgroup, reached).await?.scan_applied(request).await };
             rows.await.map_err(|error| match error {

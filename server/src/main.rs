@@ -32,6 +32,7 @@ mod size;
 mod statistics;
 mod stdio;
 mod wire;
+mod workers;
 
 use std::process::ExitCode;
 use std::time::Duration;

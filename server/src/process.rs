@@ -28,7 +28,7 @@ use crate::signals::Signals;
 use crate::size::percent_of;
 use crate::wire::registry::SessionRegistry;
 use crate::wire::{self, Encryption, EngineBackend, ServerPhase, WireState};
-use crate::{http, prometheus, stdio};
+use crate::{http, prometheus, stdio, workers};
 use syntax::pgvalue::tzdata;
 
 /// The signals that stop a server.
@@ -148,13 +148,14 @@ pub(crate) async fn run_with_task(
     let http_address = ports.http.local_addr().unwrap_or(config.http_listen);
     let (site, answering) = http::spawn(ports.http, &config).map_err(other)?;
     let node = tokio::select! {
-        node = Node::start_with_status(production_environment(&config, network)?, settings, site.startup.clone()) => node?,
+        node = Node::start_with_status(production_environment(&config, Arc::clone(&network))?, settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
         () = signals.receive() => return Ok(()),
     };
     let plane = node.plane();
     let planning = planner_settings(&config, &budget, queries)?;
-    let planner = Planner::new(Arc::clone(&plane), &planning).map_err(|error| other(error.to_string()))?;
+    let mut planner = Planner::new(Arc::clone(&plane), &planning).map_err(|error| other(error.to_string()))?;
+    workers::connect(&mut planner, &node, &network);
     let registry = Arc::new(SessionRegistry::new(config.pg_connections_max, config.slow_ms));
     let engine = Engine::new(plane, planner, wire::derive_verifier, engine_settings(&config, data_mode, &registry));
     let (phase, watching) = watch::channel(ServerPhase::Serving);

@@ -62,7 +62,13 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 26] = [
+const COUNTERS: [(&str, &str); 29] = [
+    ("marigraph_distributed_queries_total", "Queries that this dnode has run in stages."),
+    (
+        "marigraph_distributed_fallbacks_total",
+        "Queries that ran again without stages, by reason: unavailable, version, memory or internal.",
+    ),
+    ("marigraph_distributed_received_bytes_total", "Bytes of rows that this dnode has received from stages on others."),
     ("marigraph_http_requests_total", "HTTP requests, by the status of their response."),
     ("marigraph_ingest_points_total", "Lines and samples that were written over HTTP, by format."),
     ("marigraph_ingest_rejected_total", "Lines and samples that were rejected, by format."),
@@ -98,7 +104,7 @@ const COUNTERS: [(&str, &str); 26] = [
 ];
 
 /// The names and descriptions of the gauges.
-const GAUGES: [(&str, &str); 16] = [
+const GAUGES: [(&str, &str); 17] = [
     ("marigraph_pg_connections", "Open connections of PostgreSQL clients."),
     ("marigraph_streams_unhealthy", "Streams and consumer groups of this dnode that need attention."),
     ("marigraph_stream_lag_seconds", "The longest that a due change has waited for a stream of this dnode."),
@@ -106,6 +112,7 @@ const GAUGES: [(&str, &str); 16] = [
     ("marigraph_memory_bytes", "Memory used by each component. The label part=resident is the whole process."),
     ("marigraph_memory_limit_bytes", "Memory limit of each component."),
     ("marigraph_large_queries", "Memory-intensive queries that are running or waiting for admission."),
+    ("marigraph_distributed_running", "Running queries that this dnode coordinates or runs stages of."),
     ("marigraph_temp_bytes", "Disk space used by temporary files, in bytes."),
     ("marigraph_temp_files", "Number of temporary files."),
     ("marigraph_temp_limit_bytes", "Disk space limit for temporary files, in bytes."),

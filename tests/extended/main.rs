@@ -60,6 +60,7 @@ mod series_queries;
 mod session;
 mod session_termination;
 mod spilling;
+mod stages;
 mod streams;
 mod switchover;
 mod tenants;

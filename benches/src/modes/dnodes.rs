@@ -61,6 +61,11 @@ impl Cluster {
 
 /// Runs the mode. Returns false if the cluster's results differ from the single dnode's.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
+    compare_suite(arguments, report).await & super::stages::run(arguments, report).await
+}
+
+/// Runs the queries of a shape, most of which the vgroups answer by themselves.
+async fn compare_suite(arguments: &Arguments, report: &mut Report) -> bool {
     let alone = MarigraphServer::start(arguments, &arguments.database_options()).await;
     let cluster = Cluster::start(arguments, DNODES, Options::default).await;
     cluster.create_database(arguments, 1, arguments.vgroups.next_multiple_of(DNODES)).await;
@@ -82,8 +87,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             ours,
             peers: vec![Some(spread), Some(whole)],
         });
-        let (some, all) =
-            (received_bytes(&several, "on", &texts[0]).await, received_bytes(&several, "off", &texts[0]).await);
+        several.run("SET distributed = off").await;
+        let all = count_received_bytes(&several, &texts[0]).await;
+        several.run("RESET distributed").await;
+        let some = count_received_bytes(&several, &texts[0]).await;
         let share = format!("{:.2} %", 100.0 * some as f64 / all.max(1) as f64);
         travelled.push(vec![question.name.to_owned(), format_count(some as f64), format_count(all as f64), share]);
     }
@@ -98,8 +105,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 }
 
 /// Returns the bytes that other dnodes send for a query.
-async fn received_bytes(subject: &BenchSubject, distributed: &str, sql: &str) -> u64 {
-    subject.run(&format!("SET distributed = {distributed}")).await;
+pub(super) async fn count_received_bytes(subject: &BenchSubject, sql: &str) -> u64 {
     let lines = column(subject.client(), &format!("EXPLAIN ANALYZE {sql}")).await;
     let bytes = lines.iter().find_map(|line| line.strip_prefix(RECEIVED_PREFIX)?.strip_suffix(" bytes")?.parse().ok());
     bytes

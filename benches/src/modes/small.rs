@@ -35,8 +35,8 @@ const BATCH_STATEMENTS: usize = 200;
 /// The name and the text of each statement that is sent in batches.
 const BATCHES: [(&str, &str); 4] = [
     ("casts", "INSERT INTO events VALUES (timestamptz 'epoch' + :second::int * interval '1 s', :row::int)"),
-    ("a function", "INSERT INTO events VALUES (to_timestamp(:second), :row)"),
-    ("RETURNING", "INSERT INTO events VALUES (to_timestamp(:second), :row) RETURNING ts"),
+    ("a function", "INSERT INTO events VALUES (to_timestamp(:second::float8), :row)"),
+    ("RETURNING", "INSERT INTO events VALUES (to_timestamp(:second::float8), :row) RETURNING ts"),
     ("a SERIAL key and RETURNING", "INSERT INTO orders (v) VALUES (:row) RETURNING id"),
 ];
 

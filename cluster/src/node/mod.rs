@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use model::connection::Connections;
-use model::{DataPlane, Result, VgroupId};
+use model::{DataPlane, DnodeId, Result, VgroupId};
 use tokio::time::Instant;
 
 use crate::changes::ChangeExecutor;
@@ -238,6 +238,17 @@ impl Node {
         self.vnodes.stop_witnesses().await;
         self.context.mnode.stop().await;
         self.storage.env.stop();
+    }
+
+    /// Returns the id of this dnode.
+    #[must_use]
+    pub fn dnode_id(&self) -> DnodeId {
+        self.context.dnode()
+    }
+
+    /// Returns the dnode that leads a vgroup, or `None` during an election.
+    pub fn find_leader(&self, vgroup: VgroupId) -> BoxFuture<'_, Result<Option<DnodeId>>> {
+        Box::pin(self.router.find_leader(vgroup))
     }
 
     /// Returns the current memory use of this dnode's storage.

@@ -49,7 +49,7 @@ pub(crate) enum Lane {
     Log,
     /// The connection for large transfers, such as snapshots and rows to be written.
     Bulk,
-    /// The connection for scan results. It is separate because a slow reader may stall it.
+    /// The connection for the rows of scans and of query stages. It is separate because a slow reader may stall it.
     Scans,
 }
 

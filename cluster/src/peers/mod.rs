@@ -456,6 +456,11 @@ pub trait Service: Send + Sync {
     /// Handles a request from `caller`. Rejects a caller that does not belong to this cluster.
     fn handle_request<'a>(&'a self, caller: &'a Caller, request: Request) -> BoxFuture<'a, Response>;
 
+    /// Fails unless `caller` may read data on this dnode.
+    fn authorize(&self, _caller: &Caller) -> Result<()> {
+        Err(model::error!(CannotConnectNow, "this dnode serves no queries"))
+    }
+
     /// Scans a vgroup for `caller`. If `reached` is `None`, this dnode must be the leader. Otherwise `reached` names
     /// the replica to read and the log index that it must have applied.
     fn scan<'a>(

@@ -101,6 +101,19 @@ impl Router {
         }
     }
 
+    /// Returns the dnode that leads a vgroup, or `None` if the local replica knows of none.
+    pub(crate) async fn find_leader(&self, vgroup: VgroupId) -> Result<Option<DnodeId>> {
+        // Only a request corrects a guess among several replicas.
+        if self.vnodes.replica(vgroup).is_none() && self.context.replica_hosts(vgroup).len() > 1 {
+            self.call_leader(vgroup, &Request::Barrier(vgroup), self.context.deadline()).await?;
+        }
+        Ok(match self.vnodes.replica(vgroup) {
+            Some(replica) => replica.group.leader(),
+            None => self.leader_of(vgroup, 0),
+        }
+        .map(|leader| leader.dnode))
+    }
+
     /// Waits until every vgroup of a database has a reachable leader. Each vgroup gets the full timeout, because a
     /// dnode opens its vnodes one at a time.
     pub(crate) async fn wait_for_leaders(&self, name: &str) -> Result<()> {

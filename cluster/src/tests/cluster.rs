@@ -319,6 +319,12 @@ async fn cluster_works_over_tls_and_rejects_outsiders() {
     let ask = async |tls| WireNetwork::new("127.0.0.1:1", tls).call(&called, Request::Status).await;
     ask(cluster.tls("127.0.0.1:1")).await.expect("answered");
     ask(None).await.unwrap_err();
+    // Query workers also need the identity of a dnode, and are not reached at all without a certificate.
+    for (tls, code) in [(cluster.tls("127.0.0.1:1"), tonic::Code::PermissionDenied), (None, tonic::Code::Unavailable)] {
+        let request = tonic::codegen::http::Request::post("/worker/task").body(tonic::body::Body::empty());
+        let response = WireNetwork::new("127.0.0.1:1", tls).call_worker(&called, false, request.expect("valid")).await;
+        assert_eq!(tonic::Status::from_header_map(response.headers()).map(|status| status.code()), Some(code));
+    }
     let refused = ask(Some(stranger)).await.unwrap_err();
     assert!(!refused.sent && refused.why.contains("untrusted authority"), "{refused:?}");
     // A client that trusts the cluster learns only after the handshake that it is not trusted itself.

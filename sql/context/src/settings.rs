@@ -199,6 +199,12 @@ impl Settings {
         self.derived.caches_plans
     }
 
+    /// Returns the estimated number of scanned rows from which a query runs in stages.
+    #[must_use]
+    pub fn distributed_rows_min(&self) -> usize {
+        self.derived.distributed_rows_min
+    }
+
     /// Returns whether plain tables follow PostgreSQL even where that changes the behavior of earlier releases.
     #[must_use]
     pub fn postgres_tables(&self) -> bool {

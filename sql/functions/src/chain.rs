@@ -35,14 +35,16 @@ struct OperatorChain {
     signature: Signature,
 }
 
-impl OperatorChain {
-    fn call(steps: Vec<Arc<ScalarUDF>>, args: Vec<Expr>, returns: DataType) -> Expr {
-        // Expressions are identified by name, so the name must include every step.
-        let name = steps.iter().map(|step| step.name()).collect::<Vec<_>>().join("_");
-        let signature = Signature::variadic_any(Volatility::Immutable);
-        let function = ScalarUDF::from(Self { name, steps, returns, signature });
-        Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), args))
-    }
+/// Returns the function that applies `steps` in order.
+pub(crate) fn assemble(steps: Vec<Arc<ScalarUDF>>, returns: DataType) -> ScalarUDF {
+    // Expressions are identified by name, so the name must include every step.
+    let name = steps.iter().map(|step| step.name()).collect::<Vec<_>>().join("_");
+    ScalarUDF::from(OperatorChain { name, steps, returns, signature: Signature::variadic_any(Volatility::Immutable) })
+}
+
+/// Reverses [`assemble`].
+pub(crate) fn split(function: &ScalarUDF) -> Option<(Vec<Arc<ScalarUDF>>, DataType)> {
+    function.inner().downcast_ref().map(|chain: &OperatorChain| (chain.steps.clone(), chain.returns.clone()))
 }
 
 fn as_chain(call: &ScalarFunction) -> Option<&OperatorChain> {
@@ -93,7 +95,7 @@ pub fn flatten_chain(
     };
     steps.extend(last_steps.into_iter().rev());
     args.extend(last_args.into_iter().rev());
-    OperatorChain::call(steps, args, returns)
+    assemble(steps, returns).call(args)
 }
 
 /// Returns whether `expr` should be flattened into one function call. This holds for a chain `a + b - c …` of at least

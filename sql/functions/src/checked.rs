@@ -41,6 +41,11 @@ checked!(MINUS, Minus);
 checked!(MULTIPLY, Multiply);
 checked!(DIVIDE, Divide);
 
+/// Returns all functions that [`checked`] chooses from.
+pub(crate) fn all() -> [&'static Arc<ScalarUDF>; 4] {
+    [&PLUS, &MINUS, &MULTIPLY, &DIVIDE]
+}
+
 /// Returns the function that applies `operator` to these types and fails on overflow or division by zero. Returns
 /// `None` if DataFusion's operator already fails in those cases, or if the types are not covered here.
 pub fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'static Arc<ScalarUDF>> {

@@ -13,6 +13,7 @@ pub mod floats;
 pub mod grid;
 mod normal_form;
 pub mod pg;
+pub mod portable;
 pub mod size_limit;
 pub mod streaming;
 pub mod strict;

@@ -16,6 +16,11 @@ pub fn make_strict(function: Arc<ScalarUDF>) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::from(StrictFunction(function)))
 }
 
+/// Reverses [`make_strict`].
+pub(crate) fn inner_function(function: &ScalarUDF) -> Option<&Arc<ScalarUDF>> {
+    function.inner().downcast_ref().map(|StrictFunction(inner)| inner)
+}
+
 /// A wrapper that replaces a function's result with NULL in every row that has a NULL argument.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct StrictFunction(Arc<ScalarUDF>);

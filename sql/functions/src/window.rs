@@ -90,9 +90,17 @@ pub fn to_ticks(value: Expr, time: &DataType) -> Expr {
     call_conversion(TimeWindowKind::ToTicks, value, time)
 }
 
+/// Returns the functions of [`from_ticks`] and [`to_ticks`].
+pub(crate) fn tick_conversions() -> [ScalarUDF; 2] {
+    [TimeWindowKind::FromTicks, TimeWindowKind::ToTicks].map(conversion_function)
+}
+
+fn conversion_function(kind: TimeWindowKind) -> ScalarUDF {
+    ScalarUDF::from(TimeWindowFunction { kind, signature: Signature::any(2, Volatility::Immutable) })
+}
+
 fn call_conversion(kind: TimeWindowKind, value: Expr, time: &DataType) -> Expr {
-    let function = TimeWindowFunction { kind, signature: Signature::any(2, Volatility::Immutable) };
-    ScalarUDF::from(function)
+    conversion_function(kind)
         .call(vec![Expr::Literal(ScalarValue::try_from(time).unwrap_or(ScalarValue::Null), None), value])
 }
 

@@ -63,10 +63,13 @@ impl StatementContext {
         Ok(Rows { columns: planned.columns, schema, stream, tag: "SELECT", binary: false })
     }
 
-    /// Returns the planning context for a query whose rows go to the client. It allows follower reads if
-    /// `max_staleness` is set.
+    /// Returns the planning context for a query whose rows go to the client. It allows stages on other dnodes, and
+    /// follower reads if `max_staleness` is set.
     pub(crate) fn client_query_context(&self) -> Arc<PlanContext> {
         let mut context = self.plan_context();
+        if !self.steps.is_running() {
+            Arc::make_mut(&mut context).distributed_rows_min = Some(self.settings.snapshot().distributed_rows_min());
+        }
         // A transaction's buffered writes were computed from the newest rows, so they must be overlaid on those.
         let needs_newest_rows = self.transaction.is_dirty()
             || self.locks.is_in_use()

@@ -104,6 +104,8 @@ levels! {
     PACKED_FLOATS "0.4.0",
     /// The request `ScanRequest::AnyOf`.
     ALTERNATIVE_FILTERS "0.4.0",
+    /// Dnodes run the stages of each other's queries.
+    QUERY_STAGES "0.4.0",
 }
 
 /// The newest feature level that this version supports.

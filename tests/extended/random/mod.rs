@@ -10,6 +10,8 @@ mod report;
 use std::cell::RefCell;
 use std::ops::Range;
 
+use tests::fixtures::cluster::Cluster;
+use tests::fixtures::http::metric;
 use tests::grammar::{self, Query, dashboards, schema};
 use tests::postgres::Postgres;
 use tests::{Options, Server};
@@ -186,26 +188,52 @@ async fn many_partitions_with_little_memory() {
     check_queries(&options, start..start + (end - start).div_ceil(500), grammar::generate_large_sort).await;
 }
 
+#[tokio::test]
+async fn stages_on_three_dnodes() {
+    let Range { start, end } = read_seeds(400);
+    let middle = end - (end - start) / 4;
+    let generate = |seed| if seed % 8 == 0 { grammar::generate_edge_case(seed) } else { grammar::generate(seed) };
+    check_queries_in_stages(list_ordinary_statements, start..middle, generate).await;
+    check_queries_in_stages(dashboards::list_statements, middle..end, dashboards::generate).await;
+}
+
+async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
+    let cluster = Cluster::start_with(3, |_| with_partitions(2).set("query_batch_rows=200")).await;
+    let (coordinator, count) = (&cluster.servers[1], seeds.end - seeds.start);
+    check_server(coordinator, "distributed_rows_min = 0", dataset, seeds, generate).await;
+    for text in ["a query runs again without stages", "panicked"] {
+        assert_eq!(cluster.search_logs(text), [""; 0]);
+    }
+    let staged = metric(coordinator, "marigraph_distributed_queries_total");
+    println!("{staged} runs of {count} queries had stages");
+    assert!(staged >= count as f64 / 2.0);
+}
+
 async fn check_queries(options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
     check_queries_on(list_ordinary_statements, options, seeds, generate).await;
 }
 
 async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
-    let oracle = std::env::var("ORACLE").unwrap_or_default();
-    assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), options).await;
-    load_databases(&server, dataset).await;
+    check_server(&server, "optimizer = on", dataset, seeds, generate).await;
+}
+
+/// Loads a dataset, and checks queries in sessions with the `tested` setting.
+async fn check_server(server: &Server, tested: &str, dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
+    let oracle = std::env::var("ORACLE").unwrap_or_default();
+    assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
+    load_databases(server, dataset).await;
     let postgres = if oracle == "optimizer" { None } else { Some(start_postgres(dataset).await) };
     let (seeds, report) = (RefCell::new(seeds), RefCell::new(Report::default()));
-    let connect = async |optimizer: bool| {
-        let settings = format!("SET statement_timeout = '60s'; SET optimizer = {optimizer}");
+    let connect = async |setting: &str| {
+        let settings = format!("SET statement_timeout = '60s'; SET {setting}");
         with_setup(server.connect("postgres").await, &settings).await
     };
     let jobs = (0..read_number("JOBS", 2).max(1)).map(|_| async {
         let mut checker = Checker {
-            optimized: connect(true).await,
-            unoptimized: connect(false).await,
+            optimized: connect(tested).await,
+            unoptimized: connect("optimizer = off").await,
             uses_both_oracles: oracle.is_empty(),
             postgres: futures::future::OptionFuture::from(postgres.as_ref().map(Postgres::connect)).await,
             setup: String::new(),

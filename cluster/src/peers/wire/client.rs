@@ -88,7 +88,7 @@ impl Transport for WireNetwork {
 }
 
 impl WireNetwork {
-    fn channel(&self, endpoint: &str, lane: Lane) -> std::result::Result<Channel, Unreachable> {
+    pub(super) fn channel(&self, endpoint: &str, lane: Lane) -> std::result::Result<Channel, Unreachable> {
         let mut channels = self.channels.lock();
         let key = (endpoint.to_owned(), lane);
         if let Some(channel) = channels.get(&key) {

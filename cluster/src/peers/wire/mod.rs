@@ -10,6 +10,7 @@ mod frames;
 mod heartbeats;
 mod local_user;
 mod server;
+mod workers;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -31,6 +32,7 @@ use crate::identity::Identity;
 use crate::tls::PeerTls;
 
 pub use server::serve;
+pub use workers::WorkerHandler;
 
 /// The version of the protocol between dnodes at feature level 0. The version in a request is the sum of this number
 /// and the cluster's feature level. A dnode rejects requests whose version is too new for it.
@@ -39,6 +41,8 @@ const BASE_PROTOCOL_VERSION: u16 = 1;
 /// The maximum size of a message. The largest messages are batches of log entries, each of at most 8 MiB.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
+/// The start of the paths below. All other paths belong to the query [`workers`].
+const PEER_SERVICE: &str = "/marigraph.Peer/";
 /// The gRPC path for requests.
 const CALL_PATH: &str = "/marigraph.Peer/Call";
 /// The gRPC path for scans on a leader.
@@ -76,6 +80,7 @@ pub struct WireNetwork {
     tls: Option<Arc<PeerTls>>,
     caller: RwLock<Caller>,
     service: RwLock<Option<Weak<dyn Service>>>,
+    worker: RwLock<Option<WorkerHandler>>,
     channels: Mutex<HashMap<(String, Lane), Channel>>,
     lanes: Lanes,
     /// For each peer, when it last responded and whether it has been logged as unreachable.
@@ -94,6 +99,7 @@ impl WireNetwork {
             tls,
             caller: RwLock::default(),
             service: RwLock::new(None),
+            worker: RwLock::new(None),
             channels: Mutex::new(HashMap::new()),
             lanes: Lanes::default(),
             reachability: Mutex::new(HashMap::new()),

@@ -25,8 +25,8 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
 use super::{
-    BASE_PROTOCOL_VERSION, BytesCodec, CALL_PATH, Envelope, FOLLOWER_SCAN_PATH, MESSAGE_BYTES_MAX, SCAN_PATH,
-    WireNetwork, frames, local_user,
+    BASE_PROTOCOL_VERSION, BytesCodec, CALL_PATH, Envelope, FOLLOWER_SCAN_PATH, MESSAGE_BYTES_MAX, PEER_SERVICE,
+    SCAN_PATH, WireNetwork, frames, local_user,
 };
 use crate::codec::{decode, decode_prefix, encode};
 use crate::peers::{Caller, Service};
@@ -173,20 +173,23 @@ impl HttpService<http::Request<Body>> for Routes {
                     let scans = ScanHandler { network, is_follower_read: path == FOLLOWER_SCAN_PATH };
                     grpc.server_streaming(scans, request).await
                 }
-                other => Status::unimplemented(format!("unknown method {other}")).into_http(),
+                other if other.starts_with(PEER_SERVICE) => {
+                    Status::unimplemented(format!("unknown method {other}")).into_http()
+                }
+                _ => network.answer_worker(request).await.unwrap_or_else(Status::into_http),
             })
         })
     }
 }
 
 /// Returns the dnode's request handler, or an error if the dnode has not started.
-fn service(network: &WireNetwork) -> Result<Arc<dyn Service>, Status> {
+pub(super) fn service(network: &WireNetwork) -> Result<Arc<dyn Service>, Status> {
     // The status is `aborted` rather than `unavailable`, so that the caller knows that the request had no effect.
     network.service().ok_or_else(|| Status::aborted("the dnode has not started yet"))
 }
 
 /// Decodes an envelope into the caller and the request. Rejects a protocol version that is too new.
-fn decode_envelope<T: for<'de> serde::Deserialize<'de>>(bytes: &[u8]) -> Result<(Caller, T), Status> {
+pub(super) fn decode_envelope<T: for<'de> serde::Deserialize<'de>>(bytes: &[u8]) -> Result<(Caller, T), Status> {
     let damaged = |error: io::Error| Status::invalid_argument(error.to_string());
     // The version comes first, so that a newer message is reported as such and not as corrupt.
     let (protocol,): (u16,) = decode(bytes).map_err(damaged)?;

@@ -65,6 +65,7 @@ pub struct QuerySlot {
     /// Whether the query continues without a permit for large queries if none is free, instead of restarting to wait
     /// for one.
     non_blocking: bool,
+    released: Notify,
 }
 
 impl QuerySlot {
@@ -77,6 +78,12 @@ impl QuerySlot {
     /// Gives back the query's permit to use much memory, so that another large query can start before this one ends.
     pub fn release(&self) {
         self.permit.lock().take();
+        self.released.notify_one();
+    }
+
+    /// Waits until [`Self::release`] has been called.
+    pub async fn wait_for_release(&self) {
+        self.released.notified().await;
     }
 
     /// Signals to the query's running work that its results are no longer needed.

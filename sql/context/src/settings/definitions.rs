@@ -53,8 +53,10 @@ settings! {
     "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. At every level, a statement reads what was committed before it started.";
     "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions are read-only.";
     "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine", "tdengine3"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together. tdengine3 also sets `results`.";
-    "distributed" = "on", Check::Bool, false, "Whether dnodes filter, sort and aggregate the rows of their vgroups. Off is for comparisons: they then \
+    "distributed" = "on", Check::Bool, false, "Whether dnodes filter, sort and aggregate the rows of their vgroups, and run stages of large queries. Off is for comparisons: they then \
          send all rows of the requested time range and tables, or the first rows of a LIMIT without ORDER BY.";
+    "distributed_rows_min" = "1000000", Check::Int(0, INT_MAX), false, "Estimated number of rows from which a query runs in stages on several dnodes. Rows that the vgroups \
+         aggregate or limit do not count. 0 is for tests, and gives stages to every query that can have them.";
     "division" = "integer", Check::OneOf(&["integer", "double"]), false, "Result of integer division: integer makes 7/2 give 3, double gives 3.5 as in TDengine.";
     "double_quotes" = "identifier", Check::OneOf(&["identifier", "string"]), false, "Whether \"x\" is an identifier or a string. TDengine applications need string.";
     "enable_hashagg" = "on", Check::Bool, false, "Accepted, without effect.";

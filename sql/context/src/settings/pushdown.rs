@@ -13,7 +13,8 @@ pub struct Pushdown {
     pub statistics: bool,
     /// `push_conditions`: whether vgroups evaluate numeric predicates.
     pub conditions: bool,
-    /// `distributed`: whether LIMIT is pushed down, so that vgroups return only their first rows.
+    /// `distributed`: whether LIMIT is pushed down, so that vgroups return only their first rows, and whether large
+    /// queries get stages.
     pub limits: bool,
     /// `last_cache`: whether queries may be answered from the vgroups' cache of newest values.
     pub last_cache: bool,

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
 use syntax::pgtype::PgType;
 
@@ -42,19 +42,28 @@ pub(super) fn system_functions() -> Vec<ScalarUDF> {
     .concat()
 }
 
-/// Returns whether a call depends on more than its arguments, the time zone, the dialect and the formats of input.
-pub fn reads_session(function: &ScalarUDF, args: &[FieldRef], result: &FieldRef) -> bool {
+/// Returns whether the function of this name is one of [`system_functions`].
+pub(crate) fn is_system_function(name: &str) -> bool {
     static SYSTEM: LazyLock<HashSet<String>> =
         LazyLock::new(|| system_functions().iter().map(|own| own.name().to_owned()).collect());
+    SYSTEM.contains(name)
+}
+
+/// Returns whether a value has a type such as `regclass`, whose text is the name of an object in the catalog.
+pub fn names_objects(field: &Field) -> bool {
+    PgType::from_field(field).name.trim_start_matches('_').starts_with("reg")
+}
+
+/// Returns whether a call depends on more than its arguments, the time zone, the dialect and the formats of input.
+pub fn reads_session(function: &ScalarUDF, args: &[FieldRef], result: &FieldRef) -> bool {
     let name = function.name();
     let has_one_format = |own: &DataType| {
         own.is_string() || own.is_integer() || own.is_decimal() || matches!(own, DataType::Boolean | DataType::Null)
     };
     let may_print = name != "to_char" && (result.data_type().is_string() || result.data_type().is_nested());
-    let names_objects = |field: &FieldRef| PgType::from_field(field).name.trim_start_matches('_').starts_with("reg");
     function.signature().volatility != Volatility::Immutable
-        && (SYSTEM.contains(name)
+        && (is_system_function(name)
             || OTHER_READERS.contains(&name)
             || may_print && !args.iter().all(|arg| has_one_format(arg.data_type()))
-            || args.iter().chain([result]).any(names_objects))
+            || args.iter().chain([result]).any(|field| names_objects(field)))
 }

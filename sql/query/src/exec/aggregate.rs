@@ -25,16 +25,19 @@ use futures::StreamExt;
 use model::aggregate::{Aggregate, AggregateRequest, SeriesKey, Windows};
 use model::scan::{Output, ScanRequest, Series, cell_bytes};
 use model::{ColumnId, DataPlane, VgroupId};
+use serde::{Deserialize, Serialize};
 
 use super::boilerplate::plan_methods;
+use super::declared::DeclaredExec;
 use super::derived_groups::DerivedGroups;
+use super::encoding::{Decoder, Encoder, Portable, refuse};
 use super::join_filter::narrow_request;
 use super::scan::{ScanTargets, VgroupScanExec, estimate_statistics};
 use super::{rebatch, vgroup_read};
 use sql_context::memory::query_context::check_row_width;
 
 /// Describes how one output column is computed from a column of the vgroups' response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StateColumn {
     /// The column at this index in the vgroup's response, passed on unchanged.
     Column(usize),
@@ -271,6 +274,40 @@ impl ExecutionPlan for VgroupAggregateExec {
         // This also drops the empty batch of a scan step that has not found a group yet.
         let batches = rebatch::split_batches(batches, batch_rows.unwrap_or(usize::MAX));
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
+    }
+}
+
+impl Portable for VgroupAggregateExec {
+    /// Writes only the requests of the receiving dnode, as a scan does.
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        if self.requests.iter().any(|(_, request)| !request.rows.overlay.is_empty()) {
+            return refuse("the transaction's own rows");
+        }
+        let requests: Vec<_> = self.requests.iter().filter(|(vgroup, _)| to.converter.is_assigned(*vgroup)).collect();
+        let DerivedGroups { keys, conditions, valid, scan_schema, sources, window } = self.derived.as_ref();
+        to.put_properties(&self.properties)?;
+        to.put_schema(scan_schema)?;
+        to.put(&(&self.table, requests, &self.state_columns, valid, sources, window))?;
+        [keys, conditions, &self.dynamic_filters].into_iter().try_for_each(|exprs| to.put_exprs(exprs))
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        let (all, scan_schema) = (from.take_properties()?, from.take_schema()?);
+        let (table, requests, state_columns, valid, sources, window): (_, Vec<_>, _, _, _, _) = from.take()?;
+        let (keys, conditions) = (from.take_exprs(&scan_schema)?, from.take_exprs(&scan_schema)?);
+        let own = PlanProperties::clone(&all).with_partitioning(Partitioning::UnknownPartitioning(requests.len()));
+        let leaf = Self {
+            plane: Arc::clone(from.converter.plane()),
+            table,
+            requests,
+            state_columns,
+            derived: Arc::new(DerivedGroups { keys, conditions, valid, scan_schema, sources, window }),
+            dynamic_filters: from.take_exprs(all.equivalence_properties().schema())?,
+            estimate: None,
+            properties: Arc::new(own),
+            metrics: ExecutionPlanMetricsSet::new(),
+        };
+        Ok(DeclaredExec::wrap(Arc::new(leaf), all))
     }
 }
 

@@ -24,15 +24,17 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, SendableRecordBatchStream,
     apply_expression_roots,
 };
+use serde::{Deserialize, Serialize};
 
 use super::boilerplate::plan_methods;
+use super::encoding::{Decoder, Encoder, Portable};
 use super::key_runs::ascending;
 use merge::MergeJoinStream;
 use sql_functions::to_numbers;
 
 /// Defines which rows an ASOF or WINDOW join matches to an outer row (a left row in a LEFT join). It limits their
 /// distance in time from that row, and their number.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct MatchRange {
     /// The minimum of a match's time minus the outer row's time, in the unit of the time column. `None` means
     /// unbounded.
@@ -181,5 +183,28 @@ impl ExecutionPlan for NearestExec {
             Ok(merge.next().await?.map(|batch| (batch, merge)))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+}
+
+impl Portable for NearestExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        for JoinInput { input, keys, time, needs_sort } in &self.sides {
+            to.put_plan(input)?;
+            to.put_exprs(keys)?;
+            to.put_expr(time)?;
+            to.put(needs_sort)?;
+        }
+        to.put(&self.match_range)?;
+        to.put_schema(&self.schema())
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        let mut take_side = || -> Result<JoinInput> {
+            let input = from.take_plan()?;
+            let (keys, time) = (from.take_exprs(&input.schema())?, from.take_expr(&input.schema())?);
+            Ok(JoinInput { input, keys, time, needs_sort: from.take()? })
+        };
+        let sides = [take_side()?, take_side()?];
+        Ok(Arc::new(Self::new(sides, from.take()?, from.take_schema()?)))
     }
 }

@@ -18,6 +18,7 @@ use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
 use model::scan::{Output, RowsRequest};
 use model::{ColumnId, VgroupId};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::materialized_cte::{SharedBatches, collect_reserved};
 use sql_context::settings::Pushdown;
@@ -25,7 +26,7 @@ use sql_context::settings::Pushdown;
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 /// Selects the oldest or the newest row of a table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SeriesEnd {
     Oldest,
     Newest,

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 
 use super::aggregate::VgroupAggregateExec;
 use super::boilerplate::plan_methods;
+use super::encoding::{Decoder, Encoder, Portable, coding_error};
 use super::local_aggregate::stream_to_plan;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -155,6 +156,20 @@ impl ExecutionPlan for GroupSortExec {
             metrics.iter().for_each(|metric| all.push(Arc::clone(metric)));
         }
         Some(all)
+    }
+}
+
+impl Portable for GroupSortExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&self.input)?;
+        to.put_order(&self.order)
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Plan> {
+        let input = from.take_plan()?;
+        let order =
+            LexOrdering::new(from.take_order(&input.schema())?).ok_or_else(|| coding_error("a sort has no keys"))?;
+        Ok(Self::build(&SortExec::new(order, input).with_preserve_partitioning(true)))
     }
 }
 

@@ -23,7 +23,7 @@ use crate::tree::Tree;
 
 /// Passes its input through, but hides all of its orderings, equivalences and partitioning keys from the optimizer.
 #[derive(Debug)]
-struct UnknownExec {
+pub(crate) struct UnknownExec {
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
 }

@@ -30,6 +30,7 @@ use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 
 use super::aggregate::VgroupAggregateExec;
+use super::encoding::{Decoder, Encoder, Portable};
 
 /// Computes final aggregate results from the partial states of the vgroups, separately for each partition.
 pub(crate) struct WholeGroupsExec {
@@ -226,6 +227,19 @@ impl ExecutionPlan for WholeGroupsExec {
         let again: Vec<MetricsSet> = self.fallbacks.lock().iter().filter_map(|plan| plan.metrics()).collect();
         again.iter().flat_map(MetricsSet::iter).for_each(|metric| all.push(Arc::clone(metric)));
         Some(all)
+    }
+}
+
+impl Portable for WholeGroupsExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&(Arc::clone(&self.aggregate) as _))
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        match from.take_plan()?.downcast_ref::<AggregateExec>() {
+            Some(aggregate) => Ok(Arc::new(Self::new(aggregate.clone()))),
+            None => internal_err!("WholeGroupsExec has no aggregation"),
+        }
     }
 }
 

@@ -18,11 +18,13 @@ use model::aggregate::Windows;
 use model::fast_hash::FastMap;
 use model::scan::column_bytes;
 use model::{Precision, TimeRange};
+use serde::{Deserialize, Serialize};
 use sql_functions::pg::time::borders::Borders;
 use sql_functions::pg::time::steps::TimeSteps;
 use sql_functions::pg::{AS_NULLABLE, NORMALIZE_FLOAT};
 use sql_functions::to_numbers;
 
+use super::encoding::{Decoder, Encoder};
 use crate::tree::Tree as _;
 
 /// Smaller batches are evaluated directly.
@@ -87,7 +89,7 @@ pub(crate) struct MemoizedExpr {
 }
 
 /// The windows within which a function of time is constant.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ConstantWindows {
     windows: Windows,
     /// Outside this range, each time is a window of its own.
@@ -145,6 +147,22 @@ impl MemoizedExpr {
             operand: Arc::new(column),
             windows,
         })
+    }
+
+    /// Writes the expression for another dnode.
+    pub(crate) fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        let Self { operand, windows, body, schema, result } = self;
+        to.put_expr(operand)?;
+        to.put(windows)?;
+        to.put_schema(schema)?;
+        to.put_expr(body)?;
+        to.put_field(result)
+    }
+
+    /// Reads what [`Self::encode`] has written. `rows` is the schema of the operand.
+    pub(crate) fn decode(from: &mut Decoder<'_>, rows: &Schema) -> Result<Self> {
+        let (operand, windows, schema) = (from.take_expr(rows)?, from.take()?, from.take_schema()?);
+        Ok(Self { operand, windows, body: from.take_expr(&schema)?, schema, result: from.take_field()? })
     }
 
     fn apply(&self, values: ArrayRef) -> Result<ArrayRef> {

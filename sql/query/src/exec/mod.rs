@@ -5,7 +5,9 @@
 pub mod aggregate;
 pub(crate) mod asof_join;
 pub(crate) mod boilerplate;
+pub(crate) mod declared;
 pub(crate) mod derived_groups;
+pub(crate) mod encoding;
 pub(crate) mod end_rows;
 pub mod fill;
 pub(crate) mod fused;

@@ -24,6 +24,7 @@ use futures::{StreamExt, TryStreamExt};
 use model::scan::cell_bytes;
 
 use super::boilerplate::plan_methods;
+use super::encoding::{Decoder, Encoder, Portable};
 use super::key_runs::split_into_runs;
 use crate::tree::Tree;
 
@@ -58,7 +59,7 @@ impl PhysicalOptimizerRule for PartitionWindowRule {
 
 /// Appends the results of window functions to rows that are sorted by their partition keys.
 #[derive(Clone, Debug)]
-struct PartitionWindowExec {
+pub(crate) struct PartitionWindowExec {
     input: Arc<dyn ExecutionPlan>,
     calls: Arc<[Arc<dyn WindowExpr>]>,
     properties: Arc<PlanProperties>,
@@ -91,6 +92,20 @@ impl ExecutionPlan for PartitionWindowExec {
             Ok(reader.next_batch().await?.map(|batch| (batch, reader)))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), super::rebatch::split_batches(batches, batch_rows))))
+    }
+}
+
+impl Portable for PartitionWindowExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&self.input)?;
+        to.put_list(&self.calls, Encoder::put_window)?;
+        to.put_properties(&self.properties)
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        let input = from.take_plan()?;
+        let calls = from.take_list(|from| from.take_window(&input.schema()))?.into();
+        Ok(Arc::new(Self { input, calls, properties: from.take_properties()? }))
     }
 }
 

@@ -22,7 +22,9 @@ use datafusion::physical_plan::{
     apply_expression_roots,
 };
 use futures::StreamExt;
+use serde::{Deserialize, Serialize};
 
+use super::encoding::{Decoder, Encoder, Portable};
 use crate::exec::boilerplate::plan_methods;
 use crate::tree::Tree;
 
@@ -52,7 +54,7 @@ impl PhysicalOptimizerRule for SortedRankRule {
 }
 
 /// The ranking functions that [`RankExec`] computes.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum RankFunction {
     RowNumber,
     Rank,
@@ -178,5 +180,27 @@ impl ExecutionPlan for RankExec {
             operator.rank_batch(&batch?, &mut state).inspect(|batch| baseline.record_output(batch.num_rows()))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+}
+
+impl Portable for RankExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&self.input)?;
+        to.put(&(self.function, self.partition_keys))?;
+        to.put_exprs(&self.keys)?;
+        to.put_properties(&self.properties)
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Plan> {
+        let (input, (function, partition_keys)) = (from.take_plan()?, from.take()?);
+        let (keys, properties) = (from.take_exprs(&input.schema())?, from.take_properties()?);
+        Ok(Arc::new(Self {
+            input,
+            function,
+            keys,
+            partition_keys,
+            properties,
+            metrics: ExecutionPlanMetricsSet::new(),
+        }))
     }
 }

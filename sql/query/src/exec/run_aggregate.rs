@@ -28,9 +28,11 @@ use datafusion::physical_plan::{
     SendableRecordBatchStream,
 };
 use futures::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
 use sql_context::memory::query_context::check_cancelled;
 
 use super::boilerplate::plan_methods;
+use super::encoding::{Decoder, Encoder, Portable};
 use super::key_runs::{evaluate_all, find_run_starts};
 use super::memoized::MemoizedExpr;
 use super::rebatch::split_batches;
@@ -53,6 +55,7 @@ pub(crate) struct AggregateCall {
 
 /// The way in which a function reads the input. All but `Rows` need the *weight* of a row in its last column: the number
 /// of stored rows that it stands for, or NULL if an outer join has found none.
+#[derive(Serialize, Deserialize)]
 pub(crate) enum CallInput {
     /// Its arguments, once for each row.
     Rows,
@@ -89,6 +92,34 @@ impl RunAggregateExec {
             Boundedness::Bounded,
         );
         Self { input, keys, calls, properties: Arc::new(properties), metrics: ExecutionPlanMetricsSet::new() }
+    }
+
+    pub(crate) fn keys(&self) -> &[PhysicalExprRef] {
+        &self.keys
+    }
+}
+
+impl Portable for RunAggregateExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&self.input)?;
+        to.put_exprs(&self.keys)?;
+        to.put_list(&self.calls, |to, AggregateCall { function, filter, input }| {
+            to.put_aggregate(function)?;
+            to.put_exprs(filter.as_slice())?;
+            to.put(input)
+        })?;
+        to.put_schema(&self.schema())
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        let input = from.take_plan()?;
+        let rows = input.schema();
+        let keys = from.take_exprs(&rows)?;
+        let calls = from.take_list(|from| {
+            let (function, filter) = (from.take_aggregate(&rows)?, from.take_exprs(&rows)?.pop());
+            Ok(AggregateCall { function, filter, input: from.take()? })
+        })?;
+        Ok(Arc::new(Self::new(input, keys.into(), calls.into(), from.take_schema()?)))
     }
 }
 

@@ -1,6 +1,8 @@
 //! The leaf operator that scans a relation. It has one partition per vgroup, each of which streams the result of
 //! [`DataPlane::scan`].
 
+mod encoding;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -242,9 +244,8 @@ impl VgroupScanExec {
         batches.boxed()
     }
 
-    /// Builds the request of one partition, narrowed by the subquery bounds and dynamic filters. Returns `None` if
-    /// there is nothing to read.
-    fn build_request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
+    /// Returns the vgroup and the request of one partition, narrowed by the subquery bounds.
+    fn bound_request(&self, partition: usize) -> (VgroupId, ScanRequest) {
         let (vgroup, mut request) = self.requests[partition].clone();
         if let ScanRequest::Rows(rows) = &mut request {
             rows.range = self
@@ -253,6 +254,13 @@ impl VgroupScanExec {
                 .filter_map(|bound| bound.evaluate(rows.precision))
                 .fold(rows.range, TimeRange::intersect);
         }
+        (vgroup, request)
+    }
+
+    /// Builds the request of one partition, narrowed by the subquery bounds and dynamic filters. Returns `None` if
+    /// there is nothing to read.
+    fn build_request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
+        let (vgroup, request) = self.bound_request(partition);
         let (plane, awaited) = (Arc::clone(&self.plane), self.dynamic_filters.clone());
 
         let outputs: Vec<Output> = (0..self.projection.len()).map_while(|column| self.output(column)).collect();
@@ -411,6 +419,15 @@ impl VgroupScanExec {
     /// Returns the request for each vgroup.
     pub(crate) fn requests(&self) -> &[(VgroupId, ScanRequest)] {
         &self.requests
+    }
+
+    /// Returns the request for each vgroup, if they return all the rows that they read.
+    pub(crate) fn unlimited_requests(&self) -> Option<Vec<(VgroupId, &RowsRequest)>> {
+        let requests = self.requests.iter().map(|(vgroup, request)| match request {
+            ScanRequest::Rows(rows) if rows.limit.is_none() && self.top_rows.is_none() => Some((*vgroup, rows)),
+            _ => None,
+        });
+        requests.collect()
     }
 }
 

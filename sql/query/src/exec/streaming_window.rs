@@ -28,13 +28,15 @@ use datafusion::physical_plan::{
 };
 use futures::TryStreamExt;
 use model::scan::cell_bytes;
+use serde::{Deserialize, Serialize};
 
 use super::boilerplate::plan_methods;
+use super::encoding::{Decoder, Encoder, Portable, coding_error};
 use super::key_runs::{ascending, evaluate_all, split_into_runs};
 use sql_functions::streaming::{EvaluatorFactory, StreamingEvaluator, StreamingFunction, neighbours};
 
 /// The way in which the input of a streaming window function is brought into PARTITION BY and ORDER BY order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum InputOrder {
     /// DataFusion partitions and sorts the rows.
     Sorted,
@@ -189,6 +191,24 @@ impl ExecutionPlan for WalkExec {
             Ok(walking.next().await?.map(|batch| (batch, walking)))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+}
+
+impl Portable for WalkExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&self.input)?;
+        to.put(&self.input_order)?;
+        to.put_list(&self.functions, |to, call| to.put_window(&call.expr))?;
+        to.put_properties(&self.properties)
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        let (input, input_order) = (from.take_plan()?, from.take()?);
+        let functions = from.take_list(|from| {
+            let call = StreamingCall::try_new(&from.take_window(&input.schema())?, input_order);
+            call.ok_or_else(|| coding_error("a window function does not stream"))
+        })?;
+        Ok(Arc::new(Self { input, input_order, functions, properties: from.take_properties()? }))
     }
 }
 

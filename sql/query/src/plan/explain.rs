@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use datafusion::arrow::array::{RecordBatch, StringArray};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -10,11 +11,13 @@ use datafusion::catalog::Session;
 use datafusion::common::ScalarValue;
 use datafusion::physical_plan::metrics::{MetricValue, MetricsSet};
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
+use datafusion_distributed::NetworkBoundaryExt;
 use futures::StreamExt;
 use model::scan::RowStream;
 use model::{DnodeId, Result, VgroupId};
 use syntax::statement::ExplainFormat;
 
+use super::distributed::{CoordinatorExec, Obstacle, StageExec, StageReports, Staging, TaskReport};
 use super::rules::spills::Strategy;
 use super::{PlannedQuery, Planner};
 use crate::exec::aggregate::VgroupAggregateExec;
@@ -48,21 +51,13 @@ impl Planner {
         values: Vec<ScalarValue>,
         options: ExplainOptions,
     ) -> Result<(SchemaRef, RowStream)> {
-        let begun = std::time::Instant::now();
-        let (state, plan) = self.build_physical(planned, values, Strategy::FASTEST).await?;
-        let planning = begun.elapsed();
-        let mut rows = None;
-        if options.analyze {
-            // Do not let the query restart, so that the statistics of all operators come from a single run.
-            let mut stream = self.run_with_slot(Arc::clone(&plan), state.task_ctx(), QuerySlot::non_blocking())?;
-            let mut count = 0;
-            while let Some(batch) = stream.next().await {
-                count += batch?.num_rows();
-            }
-            rows = Some(count);
-        }
+        let begun = Instant::now();
+        let ExplainedPlan { plan, obstacle, planning, rows, reports } = match options.analyze {
+            true => Box::pin(self.analyze(planned, values)).await?,
+            false => Box::pin(self.plan_only(planned, values)).await?,
+        };
         let near = planned.context.lookup_plane(self.plane.as_ref()).follower_read_dnodes();
-        let leaders = if options.analyze { Some(self.read_sources(&near).await?) } else { None };
+        let leaders = if options.analyze { Some(self.read_sources(&near, reports).await?) } else { None };
         let lines = if options.format == ExplainFormat::Xml {
             let plan = format_xml("Plan", &plan_to_json(&plan, leaders.as_ref()));
             vec![format!("<explain xmlns=\"http://www.postgresql.org/2009/explain\"><Query>{plan}</Query></explain>")]
@@ -76,8 +71,10 @@ impl Planner {
                 lines.push(String::new());
             }
             describe_plan(&plan, 0, leaders.as_ref(), &mut lines);
+            lines.extend(obstacle.map(|obstacle| format!("Stages: none, because {obstacle}")));
             if let Some(leaders) = leaders.filter(|leaders| !leaders.by_vgroup.is_empty()) {
-                lines.push(format!("Received From Other Dnodes: {} bytes", leaders.remote_bytes(&plan)));
+                let from_stages = leaders.stages.as_ref().map_or(0, |stages| stages.received_bytes as usize);
+                lines.push(format!("Received From Other Dnodes: {} bytes", leaders.remote_bytes(&plan) + from_stages));
             }
             if options.analyze && !near.is_empty() {
                 let all: Vec<_> =
@@ -94,13 +91,68 @@ impl Planner {
         Ok(lines_to_result(lines))
     }
 
-    async fn read_sources(&self, near: &BTreeMap<VgroupId, DnodeId>) -> Result<ReadSources> {
+    async fn plan_only(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<ExplainedPlan> {
+        let begun = Instant::now();
+        let (state, mut plan) = self.build_physical(planned, values, Strategy::FASTEST).await?;
+        let mut obstacle = None;
+        if let Some(worker) = self.worker_for(&planned.context) {
+            match self.divide_plan(worker, planned, &plan, &state.task_ctx()).await? {
+                Ok(staged) => plan = staged,
+                Err(reason) => obstacle = Some(reason),
+            }
+        }
+        Ok(ExplainedPlan { plan, obstacle, planning: begun.elapsed(), rows: None, reports: None })
+    }
+
+    async fn analyze(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<ExplainedPlan> {
+        let (begun, mut rows) = (Instant::now(), 0);
+        let (state, plan, obstacle) = match self.worker_for(&planned.context) {
+            None => self
+                .build_physical(planned, values, Strategy::FASTEST)
+                .await
+                .map(|(state, plan)| (state, plan, None))?,
+            Some(worker) => match self.start_stages(worker, planned, &values).await? {
+                Staging::Declined { state, plan, obstacle, .. } => (state, plan, Some(obstacle)),
+                Staging::Running(mut run) => {
+                    while let Some(batch) = run.next_batch().await? {
+                        rows += batch.num_rows();
+                    }
+                    let (planning, reports) = (run.started - begun, Some(run.collect_reports().await?));
+                    return Ok(ExplainedPlan { plan: run.plan, obstacle: None, planning, rows: Some(rows), reports });
+                }
+            },
+        };
+        let planning = begun.elapsed();
+        // Do not let the query restart, so that the statistics of all operators come from a single run.
+        let mut stream = self.run_with_slot(Arc::clone(&plan), state.task_ctx(), QuerySlot::non_blocking())?;
+        while let Some(batch) = stream.next().await {
+            rows += batch?.num_rows();
+        }
+        Ok(ExplainedPlan { plan, obstacle, planning, rows: Some(rows), reports: None })
+    }
+
+    async fn read_sources(
+        &self,
+        near: &BTreeMap<VgroupId, DnodeId>,
+        stages: Option<StageReports>,
+    ) -> Result<ReadSources> {
         let status = fetch_status(self.plane.as_ref()).await?;
         let alone = status.dnodes.len() < 2;
         let leads = status.vnodes.iter().filter(|vnode| !alone && vnode.role == "leader");
         let of = leads.map(|vnode| (vnode.vgroup, vnode.dnode)).chain(near.clone()).collect();
-        Ok(ReadSources { local: status.dnode, by_vgroup: of })
+        Ok(ReadSources { local: status.dnode, by_vgroup: of, stages })
     }
+}
+
+/// The physical plan that EXPLAIN shows.
+struct ExplainedPlan {
+    plan: Arc<dyn ExecutionPlan>,
+    /// The reason why it has no stages, if it could have had some.
+    obstacle: Option<Obstacle>,
+    planning: Duration,
+    /// The number of rows, if it has run.
+    rows: Option<usize>,
+    reports: Option<StageReports>,
 }
 
 /// Records which dnode served the reads of each vgroup.
@@ -109,15 +161,26 @@ struct ReadSources {
     local: DnodeId,
     /// The dnode that served each vgroup. Empty if the cluster has no other dnodes.
     by_vgroup: BTreeMap<VgroupId, DnodeId>,
+    stages: Option<StageReports>,
 }
 
 impl ReadSources {
+    /// Returns what the tasks of an operator have done, if it is a stage.
+    fn list_tasks(&self, plan: &Arc<dyn ExecutionPlan>) -> Vec<(DnodeId, TaskReport)> {
+        let stage = self.stages.as_ref().zip(plan.downcast_ref::<StageExec>());
+        stage.map(|(reports, stage)| reports.list_tasks(stage.number)).unwrap_or_default()
+    }
+
     /// Returns, for each dnode, the read statistics of a leaf operator and the vgroups that it read there.
     fn stats_by_dnode(&self, plan: &Arc<dyn ExecutionPlan>) -> BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> {
         let scan = plan.downcast_ref::<VgroupScanExec>().map(VgroupScanExec::vgroups);
         let vgroups = scan.or_else(|| plan.downcast_ref::<VgroupAggregateExec>().map(VgroupAggregateExec::vgroups));
         let mut all: BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> = BTreeMap::new();
         let (Some(vgroups), Some(metrics)) = (vgroups, plan.metrics()) else { return all };
+        // A leaf in a stage has run only on its dnodes.
+        if metrics.iter().next().is_none() {
+            return all;
+        }
         for (vgroup, reading) in collect_read_stats(&vgroups, &metrics) {
             let Some(dnode) = self.by_vgroup.get(&vgroup) else { continue };
             let (sum, vgroups) = all.entry(*dnode).or_default();
@@ -149,13 +212,14 @@ fn lines_to_result(lines: Vec<String>) -> (SchemaRef, RowStream) {
 /// Appends one line for each operator. `ran` is set if the plan was executed, and the lines then include runtime
 /// statistics.
 fn describe_plan(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&ReadSources>, lines: &mut Vec<String>) {
+    let plan = skip_coordinator(plan);
     let mut line = "  ".repeat(depth);
     if depth > 0 {
         line.push_str("-> ");
     }
     line.push_str(&operator_label(plan));
     if ran.is_some()
-        && let Some(metrics) = plan.metrics()
+        && let Some(metrics) = plan.metrics().filter(|metrics| metrics.iter().next().is_some())
     {
         let _ = write!(line, "  ({})", format_metrics(&metrics.aggregate_by_name()));
     }
@@ -169,9 +233,20 @@ fn describe_plan(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&ReadS
             dnode.0
         ));
     }
+    for (dnode, task) in ran.map(|sources| sources.list_tasks(plan)).unwrap_or_default() {
+        let (indent, TaskReport { rows, bytes, spills, spilled_bytes, .. }) = ("  ".repeat(depth + 2), task);
+        let spills =
+            if spills > 0 { format!(", spills={spills}, spilled_bytes={spilled_bytes}") } else { String::new() };
+        lines.push(format!("{indent}dnode {}: rows={rows}, bytes={bytes}{spills}", dnode.0));
+    }
     for child in plan.children() {
         describe_plan(child, depth + 1, ran, lines);
     }
+}
+
+/// Leaves out the operator that only starts the stages below it.
+fn skip_coordinator(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
+    if plan.is::<CoordinatorExec>() { plan.children()[0] } else { plan }
 }
 
 fn operator_label(plan: &Arc<dyn ExecutionPlan>) -> String {
@@ -181,6 +256,9 @@ fn operator_label(plan: &Arc<dyn ExecutionPlan>) -> String {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             self.0.fmt_as(DisplayFormatType::Default, f)
         }
+    }
+    if plan.is_network_boundary() {
+        return plan.name().to_owned();
     }
     strip_name_suffix(&One(plan.as_ref()).to_string()).to_owned()
 }
@@ -210,6 +288,7 @@ fn format_metrics(metrics: &MetricsSet) -> String {
 }
 
 fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> serde_json::Value {
+    let plan = skip_coordinator(plan);
     let mut node = serde_json::json!({ "Node Type": plan.name(), "Details": operator_label(plan) });
     if let Some(leaders) = ran
         && let Some(metrics) = plan.metrics()
@@ -225,6 +304,13 @@ fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> ser
         if !dnodes.is_empty() {
             node["Dnodes"] = dnodes.into();
         }
+    }
+    let describe_task = |(dnode, task): (DnodeId, TaskReport)| {
+        let TaskReport { rows, bytes, spills, spilled_bytes, .. } = task;
+        serde_json::json!({ "Dnode": dnode.0, "Rows": rows, "Bytes": bytes, "Spills": spills, "Spilled Bytes": spilled_bytes })
+    };
+    if let Some(tasks) = ran.map(|sources| sources.list_tasks(plan)).filter(|tasks| !tasks.is_empty()) {
+        node["Dnodes"] = tasks.into_iter().map(describe_task).collect();
     }
     let children: Vec<_> = plan.children().into_iter().map(|child| plan_to_json(child, ran)).collect();
     if !children.is_empty() {

@@ -12,6 +12,7 @@ pub mod compiled;
 pub(crate) mod decorrelate;
 mod dependencies;
 mod depth;
+pub mod distributed;
 mod error_position;
 mod explain;
 pub mod fill;
@@ -57,6 +58,7 @@ pub use planned_query::PlannedQuery;
 use crate::lower::{LoweredQuery, lower};
 use crate::tables::{LayoutCache, PlanContext, names, system};
 use dependencies::PlanDependencies;
+use distributed::{Staging, Worker};
 use rules::spills::Strategy;
 use rules::tuning;
 use runtime::execution::QueryExecution;
@@ -89,6 +91,8 @@ pub struct Planner {
     pool: PlannerPool,
     threads: Option<Handle>,
     views: Arc<ViewColumnCache>,
+    /// Runs stages, once the planner is connected to other dnodes.
+    worker: Option<Arc<Worker>>,
 }
 
 impl Planner {
@@ -110,6 +114,7 @@ impl Planner {
             pool: PlannerPool::new(threads.clone()),
             threads,
             views: Arc::default(),
+            worker: None,
         })
     }
 
@@ -331,9 +336,20 @@ impl Planner {
     /// then be retried after a failure, because the client has not seen any rows yet.
     async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         let splitting = self.plane.catalog().pending_vgroups().next().is_some();
-        let mut strategy = Strategy::FASTEST;
+        let (mut strategy, mut built) = (Strategy::FASTEST, None);
+        if let Some(worker) = self.worker_for(&planned.context) {
+            match Box::pin(self.start_stages(worker, planned, &values)).await? {
+                Staging::Running(run) => return Ok((run.plan.schema(), run.into_stream())),
+                Staging::Declined { state, plan, strategy: used, .. } => {
+                    (strategy, built) = (used, Some((state, plan)))
+                }
+            }
+        }
         loop {
-            let (state, plan) = self.build_physical(planned, values.clone(), strategy).await?;
+            let (state, plan) = match built.take() {
+                Some(built) => built,
+                None => self.build_physical(planned, values.clone(), strategy).await?,
+            };
             let (schema, fallback) = (plan.schema(), strategy.fallback(&plan));
             let mut stream = self.run_plan(plan, state.task_ctx())?;
             if fallback.is_none() && !splitting {

@@ -333,6 +333,13 @@ impl Planner {
         else {
             return Ok(None);
         };
+        // Stages belong to one execution, and a query that needs them can afford to be planned again.
+        if self.worker_for(context).is_some()
+            && (!runs_inline || context.distributed_rows_min == Some(0))
+            && Box::pin(self.measure_plan(&template.plan, &plan, &tasks, context)).await?.is_ok()
+        {
+            return Ok(None);
+        }
         let schema = plan.schema();
         if runs_inline {
             return Ok(Some((schema, inline::run(&plan, tasks)?)));

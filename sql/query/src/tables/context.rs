@@ -153,6 +153,8 @@ pub struct PlanContext {
     pub tdengine_results: bool,
     /// The kinds of work that may be pushed down to the vgroups.
     pub pushdown: Pushdown,
+    /// The estimated number of rows from which the query runs in stages, or `None` if it must run on this dnode.
+    pub distributed_rows_min: Option<usize>,
     /// The follower read settings, or `None` to read from the leaders.
     pub follower_read: Option<FollowerRead>,
     /// The data plane that resolves names while the transaction has uncommitted DDL.
@@ -195,6 +197,7 @@ impl PlanContext {
             tdengine_functions: false,
             tdengine_results: false,
             pushdown: Pushdown::default(),
+            distributed_rows_min: None,
             follower_read: None,
             ddl_overlay: None,
             overlay: HashMap::new(),
@@ -347,6 +350,7 @@ impl PlanContext {
             tdengine_functions,
             tdengine_results,
             pushdown,
+            distributed_rows_min: _,
             follower_read: near,
             ddl_overlay,
             overlay,

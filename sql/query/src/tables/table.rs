@@ -47,11 +47,11 @@ pub(crate) struct EstimateRows;
 
 /// The maximum number of tables, selected by name, for which a scan runs on one thread. For so few tables, that is
 /// faster than using several.
-const NARROW_TABLES_MAX: usize = 16;
+pub(crate) const NARROW_TABLES_MAX: usize = 16;
 
 /// The number of rows assumed for each table under a condition on tags. The real statistics include hidden tables, and
 /// EXPLAIN would reveal them through the order of joins.
-const ASSUMED_TABLE_ROWS: usize = 100_000;
+pub(crate) const ASSUMED_TABLE_ROWS: usize = 100_000;
 
 /// The DataFusion table provider for one relation, or one of its child tables, within one statement.
 #[derive(Clone)]
@@ -393,11 +393,7 @@ impl RelationTable {
                 if self.has_condition() {
                     return some.map(|tables| tables * if self.reads_all_rows() { ASSUMED_TABLE_ROWS } else { 1 });
                 }
-                let request = StatisticsRequest { relation, range };
-                let batches = self.plane.scan(vgroup, ScanRequest::Statistics(request)).await;
-                let counts = batches.ok()?.try_next().await.ok()??;
-                let count = |at: usize| counts.column(at).as_primitive::<Int64Type>().value(0) as usize;
-                let (tables, rows) = (count(0), count(1));
+                let (tables, rows) = fetch_statistics(self.plane.as_ref(), vgroup, relation, range).await.ok()?;
                 Some(match some {
                     _ if self.tags_only || self.reads_end_rows() => some.unwrap_or(tables),
                     Some(some) => rows / tables.max(1) * some,
@@ -529,6 +525,19 @@ impl RelationTable {
             .with_alternatives(chosen.alternatives);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
+}
+
+/// Returns the number of a relation's tables in one vgroup, and an estimate of their rows in `range`.
+pub(crate) async fn fetch_statistics(
+    plane: &dyn DataPlane,
+    vgroup: VgroupId,
+    relation: Arc<Relation>,
+    range: TimeRange,
+) -> model::Result<(usize, usize)> {
+    let mut batches = plane.scan(vgroup, ScanRequest::Statistics(StatisticsRequest { relation, range })).await?;
+    let counts = batches.try_next().await?.ok_or_else(|| model::Error::internal("a vgroup sent no statistics"))?;
+    let count = |at: usize| counts.column(at).as_primitive::<Int64Type>().value(0) as usize;
+    Ok((count(0), count(1)))
 }
 
 /// The restrictions that the filters of a scan impose, grouped by kind.

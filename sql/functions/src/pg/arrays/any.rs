@@ -112,14 +112,23 @@ pub fn in_set_expr(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Opti
         }
         _ => return Ok(None),
     };
+    Ok(Some(in_set_function(values)?.call(vec![expr.clone()])))
+}
+
+/// Returns the function that tests whether its argument is one of `values`.
+pub(crate) fn in_set_function(values: ArrayRef) -> Result<ScalarUDF> {
     let set = Arc::new(ValueSet::new(values)?);
-    let function = ScalarUDF::from(InSet { set, signature: Signature::any(1, Volatility::Immutable) });
-    Ok(Some(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::new(function), vec![expr.clone()]))))
+    Ok(ScalarUDF::from(InSet { set, signature: Signature::any(1, Volatility::Immutable) }))
+}
+
+/// Reverses [`in_set_function`].
+pub(crate) fn listed_values(function: &ScalarUDF) -> Option<&ArrayRef> {
+    Some(&function.inner().downcast_ref::<InSet>()?.set.values)
 }
 
 /// If `call` is a test `x IN (list)` built by [`in_set_expr`], returns `x` and the values of the list.
 pub fn in_set_values(call: &ScalarFunction) -> Option<(&Expr, &ArrayRef)> {
-    Some((call.args.first()?, &call.func.inner().downcast_ref::<InSet>()?.set.values))
+    Some((call.args.first()?, listed_values(&call.func)?))
 }
 
 /// If `call` is a test `x IN (list)` built by [`in_set_expr`], returns `x` and the smallest and largest value of the

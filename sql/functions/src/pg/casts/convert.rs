@@ -78,6 +78,11 @@ impl Conversion {
         Self { to, arrow, signature: Signature::any(1, Volatility::Stable) }
     }
 
+    /// Returns the arguments of [`Self::new`].
+    pub(crate) fn target(&self) -> (PgType, &DataType) {
+        (self.to, &self.arrow)
+    }
+
     /// Casts all values of `array` to the target type.
     pub(crate) fn convert(&self, call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
         let from = array.data_type();

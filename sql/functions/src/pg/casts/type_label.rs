@@ -121,7 +121,21 @@ pub fn attach_label(expr: Expr, label: TypeLabel) -> Expr {
         Expr::ScalarFunction(call) if is_labelled => call.args,
         other => vec![other],
     };
-    ScalarUDF::from(LabelFunction { label, signature: Signature::any(1, Volatility::Immutable) }).call(args)
+    label_function(label).call(args)
+}
+
+fn label_function(label: TypeLabel) -> ScalarUDF {
+    ScalarUDF::from(LabelFunction { label, signature: Signature::any(1, Volatility::Immutable) })
+}
+
+/// Returns the label that a function of [`attach_label`] declares, as text.
+pub(crate) fn label_to_text(function: &ScalarUDF) -> Option<String> {
+    Some(function.inner().downcast_ref::<LabelFunction>()?.label.encode().to_string())
+}
+
+/// Reverses [`label_to_text`].
+pub(crate) fn label_from_text(text: &str) -> Option<ScalarUDF> {
+    TypeLabel::decode(&serde_json::from_str(text).ok()?).map(label_function)
 }
 
 impl ScalarUDFImpl for LabelFunction {

@@ -117,6 +117,11 @@ operators! {
     DIVIDE = Divide
 }
 
+/// Returns all functions that [`operator`] chooses from.
+pub(crate) fn all_operators() -> [&'static Arc<ScalarUDF>; 4] {
+    [&PLUS, &MINUS, &MULTIPLY, &DIVIDE]
+}
+
 impl DatetimeOperator {
     fn resolve_types(&self, types: &[DataType]) -> Result<(DatetimeOperation, bool, DataType)> {
         let Some((kind, swapped)) = resolve_operation(&types[0], self.operator, &types[1]) else {

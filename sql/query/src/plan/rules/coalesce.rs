@@ -19,7 +19,7 @@ use futures::{FutureExt, StreamExt};
 use model::Error;
 use model::scan::{RowStream, cell_bytes};
 
-use crate::exec::pipe::{StreamTransform, wrap_in_pipe};
+use crate::exec::pipe::wrap_in_pipe;
 use crate::tree::Tree;
 
 /// The row count up to which batches are coalesced. A batch of this size is never combined with another.
@@ -93,6 +93,17 @@ impl<E> BatchCoalescer<E> {
     }
 }
 
+/// The name of the operator that [`gather_batches`] adds.
+pub(in crate::plan) const GATHER_NAME: &str = "GatherExec";
+
+/// Wraps `input` in an operator that combines its small batches.
+pub(in crate::plan) fn gather_batches(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+    wrap_in_pipe(GATHER_NAME, input, |rows, context| {
+        // Respect the batch size, which is small for queries with wide rows.
+        coalesce_batches(rows.boxed(), context.session_config().batch_size().min(ROWS_MAX), DataFusionError::from)
+    })
+}
+
 /// The rule that combines the many small output batches of a cross join into larger ones, because each batch that is
 /// passed to another thread has a synchronization cost.
 #[derive(Debug)]
@@ -104,15 +115,11 @@ impl PhysicalOptimizerRule for CoalesceCrossJoinRule {
         plan: Arc<dyn ExecutionPlan>,
         _: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-        let pipe: StreamTransform = |rows, context| {
-            // Respect the batch size, which is small for queries with wide rows.
-            coalesce_batches(rows.boxed(), context.session_config().batch_size().min(ROWS_MAX), DataFusionError::from)
-        };
         plan.transform_up(|node| {
             if !node.is::<CrossJoinExec>() {
                 return Ok(Transformed::no(node));
             }
-            Ok(Transformed::yes(wrap_in_pipe("GatherExec", node, pipe)))
+            Ok(Transformed::yes(gather_batches(node)))
         })
         .data()
     }

@@ -19,6 +19,9 @@ const PARALLEL_ROWS_MIN: f64 = 100_000.0;
 /// The common aggregates whose result does not depend on the order of the rows.
 const UNORDERED_AGGREGATES: [&str; 5] = ["count", "sum", "avg", "min", "max"];
 
+/// The estimated rows of all scans of a query, in its configuration, if they had to be measured.
+pub(crate) struct MeasuredRows(pub(crate) f64);
+
 /// Returns the plan to execute, and sets its options in `state`.
 ///
 /// A plan that reads only a few tables of one relation, or only one row of each table, gets a single partition. Passing
@@ -43,9 +46,11 @@ pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Resu
         && !has_narrowed_scan(&plan)
         && join_order::is_supported(&plan)
         && let Some(tables) = measure_tables(state, &plan).await?
-        && tables.iter().any(|rows| *rows >= REORDERED_ROWS_MIN)
     {
-        return join_order::order_joins(state, number_scans(plan)?, &tables);
+        state.set_measured_rows(MeasuredRows(tables.iter().sum()));
+        if tables.iter().any(|rows| *rows >= REORDERED_ROWS_MIN) {
+            return join_order::order_joins(state, number_scans(plan)?, &tables);
+        }
     }
     state.enable_row_estimates();
     Ok(plan)

@@ -29,6 +29,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::operator_statistics::StatisticsRegistry;
 use datafusion::prelude::SessionConfig;
 
+use crate::plan::rules::tuning::MeasuredRows;
 use crate::tables::PlanContext;
 use crate::tables::table::EstimateRows;
 use crate::tables::unique_tags::WindowKeys;
@@ -75,6 +76,10 @@ impl QueryState {
     /// Makes scans estimate their row counts, which determine the side that a join holds in memory.
     pub(crate) fn enable_row_estimates(&mut self) {
         self.config.set_extension(Arc::new(EstimateRows));
+    }
+
+    pub(crate) fn set_measured_rows(&mut self, rows: MeasuredRows) {
+        self.config.set_extension(Arc::new(rows));
     }
 
     pub(crate) fn set_window_keys(&mut self, keys: WindowKeys) {
@@ -281,7 +286,11 @@ impl Session for QueryState {
 }
 
 /// Returns a context for the tasks of a query, which need no function registry.
-pub(super) fn task_context(session: String, config: SessionConfig, runtime: Arc<RuntimeEnv>) -> Arc<TaskContext> {
+pub(in crate::plan) fn task_context(
+    session: String,
+    config: SessionConfig,
+    runtime: Arc<RuntimeEnv>,
+) -> Arc<TaskContext> {
     Arc::new(TaskContext::new(
         None,
         session,

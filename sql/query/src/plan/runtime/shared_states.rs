@@ -116,6 +116,11 @@ impl SharedStates {
         Ok(Self { full: make(RuleSet::All)?, simple: make(RuleSet::OneTable)?, required: make(RuleSet::Required)? })
     }
 
+    /// Returns a state with all functions, and the options with which every query starts.
+    pub(crate) fn registry(&self) -> &SessionState {
+        &self.full
+    }
+
     /// Returns a query state for building a logical plan.
     pub(crate) fn for_planning(&self, context: &PlanContext, catalogs: &Arc<CatalogContext>) -> QueryState {
         QueryState::new(&self.simple, context, catalogs, None)

@@ -21,7 +21,9 @@ use datafusion::logical_expr::{
     ScalarUDF, ScalarUDFImpl, Signature, Volatility, when,
 };
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
+use serde::{Deserialize, Serialize};
 
+use crate::exec::encoding::{Decoder, Encoder};
 use crate::plan::runtime::shared_states::has_subquery;
 use crate::plan::scans::all_nodes;
 use crate::plan::workarounds::in_lists::rewrite_expressions;
@@ -138,7 +140,7 @@ pub(crate) fn guard_value(value: Expr, schema: &DFSchema, props: &ExecutionProps
 }
 
 /// The way in which the operands of a chain are combined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum ChainKind {
     And,
     Or,
@@ -160,7 +162,7 @@ impl ChainKind {
 
 /// A chain of AND or OR, as a function of the columns and subqueries that it reads.
 #[derive(Debug)]
-struct GuardedChain {
+pub(crate) struct GuardedChain {
     /// The chain as EXPLAIN shows it.
     name: String,
     kind: ChainKind,
@@ -206,10 +208,29 @@ impl GuardedChain {
             )
         };
         let operands = infallible.into_iter().chain(fallible).map(compile).collect::<Result<_>>()?;
-        let signature =
-            if args.is_empty() { Signature::nullary(volatility) } else { Signature::variadic_any(volatility) };
+        let signature = Self::build_signature(&arguments, volatility);
         Ok(ScalarUDF::from(Self { name, kind, operands, infallible_count, arguments, is_nullable, signature })
             .call(args))
+    }
+
+    fn build_signature(arguments: &Schema, volatility: Volatility) -> Signature {
+        if arguments.fields().is_empty() { Signature::nullary(volatility) } else { Signature::variadic_any(volatility) }
+    }
+
+    /// Writes a chain that is not volatile for another dnode.
+    pub(crate) fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        let Self { name, kind, operands, infallible_count, arguments, is_nullable, signature: _ } = self;
+        to.put(&(name, kind, infallible_count, is_nullable))?;
+        to.put_schema(arguments)?;
+        to.put_exprs(operands)
+    }
+
+    /// Reads what [`Self::encode`] has written.
+    pub(crate) fn decode(from: &mut Decoder<'_>) -> Result<Self> {
+        let ((name, kind, infallible_count, is_nullable), arguments) = (from.take()?, from.take_schema()?);
+        let (operands, signature) =
+            (from.take_exprs(&arguments)?, Self::build_signature(&arguments, Volatility::Stable));
+        Ok(Self { name, kind, operands, infallible_count, arguments, is_nullable, signature })
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<BooleanArray> {

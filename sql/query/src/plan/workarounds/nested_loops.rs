@@ -20,6 +20,7 @@ use datafusion::physical_plan::{
 };
 
 use crate::exec::boilerplate::plan_methods;
+use crate::exec::encoding::{Decoder, Encoder, Portable};
 use crate::tree::Tree;
 
 /// The rule that puts a [`SingleUseExec`] on the left input of such joins.
@@ -55,15 +56,25 @@ impl PhysicalOptimizerRule for NestedLoopSpillRule {
 
 /// Passes on the only partition of its input, and reports a lack of memory if it is executed again.
 #[derive(Debug)]
-struct SingleUseExec {
+pub(crate) struct SingleUseExec {
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
     is_used: AtomicBool,
 }
 
 impl SingleUseExec {
-    fn wrap(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+    pub(crate) fn wrap(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
         Arc::new(Self { properties: Arc::clone(input.properties()), input, is_used: AtomicBool::new(false) })
+    }
+}
+
+impl Portable for SingleUseExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&self.input)
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        from.take_plan().map(Self::wrap)
     }
 }
 

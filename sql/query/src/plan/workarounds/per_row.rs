@@ -53,11 +53,15 @@ fn is_computed(member: &Expr) -> bool {
 
 fn wrap_members(mut expr: Expr) -> Transformed<Expr> {
     let Expr::InList(list) = &mut expr else { return Transformed::no(expr) };
-    let per_row = ScalarUDF::from(PerRowUdf(Signature::any(1, Volatility::Immutable)));
+    let per_row = per_row_function();
     for member in list.list.iter_mut().filter(|member| is_computed(member)) {
         *member = per_row.call(vec![std::mem::take(member)]);
     }
     Transformed::yes(expr)
+}
+
+pub(crate) fn per_row_function() -> ScalarUDF {
+    ScalarUDF::from(PerRowUdf(Signature::any(1, Volatility::Immutable)))
 }
 
 /// An identity function that always returns one value per row, so that DataFusion cannot mistake a computed IN list

@@ -23,8 +23,11 @@ pub(super) const INTEGER: NumericShape = NumericShape::fixed(20, 0);
 
 /// Wraps a sum or average in the function that converts it to a numeric.
 pub(super) fn make_exact(total: &mut Expr) {
-    let function = ScalarUDF::from(ExactNumericUdf(Signature::any(1, Volatility::Immutable)));
-    *total = function.call(vec![std::mem::take(total)]);
+    *total = exact_numeric_function().call(vec![std::mem::take(total)]);
+}
+
+pub(crate) fn exact_numeric_function() -> ScalarUDF {
+    ScalarUDF::from(ExactNumericUdf(Signature::any(1, Volatility::Immutable)))
 }
 
 /// The scalar function that converts an integer sum or a double average to a numeric.

@@ -12,6 +12,8 @@ mod class;
 mod exact;
 mod wide;
 
+pub(crate) use exact::exact_numeric_function;
+
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
