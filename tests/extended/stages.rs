@@ -17,8 +17,8 @@ const SLOW: &str = "SELECT max(sin(v * amount + k)) FROM m, orders";
 const LARGE: &str = "SELECT v * amount FROM m, orders";
 
 /// Starts three dnodes, with the tables of [`QUERIES`] in six vgroups. The options depend on the dnode's index.
-async fn start_cluster(replicas: u8, rows: usize, options: impl Fn(usize) -> Options) -> Cluster {
-    let cluster = Cluster::start_with(3, |at| options(at).set("query_partitions=2")).await;
+async fn start_cluster(replicas: u8, rows: usize, options: impl Fn(usize, Options) -> Options) -> Cluster {
+    let cluster = Cluster::start_with(3, |at| options(at, Options::default().set("query_partitions=2"))).await;
     let client = cluster.servers[0].connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d KEEP 36500 VGROUPS 6 REPLICA {replicas}; USE d")).await;
     for sql in list_statements(60, rows) {
@@ -69,7 +69,7 @@ async fn start_large_query(client: &Client) -> impl Stream<Item = Result<Row, to
 
 #[tokio::test]
 async fn typical_queries_have_stages_and_the_same_rows() {
-    let cluster = start_cluster(1, 30_000, |_| Options::default()).await;
+    let cluster = start_cluster(1, 30_000, |_, options| options).await;
     for (at, (name, exchange, sql)) in QUERIES.into_iter().enumerate() {
         let client = connect(&cluster.servers[at % 3]).await;
         if exchange == Exchange::PlainTable {
@@ -85,6 +85,10 @@ async fn typical_queries_have_stages_and_the_same_rows() {
         "SELECT to_char(ts, 'DD HH24'), sum(v * k) FROM m GROUP BY 1 ORDER BY 1",
         "SELECT count(*) FROM m WHERE v * 2 > (SELECT avg(v * k) / 1000 FROM m)",
         "SELECT max(r) FROM (SELECT sum(v) OVER (PARTITION BY k ORDER BY ts, dev) r FROM m) l",
+        "SELECT max(concat(s, '-', ts)) FROM m",
+        "SELECT id, (SELECT count(*) FROM m WHERE m.k = d.id) FROM devices d ORDER BY 1",
+        "SELECT count(*), count(v), count(id) FROM devices FULL JOIN m ON k = id * 50",
+        "SELECT count(*), count(v), count(w) FROM e LEFT JOIN m ON k = e.dev * 50 AND m.ts = e.ts",
         "SELECT ts, dev, v * k FROM m WHERE v + k > 100 ORDER BY ts, dev",
     ] {
         assert_same_rows_with_stages(&client, sql).await;
@@ -96,6 +100,7 @@ async fn typical_queries_have_stages_and_the_same_rows() {
         let expected = query_without_stages(&client, &format!("SELECT count(*) FROM m WHERE k + s < {limit}")).await;
         assert_eq!([count.to_string()], expected[..]);
     }
+    assert!(explain(&client, "SELECT count(*) FROM e FULL JOIN m ON k = e.dev").await.contains("Shuffle"));
     assert_eq!(sqlstate(&client, "SELECT sum(1 / (k - 7)) FROM m").await, "22012");
     let analyzed = explain(&client, &format!("ANALYZE {SUM}")).await;
     assert!((1..=3).all(|dnode| analyzed.contains(&format!("dnode {dnode}: rows="))), "{analyzed}");
@@ -104,7 +109,7 @@ async fn typical_queries_have_stages_and_the_same_rows() {
 
 #[tokio::test]
 async fn explain_says_why_a_query_has_no_stages() {
-    let cluster = start_cluster(1, 3000, |_| Options::default()).await;
+    let cluster = start_cluster(1, 3000, |_, options| options).await;
     for (setting, sql, reason) in [
         ("RESET distributed_rows_min", SUM, "its scans return fewer than distributed_rows_min rows"),
         ("SET distributed = off", SUM, "distributed is off"),
@@ -121,7 +126,7 @@ async fn explain_says_why_a_query_has_no_stages() {
 
 #[tokio::test]
 async fn tenants_and_transactions_see_their_own_rows() {
-    let cluster = start_cluster(1, 6000, |_| Options::default().set("join_token=a-shared-secret-of-the-dnodes")).await;
+    let cluster = start_cluster(1, 6000, |_, options| options.set("join_token=a-shared-secret-of-the-dnodes")).await;
     let client = connect(&cluster.servers[0]).await;
     run(&client, "BEGIN; INSERT INTO m7 (ts, v, k) VALUES (now(), 0.5, -4); DELETE FROM m8").await;
     let own = query_lines(&client, SUM).await;
@@ -141,7 +146,8 @@ async fn tenants_and_transactions_see_their_own_rows() {
 #[tokio::test]
 async fn a_worker_lost_before_the_first_row_does_not_change_the_result() {
     for signal in ["KILL", "STOP"] {
-        let failpoints = |at| Options::default().env("FAILPOINTS", if at == 2 { "query.task=pause" } else { "" });
+        let failpoints =
+            |at, options: Options| options.env("FAILPOINTS", if at == 2 { "query.task=pause" } else { "" });
         let cluster = start_cluster(3, 6000, failpoints).await;
         let client = connect(&cluster.servers[0]).await;
         let expected = query_without_stages(&client, SUM).await;
@@ -151,13 +157,14 @@ async fn a_worker_lost_before_the_first_row_does_not_change_the_result() {
         };
         assert_eq!(tokio::join!(query_lines(&client, SUM), lose_worker).0, expected);
         assert_eq!(metric(&cluster.servers[0], "marigraph_distributed_fallbacks_total{reason=\"unavailable\"}"), 1.0);
+        assert_eq!(cluster.search_logs(FALLBACK_LOG).len(), 1);
         wait_for_running_queries(&cluster.servers[..2], 0).await;
     }
 }
 
 #[tokio::test]
 async fn a_worker_lost_after_the_first_row_fails_the_query() {
-    let cluster = start_cluster(1, 30_000, |_| Options::default()).await;
+    let cluster = start_cluster(1, 30_000, |_, options| options).await;
     for signal in ["STOP", "KILL"] {
         let client = connect(&cluster.servers[0]).await;
         wait_until("the query has stages", async || {
@@ -170,7 +177,7 @@ async fn a_worker_lost_after_the_first_row_fails_the_query() {
         let error = rows.filter_map(|row| std::future::ready(row.err())).next().await.expect("the query fails");
         let error = error.as_db_error().expect("the server reports the error");
         assert_eq!(error.code(), &SqlState::T_R_SERIALIZATION_FAILURE, "{error}");
-        assert!(error.message().contains("dnode 3"), "{error}");
+        assert!(error.message().contains("dnode 3") && !error.to_string().contains("External"), "{error}");
         wait_for_running_queries(&cluster.servers[..2], 0).await;
         if signal == "STOP" {
             cluster.servers[2].signal("CONT");
@@ -180,8 +187,16 @@ async fn a_worker_lost_after_the_first_row_fails_the_query() {
 }
 
 #[tokio::test]
+async fn a_join_with_an_unreachable_vgroup_fails_while_it_is_planned() {
+    let mut cluster = start_cluster(1, 3000, |_, options| options).await;
+    let client = connect(&cluster.servers[0]).await;
+    cluster.servers[2].kill();
+    assert_eq!(sqlstate(&client, "EXPLAIN SELECT count(*) FROM m JOIN e ON k = e.dev").await, "57P03");
+}
+
+#[tokio::test]
 async fn workers_stop_when_the_query_ends_early() {
-    let mut cluster = start_cluster(1, 30_000, |_| Options::default()).await;
+    let mut cluster = start_cluster(1, 30_000, |_, options| options).await;
     let client = connect(&cluster.servers[0]).await;
     let cancel = async {
         wait_for_running_queries(&cluster.servers, 1).await;
@@ -200,8 +215,29 @@ async fn workers_stop_when_the_query_ends_early() {
 }
 
 #[tokio::test]
+async fn a_failing_shuffle_of_many_partitions_does_not_disturb_another() {
+    let cluster = start_cluster(1, 6000, |_, options| options.set("query_partitions=48").set("memory=32GiB")).await;
+    let client = cluster.servers[0].connect("d").await;
+    run(&client, "SET distributed_rows_min = 0").await;
+    let sql = "SELECT max(a) FROM (SELECT k, avg(v / k) a FROM m GROUP BY k) g";
+    let failing = async {
+        for _ in 0..2 {
+            assert_eq!(sqlstate(&client, sql).await, "22012");
+        }
+    };
+    let other = connect(&cluster.servers[1]).await;
+    let counting = async {
+        for _ in 0..2 {
+            assert_eq!(column(&other, "SELECT count(DISTINCT k) FROM m").await, ["400"]);
+        }
+    };
+    tokio::join!(failing, counting);
+    assert_eq!(cluster.search_logs(FALLBACK_LOG), [""; 0]);
+}
+
+#[tokio::test]
 async fn eight_large_queries_share_little_memory() {
-    let cluster = start_cluster(1, 150_000, |_| Options::default().set("memory=256MiB")).await;
+    let cluster = start_cluster(1, 150_000, |_, options| options.set("memory=256MiB")).await;
     let samplers: Vec<_> = cluster.servers.iter().map(|server| MemorySampler::start(server.pid())).collect();
     let sql = "SELECT count(*), max(t) FROM (SELECT md5(ts::text || dev) || repeat('x', 300) t FROM m GROUP BY 1) g";
     let run_query = async |at: usize| query_lines(&connect(&cluster.servers[at % 3]).await, sql).await;

@@ -39,6 +39,9 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// The HTTP/2 flow control window for a whole connection: the largest that the protocol allows.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// The most requests of a connection that may be cancelled before they are read. A query with stages cancels hundreds
+/// at once, and the default of 20 would then close the connection that other queries use too.
+const EARLY_CANCELLATIONS_MAX: usize = 1 << 14;
 /// The maximum number of concurrent handshakes. Further connections wait.
 const HANDSHAKES_MAX: usize = 256;
 /// The minimum time between two log messages about connections refused from the same address for the same reason.
@@ -64,6 +67,7 @@ pub async fn serve(
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .http2_max_pending_accept_reset_streams(Some(EARLY_CANCELLATIONS_MAX))
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT));
     let Some(tls) = network.tls.clone() else {

@@ -15,6 +15,7 @@ mod lag_lead;
 pub(crate) mod math;
 pub mod numeric;
 mod percentile;
+mod quoting;
 mod regexp;
 pub mod scalar;
 pub mod series;
@@ -73,6 +74,7 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
 fn all() -> Vec<ScalarUDF> {
     let lists = [
         session_state::system_functions(),
+        quoting::functions(),
         json::functions(),
         arrays::functions(),
         time::functions(),

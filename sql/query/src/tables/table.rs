@@ -38,6 +38,7 @@ use crate::exec::scan::{KeyList, ScanTargets, VgroupScanExec};
 use sql_context::access::tags::select_series;
 use sql_context::asynchronous;
 use sql_context::catalogs::latest_catalog;
+use sql_context::error::to_datafusion;
 use sql_context::memory::query_context::with_planning_pool;
 use sql_context::settings::Pushdown;
 
@@ -260,7 +261,7 @@ impl RelationTable {
     /// Estimates the number of rows in the tables and the time range that `filters` select.
     pub(crate) async fn measure(&self, state: &dyn Session, filters: &[Expr]) -> Result<Option<usize>> {
         Ok(match self.scan_targets(state, filters, self.now_us).await? {
-            Some((found, _)) => self.estimate_rows(&found.targets, found.range).await,
+            Some((found, _)) => self.estimate_rows(&found.targets, found.range).await?,
             None => Some(0),
         })
     }
@@ -349,7 +350,7 @@ impl RelationTable {
         // This takes two passes, because an error of the predicate, such as a division by zero, would reveal a tag.
         if let Some(condition) = &self.condition {
             let visible = select_series(self.plane.as_ref(), vgroup, &self.relation, self.precision, series, condition);
-            series = visible.await.map_err(sql_context::error::to_datafusion)?;
+            series = visible.await.map_err(to_datafusion)?;
         }
         let Some(TagPredicate { request, filters, expression, memory }) = predicate else {
             return Ok((vgroup, series));
@@ -384,25 +385,32 @@ impl RelationTable {
         Ok(TagPredicate { request, filters: filters.into(), expression, memory })
     }
 
-    /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics.
-    async fn estimate_rows(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Option<usize> {
+    /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics. Fails
+    /// if one has no leader, for which the scan would wait once more.
+    async fn estimate_rows(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Result<Option<usize>> {
         let of = |(vgroup, series): &(VgroupId, Series)| {
             let (vgroup, relation) = (*vgroup, Arc::clone(&self.relation));
             let some = series.count();
             async move {
                 if self.has_condition() {
-                    return some.map(|tables| tables * if self.reads_all_rows() { ASSUMED_TABLE_ROWS } else { 1 });
+                    return Ok(some.map(|tables| tables * if self.reads_all_rows() { ASSUMED_TABLE_ROWS } else { 1 }));
                 }
-                let (tables, rows) = fetch_statistics(self.plane.as_ref(), vgroup, relation, range).await.ok()?;
-                Some(match some {
+                let (tables, rows) = match fetch_statistics(self.plane.as_ref(), vgroup, relation, range).await {
+                    Ok(counts) => counts,
+                    Err(error) if error.state() == model::SqlState::CannotConnectNow => {
+                        return Err(to_datafusion(error));
+                    }
+                    Err(_) => return Ok(None),
+                };
+                Ok(Some(match some {
                     _ if self.tags_only || self.reads_end_rows() => some.unwrap_or(tables),
                     Some(some) => rows / tables.max(1) * some,
                     None => rows,
-                })
+                }))
             }
         };
-        let counts = futures::future::join_all(targets.iter().map(of)).await;
-        counts.into_iter().sum()
+        let counts = futures::future::try_join_all(targets.iter().map(of)).await?;
+        Ok(counts.into_iter().sum())
     }
 
     /// Adds this table's type metadata to a schema of tags, so that JSON operators can distinguish JSON from text.
@@ -492,7 +500,7 @@ impl RelationTable {
         let estimate = match &chosen.keys {
             _ if !estimated => None,
             Some((columns, keys)) if *columns == self.relation.primary_key => Some(keys.len()),
-            _ => self.estimate_rows(&targets, chosen.range).await,
+            _ => self.estimate_rows(&targets, chosen.range).await?,
         };
         let mut keep: Vec<usize> = (0..wanted.len()).collect();
         let mut requests = Vec::new();

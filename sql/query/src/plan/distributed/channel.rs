@@ -46,6 +46,13 @@ pub(super) fn lost_worker(dnode: DnodeId, cause: impl std::fmt::Display) -> mode
         .with_hint("Run the query again")
 }
 
+/// Returns the message of a failed request, without the debugging output around it.
+fn describe_fault(fault: &DataFusionError) -> String {
+    let mut causes = std::iter::successors(Some::<&dyn std::error::Error>(fault), |cause| cause.source());
+    let status = causes.find_map(|cause| cause.downcast_ref::<tonic::Status>());
+    status.map_or_else(|| fault.to_string(), |status| status.message().to_owned())
+}
+
 /// Opens the channels of one query on one dnode.
 #[derive(Clone)]
 pub(super) struct QueryChannels {
@@ -84,7 +91,7 @@ impl DnodeChannel {
                 Some(Err(fault)) => match Ending::from_error(&fault) {
                     Some(Ending::Complete) => return Ok(None),
                     Some(Ending::Failed(error)) => error.into(),
-                    None => lost_worker(dnode, fault),
+                    None => lost_worker(dnode, describe_fault(&fault)),
                 },
                 None => lost_worker(dnode, "its rows ended early"),
             };
@@ -116,7 +123,7 @@ impl WorkerChannel for DnodeChannel {
         let Some(stage) = plan.downcast_ref::<StageExec>() else { return internal_err!("a task has no stage") };
         let task = TaskExec::new(worker, *query, request.task_key.query_id.as_u128(), stage, dnode)?;
         request.plan = MaybeEncoded::Decoded(Arc::new(task));
-        let lost = move |fault: DataFusionError| to_datafusion(lost_worker(dnode, fault));
+        let lost = move |fault: DataFusionError| to_datafusion(lost_worker(dnode, describe_fault(&fault)));
         let replies = match &mut self.remote {
             Some(remote) => remote.coordinator_channel(headers, request, messages, metrics, context).await,
             None => worker.engine.coordinator_channel(headers, request, messages.map(Ok).boxed()).await,

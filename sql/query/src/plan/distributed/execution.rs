@@ -72,8 +72,9 @@ impl Fallback {
         metrics::counter!("marigraph_distributed_fallbacks_total", "reason" => reason).increment(1);
         let detail = error.fields().detail.as_deref();
         match self {
-            Self::Internal => tracing::warn!(reason, %error, detail, "a query runs again without stages"),
-            _ => tracing::info!(reason, %error, detail, "a query runs again without stages"),
+            // This happens to every large query during an upgrade.
+            Self::Version => tracing::info!(reason, %error, detail, "a query runs again without stages"),
+            _ => tracing::warn!(reason, %error, detail, "a query runs again without stages"),
         }
     }
 }

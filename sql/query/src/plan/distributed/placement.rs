@@ -196,7 +196,11 @@ impl<'a> Placement<'a> {
         match placed.filter(|(plan, _)| can_replace(plan, node)) {
             Some((plan, location)) => Ok(Some(Fragment { plan, location, rows, has_work })),
             None => {
-                self.refused.get_or_insert_with(|| format!("this {}", node.name()));
+                self.refused.get_or_insert_with(|| match inputs {
+                    _ if node.is::<UnionExec>() => "a UNION of a super table with other rows".to_owned(),
+                    [_, _] => "this kind of join".to_owned(),
+                    _ => node.name().to_owned(),
+                });
                 Ok(None)
             }
         }
@@ -234,9 +238,6 @@ impl<'a> Placement<'a> {
             let join = sides.map(|(left, right)| with_inputs(node, [left, right])).transpose()?;
             return Ok(join.map(|join| (join, Location::All { is_shuffled: true })));
         }
-        if matches!(probe.location, Location::All { .. }) && !can_repeat_left_side(node) {
-            return Ok(None);
-        }
         let source = match (&left.inputs[..], &left.fragment) {
             // The tasks that have the rows send them directly.
             ([Placed { fragment: Some(parts), .. }], _)
@@ -247,11 +248,40 @@ impl<'a> Placement<'a> {
             (_, Some(whole)) => self.create_stage(&whole.plan, whole.location),
             (_, None) => return Ok(None),
         };
+        if matches!(probe.location, Location::All { .. }) && !can_repeat_left_side(node) {
+            let left_rows = left.fragment.as_ref().and_then(|left| left.rows);
+            return self.partition_join(node, source, left_rows, probe);
+        }
         let mut build = source.broadcast(self.list_dnodes(probe.location).len())?;
         if node.is::<NestedLoopJoinExec>() {
             build = SingleUseExec::wrap(build);
         }
         Ok(Some((with_inputs(node, [build, Arc::clone(&probe.plan)])?, probe.location)))
+    }
+
+    /// Shuffles both sides of a hash join that would have collected its left side. A small left side that narrows the
+    /// scans of the right one saves more than a shuffle would.
+    fn partition_join(
+        &self,
+        node: &Plan,
+        left: StageExec,
+        left_rows: Option<usize>,
+        right: &Fragment,
+    ) -> Result<Option<(Plan, Location)>> {
+        let Some(join) = node.downcast_ref::<HashJoinExec>().filter(|join| !join.null_aware) else { return Ok(None) };
+        if left_rows.is_none_or(|rows| rows < self.sizes.rows_min) && !node.dynamic_expressions_produced().is_empty() {
+            return Ok(None);
+        }
+        let (left_keys, right_keys): (Vec<_>, Vec<_>) = join.on().iter().cloned().unzip();
+        let (partitions, tasks) = (count_partitions(node), self.dnodes.len());
+        let sides = vec![
+            left.shuffle(&left_keys, partitions, tasks)?,
+            self.create_stage(&right.plan, right.location).shuffle(&right_keys, partitions, tasks)?,
+        ];
+        let join = join.builder().reset_state().with_partition_mode(PartitionMode::Partitioned);
+        let join = join.with_new_children(sides)?.recompute_properties().build_exec()?;
+        // The operators above were planned for a join that is not partitioned by its keys.
+        Ok(Some((join, Location::All { is_shuffled: false })))
     }
 
     /// Returns one side of a partitioned join, with each row in the task that its keys choose.

@@ -14,7 +14,7 @@ use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::physical_planning_context::{ScalarSubqueryResults, SubqueryIndex};
 use datafusion::logical_expr::{ColumnarValue, ScalarUDF};
-use datafusion::physical_expr::expressions::{CastExpr, Literal};
+use datafusion::physical_expr::expressions::{CastExpr, DynamicFilterPhysicalExpr, Literal};
 use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalExprRef, ScalarFunctionExpr};
 use datafusion_proto::physical_plan::PhysicalPlanDecodeContext;
@@ -88,6 +88,12 @@ pub(super) fn encode(codec: &PlanCodec, expr: &PhysicalExprRef) -> Result<Physic
     } else if let Some(memoized) = expr.downcast_ref::<MemoizedExpr>() {
         to.put(&ExprKind::Memoized)?;
         memoized.encode(&mut to)?;
+    } else if let Some(filter) = expr.downcast_ref::<DynamicFilterPhysicalExpr>()
+        && filter.snapshot_generation() > 1
+    {
+        // A join on the coordinator has filled it, in terms of columns that the task does not have.
+        let copy = DynamicFilterPhysicalExpr::new(filter.children().into_iter().cloned().collect(), filter.current()?);
+        return serialize_physical_expr_with_converter(&(Arc::new(copy) as _), codec, codec);
     } else {
         return serialize_physical_expr_with_converter(expr, codec, codec);
     }
