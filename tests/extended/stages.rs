@@ -190,6 +190,7 @@ async fn a_worker_lost_after_the_first_row_fails_the_query() {
 async fn a_join_with_an_unreachable_vgroup_fails_while_it_is_planned() {
     let mut cluster = start_cluster(1, 3000, |_, options| options).await;
     let client = connect(&cluster.servers[0]).await;
+    run(&client, "SET distributed = off").await;
     cluster.servers[2].kill();
     assert_eq!(sqlstate(&client, "EXPLAIN SELECT count(*) FROM m JOIN e ON k = e.dev").await, "57P03");
 }
