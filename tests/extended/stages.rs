@@ -237,6 +237,18 @@ async fn a_failing_shuffle_of_many_partitions_does_not_disturb_another() {
 }
 
 #[tokio::test]
+async fn large_groups_spill_in_stages() {
+    let cluster = start_cluster(1, 60_000, |_, options| options.set("query_memory_bytes=16MiB")).await;
+    let client = connect(&cluster.servers[0]).await;
+    for key in ["tbname", "dev"] {
+        let sql = format!("SELECT percentile(v * 0 + id, 50) FROM m, devices WHERE id < 40 GROUP BY {key}");
+        assert_eq!(column(&client, &sql).await, ["19.5"; 60]);
+    }
+    assert_eq!(metric(&cluster.servers[0], "marigraph_distributed_queries_total"), 2.0);
+    assert_eq!(cluster.search_logs(FALLBACK_LOG), [""; 0]);
+}
+
+#[tokio::test]
 async fn eight_large_queries_share_little_memory() {
     let cluster = start_cluster(1, 150_000, |_, options| options.set("memory=256MiB")).await;
     let samplers: Vec<_> = cluster.servers.iter().map(|server| MemorySampler::start(server.pid())).collect();

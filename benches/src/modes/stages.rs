@@ -70,7 +70,7 @@ pub(super) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
 
 /// Returns the cost of each query with stages and without them.
 async fn measure_cluster(arguments: &Arguments, dnodes: usize) -> Vec<[Cost; 2]> {
-    let cluster = Cluster::start(arguments, dnodes, || Options::default().set("memory=512MiB")).await;
+    let cluster = Cluster::start(arguments, dnodes, Options::default).await;
     cluster.create_database(arguments, 1, VGROUPS).await;
     let subject = cluster.connect().await;
     for sql in list_statements(TABLES, arguments.rows) {

@@ -11,7 +11,7 @@ use arrow::array::RecordBatch;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::execute_stream;
-use futures::future::{select_all, try_join_all};
+use futures::future::{select_all, try_join, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use model::scan::RowStream;
 use model::{DnodeId, Error, Result, SqlState};
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use super::Plan;
 use super::exchange::StageExec;
-use super::lease::{Command, Event, Lease, LeaseRequest, SlotPolicy};
+use super::lease::{self, Command, Event, Lease, LeaseRequest, SlotPolicy, Stop};
 use super::task::{LocalQuery, SessionValues, TaskReport};
 use super::worker::Worker;
 use crate::exec::end_rows::SharedReads;
@@ -36,6 +36,8 @@ use syntax::pgvalue::tzdata;
 pub(super) enum Setback {
     /// A dnode needed a slot for large queries, and had none.
     NeedsSlots,
+    /// A dnode can merge its spilled groups only in batches of this size.
+    NeedsSmallerBatches(usize),
     Failed(Fallback, Error),
 }
 
@@ -88,8 +90,8 @@ impl From<Error> for Setback {
 impl From<Setback> for Error {
     fn from(setback: Setback) -> Self {
         match setback {
-            Setback::NeedsSlots => Self::internal("a query that has returned rows cannot wait for a slot"),
             Setback::Failed(_, error) => error,
+            _ => Self::internal("a query that has returned rows cannot restart"),
         }
     }
 }
@@ -143,6 +145,12 @@ impl StagedRun {
             let _entered = worker.threads.enter();
             ScopedStream::start(&query.pool, || execute_stream(Arc::clone(&plan), context)).map_err(from_datafusion)?
         };
+        let (mut unchecked, groups) = (Some(Arc::clone(&plan)), Arc::clone(&query.groups));
+        let rows = rows.inspect(move |batch| {
+            if let Some(plan) = unchecked.take() {
+                groups.check_plan(&plan, batch.as_ref().map(drop));
+            }
+        });
         let rows = coalesce_rows(rows.map_err(from_datafusion).boxed());
         let rows = spawn_stream(rows, Arc::clone(&slot), &worker.threads, worker.memory.clone()).fuse().boxed();
         let (mut _release, senders) = (JoinSet::new(), Vec::from_iter(leases.iter().map(|own| own.commands.clone())));
@@ -158,15 +166,13 @@ impl StagedRun {
         let pool = Arc::clone(&self.query.pool);
         let first = tokio::select! {
             biased;
-            () = pool.wait_for_restart() => None,
+            () = pool.wait_for_restart() => return Err(Stop::from_query(&self.query).into()),
             setback = wait_for_setback(&mut self.leases) => return Err(setback),
             first = self.rows.next() => first,
         };
         // A dnode that has stopped the query also makes it fail, so the dnodes are asked before an error counts.
-        if !pool.begin_output() {
-            Event::stopped(&pool).check()?;
-        }
-        try_join_all(self.leases.iter_mut().map(|lease| lease.ask(Command::BeginOutput))).await?;
+        let remote = try_join_all(self.leases.iter_mut().map(|lease| lease.ask(Command::BeginOutput)));
+        try_join(lease::begin_output(&self.query).map(Event::check), remote).await?;
         if let Some(Err(error)) = &first
             && let Some(fallback) = Fallback::classify(error)
         {

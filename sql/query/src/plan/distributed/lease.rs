@@ -21,7 +21,7 @@ use super::channel::lost_worker;
 use super::execution::{Fallback, Setback};
 use super::task::{LocalQuery, QueryId, SessionValues, TaskReport};
 use super::worker::{HttpRequest, HttpResponse, Worker};
-use sql_context::memory::admission::{QueryPool, QuerySlot};
+use sql_context::memory::admission::QuerySlot;
 use syntax::pgvalue::tzdata;
 
 /// The gRPC method of leases.
@@ -64,27 +64,43 @@ pub(super) enum Command {
 pub(super) enum Event {
     /// The lease is granted, or output may begin.
     Ready,
-    /// The query must restart: with a slot, or else with smaller batches.
-    Stopped {
-        needs_slot: bool,
-    },
+    Stopped(Stop),
     Report(Vec<TaskReport>),
 }
 
 impl Event {
-    /// Returns the event for a query that its memory pool has stopped.
-    pub(super) fn stopped(pool: &QueryPool) -> Self {
-        Self::Stopped { needs_slot: pool.needs_slot() }
-    }
-
     /// Converts the event that reports a stop into its consequence.
     pub(super) fn check(self) -> Result<Self, Setback> {
-        match self {
-            Self::Stopped { needs_slot: true } => Err(Setback::NeedsSlots),
-            Self::Stopped { needs_slot: false } => {
-                Err(Setback::Failed(Fallback::Memory, error!(OutOfMemory, "the rows are too wide for full batches")))
+        if let Self::Stopped(stop) = self { Err(stop.into()) } else { Ok(self) }
+    }
+}
+
+/// The reason why the memory pool of a dnode has stopped a query.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Stop {
+    NoSlot,
+    /// A batch may have only this many groups.
+    LargeGroups(usize),
+    WideRows,
+}
+
+impl Stop {
+    pub(super) fn from_query(query: &LocalQuery) -> Self {
+        match query.pool.needs_slot() {
+            true => Self::NoSlot,
+            false => query.groups.smaller_batch().map_or(Self::WideRows, Self::LargeGroups),
+        }
+    }
+}
+
+impl From<Stop> for Setback {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::NoSlot => Self::NeedsSlots,
+            Stop::LargeGroups(groups) => Self::NeedsSmallerBatches(groups),
+            Stop::WideRows => {
+                Self::Failed(Fallback::Memory, error!(OutOfMemory, "the rows are too wide for full batches"))
             }
-            other => Ok(other),
         }
     }
 }
@@ -182,15 +198,23 @@ async fn next_event(query: &LocalQuery, commands: &mut Streaming<Vec<u8>>) -> Op
     loop {
         let command = tokio::select! {
             command = commands.message() => decode(command.ok()?.as_deref()).ok()?,
-            () = query.pool.wait_for_restart() => return Some(Event::stopped(&query.pool)),
+            () = query.pool.wait_for_restart() => return Some(Event::Stopped(Stop::from_query(query))),
         };
         match command {
-            Command::BeginOutput if query.pool.begin_output() => return Some(Event::Ready),
-            Command::BeginOutput => return Some(Event::stopped(&query.pool)),
+            Command::BeginOutput => return Some(begin_output(query).await),
             Command::ReleaseSlot => query.slot.release(),
             Command::Report => return Some(Event::Report(query.report_tasks())),
         }
     }
+}
+
+/// Ends the time in which a query can restart on this dnode, unless it must.
+pub(super) async fn begin_output(query: &LocalQuery) -> Event {
+    tokio::select! {
+        () = query.groups.wait_for_checks() => {}
+        () = query.pool.wait_for_restart() => {}
+    }
+    if query.pool.begin_output() { Event::Ready } else { Event::Stopped(Stop::from_query(query)) }
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {

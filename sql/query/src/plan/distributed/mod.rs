@@ -14,6 +14,7 @@ mod channel;
 mod codec;
 mod exchange;
 mod execution;
+mod groups;
 mod lease;
 mod placement;
 mod size;
@@ -36,7 +37,8 @@ pub(super) use task::TaskReport;
 pub use worker::{HttpRequest, HttpResponse, Peers, Worker};
 
 use super::rules::spills::{Strategy, has_hash_join};
-use super::runtime::query_state::QueryState;
+use super::runtime::batch_size::{apply_batch_size, pin_input_batches};
+use super::runtime::query_state::{QueryState, task_context};
 use super::{PlannedQuery, Planner};
 use crate::tables::PlanContext;
 use execution::{Fallback, Setback};
@@ -78,13 +80,14 @@ impl Planner {
         values: &[ScalarValue],
     ) -> Result<Staging> {
         let (mut strategy, mut policy, mut failure) = (Strategy::FASTEST, SlotPolicy::Try, None);
+        let mut batch_rows = None;
         loop {
             // Operators keep state, so each attempt has a plan of its own.
             let (state, plan) = self.build_physical(planned, values.to_vec(), strategy).await?;
-            let tasks = state.task_ctx();
+            let (resized, tasks) = resize_batches(&plan, state.task_ctx(), batch_rows).map_err(from_datafusion)?;
             let staged = match failure {
                 Some(obstacle) => Err(obstacle),
-                None => self.divide_plan(worker, planned, &plan, &tasks).await?,
+                None => self.divide_plan(worker, planned, &resized, &tasks).await?,
             };
             let staged = match staged {
                 Ok(staged) => staged,
@@ -98,6 +101,7 @@ impl Planner {
                     return Ok(Staging::Running(Box::new(run)));
                 }
                 Err(Setback::NeedsSlots) => policy = SlotPolicy::Wait,
+                Err(Setback::NeedsSmallerBatches(rows)) => batch_rows = Some(rows),
                 Err(Setback::Failed(Fallback::Memory, _)) if strategy.hash_joins && has_hash_join(&plan) => {
                     strategy.hash_joins = false;
                 }
@@ -154,4 +158,16 @@ impl Planner {
             return ScanSizes::estimate(self.plane.as_ref(), logical, plan, tasks, rows_min).await;
         }))
     }
+}
+
+/// Returns a plan and its context with `rows` groups in each batch, or as they are for `None`.
+fn resize_batches(
+    plan: &Plan,
+    tasks: Arc<TaskContext>,
+    rows: Option<usize>,
+) -> datafusion::common::Result<(Plan, Arc<TaskContext>)> {
+    let Some(rows) = rows else { return Ok((Arc::clone(plan), tasks)) };
+    let config = tasks.session_config();
+    let plan = apply_batch_size(pin_input_batches(Arc::clone(plan), config.batch_size())?, rows)?;
+    Ok((plan, task_context(tasks.session_id(), config.clone().with_batch_size(rows), tasks.runtime_env())))
 }

@@ -38,6 +38,7 @@ use crate::exec::rank::RankExec;
 use crate::exec::run_aggregate::RunAggregateExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::WalkExec;
+use crate::plan::runtime::batch_size::BatchSizeExec;
 use crate::plan::workarounds::dynamic_filters::find_source;
 use crate::plan::workarounds::nested_loops::SingleUseExec;
 use crate::tree::Tree;
@@ -373,6 +374,7 @@ fn is_table_name(key: &PhysicalExprRef, plan: &Plan) -> bool {
     let inputs = plan.children();
     let Some(input) = inputs.last().filter(|_| !plan.is::<UnionExec>()) else { return false };
     let keeps_columns = only_declares_properties(plan)
+        || plan.is::<BatchSizeExec>()
         || plan.is::<WalkExec>()
         || plan.is::<RankExec>()
         || plan.is::<PartitionWindowExec>()

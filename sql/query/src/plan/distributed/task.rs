@@ -31,15 +31,17 @@ use model::{DnodeId, error};
 use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::Plan;
 use super::channel::{QueryChannels, lost_worker, route_tasks};
 use super::exchange::StageExec;
+use super::groups::GroupCheck;
 use super::worker::Worker;
 use crate::exec::boilerplate::plan_methods;
 use crate::exec::encoding::coding_error;
+use crate::plan::runtime::batch_size::collects_groups;
 use crate::plan::runtime::query_state::task_context;
 use crate::tree::Tree;
 use sql_context::catalogs::CatalogContext;
@@ -127,6 +129,7 @@ pub(in crate::plan) struct TaskReport {
 pub(super) struct LocalQuery {
     pub(super) pool: Arc<QueryPool>,
     pub(super) slot: Arc<QuerySlot>,
+    pub(super) groups: Arc<GroupCheck>,
     channels: QueryChannels,
     config: SessionConfig,
     /// The tasks, by their execution and stage.
@@ -143,8 +146,11 @@ impl LocalQuery {
         session: SessionValues,
         slot: Arc<QuerySlot>,
     ) -> model::Result<Arc<Self>> {
+        let admission = worker.memory.admission();
+        let pool = Arc::new(QueryPool::new(admission, &slot));
         let query = Arc::new(Self {
-            pool: Arc::new(QueryPool::new(worker.memory.admission(), &slot)),
+            groups: Arc::new(GroupCheck::new(Arc::clone(&pool), session.batch_rows, admission.quota())),
+            pool,
             slot,
             channels: QueryChannels { worker: Arc::clone(worker), query: id, received: Arc::default() },
             config: session.into_config(worker)?,
@@ -188,14 +194,16 @@ impl LocalQuery {
     ) -> Result<()> {
         let context = self.create_context(self.config.clone().with_extension(position))?;
         let create = || {
+            let groups = Arc::clone(&self.groups);
             let (definition, rows, bytes) = (Arc::clone(definition), AtomicU64::new(0), AtomicU64::new(0));
-            Arc::new(Task { definition, context, plan: OnceLock::new(), rows, bytes })
+            Arc::new(Task { definition, context, groups, plan: OnceLock::new(), rows, bytes })
         };
         let task = Arc::clone(self.tasks.lock().entry((definition.execution, definition.stage)).or_insert_with(create));
         let (worker, pool) = (Arc::clone(&self.channels.worker), Arc::clone(&self.pool));
+        let delay = self.groups.delay_output();
         let compute = async move {
             let ending = tokio::select! {
-                sent = task.send_partition(&worker, &pool, partition, &output) => sent,
+                sent = task.send_partition(&worker, &pool, partition, delay, &output) => sent,
                 () = output.closed() => return,
             };
             let _ =
@@ -218,6 +226,7 @@ impl Drop for LocalQuery {
 struct Task {
     definition: Arc<TaskDefinition>,
     context: Arc<TaskContext>,
+    groups: Arc<GroupCheck>,
     /// The operators, which the first partition decodes.
     plan: OnceLock<model::Result<(Plan, SpillGuard)>>,
     rows: AtomicU64,
@@ -230,6 +239,7 @@ impl Task {
         worker: &Worker,
         pool: &Arc<QueryPool>,
         partition: usize,
+        delay: watch::Receiver<()>,
         output: &mpsc::Sender<Result<RecordBatch, Ending>>,
     ) -> model::Result<()> {
         fail::fail_point!("query.task");
@@ -238,9 +248,13 @@ impl Task {
             Ok((Arc::clone(&plan), worker.memory.track_spills(&plan)))
         };
         let (plan, _) = self.plan.get_or_init(decode).as_ref().map_err(Clone::clone)?;
+        let mut delay = Some(delay).filter(|_| collects_groups(plan));
         let rows = ScopedStream::start(pool, || plan.execute(partition, Arc::clone(&self.context)));
         let mut rows = rows.map_err(from_datafusion)?;
         while let Some(batch) = rows.next().await {
+            if let Some(_delay) = delay.take() {
+                self.groups.check_plan(plan, batch.as_ref().map(drop));
+            }
             let batch = batch.map_err(from_datafusion)?;
             self.rows.fetch_add(batch.num_rows() as u64, Ordering::Relaxed);
             self.bytes.fetch_add(cell_bytes(&batch) as u64, Ordering::Relaxed);

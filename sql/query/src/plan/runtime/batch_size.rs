@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::filter::FilterExec;
@@ -17,6 +17,7 @@ use datafusion::physical_plan::unnest::UnnestExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
 use crate::exec::boilerplate::plan_methods;
+use crate::exec::encoding::{Decoder, Encoder, Portable};
 use crate::exec::rebatch::limit_batch_size;
 use crate::tree::Tree;
 
@@ -25,7 +26,7 @@ const STATE_BATCHES_MIN: usize = 64;
 
 /// Limits batches to `rows` rows in the operators that ignore the session's batch size. A filter keeps the size that it
 /// was planned with. Row generators and `unnest` need an operator above them that splits their batches.
-pub(super) fn apply_batch_size(plan: Arc<dyn ExecutionPlan>, rows: usize) -> Result<Arc<dyn ExecutionPlan>> {
+pub(in crate::plan) fn apply_batch_size(plan: Arc<dyn ExecutionPlan>, rows: usize) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.is::<BatchSizeExec>() {
         return Ok(plan);
     }
@@ -44,9 +45,31 @@ fn as_collecting_aggregate(plan: &Arc<dyn ExecutionPlan>) -> Option<&AggregateEx
     states.any(|state| matches!(state.data_type(), DataType::List(_))).then_some(aggregate)
 }
 
+/// Returns whether a plan has an aggregation for which [`find_smaller_batch`] may ask for a restart.
+pub(in crate::plan) fn collects_groups(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.exists(|node| Ok(as_collecting_aggregate(node).is_some())).unwrap_or(false)
+}
+
+/// Returns the batch size with which a plan must restart, if its spilled groups are too large to be merged in batches of
+/// `rows`. It has its first result, which can be a batch although another partition is about to fail.
+pub(in crate::plan) fn find_smaller_batch(
+    plan: &Arc<dyn ExecutionPlan>,
+    first: Result<(), &DataFusionError>,
+    rows: usize,
+    quota: usize,
+) -> Option<usize> {
+    let excess_allowed = match first.map_err(DataFusionError::find_root) {
+        Ok(()) => 16,
+        Err(DataFusionError::ResourcesExhausted(_)) => 1,
+        Err(_) => return None,
+    };
+    let groups = estimate_groups_per_batch(plan, quota)?;
+    (groups * excess_allowed < rows).then(|| groups.min(rows / 2))
+}
+
 /// Estimates how many groups a batch may have, from what the collecting aggregations of a running plan have spilled.
 /// Returns `None` if they have spilled nothing.
-pub(super) fn estimate_groups_per_batch(plan: &Arc<dyn ExecutionPlan>, quota: usize) -> Option<usize> {
+fn estimate_groups_per_batch(plan: &Arc<dyn ExecutionPlan>, quota: usize) -> Option<usize> {
     let estimate = || {
         let metrics = as_collecting_aggregate(plan)?.metrics()?;
         // A group can have a part in each file of its partition, and all partitions merge at the same time.
@@ -57,7 +80,7 @@ pub(super) fn estimate_groups_per_batch(plan: &Arc<dyn ExecutionPlan>, quota: us
 }
 
 /// Lets the inputs of the lowest collecting aggregations keep batches of `rows` rows.
-pub(super) fn pin_input_batches(plan: Arc<dyn ExecutionPlan>, rows: usize) -> Result<Arc<dyn ExecutionPlan>> {
+pub(in crate::plan) fn pin_input_batches(plan: Arc<dyn ExecutionPlan>, rows: usize) -> Result<Arc<dyn ExecutionPlan>> {
     plan.transform_up(|node| {
         let reads_rows = as_collecting_aggregate(&node).is_some_and(|aggregate| {
             !matches!(aggregate.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned)
@@ -72,9 +95,20 @@ pub(super) fn pin_input_batches(plan: Arc<dyn ExecutionPlan>, rows: usize) -> Re
 
 /// Runs its input with a batch size of its own.
 #[derive(Debug)]
-struct BatchSizeExec {
+pub(in crate::plan) struct BatchSizeExec {
     input: Arc<dyn ExecutionPlan>,
     rows: usize,
+}
+
+impl Portable for BatchSizeExec {
+    fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
+        to.put_plan(&self.input)?;
+        to.put(&self.rows)
+    }
+
+    fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(Self { input: from.take_plan()?, rows: from.take()? }))
+    }
 }
 
 impl DisplayAs for BatchSizeExec {

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use datafusion::error::DataFusionError;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::execution_plan::reset_plan_states;
@@ -17,7 +16,7 @@ use futures::{StreamExt, TryStreamExt};
 use model::Result;
 use model::scan::RowStream;
 
-use super::batch_size::{apply_batch_size, estimate_groups_per_batch, pin_input_batches};
+use super::batch_size::{apply_batch_size, find_smaller_batch, pin_input_batches};
 use crate::exec::end_rows::SharedReads;
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::{QueryPool, QuerySlot};
@@ -88,18 +87,13 @@ impl QueryExecution {
     }
 
     /// Requests a restart with smaller batches if spilled groups are too large to be merged. `first` is the query's first
-    /// result. It can be a batch although another partition is about to fail.
+    /// result.
     fn fit_spilled_groups(&mut self, first: &datafusion::common::Result<RecordBatch>) -> Result<()> {
-        let excess_allowed = match first.as_ref().map_err(DataFusionError::find_root) {
-            _ if !self.spill_guard.may_have_spilled() => return Ok(()),
-            Ok(_) => 16,
-            Err(DataFusionError::ResourcesExhausted(_)) => 1,
-            Err(_) => return Ok(()),
-        };
         let rows = self.slot.batch_rows().unwrap_or_else(|| self.tasks.session_config().batch_size());
-        if let Some(groups) = estimate_groups_per_batch(&self.plan, self.memory.admission().quota())
-            && groups * excess_allowed < rows
-            && self.pool.request_restart(groups.min(rows / 2))
+        if self.spill_guard.may_have_spilled()
+            && let Some(groups) =
+                find_smaller_batch(&self.plan, first.as_ref().map(drop), rows, self.memory.admission().quota())
+            && self.pool.request_restart(groups)
         {
             self.plan = pin_input_batches(Arc::clone(&self.plan), rows).map_err(from_datafusion)?;
         }

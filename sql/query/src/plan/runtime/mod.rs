@@ -1,6 +1,6 @@
 //! Runs queries: the threads that plan large ones, the execution of a physical plan, and the stream of its results.
 
-mod batch_size;
+pub(super) mod batch_size;
 pub(super) mod execution;
 pub(super) mod inline;
 pub(super) mod planner_pool;

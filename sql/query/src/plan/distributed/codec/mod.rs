@@ -63,6 +63,7 @@ use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::WalkExec;
 use crate::exec::table_order::TableOrderExec;
 use crate::plan::rules::coalesce::{GATHER_NAME, gather_batches};
+use crate::plan::runtime::batch_size::BatchSizeExec;
 use crate::plan::workarounds::fence::FenceExec;
 use crate::plan::workarounds::nested_loops::SingleUseExec;
 use functions::FunctionTable;
@@ -87,7 +88,7 @@ impl OperatorCodec {
 
 /// The operators that can run on another dnode. Each computes a partition from the same partition of its inputs, unless
 /// `placement` has a rule for it.
-const OPERATORS: [OperatorCodec; 16] = [
+const OPERATORS: [OperatorCodec; 17] = [
     OperatorCodec { applies: is_builtin, encode: encode_builtin, decode: decode_builtin },
     OperatorCodec::of::<VgroupScanExec>(),
     OperatorCodec::of::<VgroupAggregateExec>(),
@@ -100,6 +101,7 @@ const OPERATORS: [OperatorCodec; 16] = [
     OperatorCodec::of::<RankExec>(),
     OperatorCodec::of::<NearestExec>(),
     OperatorCodec::of::<SingleUseExec>(),
+    OperatorCodec::of::<BatchSizeExec>(),
     OperatorCodec::of::<BroadcastExec>(),
     OperatorCodec { applies: |plan| plan.is_network_boundary(), encode: encode_boundary, decode: decode_boundary },
     OperatorCodec {
