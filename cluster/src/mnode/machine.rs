@@ -16,8 +16,9 @@ use storage::wal::GroupState;
 use tokio::sync::watch;
 
 use super::CatalogFile;
-use crate::codec::{decode, encode};
+use crate::codec::decode;
 use crate::raft::machine::{SnapshotWithMeta, StateMachine};
+use crate::raft::messages::Encoded;
 use crate::raft::network::Snapshot;
 use crate::raft::types::{ApplyResult, LogId, Membership, Payload, SnapshotMeta, StoredMembership, log_id, position};
 use crate::world::run_blocking;
@@ -94,11 +95,8 @@ impl CatalogMachine {
         let _writing = self.0.write_lock.lock();
         let (meta, file) = {
             let state = self.0.state.lock();
-            let membership = state
-                .membership
-                .log_id()
-                .as_ref()
-                .map(|at| (position(at), encode(state.membership.membership()).to_vec()));
+            let membership =
+                state.membership.log_id().as_ref().map(|at| (position(at), state.membership.membership().encode()));
             let applied = state.applied;
             let meta = SnapshotMeta { last_log_id: applied, last_membership: state.membership.clone() };
             let catalog = Catalog::clone(&self.catalog());
@@ -153,7 +151,7 @@ fn decode_state(bytes: Bytes) -> Result<(State, Catalog), Halt> {
     let membership = match file.membership {
         None => StoredMembership::default(),
         Some((at, encoded)) => {
-            let membership = decode(&encoded).map_err(|_| Halt::corrupt("mnode/catalog"))?;
+            let membership = Membership::decode(&encoded).map_err(|_| Halt::corrupt("mnode/catalog"))?;
             StoredMembership::new(Some(log_id(at)), membership)
         }
     };
@@ -236,7 +234,7 @@ mod tests {
     use super::*;
 
     fn entry(index: u64, change: CatalogChange) -> (LogId, Payload) {
-        let command = crate::raft::types::Command(encode(&Proposal { change, stamp_ms: 1 }));
+        let command = crate::raft::types::Command(crate::codec::encode(&Proposal { change, stamp_ms: 1 }));
         (log_id(Position { term: 1, node: 1, index }), Payload::Normal(command))
     }
 

@@ -212,7 +212,7 @@ impl From<Heartbeat> for Request {
     }
 }
 
-/// A message between two replicas of a group. The payloads are encoded by `raft::types`.
+/// A message between two replicas of a group. The payloads are encoded by `raft::messages`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RaftCall {
     /// Append entries, or a heartbeat.

@@ -1,6 +1,7 @@
 //! The handle to one replica of a Raft group, through which the rest of the crate proposes, reads and changes
 //! membership.
 
+mod calls;
 mod proposal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,21 +15,20 @@ use model::VgroupId;
 use model::catalog::is_witness;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, LinearizableReadError, RaftError};
-use openraft::raft::{AppendEntriesRequest, ClientWriteResult, VoteRequest, VoteResponse};
+use openraft::raft::ClientWriteResult;
 use openraft::{LinearizerOption, Raft, ServerState};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::config::build_config;
 use super::log_store::LogStore;
-use super::machine::{MachineAdapter, SnapshotWithMeta, StateMachine};
-use super::network::{ConnectionFactory, ReceivedSnapshot, Snapshot, SnapshotTransfers};
+use super::machine::{MachineAdapter, StateMachine};
+use super::network::{ConnectionFactory, SnapshotTransfers};
 use super::quiescence::Quiescence;
-use super::types::{LogId, Member, SnapshotMeta, Types, Vote};
+use super::types::{LogId, Member, Types};
 use super::witness_gate::{GateTimeouts, LeaderView, WitnessGate};
 use crate::Settings;
-use crate::codec::{decode, encode};
-use crate::peers::{Network, RaftCall};
+use crate::peers::Network;
 use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::unsynced_marker::UnsyncedMarker;
 use crate::world::spawn_task;
@@ -194,7 +194,7 @@ impl Group {
         if self.is_sole_voter() || self.votes_from <= Instant::now() {
             return;
         }
-        self.raft.runtime_config().elect(false);
+        self.quiescence.set_may_campaign(false);
         let (group, until) = (Arc::downgrade(self), self.votes_from);
         spawn_task(async move {
             tokio::time::sleep_until(until).await;
@@ -208,7 +208,7 @@ impl Group {
 
     /// Enables elections on this replica, unless it is a witness.
     pub(super) fn allow_campaigns(&self) {
-        self.raft.runtime_config().elect(!is_witness(self.replica));
+        self.quiescence.set_may_campaign(!is_witness(self.replica));
     }
 
     /// Initializes the membership of a new group. The replicas try one after another. `before` is the number of
@@ -253,11 +253,11 @@ impl Group {
 
     async fn campaign_if_sole_voter(&self) -> io::Result<()> {
         if self.is_sole_voter() {
-            self.raft.runtime_config().elect(true);
+            self.quiescence.set_may_campaign(true);
             return self.raft.trigger().elect(false).await.map_err(io::Error::other);
         }
         if self.unsynced.is_set() {
-            self.raft.runtime_config().elect(false);
+            self.quiescence.set_may_campaign(false);
         }
         Ok(())
     }
@@ -476,63 +476,6 @@ impl Group {
         near.filter(answers).collect()
     }
 
-    /// Handles a Raft message from another replica, and returns the encoded response.
-    pub(crate) async fn handle_call(&self, call: RaftCall) -> io::Result<Vec<u8>> {
-        if self.stopping.load(Ordering::Acquire) {
-            return Err(io::Error::other("the replica is shutting down"));
-        }
-        let failed = |error: RaftError<Types>| io::Error::other(error);
-        let bytes = match call {
-            RaftCall::Append(rpc) => {
-                let response = self.raft.append_entries(decode(&rpc)?).await.map_err(failed)?;
-                encode(&response)
-            }
-            RaftCall::Vote(rpc) => encode(&self.handle_vote(decode(&rpc)?, false).await?),
-            RaftCall::PreVote(rpc) => encode(&self.handle_vote(decode(&rpc)?, true).await?),
-            RaftCall::Transfer(_) if self.unsynced.is_set() || is_witness(self.replica) => {
-                return Err(io::Error::other(
-                    "cannot transfer leadership to a witness or to a replica that may have lost unsynced entries",
-                ));
-            }
-            RaftCall::Transfer(rpc) => {
-                let answer = self.raft.handle_transfer_leader(decode(&rpc)?).await.map_err(io::Error::other)?;
-                encode(&answer)
-            }
-            RaftCall::SnapshotPart(part) => {
-                self.inbox.receive_part(&part)?;
-                encode(&())
-            }
-            RaftCall::SnapshotInstall { transfer, vote, meta, parts } => {
-                let (vote, meta): (Vote, SnapshotMeta) = (decode(&vote)?, decode(&meta)?);
-                let snapshot = match parts {
-                    0 => Snapshot::MetadataOnly,
-                    _ => Snapshot::Received(ReceivedSnapshot::new(
-                        self.inbox.complete(transfer, parts)?,
-                        self.store.clone(),
-                    )),
-                };
-                self.truncate_conflicts(vote, meta.last_log_id).await?;
-                let snapshot = SnapshotWithMeta { meta, snapshot };
-                let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-                encode(&response.vote)
-            }
-            RaftCall::Standing => return Ok(self.encode_log_status()),
-            RaftCall::LastLogId => encode(&self.raft.is_leader().then(|| self.store.log().state().last).flatten()),
-        };
-        Ok(bytes.to_vec())
-    }
-
-    /// Removes the log entries that conflict with an incoming snapshot, which ends at `last`. If the local entry at
-    /// that index differs, it and all later entries are removed. This is done by simulating an empty append from the
-    /// leader.
-    ///
-    /// Without this step, openraft would remove everything after the last entry that it knows to be committed. After a
-    /// restart, that can include acknowledged entries. A crash before the snapshot is installed would lose them.
-    async fn truncate_conflicts(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
-        let says = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
-        self.raft.append_entries(says).await.map(drop).map_err(io::Error::other)
-    }
-
     /// Lets a replica that may have lost log entries vote again, but only for candidates whose log reaches `end`.
     pub(super) fn set_vote_floor(&self, end: Option<LogId>) {
         *self.vote_floor.lock() = Some(end);
@@ -541,28 +484,6 @@ impl Group {
     /// Starts an election if a pre-vote shows that a quorum would vote for this replica.
     pub(super) async fn campaign(&self) -> io::Result<()> {
         self.raft.trigger().elect(true).await.map_err(io::Error::other)
-    }
-
-    /// Handles a vote request. If `before` is true, the request is a pre-vote.
-    ///
-    /// A replica that has just started refuses to vote. A replica that may have lost log entries votes only for a
-    /// candidate that has those entries (see `recovery_election.rs`).
-    async fn handle_vote(&self, request: VoteRequest<Types>, before: bool) -> io::Result<VoteResponse<Types>> {
-        let lacks = || self.vote_floor.lock().is_none_or(|end| request.last_log_id < end);
-        let is_led = !request.leadership_transfer && self.quiescence.has_live_leader();
-        if is_led || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
-            let vote = self.raft.metrics().borrow_watched().vote;
-            return Ok(VoteResponse::new(vote, None, false));
-        }
-        let end = request.last_log_id;
-        let answer = if before { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
-        let answer = answer.map_err(io::Error::other)?;
-        // The candidate cannot win, but this replica may, so campaign now instead of waiting for the election timeout.
-        // This has no effect while the leader is still in contact.
-        if before && end < answer.last_log_id && !is_witness(self.replica) && !self.unsynced.is_set() {
-            self.campaign().await?;
-        }
-        Ok(answer)
     }
 
     /// Returns whether this replica may have lost unsynced entries that it had acknowledged.

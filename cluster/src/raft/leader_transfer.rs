@@ -1,21 +1,15 @@
 //! Transfers leadership to another replica, either before this replica stops or on request.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use model::catalog::is_witness;
-use openraft::raft::VoteRequest;
 
 use super::group::Group;
-use super::types::{Types, Vote, log_id};
-use crate::world::spawn_task;
+use super::types::Types;
 
 /// The maximum lag, in entries, of a voter that may receive the leadership.
 const LAG_ENTRIES_MAX: u64 = 64;
-
-/// The interval between a leader's attempts to step down after a failed leader transfer.
-const STEP_DOWN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Group {
     /// Transfers leadership to a caught-up voter before this replica stops, so that the group does not wait for an
@@ -35,47 +29,26 @@ impl Group {
 
     /// Starts a leader transfer to replica `to`. From then on, this replica rejects all requests.
     pub(crate) async fn start_transfer(&self, to: u64) -> io::Result<()> {
+        if self.is_unsynced() {
+            // It may not campaign, so it could not recover from a failed transfer.
+            return Err(io::Error::other("the leader is still recovering from a power failure"));
+        }
         self.quiescence.wake_leader();
         self.raft.trigger().transfer_leader(to).await.map_err(io::Error::other)
     }
 
     /// Transfers leadership to replica `heir` and waits for it to take over. `heir` must stay in the group.
     ///
-    /// If that takes longer than one leader lease, aborts the transfer and fails. Any replica, including this one, may
-    /// then campaign. The work runs in its own task, so it finishes even if the caller stops waiting.
-    pub(crate) async fn transfer_leadership(self: &Arc<Self>, heir: u64) -> io::Result<()> {
-        let Some(term) = self.leading_term() else { return Err(io::Error::other("this replica is not the leader")) };
-        let group = Arc::clone(self);
-        let handing_over = spawn_task(async move {
-            group.start_transfer(heir).await?;
-            let leads = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader == Some(heir);
-            if group.raft.wait(Some(group.lease)).metrics(leads, "leader transfer").await.is_ok() {
-                return Ok(());
-            }
-            group.abort_transfer(term, heir).await?;
-            let what = format!("leader transfer to replica {heir} of {} timed out", group.id);
-            Err(io::Error::new(io::ErrorKind::TimedOut, what))
-        });
-        handing_over.await.map_err(io::Error::other)?
-    }
-
-    /// Aborts a leader transfer that has failed.
-    ///
-    /// In openraft, a leader that has started a transfer is stuck until it steps down. It cannot even campaign. So this
-    /// replica sends itself a vote request in the name of `heir`. Granting that vote makes it a follower, and it then
-    /// campaigns. If `heir` was in fact elected, the campaign fails.
-    async fn abort_transfer(&self, term: u64, heir: u64) -> io::Result<()> {
-        #[cfg(test)]
-        if crate::tests::simulation::rules::SafetyRule::FailedTransfersAbort.is_broken() {
-            return Ok(());
+    /// Fails if that takes longer than one leader lease. This replica then campaigns after its election timeout.
+    pub(crate) async fn transfer_leadership(&self, heir: u64) -> io::Result<()> {
+        if !self.is_leader() {
+            return Err(io::Error::other("this replica is not the leader"));
         }
-        while self.leading_term() == Some(term) {
-            let last_log_id = self.last_position().map(log_id);
-            let asked = VoteRequest { vote: Vote::new(term + 1, heir), last_log_id, leadership_transfer: true };
-            self.raft.vote(asked).await.map_err(io::Error::other)?;
-            self.campaign().await?;
-            tokio::time::sleep(STEP_DOWN_RETRY_INTERVAL).await;
-        }
-        Ok(())
+        self.start_transfer(heir).await?;
+        let leads = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader == Some(heir);
+        self.raft.wait(Some(self.lease)).metrics(leads, "leader transfer").await.map(drop).map_err(|_| {
+            let what = format!("leader transfer to replica {heir} of {} timed out", self.id);
+            io::Error::new(io::ErrorKind::TimedOut, what)
+        })
     }
 }

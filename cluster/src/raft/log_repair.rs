@@ -7,11 +7,12 @@ use std::io;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use storage::wal::Position;
 
+use super::messages::{AppendResponse, Encoded};
 use super::types::{Command, Entry, Types, Vote, log_id};
-use crate::codec::{decode, encode};
+use crate::codec::decode;
 use crate::peers::RaftCall;
 
 /// No replica has this id.
@@ -37,9 +38,9 @@ pub(crate) async fn append_committed<F: Future<Output = io::Result<Vec<u8>>>>(
             entries: entries.iter().map(to_entry).collect(),
             leader_commit: None,
         };
-        match decode(&call(RaftCall::Append(encode(&request).to_vec())).await?)? {
-            AppendEntriesResponse::<Types>::HigherVote(vote) => term = vote.leader_id.term.max(term + 1),
-            response => return Ok(response.is_success()),
+        match decode(&call(RaftCall::Append(request.encode())).await?)? {
+            AppendResponse::HigherVote(vote) => term = Vote::from(vote).leader_id.term.max(term + 1),
+            response => return Ok(matches!(response, AppendResponse::Success)),
         }
     }
 }

@@ -22,8 +22,8 @@ use parking_lot::{Mutex, RwLock};
 use storage::Halt;
 use storage::wal::{GroupLog, Position, Record, Wal};
 
-use super::types::{Command, Entry, LogId, Types, Vote, log_id, position};
-use crate::codec::{decode, encode};
+use super::messages::Encoded;
+use super::types::{Command, Entry, LogId, Membership, Types, Vote, log_id, position};
 
 /// The maximum payload bytes that one read of the log loads into memory.
 const READ_BYTES_MAX: usize = 8 << 20;
@@ -142,7 +142,7 @@ impl LogStore {
 
     /// Returns the saved vote, if there is one.
     pub(super) fn vote(&self) -> io::Result<Option<Vote>> {
-        self.log.state().vote.map(|bytes| decode(&bytes)).transpose()
+        self.log.state().vote.map(|bytes| Vote::decode(&bytes)).transpose()
     }
 
     /// Reads the entries in `from..to`, up to about `bytes_max` bytes of payload.
@@ -156,7 +156,7 @@ fn entry_to_record(entry: Entry) -> Record {
     let (kind, payload) = match entry.payload {
         EntryPayload::Blank => (BLANK, bytes::Bytes::new()),
         EntryPayload::Normal(Command(payload)) => (NORMAL, payload),
-        EntryPayload::Membership(membership) => (MEMBERSHIP, encode(&membership)),
+        EntryPayload::Membership(membership) => (MEMBERSHIP, membership.encode().into()),
     };
     Record { position: position(&entry.log_id), kind, payload }
 }
@@ -165,7 +165,7 @@ fn record_to_entry(record: Record) -> io::Result<Entry> {
     let payload = match record.kind {
         BLANK => EntryPayload::Blank,
         NORMAL => EntryPayload::Normal(Command(record.payload)),
-        MEMBERSHIP => EntryPayload::Membership(decode(&record.payload)?),
+        MEMBERSHIP => EntryPayload::Membership(Membership::decode(&record.payload)?),
         kind => {
             let message = format!("log entry {} has kind {kind}, which this version does not support", record.position);
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -250,7 +250,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.save_encoded_vote(encode(vote)).await
+        self.save_encoded_vote(vote.encode().into()).await
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>

@@ -8,6 +8,7 @@ mod leader_transfer;
 pub(crate) mod log_repair;
 pub(crate) mod log_store;
 pub(crate) mod machine;
+pub(crate) mod messages;
 pub(crate) mod network;
 pub(crate) mod quiescence;
 pub(crate) mod recovery_election;

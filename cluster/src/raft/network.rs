@@ -14,25 +14,27 @@ use model::catalog::is_witness;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend, RaftNetworkV2};
 use parking_lot::Mutex;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use storage::wal::GroupLog;
 use tokio::time::Instant;
 
 use super::log_store::LogStore;
+use super::messages::{AppendResponse, Encoded, encode_vote_request};
 use super::types::{Command, LogId, Member, SnapshotMeta, Types, Vote};
 use super::witness_gate::WitnessGate;
-use crate::codec::{decode, encode};
+use crate::codec::decode;
 use crate::peers::{Heartbeat, Network, RaftCall, Request, Response, SNAPSHOT_PART_BYTES, SnapshotPart};
 use crate::world::run_blocking;
 
 /// A heartbeat with a shorter timeout than this is sent immediately instead of being batched.
 const BATCHING_TTL_MIN: Duration = Duration::from_millis(100);
+
+const DEPOSED: &str = "this replica is no longer the leader";
 
 /// The contents of a snapshot, for any kind of group.
 #[derive(Clone)]
@@ -196,6 +198,11 @@ impl ReplicaConnection {
         self.decode_response(self.network.call(&self.endpoint, request).await)
     }
 
+    /// Sends a call whose response is a type of openraft.
+    async fn exchange<Answer: Encoded>(&self, call: RaftCall) -> Result<Answer, Unreachable<Types>> {
+        Answer::from_layout(self.call(call).await?).map_err(|error| Unreachable::new(&error))
+    }
+
     fn decode_response<Answer: DeserializeOwned>(
         &self,
         answer: Result<Response, crate::peers::Unreachable>,
@@ -228,9 +235,12 @@ impl ReplicaConnection {
         let transfer = rand::random::<u64>();
         self.parts_sent.store(0, Ordering::Relaxed);
         if is_witness(self.replica) {
-            self.gate.wait_until_sendable(meta.last_log_id.as_ref().map_or(0, |last| last.index), &mut None).await;
-            let (vote, meta) = (encode_to_vec(&vote), encode_to_vec(&meta));
-            return self.call(RaftCall::SnapshotInstall { transfer, vote, meta, parts: 0 }).await;
+            let last = meta.last_log_id.as_ref().map_or(0, |last| last.index);
+            if !self.gate.wait_until_sendable(vote.leader_id.term, last, &mut None).await {
+                return Err(Unreachable::from_string(DEPOSED));
+            }
+            let (vote, meta) = (vote.encode(), meta.encode());
+            return self.exchange(RaftCall::SnapshotInstall { transfer, vote, meta, parts: 0 }).await;
         }
         let failed = |error: std::io::Error| Unreachable::new(&error);
         let meta = match snapshot {
@@ -251,9 +261,9 @@ impl ReplicaConnection {
                 return Err(Unreachable::from_string("cannot forward a received snapshot to another replica"));
             }
         };
-        let (vote, meta) = (encode_to_vec(&vote), encode_to_vec(&meta));
+        let (vote, meta) = (vote.encode(), meta.encode());
         let parts = self.parts_sent.load(Ordering::Relaxed);
-        self.call(RaftCall::SnapshotInstall { transfer, vote, meta, parts }).await
+        self.exchange(RaftCall::SnapshotInstall { transfer, vote, meta, parts }).await
     }
 
     async fn send_directory(&self, transfer: u64, directory: &Path) -> Result<(), Unreachable<Types>> {
@@ -342,11 +352,7 @@ fn list_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
 /// Returns whether an encoded [`RaftCall::Append`] contains entries, rather than being a heartbeat.
 #[cfg(test)]
 pub(crate) fn append_has_entries(append: &[u8]) -> bool {
-    decode::<AppendEntriesRequest<Types>>(append).is_ok_and(|append| !append.entries.is_empty())
-}
-
-fn encode_to_vec<T: Serialize>(value: &T) -> Vec<u8> {
-    encode(value).to_vec()
+    AppendEntriesRequest::<Types>::decode(append).is_ok_and(|append| !append.entries.is_empty())
 }
 
 impl RaftNetworkV2<Types> for ReplicaConnection {
@@ -356,11 +362,13 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
         &mut self,
         mut rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         if is_witness(self.replica)
             && let Some(last) = rpc.entries.last().map(|entry| entry.log_id.index)
         {
-            self.gate.wait_until_sendable(last, &mut self.witness_caught_up_at).await;
+            if !self.gate.wait_until_sendable(rpc.vote.leader_id.term, last, &mut self.witness_caught_up_at).await {
+                return Err(Unreachable::from_string(DEPOSED).into());
+            }
             for entry in &mut rpc.entries {
                 if let EntryPayload::Normal(command) = &mut entry.payload {
                     *command = Command(Bytes::new());
@@ -373,12 +381,16 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             )
             .into());
         }
-        let append = encode_to_vec(&rpc);
-        if !self.heartbeats_only || option.hard_ttl() < BATCHING_TTL_MIN || self.waking.load(Ordering::Acquire) {
-            return Ok(self.call(RaftCall::Append(append)).await?);
-        }
-        let heartbeat = Heartbeat { group: self.group, replica: self.replica, append };
-        Ok(self.decode_response(self.network.send_heartbeat(&self.endpoint, heartbeat).await)?)
+        let append = rpc.encode();
+        let is_urgent =
+            !self.heartbeats_only || option.hard_ttl() < BATCHING_TTL_MIN || self.waking.load(Ordering::Acquire);
+        let message = Heartbeat { group: self.group, replica: self.replica, append };
+        let answer = match is_urgent {
+            true => self.network.call(&self.endpoint, message.into()).await,
+            false => self.network.send_heartbeat(&self.endpoint, message).await,
+        };
+        let response: AppendResponse = self.decode_response(answer)?;
+        Ok(response.into_result(&rpc).map_err(|error| Unreachable::new(&error))?)
     }
 
     async fn vote(
@@ -386,7 +398,7 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
         rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::Vote(encode_to_vec(&rpc))).await?)
+        Ok(self.exchange(RaftCall::Vote(encode_vote_request(&rpc))).await?)
     }
 
     async fn pre_vote(
@@ -394,7 +406,7 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
         rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::PreVote(encode_to_vec(&rpc))).await?)
+        Ok(self.exchange(RaftCall::PreVote(encode_vote_request(&rpc))).await?)
     }
 
     async fn full_snapshot(
@@ -416,6 +428,6 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
         request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::Transfer(encode_to_vec(&request))).await?)
+        Ok(self.exchange(RaftCall::Transfer(request.encode())).await?)
     }
 }

@@ -55,6 +55,8 @@ struct State {
     last_active: Instant,
     /// Whether the replica was used since the last poll.
     used: bool,
+    /// Whether the replica may campaign while its timers run.
+    may_campaign: bool,
     /// For each follower, when this leader sent the latest idle-mode (quiescent) heartbeat that the follower accepted.
     accepted: BTreeMap<u64, Instant>,
 }
@@ -81,8 +83,14 @@ impl Quiescence {
         waking: Arc<AtomicBool>,
     ) -> Self {
         let now = Instant::now();
-        let state =
-            State { mode: TimerMode::Starting, since: now, last_active: now, used: false, accepted: BTreeMap::new() };
+        let state = State {
+            mode: TimerMode::Starting,
+            since: now,
+            last_active: now,
+            used: false,
+            may_campaign: raft.runtime_config().is_elect_enabled(),
+            accepted: BTreeMap::new(),
+        };
         Self {
             metrics: raft.metrics(),
             raft,
@@ -144,6 +152,18 @@ impl Quiescence {
         self.waking.store(matches!(state.mode, TimerMode::Leading { .. }), Ordering::Release);
         (state.mode, state.since, state.last_active) = (mode, now, now);
         self.raft.runtime_config().tick(matches!(mode, TimerMode::Awake));
+        self.update_election_timer(state);
+    }
+
+    /// Allows or forbids this replica to campaign after an election timeout.
+    pub(super) fn set_may_campaign(&self, may_campaign: bool) {
+        let state = &mut *self.state.lock();
+        state.may_campaign = may_campaign;
+        self.update_election_timer(state);
+    }
+
+    fn update_election_timer(&self, state: &State) {
+        self.raft.runtime_config().elect(state.may_campaign && !matches!(state.mode, TimerMode::Following { .. }));
     }
 
     /// Restarts an idle follower's Raft timers at `deadline`, unless the leader sends a heartbeat first. openraft's

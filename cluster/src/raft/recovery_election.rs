@@ -26,22 +26,23 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use storage::wal::{GroupState, Position};
 
 use super::group::Group;
+use super::messages::{Encoded, encode_vote_request};
 use super::types::{LogId, Member, Types, Vote, log_id};
 use crate::codec::{decode, encode};
 use crate::peers::{Network, RaftCall, Request, Response};
 
 /// A replica's report of whether it is the leader and where its log ends.
-type LogStatus = (bool, Option<LogId>);
+pub(super) type LogStatus = (bool, Option<Position>);
 
 /// Extracts the end of a replica's log from its encoded response to [`RaftCall::Standing`].
 pub(crate) fn decode_log_end(standing: &[u8]) -> io::Result<Option<LogId>> {
-    decode::<LogStatus>(standing).map(|(_, end)| end)
+    decode::<LogStatus>(standing).map(|(_, end)| end.map(log_id))
 }
 
 impl Group {
     /// Encodes whether this replica is the leader and where its log ends, as the response to [`RaftCall::Standing`].
     pub(super) fn encode_log_status(&self) -> Vec<u8> {
-        let standing: LogStatus = (self.is_leader(), self.last_position().map(log_id));
+        let standing: LogStatus = (self.is_leader(), self.last_position());
         encode(&standing).to_vec()
     }
 
@@ -137,7 +138,7 @@ impl Group {
             if leads {
                 return Ok(Vec::new());
             }
-            ends.insert(replica, end);
+            ends.insert(replica, end.map(log_id));
         }
         if !missing.is_empty() {
             return Ok(missing);
@@ -187,9 +188,9 @@ pub(crate) async fn find_rebuild_source(
     (lost, log): (u64, Option<GroupState>),
     others: &BTreeMap<u64, Member>,
 ) -> io::Result<Option<RebuildSource>> {
-    let mut had = log.as_ref().and_then(|log| log.last).map(log_id);
+    let mut had = log.as_ref().and_then(|log| log.last);
     let mut vote = log.as_ref().and_then(|log| log.vote.clone());
-    let (mut leader, mut greatest): (Option<(Option<LogId>, &Member)>, Option<Vote>) = (None, None);
+    let (mut leader, mut greatest): (Option<(Option<Position>, &Member)>, Option<Vote>) = (None, None);
     for (replica, member) in others {
         let Some((leads, end)) =
             call_replica::<LogStatus>(network, group, (*replica, member), RaftCall::Standing).await?
@@ -206,17 +207,17 @@ pub(crate) async fn find_rebuild_source(
         if log.is_none() {
             had = had.max(end);
             let nobody = VoteRequest::<Types>::new(Vote::new(0, lost), None);
-            let asked = RaftCall::PreVote(encode(&nobody).to_vec());
-            let Some(said) = call_replica::<VoteResponse<Types>>(network, group, (*replica, member), asked).await?
-            else {
+            let asked = RaftCall::PreVote(encode_vote_request(&nobody));
+            let Some(layout) = call_replica(network, group, (*replica, member), asked).await? else {
                 return Ok(None);
             };
+            let said = VoteResponse::<Types>::from_layout(layout)?;
             if greatest.as_ref().is_none_or(|other| *other < said.vote) {
                 greatest = Some(said.vote);
             }
         }
     }
-    vote = vote.or_else(|| greatest.as_ref().map(encode));
+    vote = vote.or_else(|| greatest.map(|vote| vote.encode().into()));
     let leader = leader.filter(|(end, _)| *end >= had);
     Ok(leader.map(|(_, member)| RebuildSource { endpoint: member.endpoint.clone(), vote }))
 }

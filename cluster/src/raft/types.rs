@@ -1,4 +1,4 @@
-//! The type configuration for openraft, and the encoding of messages between dnodes.
+//! The type configuration for openraft.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use model::command::ApplyOutcome;
 use serde::{Deserialize, Serialize};
 use storage::wal::Position;
 
-use crate::codec::encode;
+use super::messages::Encoded;
 use crate::peers::RemoteError;
 
 openraft::declare_raft_types!(
@@ -26,7 +26,7 @@ pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<Types>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<Types>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
-pub(crate) type Payload = openraft::EntryPayload<Command, u64, Member>;
+pub(crate) type Payload = openraft::EntryPayload<Command, Membership>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
@@ -106,7 +106,7 @@ pub(crate) enum ApplyResult {
 /// Encodes the initial membership of a group in which all `members` are voters.
 pub(crate) fn encode_initial_membership(members: BTreeMap<u64, Member>) -> Bytes {
     let voters = members.keys().copied().collect();
-    encode(&Membership::new(vec![voters], members).expect("every voter is a member"))
+    Membership::new(vec![voters], members).expect("every voter is a member").encode().into()
 }
 
 /// Converts an openraft log id to the position that the log and the vnodes store.

@@ -165,24 +165,27 @@ impl WitnessGate {
     /// `told` is the time at which entries were last held back. Unless a quorum needs the witness, nothing is sent for
     /// [`CATCH_UP_INTERVAL`] after that time.
     ///
-    /// Never returns if this replica is no longer the leader; openraft then drops the call.
-    pub(super) async fn wait_until_sendable(&self, last: u64, told: &mut Option<Instant>) {
+    /// Returns `false` if this replica no longer leads in `term`.
+    pub(super) async fn wait_until_sendable(&self, term: u64, last: u64, told: &mut Option<Instant>) -> bool {
+        let started = Instant::now();
         loop {
             #[cfg(test)]
             if self.disabled.load(std::sync::atomic::Ordering::Acquire)
                 || crate::tests::simulation::rules::SafetyRule::WitnessesAreGated.is_broken()
             {
-                return;
+                return true;
             }
             let due = told.is_none_or(|told| told.elapsed() >= CATCH_UP_INTERVAL);
-            let view = self.view_source.get().and_then(|look| look());
+            let view = self.view_source.get().and_then(|look| look()).filter(|view| view.term == term);
             let stored = view.as_ref().is_some_and(|view| !view.voter_lacks(self.own_replica, last));
             let mut pause = POLL_INTERVAL;
             match view.map(|view| self.compute_limit(&view, Instant::now())) {
-                Some(SendLimit::Unlimited) if stored => return,
+                Some(SendLimit::Unlimited) if stored => return true,
                 Some(SendLimit::Unlimited) => pause = OWN_WRITE_POLL_INTERVAL,
-                Some(SendLimit::UpTo(limit)) if due && stored && last <= limit => return,
+                Some(SendLimit::UpTo(limit)) if due && stored && last <= limit => return true,
                 Some(SendLimit::UpTo(_)) if due => *told = Some(Instant::now()),
+                // The view of a new leader appears shortly after its first append.
+                None if started.elapsed() > self.timeouts.no_response => return false,
                 _ => {}
             }
             tokio::time::sleep(pause).await;
@@ -292,7 +295,7 @@ mod tests {
             let gate = WitnessGate::new(1, GateTimeouts { first_response: Duration::ZERO, ..TIMEOUTS });
             gate.set_view_source(Box::new(move || Some(view(10, &[(1, 9, 0), follower]))));
             for (index, expected) in [(9, true), (10, false)] {
-                let sent = gate.wait_until_sendable(index, &mut None).now_or_never();
+                let sent = gate.wait_until_sendable(1, index, &mut None).now_or_never();
                 assert_eq!(sent.is_some(), expected, "entry {index}, follower {follower:?}");
             }
         }

@@ -7,8 +7,8 @@ use futures::future::BoxFuture;
 use model::command::Operation;
 
 use super::Shard;
-use crate::codec::encode;
 use crate::raft::machine::{SnapshotWithMeta, StateMachine};
+use crate::raft::messages::Encoded;
 use crate::raft::network::Snapshot;
 use crate::raft::types::{ApplyResult, LogId, Payload, SnapshotMeta, StoredMembership, log_id, position};
 use crate::world::run_blocking;
@@ -43,7 +43,7 @@ impl StateMachine for VnodeMachine {
                 Ok(ApplyResult::Nothing)
             }
             Payload::Membership(membership) => {
-                vnode.apply_membership(at, encode(&membership))?;
+                vnode.apply_membership(at, membership.encode().into())?;
                 Ok(ApplyResult::Nothing)
             }
             Payload::Normal(command) => {

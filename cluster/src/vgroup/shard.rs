@@ -11,7 +11,7 @@ use storage::Halt;
 use storage::vnode::{ColumnOptions, StorageEnv, Vnode, VnodeOptions};
 use tokio::time::Instant;
 
-use crate::codec::decode;
+use crate::raft::messages::Encoded;
 use crate::raft::network::Checkpoint;
 use crate::raft::types::{Membership, SnapshotMeta, StoredMembership, log_id};
 use crate::world::run_blocking;
@@ -129,7 +129,7 @@ impl Shard {
 /// Decodes the membership that a vnode stores into openraft's form.
 fn decode_membership(kept: Option<(storage::wal::Position, bytes::Bytes)>) -> io::Result<StoredMembership> {
     let Some((position, bytes)) = kept else { return Ok(StoredMembership::default()) };
-    let membership: Membership = decode(&bytes)?;
+    let membership = Membership::decode(&bytes)?;
     Ok(StoredMembership::new(Some(log_id(position)), membership))
 }
 

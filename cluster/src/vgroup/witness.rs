@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use storage::Halt;
 use storage::files::{LogFiles, read_small, write_durably};
 
-use crate::codec::{decode, encode};
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::{SnapshotWithMeta, StateMachine};
+use crate::raft::messages::Encoded;
 use crate::raft::network::Snapshot;
 use crate::raft::types::{ApplyResult, LogId, Payload, SnapshotMeta, StoredMembership, position};
 use crate::world::run_blocking;
@@ -45,7 +45,7 @@ impl WitnessMachine {
                 if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
                     return Err(damaged(""));
                 }
-                Some(decode(body)?)
+                Some(SnapshotMeta::decode(body)?)
             }
         };
         let known = stored.as_ref().and_then(|stored| stored.last_log_id.as_ref()).map(position);
@@ -70,7 +70,7 @@ impl WitnessMachine {
         if let Some(meta) = known {
             return Ok(SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly });
         }
-        let (own, body) = (self.clone(), encode(&meta));
+        let (own, body) = (self.clone(), meta.encode());
         let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
         let written = run_blocking(move || write_durably(own.0.files.as_ref(), &own.0.name, &bytes)).await;
         written.map_err(io::Error::other)??;

@@ -18,7 +18,7 @@ use storage::wal::Position;
 use super::system;
 use super::trace::Trace;
 use crate::Node;
-use crate::codec::{decode, encode};
+use crate::raft::messages::Encoded;
 use crate::raft::types::{Command, Types, position};
 use crate::tests::dnode::{rows, write};
 
@@ -233,12 +233,12 @@ impl Ledger {
 
     /// Inspects the entries that one replica sends to another. The same log id must never have different contents.
     pub(super) fn check_log_matching(&self, group: VgroupId, message: &[u8]) {
-        let message: AppendEntriesRequest<Types> = decode(message).expect("what was encoded can be decoded");
+        let message = AppendEntriesRequest::<Types>::decode(message).expect("what was encoded can be decoded");
         for entry in &message.entries {
             let sum = match &entry.payload {
                 EntryPayload::Blank => 0,
                 EntryPayload::Normal(Command(bytes)) => crc32c::crc32c(bytes),
-                EntryPayload::Membership(membership) => crc32c::crc32c(&encode(membership)),
+                EntryPayload::Membership(membership) => crc32c::crc32c(&membership.encode()),
             };
             let at = position(&entry.log_id);
             let known = *self.0.lock().entries.entry((group, at)).or_insert(sum);

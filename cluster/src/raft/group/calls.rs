@@ -1,0 +1,98 @@
+//! Handles the messages that a replica receives from the other replicas of its group.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use model::catalog::is_witness;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
+use tokio::time::Instant;
+
+use super::Group;
+use crate::codec::encode;
+use crate::peers::RaftCall;
+use crate::raft::machine::SnapshotWithMeta;
+use crate::raft::messages::{AppendResponse, Encoded, decode_vote_request};
+use crate::raft::network::{ReceivedSnapshot, Snapshot};
+use crate::raft::types::{LogId, SnapshotMeta, Types, Vote};
+
+impl Group {
+    /// Handles a Raft message from another replica, and returns the encoded response.
+    pub(crate) async fn handle_call(&self, call: RaftCall) -> io::Result<Vec<u8>> {
+        if self.stopping.load(Ordering::Acquire) {
+            return Err(io::Error::other("the replica is shutting down"));
+        }
+        Ok(match call {
+            RaftCall::Append(rpc) => encode(&self.handle_append(AppendEntriesRequest::decode(&rpc)?).await?).into(),
+            RaftCall::Vote(rpc) => self.handle_vote(&rpc, false).await?.encode(),
+            RaftCall::PreVote(rpc) => self.handle_vote(&rpc, true).await?.encode(),
+            RaftCall::Transfer(_) if self.unsynced.is_set() || is_witness(self.replica) => {
+                return Err(io::Error::other(
+                    "cannot transfer leadership to a witness or to a replica that may have lost unsynced entries",
+                ));
+            }
+            RaftCall::Transfer(rpc) => {
+                let request = TransferLeaderRequest::decode(&rpc)?;
+                self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?.encode()
+            }
+            RaftCall::SnapshotPart(part) => {
+                self.inbox.receive_part(&part)?;
+                Vec::new()
+            }
+            RaftCall::SnapshotInstall { transfer, vote, meta, parts } => {
+                let (vote, meta) = (Vote::decode(&vote)?, SnapshotMeta::decode(&meta)?);
+                let snapshot = match parts {
+                    0 => Snapshot::MetadataOnly,
+                    _ => Snapshot::Received(ReceivedSnapshot::new(
+                        self.inbox.complete(transfer, parts)?,
+                        self.store.clone(),
+                    )),
+                };
+                self.truncate_conflicts(vote, meta.last_log_id).await?;
+                let snapshot = SnapshotWithMeta { meta, snapshot };
+                self.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?.vote.encode()
+            }
+            RaftCall::Standing => self.encode_log_status(),
+            RaftCall::LastLogId => encode(&self.last_position().filter(|_| self.is_leader())).into(),
+        })
+    }
+
+    async fn handle_append(&self, request: AppendEntriesRequest<Types>) -> io::Result<AppendResponse> {
+        let last = request.last_log_id();
+        Ok(AppendResponse::new(self.raft.append_entries(request).await.map_err(io::Error::other)?, last))
+    }
+
+    /// Removes the log entries that conflict with an incoming snapshot, which ends at `last`. If the local entry at
+    /// that index differs, it and all later entries are removed. This is done by simulating an empty append from the
+    /// leader.
+    ///
+    /// Without this step, openraft would remove everything after the last entry that it knows to be committed. After a
+    /// restart, that can include acknowledged entries. A crash before the snapshot is installed would lose them.
+    async fn truncate_conflicts(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
+        let request = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
+        self.handle_append(request).await.map(drop)
+    }
+
+    /// Handles a request for a vote or a pre-vote.
+    ///
+    /// A replica that has just started refuses to vote. A replica that may have lost log entries votes only for a
+    /// candidate that has those entries (see `recovery_election.rs`).
+    async fn handle_vote(&self, message: &[u8], is_pre_vote: bool) -> io::Result<VoteResponse<Types>> {
+        let own = self.raft.metrics().borrow_watched().vote;
+        let request = decode_vote_request(message, own)?;
+        let lacks = || self.vote_floor.lock().is_none_or(|end| request.last_log_id < end);
+        let is_led = request.leadership_transfer_from.is_none() && self.quiescence.has_live_leader();
+        if is_led || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
+            return Ok(VoteResponse::new(own, None, false));
+        }
+        let end = request.last_log_id;
+        let answer = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
+        let answer = answer.map_err(io::Error::other)?;
+        // The candidate cannot win, but this replica may, so campaign now instead of waiting for the election timeout.
+        // This has no effect while the leader is still in contact.
+        if is_pre_vote && end < answer.last_log_id && !is_witness(self.replica) && !self.unsynced.is_set() {
+            self.campaign().await?;
+        }
+        Ok(answer)
+    }
+}
