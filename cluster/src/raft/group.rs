@@ -21,11 +21,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::config::build_config;
+use super::failover::{ReadLease, announced_lease, watch_leader};
 use super::log_store::LogStore;
 use super::machine::{MachineAdapter, StateMachine};
 use super::network::{ConnectionFactory, SnapshotTransfers};
 use super::quiescence::Quiescence;
-use super::types::{LogId, Member, Types};
+use super::types::{LogId, Member, Types, Vote};
 use super::witness_gate::{GateTimeouts, LeaderView, WitnessGate};
 use crate::Settings;
 use crate::peers::Network;
@@ -33,8 +34,8 @@ use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::unsynced_marker::UnsyncedMarker;
 use crate::world::spawn_task;
 
-/// The percentage of the election timeout for which a leader lease is valid. The rest is a margin for clock drift.
-const LEASE_PERCENT: u64 = 80;
+/// The percentage of a lease for which the leader relies on it. The rest is a margin for clock drift.
+const LEASE_PERCENT: u32 = 80;
 
 /// The initial backoff between the election attempts of a new group. Without backoff, each attempt could replace the
 /// previous one before a busy machine has responded.
@@ -69,7 +70,11 @@ pub(crate) struct Group {
     pub(crate) replica: u64,
     pub(crate) store: LogStore,
     pub(super) raft: Raft<Types, MachineAdapter>,
+    /// The time after a replica's last response for which this leader counts it as reachable.
     pub(super) lease: Duration,
+    /// The time after a quorum's last response for which this leader serves reads without asking again.
+    read_period: Duration,
+    pub(super) read_lease: ReadLease,
     pub(crate) quiescence: Arc<Quiescence>,
     /// In a group with several replicas, no vote is granted before this time, because a previous leader may still hold
     /// its lease.
@@ -140,7 +145,7 @@ impl Group {
         let state = store.log().state();
         let lease_ms = if state.vote.is_none() { 0 } else { settings.election_max_ms };
         let transfers = Arc::new(SnapshotTransfers::new(settings.move_bytes_per_second));
-        let lease = Duration::from_millis(settings.election_max_ms * LEASE_PERCENT / 100);
+        let lease = Duration::from_millis(settings.election_max_ms) * LEASE_PERCENT / 100;
         let gate = Arc::new(WitnessGate::new(
             replica,
             GateTimeouts {
@@ -152,7 +157,8 @@ impl Group {
         let (log, waking) = (store.log().clone(), Arc::new(AtomicBool::new(false)));
         let links = ConnectionFactory {
             group: id,
-            network,
+            network: network.clone(),
+            read_lease: announced_lease(settings),
             transfers: transfers.clone(),
             gate: gate.clone(),
             log,
@@ -172,6 +178,8 @@ impl Group {
             store,
             raft,
             lease,
+            read_period: announced_lease(settings) * LEASE_PERCENT / 100,
+            read_lease: ReadLease::new(settings),
             quiescence,
             votes_from: Instant::now() + Duration::from_millis(lease_ms),
             unsynced: suspicion,
@@ -185,6 +193,7 @@ impl Group {
         });
         group.campaign_if_sole_voter().await?;
         group.wait_for_old_leases();
+        spawn_task(watch_leader(Arc::downgrade(&group), network, group.read_lease.subscribe()));
         Ok(group)
     }
 
@@ -299,7 +308,13 @@ impl Group {
     /// Fails unless this replica is the leader.
     pub(crate) async fn read_barrier(&self) -> Result<u64, ProposeError> {
         self.quiescence.wake_leader();
-        let option = LinearizerOption::new(Some(self.lease), true).with_wait_timeout(self.lease);
+        let period = self.read_period;
+        #[cfg(test)]
+        let period = match crate::tests::simulation::rules::SafetyRule::ReadsEndWithTheLease.is_broken() {
+            true => self.lease,
+            false => period,
+        };
+        let option = LinearizerOption::new(Some(period), true).with_wait_timeout(self.lease);
         match self.raft.ensure_linearizable(option).await {
             Ok(read) => Ok(read.index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
@@ -483,12 +498,21 @@ impl Group {
 
     /// Starts an election if a pre-vote shows that a quorum would vote for this replica.
     pub(super) async fn campaign(&self) -> io::Result<()> {
+        let Some(_order) = self.read_lease.lock_if_expired().await else { return Ok(()) };
         self.raft.trigger().elect(true).await.map_err(io::Error::other)
     }
 
     /// Returns whether this replica may have lost unsynced entries that it had acknowledged.
     pub(crate) fn is_unsynced(&self) -> bool {
         self.unsynced.is_set()
+    }
+
+    /// Returns whether this replica is running and follows the leader that has this vote.
+    pub(super) fn follows(&self, leader: Vote) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_running = !self.stopping.load(Ordering::Acquire) && metrics.running_state.is_ok();
+        is_running && metrics.vote == leader && metrics.current_leader == Some(leader.leader_id.node_id)
     }
 
     /// Returns the id and location of the leader, if it is known and is another replica.

@@ -11,12 +11,9 @@ use openraft::raft::AppendEntriesRequest;
 use storage::wal::Position;
 
 use super::messages::{AppendResponse, Encoded};
-use super::types::{Command, Entry, Types, Vote, log_id};
+use super::types::{Command, Entry, NO_REPLICA, Types, Vote, log_id};
 use crate::codec::decode;
 use crate::peers::RaftCall;
-
-/// No replica has this id.
-const STAND_IN_LEADER: u64 = 0;
 
 /// Appends `entries` after the entry `previous`. An empty payload stands for one of Raft's own entries. Returns `false`
 /// if the replica lacks `previous`. `call` sends a request to the replica.
@@ -33,7 +30,7 @@ pub(crate) async fn append_committed<F: Future<Output = io::Result<Vec<u8>>>>(
     let mut term = last.term;
     loop {
         let request = AppendEntriesRequest::<Types> {
-            vote: Vote::new_committed(term + 1, STAND_IN_LEADER),
+            vote: Vote::new_committed(term + 1, NO_REPLICA),
             prev_log_id: Some(log_id(previous)),
             entries: entries.iter().map(to_entry).collect(),
             leader_commit: None,

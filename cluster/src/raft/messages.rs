@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::time::Duration;
 
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -175,6 +176,17 @@ impl Encoded for AppendEntriesRequest<Types> {
             leader_commit: layout.committed.map(log_id),
         })
     }
+}
+
+/// Encodes an append, with the leader's read lease as the trailer.
+pub(super) fn encode_append(request: &AppendEntriesRequest<Types>, read_lease: Duration) -> Vec<u8> {
+    encode(&(request.to_layout(), read_lease.as_millis() as u64)).into()
+}
+
+/// Decodes an append and the read lease that it announces.
+pub(super) fn decode_append(bytes: &[u8]) -> io::Result<(AppendEntriesRequest<Types>, Option<Duration>)> {
+    let (layout, lease_ms) = decode_with_trailer(bytes)?;
+    Ok((AppendEntriesRequest::from_layout(layout)?, lease_ms.map(Duration::from_millis)))
 }
 
 /// The response to an append.

@@ -2,6 +2,7 @@
 //! log and openraft's network on `peers`. The rest of the crate uses Raft through [`group::Group`].
 
 mod config;
+mod failover;
 mod force_membership;
 pub(crate) mod group;
 mod leader_transfer;

@@ -24,7 +24,7 @@ use storage::wal::GroupLog;
 use tokio::time::Instant;
 
 use super::log_store::LogStore;
-use super::messages::{AppendResponse, Encoded, encode_vote_request};
+use super::messages::{AppendResponse, Encoded, encode_append, encode_vote_request};
 use super::types::{Command, LogId, Member, SnapshotMeta, Types, Vote};
 use super::witness_gate::WitnessGate;
 use crate::codec::decode;
@@ -85,6 +85,8 @@ pub(crate) struct ConnectionFactory {
     pub(crate) transfers: Arc<SnapshotTransfers>,
     pub(super) gate: Arc<WitnessGate>,
     pub(super) log: GroupLog,
+    /// The read lease that each append announces.
+    pub(super) read_lease: Duration,
     /// Set while the leader of a previously idle group renews its lease. A request may be waiting for that, so
     /// heartbeats are sent immediately instead of being batched.
     pub(super) waking: Arc<AtomicBool>,
@@ -160,6 +162,7 @@ pub(crate) struct ReplicaConnection {
     /// timed from this; see [`WitnessGate::wait_until_sendable`].
     witness_caught_up_at: Option<Instant>,
     log: GroupLog,
+    read_lease: Duration,
     /// Whether this connection is used only for heartbeats.
     heartbeats_only: bool,
     /// Set while the leader of a previously idle group renews its lease. Heartbeats are then sent without batching.
@@ -170,7 +173,7 @@ impl RaftNetworkFactory<Types> for ConnectionFactory {
     type Network = ReplicaConnection;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> ReplicaConnection {
-        let Self { group, network, transfers, gate, log, waking } = self.clone();
+        let Self { group, network, transfers, gate, log, read_lease, waking } = self.clone();
         let (endpoint, pieces) = (node.endpoint.clone(), AtomicU64::new(0));
         ReplicaConnection {
             group,
@@ -182,6 +185,7 @@ impl RaftNetworkFactory<Types> for ConnectionFactory {
             gate,
             witness_caught_up_at: None,
             log,
+            read_lease,
             heartbeats_only: false,
             waking,
         }
@@ -381,7 +385,7 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             )
             .into());
         }
-        let append = rpc.encode();
+        let append = encode_append(&rpc, self.read_lease);
         let is_urgent =
             !self.heartbeats_only || option.hard_ttl() < BATCHING_TTL_MIN || self.waking.load(Ordering::Acquire);
         let message = Heartbeat { group: self.group, replica: self.replica, append };
@@ -389,6 +393,13 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             true => self.network.call(&self.endpoint, message.into()).await,
             false => self.network.send_heartbeat(&self.endpoint, message).await,
         };
+        match &answer {
+            Ok(Response::Raft(_)) => self.gate.set_stopped(self.replica, false),
+            // A heartbeat also fails if the replica is only busy.
+            Ok(_) if !self.heartbeats_only => self.gate.set_stopped(self.replica, true),
+            Err(unreachable) if !unreachable.sent => self.gate.set_stopped(self.replica, true),
+            _ => {}
+        }
         let response: AppendResponse = self.decode_response(answer)?;
         Ok(response.into_result(&rpc).map_err(|error| Unreachable::new(&error))?)
     }

@@ -199,6 +199,14 @@ impl Quiescence {
         }
     }
 
+    /// Restarts the timers of a quiescent follower.
+    pub(super) fn wake_follower(&self) {
+        let state = &mut *self.state.lock();
+        if matches!(state.mode, TimerMode::Following { .. }) {
+            self.set_mode(state, TimerMode::Awake);
+        }
+    }
+
     /// Returns whether this leader has just restarted its timers after an idle period, and has not renewed its lease
     /// yet.
     pub(super) fn awaits_lease(&self) -> bool {
@@ -207,7 +215,7 @@ impl Quiescence {
 
     /// Handles a heartbeat from an idle leader whose log ends at `last`, and stops this replica's Raft timers. Returns
     /// false and does nothing unless this replica follows that leader and has applied exactly that log.
-    pub(crate) fn accept_heartbeat(&self, last: Position) -> bool {
+    pub(super) fn accept_heartbeat(&self, last: Position) -> bool {
         let metrics = self.metrics.borrow_watched();
         if stable_log_end(&metrics) != Some(last) {
             return false;

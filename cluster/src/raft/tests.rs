@@ -82,6 +82,7 @@ async fn purged_entries_end_replication_stream_but_not_heartbeats() {
         transfers,
         gate,
         log,
+        read_lease: Duration::ZERO,
         waking,
     };
     let nobody = Member::default();

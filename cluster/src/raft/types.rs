@@ -24,11 +24,14 @@ openraft::declare_raft_types!(
 
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<Types>;
-pub(crate) type Vote = openraft::type_config::alias::VoteOf<Types>;
+pub(crate) type Vote = openraft::Vote<openraft::impls::leader_id_adv::LeaderId<u64, u64>>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub(crate) type Payload = openraft::EntryPayload<Command, Membership>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
+
+/// An id that no replica has.
+pub(super) const NO_REPLICA: u64 = 0;
 
 /// The location of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

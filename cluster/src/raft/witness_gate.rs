@@ -106,6 +106,8 @@ pub(super) struct WitnessGate {
     timeouts: GateTimeouts,
     view_source: std::sync::OnceLock<ViewSource>,
     tracker: Mutex<Option<ProgressWatch>>,
+    /// The replicas that have refused the last append. The leader does not wait for their timeouts.
+    stopped: Mutex<BTreeSet<u64>>,
     /// If set, entries are sent to the witness without waiting for the data replicas, so that tests can show that this
     /// is unsafe.
     #[cfg(test)]
@@ -147,6 +149,7 @@ impl WitnessGate {
             timeouts: patience,
             view_source: std::sync::OnceLock::new(),
             tracker: Mutex::new(None),
+            stopped: Mutex::default(),
             #[cfg(test)]
             disabled: std::sync::atomic::AtomicBool::new(false),
         }
@@ -157,6 +160,16 @@ impl WitnessGate {
     pub(super) fn set_view_source(&self, look: ViewSource) {
         // A group is started only once, so this cannot fail.
         let _ = self.view_source.set(look);
+    }
+
+    /// Records whether a replica has refused an append because it is not running.
+    pub(super) fn set_stopped(&self, replica: u64, is_stopped: bool) {
+        let mut stopped = self.stopped.lock();
+        if is_stopped {
+            stopped.insert(replica);
+        } else {
+            stopped.remove(&replica);
+        }
     }
 
     /// Waits until the log entries up to index `last` may be sent to the witness. That is allowed once the leader has
@@ -198,14 +211,21 @@ impl WitnessGate {
             Some(watch) if watch.term == view.term => watch,
             other => other.insert(ProgressWatch { term: view.term, since: now, replicas: BTreeMap::new() }),
         };
-        watch.compute_limit(view, self.own_replica, self.timeouts, now)
+        watch.compute_limit(view, self.own_replica, &self.stopped.lock(), self.timeouts, now)
     }
 }
 
 impl ProgressWatch {
-    fn compute_limit(&mut self, view: &LeaderView, own: u64, patience: GateTimeouts, now: Instant) -> SendLimit {
+    fn compute_limit(
+        &mut self,
+        view: &LeaderView,
+        own: u64,
+        stopped: &BTreeSet<u64>,
+        patience: GateTimeouts,
+        now: Instant,
+    ) -> SendLimit {
         let young = now.duration_since(self.since) < patience.first_response;
-        let voters: BTreeSet<u64> = view.configs.iter().flatten().copied().collect();
+        let voters: BTreeSet<u64> = view.configs.iter().flatten().copied().filter(|id| !stopped.contains(id)).collect();
         self.replicas.retain(|replica, _| voters.contains(replica));
         let mut limit = view.last;
         let mut keep_up = BTreeSet::from([own]);
@@ -298,6 +318,15 @@ mod tests {
                 let sent = gate.wait_until_sendable(1, index, &mut None).now_or_never();
                 assert_eq!(sent.is_some(), expected, "entry {index}, follower {follower:?}");
             }
+        }
+    }
+
+    #[test]
+    fn witness_stands_in_at_once_for_a_stopped_replica() {
+        let gate = WitnessGate::new(1, TIMEOUTS);
+        for (is_stopped, limit) in [(true, SendLimit::Unlimited), (false, SendLimit::UpTo(9))] {
+            gate.set_stopped(2, is_stopped);
+            assert_eq!(gate.compute_limit(&view(10, &[(2, 9, 5)]), Instant::now()), limit);
         }
     }
 

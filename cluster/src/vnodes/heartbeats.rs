@@ -81,11 +81,8 @@ impl VnodeManager {
     /// Responds to another dnode's heartbeats for quiescent groups, reporting for each whether it was accepted.
     pub(crate) fn handle_heartbeats(&self, heartbeats: &[QuiescentHeartbeat]) -> Response {
         let answer = |heartbeat: &QuiescentHeartbeat| {
-            let accepts = |group: &Group| {
-                group.replica == heartbeat.replica
-                    && !group.is_unsynced()
-                    && group.quiescence.accept_heartbeat(heartbeat.last)
-            };
+            let accepts =
+                |group: &Group| group.replica == heartbeat.replica && group.accept_quiescent_heartbeat(heartbeat.last);
             self.replica(heartbeat.group).is_some_and(|replica| accepts(&replica.group))
                 || self.witness(heartbeat.group).is_some_and(|witness| accepts(&witness.group))
         };

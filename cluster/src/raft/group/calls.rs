@@ -2,17 +2,19 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use model::catalog::is_witness;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
+use storage::wal::Position;
 use tokio::time::Instant;
 
 use super::Group;
 use crate::codec::encode;
 use crate::peers::RaftCall;
 use crate::raft::machine::SnapshotWithMeta;
-use crate::raft::messages::{AppendResponse, Encoded, decode_vote_request};
+use crate::raft::messages::{AppendResponse, Encoded, decode_append, decode_vote_request};
 use crate::raft::network::{ReceivedSnapshot, Snapshot};
 use crate::raft::types::{LogId, SnapshotMeta, Types, Vote};
 
@@ -23,7 +25,10 @@ impl Group {
             return Err(io::Error::other("the replica is shutting down"));
         }
         Ok(match call {
-            RaftCall::Append(rpc) => encode(&self.handle_append(AppendEntriesRequest::decode(&rpc)?).await?).into(),
+            RaftCall::Append(rpc) => {
+                let (request, lease) = decode_append(&rpc)?;
+                encode(&self.handle_append(request, lease).await?).into()
+            }
             RaftCall::Vote(rpc) => self.handle_vote(&rpc, false).await?.encode(),
             RaftCall::PreVote(rpc) => self.handle_vote(&rpc, true).await?.encode(),
             RaftCall::Transfer(_) if self.unsynced.is_set() || is_witness(self.replica) => {
@@ -57,7 +62,21 @@ impl Group {
         })
     }
 
-    async fn handle_append(&self, request: AppendEntriesRequest<Types>) -> io::Result<AppendResponse> {
+    /// Handles the heartbeat of an idle leader whose log ends at `last`. Returns whether this replica has that log.
+    pub(crate) fn accept_quiescent_heartbeat(&self, last: Position) -> bool {
+        let is_accepted = !self.is_unsynced() && self.quiescence.accept_heartbeat(last);
+        if is_accepted {
+            self.read_lease.extend();
+        }
+        is_accepted
+    }
+
+    async fn handle_append(
+        &self,
+        request: AppendEntriesRequest<Types>,
+        lease: Option<Duration>,
+    ) -> io::Result<AppendResponse> {
+        self.read_lease.renew(request.vote, lease).await;
         let last = request.last_log_id();
         Ok(AppendResponse::new(self.raft.append_entries(request).await.map_err(io::Error::other)?, last))
     }
@@ -70,7 +89,7 @@ impl Group {
     /// restart, that can include acknowledged entries. A crash before the snapshot is installed would lose them.
     async fn truncate_conflicts(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
         let request = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
-        self.handle_append(request).await.map(drop)
+        self.handle_append(request, None).await.map(drop)
     }
 
     /// Handles a request for a vote or a pre-vote.
@@ -81,12 +100,15 @@ impl Group {
         let own = self.raft.metrics().borrow_watched().vote;
         let request = decode_vote_request(message, own)?;
         let lacks = || self.vote_floor.lock().is_none_or(|end| request.last_log_id < end);
-        let is_led = request.leadership_transfer_from.is_none() && self.quiescence.has_live_leader();
+        let order = self.read_lease.lock_if_expired().await;
+        let is_led =
+            request.leadership_transfer_from != Some(own) && (order.is_none() || self.quiescence.has_live_leader());
         if is_led || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
             return Ok(VoteResponse::new(own, None, false));
         }
         let end = request.last_log_id;
         let answer = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
+        drop(order);
         let answer = answer.map_err(io::Error::other)?;
         // The candidate cannot win, but this replica may, so campaign now instead of waiting for the election timeout.
         // This has no effect while the leader is still in contact.

@@ -72,3 +72,12 @@ fn released_transfer_vote_overrides_only_the_previous_leader() {
     assert_eq!(decode_vote_request(RELEASED, leader()).unwrap(), transfer);
     assert_eq!(decode_vote_request(RELEASED, newer_leader).unwrap(), ordinary);
 }
+
+#[test]
+fn read_lease_follows_the_released_append() {
+    let lease = Duration::from_millis(300);
+    let bytes = encode_append(&append(), lease);
+    assert_eq!(bytes, [APPEND, &[172, 2]].concat());
+    assert_eq!(decode_append(&bytes).unwrap().1, Some(lease));
+    assert_eq!(decode_append(APPEND).unwrap().1, None);
+}

@@ -59,6 +59,8 @@ struct NetworkState {
     sent: u64,
     /// The partitioned links, as (from, to).
     partitioned: BTreeSet<(usize, usize)>,
+    /// The links on which a firewall refuses connections, as (from, to).
+    refused: BTreeSet<(usize, usize)>,
     /// The maximum latency of each slow link, in milliseconds.
     slow: BTreeMap<(usize, usize), u64>,
     /// The bandwidth of each link in bytes per millisecond, if it is limited, and the time until which each link is
@@ -75,6 +77,7 @@ impl SimulatedNetwork {
             in_flight: BTreeMap::new(),
             sent: 0,
             partitioned: BTreeSet::new(),
+            refused: BTreeSet::new(),
             slow: BTreeMap::new(),
             bandwidth: None,
             busy_until: BTreeMap::new(),
@@ -100,6 +103,17 @@ impl SimulatedNetwork {
         self.0.lock().partitioned.insert((from, to));
     }
 
+    /// Refuses all later requests from one dnode to another, as if the receiver had crashed.
+    pub(super) fn refuse(&self, from: usize, to: usize) {
+        self.0.lock().refused.insert((from, to));
+    }
+
+    /// Returns whether a request is refused, by a firewall or because the receiver is down.
+    fn is_refused(&self, from: usize, to: usize) -> bool {
+        let (is_down, state) = (self.service(to).is_none(), self.0.lock());
+        state.refused.contains(&(from, to)) || (is_down && !state.partitioned.contains(&(from, to)))
+    }
+
     /// Delays later messages from one dnode to another by up to `most_ms`.
     pub(super) fn set_latency(&self, from: usize, to: usize, most_ms: u64) {
         self.0.lock().slow.insert((from, to), most_ms);
@@ -114,6 +128,7 @@ impl SimulatedNetwork {
     pub(super) fn heal(&self) {
         let mut office = self.0.lock();
         office.partitioned.clear();
+        office.refused.clear();
         office.slow.clear();
         office.bandwidth = None;
         office.busy_until.clear();
@@ -122,7 +137,7 @@ impl SimulatedNetwork {
     /// Returns whether any link is partitioned or slow.
     pub(super) fn has_faults(&self) -> bool {
         let office = self.0.lock();
-        !(office.partitioned.is_empty() && office.slow.is_empty())
+        !(office.partitioned.is_empty() && office.refused.is_empty() && office.slow.is_empty())
     }
 
     /// Delivers all messages that are due. `dnodes` must be ordered by number.
@@ -169,6 +184,14 @@ impl SimulatedNetwork {
     ) -> Result<T, Unreachable> {
         let (answer, answered) = oneshot::channel();
         let (post, to) = (self.clone(), dnode_number(endpoint));
+        if self.is_refused(from, to) {
+            tokio::time::sleep(std::time::Duration::from_millis(NORMAL_LATENCY_MS)).await;
+            return Err(Unreachable {
+                endpoint: endpoint.to_owned(),
+                why: "connection refused".to_owned(),
+                sent: false,
+            });
+        }
         let takes_long = post.0.lock().bandwidth.is_some();
         let request = move |service| {
             async move {

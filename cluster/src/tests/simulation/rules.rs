@@ -26,6 +26,8 @@ pub(crate) enum SafetyRule {
     SlowIsNotLost,
     /// Short requests do not queue after large transfers (`peers/lanes.rs`).
     CallsHaveOwnLane,
+    /// A leader serves reads only within the lease that it has announced (`raft/failover.rs`).
+    ReadsEndWithTheLease,
     /// A replica whose disk has lost data is rebuilt (`vnodes/replica_rebuild.rs`).
     LostReplicasAreRebuilt,
     /// A follower that accepts quiescent heartbeats is not considered dead when its leader wakes
@@ -52,7 +54,7 @@ pub(crate) enum SafetyRule {
 impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 16] = [
+    pub(super) const ALL: [(Self, Kind, u64); 17] = [
         (Self::LeadersStartAsFollowers, Kind::Cluster, 0),
         (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreGated, Kind::Cluster, 2),
@@ -60,6 +62,7 @@ impl SafetyRule {
         (Self::ClocksAreCompared, Kind::Cluster, 2),
         (Self::SlowIsNotLost, Kind::Cluster, 16),
         (Self::CallsHaveOwnLane, Kind::Cluster, 13),
+        (Self::ReadsEndWithTheLease, Kind::Cluster, 0),
         (Self::LostReplicasAreRebuilt, Kind::Cluster, 3),
         (Self::QuiescentFollowersAreAlive, Kind::Cluster, 5),
         (Self::LogIsKeptForReaders, Kind::Cluster, 1),

@@ -3,6 +3,7 @@
 
 mod clocks;
 mod corruption;
+mod failover;
 mod faults;
 mod idle;
 mod invariants;
@@ -56,6 +57,7 @@ struct Simulation {
     network: SimulatedNetwork,
     trace: Trace,
     ledger: Ledger,
+    reads: failover::ReadChecker,
     dnodes: Vec<Dnode>,
     /// The restart time of each dnode that is down.
     restarts: BTreeMap<usize, u64>,
@@ -133,6 +135,7 @@ impl Simulation {
             trace,
             ledger,
             dnodes,
+            reads: failover::ReadChecker::default(),
             restarts: BTreeMap::new(),
             counts: EventCounts::default(),
             recovery: has_store(seed).then(|| recovery::RecoverySetup::new(directory, store, seed % 2 == 1)),
@@ -141,6 +144,7 @@ impl Simulation {
 
     fn run_phases(&mut self) -> SimResult {
         self.create_cluster()?;
+        self.test_fast_failover()?;
         self.test_quiescent_vgroup()?;
         self.start_archive_and_standby()?;
         self.inject_faults()?;
@@ -189,6 +193,7 @@ impl Simulation {
         let (ledger, trace, number) = (self.ledger.clone(), self.trace.clone(), dnode.number);
         let failing = (node.clone(), ledger.clone());
         dnode.spawn(transactions::keep_running(node.clone(), ledger.clone()));
+        dnode.spawn(self.reads.clone().keep_reading(node.clone(), ledger.clone()));
         dnode.spawn(ledger.keep_writing(number, node, trace));
         dnode.spawn(async move {
             let why = failing.0.wait_until_failed().await;

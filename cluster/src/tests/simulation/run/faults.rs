@@ -57,10 +57,11 @@ impl Simulation {
         match self.rng.random_range(0..100) {
             0..35 if self.may_lose_power(at) => self.crash(at, true),
             0..45 => self.crash(at, false),
-            45..55 => self.partition_one_way(at, other),
+            45..52 => self.partition_one_way(at, other),
+            52..55 => self.refuse(at, &[other]),
             55..65 => {
                 let others: Vec<usize> = (0..DNODES).filter(|other| *other != at).collect();
-                self.partition(at, &others);
+                if self.rng.random() { self.partition(at, &others) } else { self.refuse(at, &others) }
             }
             65..72 => {
                 let most_ms = self.rng.random_range(50..600);
