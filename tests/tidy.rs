@@ -62,6 +62,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
             "vnodes",
             "routing",
             "locks",
+            "handoff",
             "tasks",
             "object_stores",
             "wal_archive",

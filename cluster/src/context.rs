@@ -29,6 +29,27 @@ pub(crate) const OTHER_CLUSTER: &str = "this dnode does not belong to cluster";
 /// A problem to alert on: the affected dnode, the kind of alert and the message.
 pub(crate) type AlertCondition = (DnodeId, &'static str, String);
 
+/// Whether a running dnode should be given work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DnodeState {
+    Ready,
+    /// The dnode still serves, but is about to stop.
+    Stopping,
+    /// Its disk does not complete writes.
+    Stalled,
+}
+
+impl DnodeState {
+    /// Returns the status as SHOW DNODES displays it.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Stopping => "stopping",
+            Self::Stalled => "stalled",
+        }
+    }
+}
+
 /// The state that every service of a dnode needs: its settings, identity, catalog and shutdown signal.
 pub(crate) struct DnodeContext {
     pub(crate) start_ms: i64,
@@ -45,6 +66,9 @@ pub(crate) struct DnodeContext {
     writer: AtomicU64,
     seq: AtomicU64,
     pub(crate) uids: RwLock<Arc<UidGenerator>>,
+    /// Set from the stop signal on. Requests are served until `stopping` is set too.
+    pub(crate) draining: AtomicBool,
+    pub(crate) stalled: AtomicBool,
     pub(crate) stopping: AtomicBool,
     pub(crate) stop: watch::Sender<bool>,
     /// The fatal error of this dnode, if one has occurred.
@@ -76,6 +100,8 @@ impl DnodeContext {
             writer: AtomicU64::default(),
             seq: AtomicU64::default(),
             uids: RwLock::new(Arc::new(UidGenerator::new(0))),
+            draining: AtomicBool::default(),
+            stalled: AtomicBool::default(),
             stopping: AtomicBool::default(),
             stop: watch::Sender::new(false),
             failure: watch::Sender::new(None),
@@ -174,6 +200,30 @@ impl DnodeContext {
     pub(crate) fn removal_reason(&self) -> Option<String> {
         let catalog = self.catalog();
         catalog.work.dropped.contains_key(&self.dnode()).then(|| format_with_hint(&dropped_error(self.dnode())))
+    }
+
+    /// Returns whether this dnode should be given work.
+    pub(crate) fn state(&self) -> DnodeState {
+        match (self.stalled.load(Ordering::Acquire), self.draining.load(Ordering::Acquire)) {
+            (true, _) => DnodeState::Stalled,
+            (_, true) => DnodeState::Stopping,
+            _ => DnodeState::Ready,
+        }
+    }
+
+    /// Runs `work` until it ends or this dnode shuts down. Returns `None` in the second case.
+    pub(crate) async fn unless_stopping<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut stop = self.stop.subscribe();
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|stop| *stop) => None,
+            result = work => Some(result),
+        }
+    }
+
+    /// Sleeps between two rounds of a background task. Returns `false` as soon as this dnode shuts down.
+    pub(crate) async fn sleep_unless_stopping(&self, duration: Duration) -> bool {
+        self.unless_stopping(tokio::time::sleep(duration)).await.is_some()
     }
 
     /// Fails if this dnode is shutting down or was dropped from the cluster.

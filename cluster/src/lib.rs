@@ -11,6 +11,7 @@ mod changes;
 mod clock;
 mod codec;
 mod context;
+mod handoff;
 mod hlc;
 pub mod identity;
 mod jobs;

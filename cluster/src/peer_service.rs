@@ -82,18 +82,18 @@ impl Service for PeerService {
 }
 
 impl PeerService {
-    async fn dispatch_request(&self, caller: &Caller, request: Request) -> Response {
+    /// Checks that the caller may send this request now.
+    fn admit(&self, caller: &Caller, request: &Request) -> Result<()> {
         // Raft traffic is still served during shutdown, so that leader transfers can finish.
-        let of_groups = matches!(request, Request::Raft { .. } | Request::Heartbeats(_));
+        let of_groups = matches!(request, Request::Raft { .. } | Request::Heartbeats(_) | Request::TakeLocks(..));
         if self.context.stopping.load(Ordering::Acquire) && !of_groups {
-            return Response::Failed(error!(AdminShutdown, "the dnode is shutting down").into());
+            return Err(error!(AdminShutdown, "the dnode is shutting down"));
         }
-        let joins = matches!(request, Request::Join { .. });
-        let admitted = self
-            .peers
-            .check_version(caller)
-            .and_then(|()| if joins { Ok(()) } else { self.membership.authorize_peer(caller) });
-        if let Err(error) = admitted {
+        if matches!(request, Request::Join { .. }) { self.peers.check_version(caller) } else { self.authorize(caller) }
+    }
+
+    async fn dispatch_request(&self, caller: &Caller, request: Request) -> Response {
+        if let Err(error) = self.admit(caller, &request) {
             return Response::Failed(error.into());
         }
         match request {
@@ -114,7 +114,11 @@ impl PeerService {
             Request::LookupNear { vgroup, reached, names } => self.answer_lookup(vgroup, Some(reached), &names).await,
             Request::Write { vgroup, share } => self.write_forwarded(vgroup, &share, None).await,
             Request::GuardedWrite { vgroup, share, lease } => self.write_forwarded(vgroup, &share, Some(lease)).await,
-            Request::Lock(vgroup, request) => self.answer_lock_request(vgroup, &request).await,
+            Request::Lock(vgroup, request) => self.answer_lock_request(caller, vgroup, &request).await,
+            Request::TakeLocks(vgroup, term) => {
+                Response::Locks(self.vnodes.replica(vgroup).and_then(|replica| replica.hand_over_locks(term)))
+            }
+            Request::WriterId => Response::Index(self.context.writer_id()),
             Request::Maintain { vgroup, work } => acknowledge(self.maintenance.maintain(vgroup, work).await),
             Request::Compact { id, vgroup, range } => acknowledge(self.vnodes.compact(id, vgroup, range).await),
             Request::KillCompact(id) => {
@@ -209,7 +213,8 @@ impl PeerService {
         found.map_or_else(|why| self.read_error_response(why), Response::Found)
     }
 
-    async fn answer_lock_request(&self, vgroup: VgroupId, request: &LockRequest) -> Response {
+    async fn answer_lock_request(&self, caller: &Caller, vgroup: VgroupId, request: &LockRequest) -> Response {
+        self.locks.failover.record_dnode(request.owner, caller.identity.dnode);
         self.locks.serve(vgroup, request).await.map_or_else(|why| self.read_error_response(why), Response::Lock)
     }
 

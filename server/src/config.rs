@@ -185,8 +185,11 @@ settings! {
     /// The maximum number of client connections. Further clients are refused with 53300. Superusers get three extra
     /// connections as long as other users hold some.
     pg_connections_max: usize = 1000;
-    /// The graceful shutdown timeout: how many milliseconds running statements get to finish after a stop signal.
+    /// The graceful shutdown timeout: how many milliseconds running statements and open transactions get to finish.
     drain_ms: u64 = 3_000;
+    /// The number of milliseconds, at most 4000, for which a server still accepts clients after a stop signal. Its
+    /// /health already fails, so that a load balancer can take it out first.
+    stop_delay_ms: u64 = 0;
     /// The memory limit of the process, as a size (4GiB, 512MiB) or a percentage of the machine's or container's memory
     /// (50%). Memtables, caches, queries and uncommitted writes each get a share of it.
     memory: Size = Size::Percent(50);
@@ -400,6 +403,7 @@ impl Config {
         );
         wrong(self.http_requests_max > 0, "http_requests_max must be at least 1");
         wrong(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
+        wrong(self.stop_delay_ms <= 4_000, "stop_delay_ms must be at most 4000");
         wrong(self.heartbeat_ms > 0, "heartbeat_ms must be at least 1");
         wrong(self.election_min_ms > self.heartbeat_ms, "election_min_ms must be greater than heartbeat_ms");
         wrong(self.election_max_ms > self.election_min_ms, "election_max_ms must be greater than election_min_ms");

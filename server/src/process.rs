@@ -382,7 +382,7 @@ async fn serve_peers(network: Arc<WireNetwork>, listener: TcpListener, only_user
     }
 }
 
-/// Shuts down cleanly: drains the client connections, then stops the dnode.
+/// Shuts down cleanly: transfers the leaders, drains the client connections, then stops the dnode.
 async fn shut_down(
     config: &Config,
     node: &Node,
@@ -392,9 +392,11 @@ async fn shut_down(
     told: Instant,
 ) -> Result<(), StartError> {
     tracing::info!("stopping");
+    phase.send_replace(ServerPhase::Leaving);
+    tokio::join!(node.drain(), tokio::time::sleep(Duration::from_millis(config.stop_delay_ms)));
     phase.send_replace(ServerPhase::Draining);
-    let drain = Duration::from_millis(config.drain_ms).min(SHUTDOWN_TIMEOUT - FLUSH_MIN - CANCEL_GRACE);
-    if tokio::time::timeout(drain, &mut serving).await.is_err() {
+    let drain_max = (SHUTDOWN_TIMEOUT - FLUSH_MIN - CANCEL_GRACE).saturating_sub(told.elapsed());
+    if tokio::time::timeout(Duration::from_millis(config.drain_ms).min(drain_max), &mut serving).await.is_err() {
         phase.send_replace(ServerPhase::Stopping);
         if tokio::time::timeout(CANCEL_GRACE, &mut serving).await.is_err() {
             tracing::warn!("closing connections that did not finish within the shutdown timeout");

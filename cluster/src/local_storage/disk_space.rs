@@ -21,13 +21,7 @@ const FILES_PER_VNODE: u64 = 8;
 impl LocalStorage {
     /// Monitors the free disk space until shutdown.
     pub(crate) async fn monitor_space(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
-        while self.space.free_bytes().is_some() {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            }
+        while self.space.free_bytes().is_some() && self.context.sleep_unless_stopping(CHECK_INTERVAL).await {
             let (space, unwritten) = (Arc::clone(&self.space), self.env.memtables().used_bytes());
             if !run_blocking(move || space.refresh(unwritten)).await.unwrap_or(false) {
                 continue;

@@ -1,6 +1,7 @@
 //! Cluster-wide locks. [`LockService`] routes the requests of this dnode's sessions to the leaders of the vgroups, and
 //! serves those for the vgroups that this dnode leads. [`holder`] is the client side.
 
+mod failover;
 mod holder;
 
 use std::collections::BTreeMap;
@@ -25,8 +26,6 @@ use crate::world::run_blocking;
 
 /// The interval at which an owner renews its leases, and so notices that they are lost.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
-/// The time for which a new leader reserves locks for their previous holders.
-const RECLAIM_PERIOD: Duration = Duration::from_secs(1);
 /// The longest wait of one request. After it, the leader looks for a deadlock and the owner asks again.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -34,6 +33,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct LockService {
     /// The locks among the sessions of this process, while other dnodes run a version without locks.
     process_locks: Mutex<BTreeMap<VgroupId, Arc<LockTable>>>,
+    pub(crate) failover: failover::LockFailover,
     router: Arc<Router>,
     vnodes: Arc<VnodeManager>,
     context: Arc<DnodeContext>,
@@ -42,7 +42,13 @@ pub(crate) struct LockService {
 impl LockService {
     pub(crate) fn new(context: &Arc<DnodeContext>, vnodes: &Arc<VnodeManager>, router: &Arc<Router>) -> Arc<Self> {
         let (router, vnodes, context) = (Arc::clone(router), Arc::clone(vnodes), Arc::clone(context));
-        Arc::new(Self { process_locks: Mutex::default(), router, vnodes, context })
+        Arc::new(Self {
+            process_locks: Mutex::default(),
+            failover: failover::LockFailover::new(&context),
+            router,
+            vnodes,
+            context,
+        })
     }
 
     /// Creates a holder without locks for the session with this backend id.
@@ -50,6 +56,15 @@ impl LockService {
         let (writer, number) = self.context.next_write_id();
         let owner = LockOwner { session: (writer as u64, session), number, scope };
         Arc::new(holder::LeasedLocks::new(Arc::clone(self), owner))
+    }
+
+    /// Makes the new leader of a vgroup fetch its locks now, while the previous one is still running.
+    pub(crate) async fn prompt_handover(&self, vgroup: VgroupId) -> Result<()> {
+        let (writer, number) = self.context.next_write_id();
+        let owner = LockOwner { session: (writer as u64, 0), number, scope: LockScope::Session };
+        let request =
+            LockRequest { owner, lease: None, released: Vec::new(), catalog_index: 0, action: LockAction::Close };
+        self.send(vgroup, &request).await.map(drop)
     }
 
     /// Sends a request to the leader of a vgroup. Returns `None` if the lease or the vgroup has ended.
@@ -81,6 +96,8 @@ impl LockService {
             return Err(ReplicaError::Rejected(error));
         }
         let table = replica.lock_table().await?;
+        let handover = async { Box::pin(self.failover.fetch_locks(&replica.group, table.term)).await };
+        table.inherit(handover, || LeaseId(self.context.world.randomness.id())).await;
         let Some(mut reply) = self.execute(&table, Some(&replica), request).await? else { return Ok(None) };
         if locks_table(&request.action) {
             reply.catalog_index = match table.catalog_index() {
@@ -115,10 +132,14 @@ impl LockService {
         let outcome = match &request.action {
             LockAction::Renew => LockOutcome::Granted { chosen: None, is_stale: false },
             LockAction::Acquire { number, lock, policy, yields } => {
-                if *yields && table.created + RECLAIM_PERIOD > Instant::now() {
-                    tokio::time::sleep_until(table.created + RECLAIM_PERIOD).await;
+                if *yields && table.reclaim_deadline() > Instant::now() {
+                    tokio::time::sleep_until(table.reclaim_deadline()).await;
                 }
-                granter.acquire(*number, lock, *policy).await?
+                tokio::select! {
+                    biased;
+                    outcome = granter.acquire(*number, lock, *policy) => outcome?,
+                    never = self.failover.expire_crashed_holders(table, owner, lock) => never,
+                }
             }
             LockAction::Reclaim(locks) => granter.reclaim(locks).await?,
             LockAction::Close => {

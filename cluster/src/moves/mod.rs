@@ -152,7 +152,7 @@ impl ReplicaMover {
         let place = catalog.vgroups.get(&vgroup).and_then(|own| own.vnodes().find(|place| place.id == replica));
         let Some(peer) = place.and_then(|place| catalog.dnodes.get(&place.dnode)) else { return false };
         match self.context.world.network.call(&peer.endpoint, Request::Status).await {
-            Ok(Response::Status(said)) => said.vnodes.iter().any(|own| own.vgroup == vgroup && own.role == "follower"),
+            Ok(Response::Status(said)) => said.can_lead(vgroup),
             _ => false,
         }
     }

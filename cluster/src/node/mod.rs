@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
+use crate::handoff::LeaderHandoff;
 use crate::jobs::JobRunner;
 use crate::local_storage::{LocalStorage, MemoryUse};
 use crate::maintenance::MaintenanceService;
@@ -48,9 +49,6 @@ pub use startup_status::StartupStatus;
 /// The interval at which a dnode that knows no leader of the mnode group asks its peers whether it was dropped from the
 /// cluster.
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The timeout for leader transfers to other dnodes at shutdown.
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a dnode could not start. Each one needs action by the operator, and the process exits with code 2.
 #[derive(Debug, thiserror::Error)]
@@ -90,6 +88,7 @@ pub struct Node {
     pub(crate) plane: Arc<Plane>,
     pub(crate) sessions: Arc<SessionRegistry>,
     session_cleaner: Arc<SessionCleaner>,
+    handoff: Arc<LeaderHandoff>,
     pub(crate) membership: Arc<MembershipService>,
     pub(crate) maintenance: Arc<MaintenanceService>,
     pub(crate) status: Arc<StatusReporter>,
@@ -163,7 +162,13 @@ impl Node {
         }
     }
 
-    /// Shuts the dnode down cleanly. Rejects new proposals, transfers leadership, completes the WAL archives, flushes
+    /// Tells the cluster that this dnode is about to stop, and transfers its leaders. It goes on serving its sessions.
+    pub fn drain(&self) -> BoxFuture<'_, ()> {
+        self.context.draining.store(true, Ordering::Release);
+        Box::pin(self.handoff.transfer_all())
+    }
+
+    /// Shuts the dnode down cleanly. Transfers leadership, rejects new proposals, completes the WAL archives, flushes
     /// every vnode, syncs the WAL and writes the clean-shutdown marker. Data that is not flushed within `deadline` is
     /// replayed from the WAL at the next start, so no acknowledged write is lost.
     ///
@@ -179,6 +184,7 @@ impl Node {
         let (whole, deadline) = (deadline, Instant::now() + deadline);
         if !self.context.stopping.load(Ordering::Acquire) {
             self.archiver.archive_before_shutdown(whole).await;
+            self.drain().await;
         }
         if self.context.stopping.swap(true, Ordering::AcqRel) {
             return Ok(());
@@ -186,9 +192,6 @@ impl Node {
         self.context.stop.send_replace(true);
         self.storage.space.set_retry_when_full(false);
         self.vnodes.compactions.stop_all();
-        let replicas = self.vnodes.replicas();
-        let led = replicas.iter().map(|replica| replica.group.transfer_before_stop(LEADER_TRANSFER_TIMEOUT));
-        tokio::join!(futures::future::join_all(led), self.context.mnode.transfer_before_stop(LEADER_TRANSFER_TIMEOUT));
         for task in self.context.take_tasks() {
             // Each task ends when it next checks the stop signal, after finishing any flush in progress.
             if tokio::time::timeout_at(deadline, task).await.is_err() {

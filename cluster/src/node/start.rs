@@ -316,6 +316,7 @@ impl Node {
     fn spawn_services(&self) {
         self.storage.space.set_retry_when_full(true);
         self.context.spawn(self.storage.clone().monitor_space());
+        self.context.spawn(self.handoff.clone().step_down_while_stalled());
         self.context.spawn(self.vnodes.clone().follow_catalog());
         self.context.spawn(self.maintenance.clone().run());
         self.context.spawn(self.router.clone().monitor_mnode());

@@ -13,6 +13,7 @@ use crate::backup::progress::ProgressTracker;
 use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
+use crate::handoff::LeaderHandoff;
 use crate::jobs::JobRunner;
 use crate::local_storage::LocalStorage;
 use crate::locks::LockService;
@@ -159,6 +160,11 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
         changes: core.changes.clone(),
         peer_service: create_peer_service(core, &plane, &mover),
         takeover: create_takeover(core),
+        handoff: Arc::new(LeaderHandoff {
+            locks: plane.locks.clone(),
+            vnodes: core.vnodes.clone(),
+            context: core.context.clone(),
+        }),
         session_cleaner: SessionCleaner::new(&core.context, &core.router, &core.changes, &sessions),
         jobs,
         mover,

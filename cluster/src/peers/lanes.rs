@@ -80,6 +80,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Write { .. }
         | Request::GuardedWrite { .. }
         | Request::Lock(_, LockRequest { action: LockAction::Acquire { .. } | LockAction::Reclaim(_), .. })
+        | Request::TakeLocks(..)
         | Request::Notify(_)
         | Request::CheckToken
         | Request::Lookup { .. }
@@ -100,6 +101,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Stop { .. }
         | Request::Invite { .. }
         | Request::Hello
+        | Request::WriterId
         | Request::Lock(..)
         | Request::Recovery(RecoveryTask::Progress) => 2,
         Request::Recovery(RecoveryTask::InspectLog(..) | RecoveryTask::AckReader(..) | RecoveryTask::Refresh) => 5,

@@ -83,3 +83,12 @@ pub enum LockOutcome {
     /// The lock will never be available, because its holder waits for this owner.
     Deadlock,
 }
+
+/// The locks that a leader passes to its successor.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LockHandover {
+    /// The numbered locks of each owner.
+    pub owners: Vec<(LockOwner, Vec<(u64, Lock)>)>,
+    /// The time for which owners of still earlier locks may yet appear, in milliseconds.
+    pub reclaim_ms: u64,
+}

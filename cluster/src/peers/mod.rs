@@ -150,6 +150,11 @@ pub enum Request {
     CheckToken,
     /// Returns or resets the statistics of statements. Needs [`model::feature_level::STATEMENT_STATISTICS`].
     Statistics(model::statements::StatisticsRequest),
+    /// Asks for the locks of a vgroup, which the caller now leads in this term. Needs
+    /// [`model::feature_level::LOCK_HANDOVER`].
+    TakeLocks(VgroupId, u64),
+    /// Asks for the writer id of the receiving process, as a [`Response::Index`]. Needs the same level.
+    WriterId,
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -315,6 +320,8 @@ pub enum Response {
     Lock(Option<locks::LockReply>),
     /// The response to [`Request::Statistics`].
     Statistics(model::statements::StatementStatistics),
+    /// The response to [`Request::TakeLocks`], or `None` if the dnode granted no locks in the previous term.
+    Locks(Option<locks::LockHandover>),
 }
 
 /// The version and the clock reading that a dnode reports to its peers.
@@ -380,6 +387,19 @@ pub struct PeerStatus {
     pub reboot_ms: i64,
     /// The COMPACT jobs that are running on the dnode.
     pub compacts: Vec<CompactStatus>,
+}
+
+impl PeerStatus {
+    /// Returns `ready`, `stopping` or `stalled`. The status of the mnode stands for that of its whole dnode.
+    pub(crate) fn state(&self) -> &str {
+        self.mnode.as_ref().map_or("offline", |(_, status, _)| status)
+    }
+
+    /// Returns whether the dnode could serve clients as the leader of a group.
+    pub(crate) fn can_lead(&self, group: VgroupId) -> bool {
+        let follows = |vnode: &PeerVnode| vnode.vgroup == group && vnode.role == "follower";
+        self.state() == "ready" && (group == VgroupId::MNODE || self.vnodes.iter().any(follows))
+    }
 }
 
 /// The status that a dnode reports about one vnode. The fields are those of [`model::plane::VnodeStatus`].

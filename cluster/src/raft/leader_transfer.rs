@@ -1,30 +1,22 @@
-//! Transfers leadership to another replica, either before this replica stops or on request.
+//! Transfers leadership to another replica.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 
 use model::catalog::is_witness;
 
 use super::group::Group;
-use super::types::Types;
+use super::types::{Member, Types};
 
 /// The maximum lag, in entries, of a voter that may receive the leadership.
 const LAG_ENTRIES_MAX: u64 = 64;
 
 impl Group {
-    /// Transfers leadership to a caught-up voter before this replica stops, so that the group does not wait for an
-    /// election. Gives up after `limit`, in which case the group elects a leader as usual.
-    pub(crate) async fn transfer_before_stop(&self, limit: Duration) {
-        if self.is_sole_voter() || !self.is_leader() {
-            return;
-        }
-        let ready = self.caught_up_replicas(LAG_ENTRIES_MAX);
-        let able = |voter: &u64| *voter != self.replica && !is_witness(*voter) && ready.contains(voter);
-        let Some(heir) = self.voters().into_iter().find(able) else { return };
-        if self.start_transfer(heir).await.is_ok() {
-            let follows = |metrics: &openraft::RaftMetrics<Types>| metrics.current_leader != Some(self.replica);
-            let _ = self.raft.wait(Some(limit)).metrics(follows, "leader transfer").await;
-        }
+    /// Returns the caught-up voters to which this replica can transfer the leadership, if it has it.
+    pub(crate) fn list_successors(&self) -> BTreeMap<u64, Member> {
+        let (ready, mut members) = (&self.caught_up_replicas(LAG_ENTRIES_MAX) & &self.voters(), self.members());
+        members.retain(|replica, _| *replica != self.replica && !is_witness(*replica) && ready.contains(replica));
+        members
     }
 
     /// Starts a leader transfer to replica `to`. From then on, this replica rejects all requests.

@@ -39,18 +39,8 @@ impl Default for MetaHealth {
 impl Router {
     /// Checks the health of the mnode group periodically until shutdown.
     pub(crate) async fn monitor_mnode(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
-        loop {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = self.check_mnode() => {}
-            }
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            }
+        while self.context.unless_stopping(self.check_mnode()).await.is_some() {
+            self.context.sleep_unless_stopping(CHECK_INTERVAL).await;
         }
     }
 

@@ -73,7 +73,7 @@ impl StatusReporter {
             });
         }
         let role = self.context.mnode.role().to_owned();
-        let status = if role == "unsynced" { "unsynced" } else { "ready" };
+        let status = self.context.state().name();
         let role_ms = self.context.mnode.role_ms().max(self.context.start_ms);
         Status {
             dnode,
@@ -81,7 +81,7 @@ impl StatusReporter {
             mnodes: vec![MnodeStatus { dnode, role, status: status.to_owned(), role_ms }],
             dnodes: vec![DnodeStatus {
                 dnode,
-                status: "ready".to_owned(),
+                status: status.to_owned(),
                 reboot_ms: self.context.start_ms,
                 note: String::new(),
             }],
@@ -125,7 +125,7 @@ impl StatusReporter {
             };
             status.dnodes.push(DnodeStatus {
                 dnode: peer.id,
-                status: "ready".to_owned(),
+                status: said.state().to_owned(),
                 reboot_ms: said.reboot_ms,
                 note: String::new(),
             });

@@ -2,6 +2,9 @@
 //!
 //! An owner's locks end when it closes or fails to renew its lease, but never while one of its writes is between the
 //! log and the vnode ([`WritePin`]).
+//!
+//! Locks that are handed over by the previous leader are only reservations. Their owners reclaim them as after a crash,
+//! so a missing or outdated handover costs time, but is never wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,18 +14,23 @@ use std::time::Duration;
 use model::lock::{LeaseId, Lock, LockMode, LockScope, LockTarget};
 use model::multiset::{Multiset, overlap};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 use tokio::time::Instant;
 
-use crate::peers::locks::{LockOwner, LockRequest};
+use crate::peers::locks::{LockAction, LockHandover, LockOwner, LockRequest};
 
 /// The time after an owner's last request at which its locks are released.
 pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(10);
 
+/// The time for which a new leader reserves locks for their previous holders.
+const RECLAIM_PERIOD: Duration = Duration::from_secs(1);
+
 /// The locks of one vgroup during one term of its leader.
 pub(crate) struct LockTable {
     pub(crate) term: u64,
-    pub(crate) created: Instant,
+    created: Instant,
+    /// The time until which unknown owners may reclaim locks. It is set once the previous leader has been asked.
+    reclaim_until: OnceCell<Instant>,
     state: Mutex<LockState>,
     released: Notify,
 }
@@ -35,12 +43,15 @@ struct LockState {
     /// The catalog's log index that covers the changes made under exclusive table locks. It is unknown at first, and
     /// after the holder of such a lock has vanished.
     catalog_index: Option<u64>,
+    is_handed_over: bool,
 }
 
 struct OwnerLocks {
     lease: LeaseId,
     expires: Instant,
     is_closed: bool,
+    /// Whether the locks were inherited, and the owner has not asked this leader yet.
+    is_reserved: bool,
     /// The number of the owner's writes that are proposed but not yet applied.
     pins: usize,
     /// Numbers below this were released, so a delayed request for one of them must not be granted.
@@ -70,7 +81,77 @@ impl Drop for WritePin {
 
 impl LockTable {
     pub(crate) fn new(term: u64) -> Arc<Self> {
-        Arc::new(Self { term, created: Instant::now(), state: Mutex::default(), released: Notify::new() })
+        Arc::new(Self {
+            term,
+            created: Instant::now(),
+            reclaim_until: OnceCell::new(),
+            state: Mutex::default(),
+            released: Notify::new(),
+        })
+    }
+
+    /// Reserves the locks of the previous leader for their owners. Only the first call awaits `handover`.
+    pub(crate) async fn inherit(
+        &self,
+        handover: impl Future<Output = Option<LockHandover>>,
+        new_lease: impl Fn() -> LeaseId,
+    ) {
+        let reserve = || async {
+            let Some(handover) = handover.await else { return self.created + RECLAIM_PERIOD };
+            let (now, mut state) = (Instant::now(), self.state.lock());
+            for (owner, locks) in handover.owners {
+                let mut reserved =
+                    OwnerLocks { expires: now + RECLAIM_PERIOD, is_reserved: true, ..OwnerLocks::new(new_lease()) };
+                for (number, lock) in locks {
+                    reserved.insert(number, lock);
+                }
+                state.owners.insert(owner, reserved);
+            }
+            now + Duration::from_millis(handover.reclaim_ms).min(RECLAIM_PERIOD)
+        };
+        self.reclaim_until.get_or_init(reserve).await;
+    }
+
+    /// Returns the time from which no unknown owner is expected to reclaim a lock.
+    pub(crate) fn reclaim_deadline(&self) -> Instant {
+        self.reclaim_until.get().copied().unwrap_or(self.created + RECLAIM_PERIOD)
+    }
+
+    /// Ends all leases for good, and returns their locks. Returns `None` if that has been done before.
+    pub(crate) fn hand_over(&self) -> Option<LockHandover> {
+        let mut state = self.state.lock();
+        self.remove_ended_owners(&mut state);
+        let old = std::mem::replace(&mut *state, LockState { is_handed_over: true, ..LockState::default() });
+        self.released.notify_waiters();
+        let open = old.owners.into_iter().filter(|(_, held)| !held.is_closed);
+        (!old.is_handed_over).then(|| LockHandover {
+            owners: open.map(|(owner, held)| (owner, held.locks.into_iter().collect())).collect(),
+            reclaim_ms: self.reclaim_deadline().saturating_duration_since(Instant::now()).as_millis() as u64,
+        })
+    }
+
+    /// Returns whether the locks have been passed to the next leader.
+    pub(crate) fn is_handed_over(&self) -> bool {
+        self.state.lock().is_handed_over
+    }
+
+    /// Returns the holders of `lock` that have sent nothing for `silence`. Holders of advisory locks are left out,
+    /// because only the full lease protects what they do outside the database.
+    pub(crate) fn find_silent_holders(&self, waiter: LockOwner, lock: &Lock, silence: Duration) -> Vec<LockOwner> {
+        let mut state = self.state.lock();
+        self.remove_ended_owners(&mut state);
+        let is_silent = |held: &OwnerLocks| {
+            held.expires + silence <= Instant::now() + LEASE_DURATION
+                && !held.ids.keys().any(|(target, _)| matches!(target, LockTarget::Advisory { .. }))
+        };
+        state.holders(waiter, lock).filter(|owner| is_silent(&state.owners[owner])).collect()
+    }
+
+    /// Lets an owner's lease expire now.
+    pub(crate) fn expire(&self, owner: LockOwner) {
+        let mut state = self.state.lock();
+        state.owners.entry(owner).and_modify(|locks| locks.expires = Instant::now());
+        self.remove_ended_owners(&mut state);
     }
 
     /// Renews the lease of a request and releases the locks that it lists. An owner without a lease gets `new_lease`.
@@ -80,8 +161,15 @@ impl LockTable {
         self.remove_ended_owners(&mut state);
         let locks = match request.lease {
             Some(lease) => state.owners.get_mut(&request.owner).filter(|locks| locks.lease == lease)?,
+            None if state.is_handed_over => return None,
             None => state.owners.entry(request.owner).or_insert_with(|| OwnerLocks::new(new_lease())),
         };
+        if std::mem::take(&mut locks.is_reserved) {
+            // The owner may not know of all its locks, if a response of the previous leader was lost.
+            let known = if let LockAction::Reclaim(known) = &request.action { &known[..] } else { &[] };
+            locks.keep_only(&known.iter().map(|(number, _)| *number).collect());
+            self.released.notify_waiters();
+        }
         locks.expires = Instant::now() + LEASE_DURATION;
         locks.released_below = request.released.iter().map(|numbers| numbers.end).fold(locks.released_below, u64::max);
         let lease = (!locks.is_closed).then_some(locks.lease)?;
@@ -279,7 +367,16 @@ fn is_same_client(left: LockOwner, right: LockOwner) -> bool {
 impl OwnerLocks {
     fn new(lease: LeaseId) -> Self {
         let (locks, ids) = Default::default();
-        Self { lease, expires: Instant::now(), is_closed: false, pins: 0, released_below: 0, locks, ids }
+        Self {
+            lease,
+            expires: Instant::now(),
+            is_closed: false,
+            is_reserved: false,
+            pins: 0,
+            released_below: 0,
+            locks,
+            ids,
+        }
     }
 
     /// Adds a lock unless its number is taken, and returns the lock with that number.
@@ -294,6 +391,11 @@ impl OwnerLocks {
         for (_, lock) in self.locks.extract_if(numbers, |_, _| true) {
             self.ids.entry((lock.target, lock.mode)).and_modify(|ids| ids.remove(&lock.ids));
         }
+    }
+
+    fn keep_only(&mut self, numbers: &BTreeSet<u64>) {
+        let others: Vec<u64> = self.locks.keys().copied().filter(|number| !numbers.contains(number)).collect();
+        others.into_iter().for_each(|number| self.remove(number..number + 1));
     }
 
     /// Returns whether the owner has ever locked a table exclusively.

@@ -26,6 +26,7 @@ use super::resolve::{self, ResolvedStep, halt_to_error};
 use crate::catalog::split::EPOCHS;
 use crate::hlc::{Hlc, UidGenerator};
 use crate::peers::FoundTable;
+use crate::peers::locks::LockHandover;
 use crate::raft::group::{Group, PendingProposal, ProposeError};
 use crate::raft::log_store::NORMAL;
 use crate::raft::types::ApplyResult;
@@ -149,7 +150,15 @@ impl Replica {
 
     /// Returns the locks of the current term, if this replica is the leader and has granted any.
     pub(crate) fn current_locks(&self) -> Option<Arc<LockTable>> {
-        self.locks.lock().clone().filter(|table| Some(table.term) == self.group.leading_term())
+        self.locks
+            .lock()
+            .clone()
+            .filter(|table| Some(table.term) == self.group.leading_term() && !table.is_handed_over())
+    }
+
+    /// Gives the locks to the leader of `term`, if this replica granted them in the term before.
+    pub(crate) fn hand_over_locks(&self, term: u64) -> Option<LockHandover> {
+        self.locks.lock().as_ref().filter(|table| table.term + 1 == term)?.hand_over()
     }
 
     /// Confirms that this replica is the leader, and returns its locks. All writes that relied on the locks of earlier
@@ -178,6 +187,8 @@ impl Replica {
             return Err(ReplicaError::Unavailable(ProposeError::NotLeader(None)));
         }
         match table.pin(lease) {
+            // The next leader may have applied an earlier attempt.
+            None if table.is_handed_over() => Err(ReplicaError::Unavailable(ProposeError::NotLeader(None))),
             None if self.shard.vnode()?.is_new_request(stamp) => Err(ReplicaError::Rejected(locks_lost(self.id()))),
             pin => Ok(pin),
         }

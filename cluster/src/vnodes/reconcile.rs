@@ -277,7 +277,11 @@ impl VnodeManager {
         let manager = self.clone();
         self.context.spawn(async move {
             tracing::warn!(%vgroup, "closing and reopening a vnode");
-            replica.group.transfer_before_stop(LEADER_TRANSFER_TIMEOUT).await;
+            if let Some(successor) = replica.group.list_successors().into_keys().next() {
+                // If the transfer fails, the group elects a leader as usual.
+                let _ =
+                    tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, replica.group.transfer_leadership(successor)).await;
+            }
             if manager.unregister_replica(&replica).await {
                 let vnode = close_replica(&replica).await;
                 drop(replica);

@@ -56,7 +56,7 @@ impl Client {
     pub(super) async fn open_session(&self, database: Option<&str>, settings: &[(&str, &str)]) -> Result<HttpSession> {
         let (server, database) = (Arc::clone(&self.server), database.unwrap_or(DEFAULT_DATABASE));
         let seat = server.wire.registry.register_request();
-        if *server.phase.borrow() > ServerPhase::Serving {
+        if *server.phase.borrow() >= ServerPhase::Draining {
             fail!(AdminShutdown, "the server is shutting down");
         }
         let mut login = Login {

@@ -214,6 +214,7 @@ where
                     None => std::future::pending().await,
                 }
             };
+            let last_phase = if self.is_between_transactions() { ServerPhase::Draining } else { ServerPhase::Stopping };
             let idle_until = self.idle_deadline;
             let too_long = async move {
                 match idle_until {
@@ -225,17 +226,20 @@ where
                 biased;
                 // Discard a cancel request that arrived while nothing was running.
                 read = self.input.fill() => { read?; self.idle_deadline = None; self.guard.cancel.clear(); },
-                () = self.guard.until_phase_or_terminated(ServerPhase::Draining) => return Err(WireError::Fatal(self.guard.cancel.termination_error())),
+                () = self.guard.until_phase_or_terminated(last_phase) => return Err(WireError::Fatal(self.guard.cancel.termination_error())),
                 () = too_long => return Err(WireError::Fatal(self.idle_timeout_error())),
                 () = notified => {}
             }
         }
     }
 
+    fn is_between_transactions(&self) -> bool {
+        !self.implicit && self.session.status() == TransactionStatus::Idle
+    }
+
     /// Returns the session's inbox, unless a transaction is open. Clients are notified only between transactions.
     fn idle_inbox(&self) -> Option<Arc<Inbox>> {
-        let is_idle = !self.implicit && self.session.status() == TransactionStatus::Idle;
-        self.session.notifier()?.inbox().filter(|_| is_idle).cloned()
+        self.session.notifier()?.inbox().filter(|_| self.is_between_transactions()).cloned()
     }
 
     /// Queues the notifications that have arrived for the client.

@@ -21,6 +21,8 @@ use super::registry::CancelSignal;
 pub(crate) enum ServerPhase {
     /// The server is running normally.
     Serving,
+    /// The server is about to stop. It fails its health check, but still serves all clients.
+    Leaving,
     /// Running statements may finish, but no new ones start.
     Draining,
     /// Running statements are cancelled.

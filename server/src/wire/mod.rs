@@ -96,7 +96,7 @@ impl<B: Backend> WireState<B> {
     }
 }
 
-/// Accepts connections until the process leaves [`ServerPhase::Serving`], then waits until all connections have ended.
+/// Accepts connections until the process reaches [`ServerPhase::Draining`], then waits until all have ended.
 pub(crate) async fn serve<B: Backend>(
     listener: TcpListener,
     shared: Arc<WireState<B>>,
@@ -108,7 +108,7 @@ pub(crate) async fn serve<B: Backend>(
     loop {
         let accepted = tokio::select! {
             biased;
-            _ = phase.wait_for(|now| *now > ServerPhase::Serving) => break,
+            _ = phase.wait_for(|now| *now >= ServerPhase::Draining) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             _ = user_checks.tick() => {
                 // A user may be disabled on any dnode or by a partner cluster, so the catalog must be polled.
@@ -127,7 +127,7 @@ pub(crate) async fn serve<B: Backend>(
         };
         let guest = tokio::select! {
             biased;
-            _ = phase.wait_for(|now| *now > ServerPhase::Serving) => break,
+            _ = phase.wait_for(|now| *now >= ServerPhase::Draining) => break,
             guest = shared.pre_auth.acquire(&stream) => guest,
         };
         let _ = stream.set_nodelay(true);
@@ -164,7 +164,7 @@ async fn negotiate_and_serve<B: Backend>(
     let asked = tokio::select! {
         asked = caller.pending.await_client(encryption::negotiate_tls(&offered.tls, stream)) => asked,
         () = tokio::time::sleep(STARTUP_TIMEOUT) => return,
-        _ = waiting.wait_for(|now| *now > ServerPhase::Serving) => return,
+        _ = waiting.wait_for(|now| *now >= ServerPhase::Draining) => return,
     };
     match asked {
         Ok(Ok(NegotiatedStream::Plain(stream, first))) => {
@@ -218,7 +218,7 @@ async fn serve_connection<B: Backend>(
     let opened = tokio::select! {
         opened = startup::open_session(shared, &caller, &mut claimed_user, &mut input, &mut output) => opened,
         () = tokio::time::sleep(STARTUP_TIMEOUT) => Err(login_timeout_error()),
-        _ = waiting.wait_for(|now| *now > ServerPhase::Serving) => Err(WireError::Fatal(guard::shutting_down())),
+        _ = waiting.wait_for(|now| *now >= ServerPhase::Draining) => Err(WireError::Fatal(guard::shutting_down())),
     };
     match opened {
         Ok(StartupOutcome::Session(session, seat)) => {

@@ -106,6 +106,8 @@ levels! {
     ALTERNATIVE_FILTERS "0.4.0",
     /// Dnodes run the stages of each other's queries.
     QUERY_STAGES "0.4.0",
+    /// A new leader asks its predecessor for the locks, and a leader asks whether the holder of a lock has crashed.
+    LOCK_HANDOVER "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -1,0 +1,97 @@
+//! Moves all leaders away from a dnode that is about to stop, or whose disk has stalled.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::DnodeId;
+use tokio::time::timeout;
+
+use crate::context::{DnodeContext, DnodeState};
+use crate::locks::LockService;
+use crate::peers::{PeerStatus, Request, Response};
+use crate::raft::group::Group;
+use crate::raft::types::Member;
+use crate::vnodes::VnodeManager;
+
+/// The time after which a dnode that has not reported its status becomes the last choice for a leader.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+/// The timeout for transferring one group and its locks. After it, the group elects a leader as usual.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Transfers the leadership of this dnode's groups, and spreads it evenly over the other dnodes.
+pub(crate) struct LeaderHandoff {
+    pub(crate) locks: Arc<LockService>,
+    pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) context: Arc<DnodeContext>,
+}
+
+/// A dnode that could take over groups.
+struct Successor {
+    status: Option<PeerStatus>,
+    leaders: usize,
+}
+
+impl LeaderHandoff {
+    /// Transfers every group that this dnode leads and that has a caught-up voter elsewhere.
+    pub(crate) async fn transfer_all(&self) {
+        let vgroups = self.vnodes.replicas().into_iter().map(|replica| replica.group.clone());
+        let groups: Vec<Arc<Group>> = vgroups.chain([self.context.mnode.clone()]).collect();
+        let candidates = groups.iter().flat_map(|group| group.list_successors().into_values());
+        let candidates: BTreeMap<DnodeId, Member> = candidates.map(|member| (member.dnode, member)).collect();
+        let asked: Vec<_> = candidates.values().map(|member| self.ask_successor(member)).collect();
+        let mut successors = join_all(asked).await.into_iter().collect();
+        let mut transfers = Vec::new();
+        for group in &groups {
+            let chosen = self.choose_successor(group, &mut successors);
+            transfers.extend(chosen.map(|replica| timeout(TRANSFER_TIMEOUT, self.transfer(group, replica))));
+        }
+        join_all(transfers).await;
+    }
+
+    async fn ask_successor(&self, member: &Member) -> (DnodeId, Successor) {
+        let asked = timeout(STATUS_TIMEOUT, self.context.world.network.call(&member.endpoint, Request::Status));
+        let status = match asked.await {
+            Ok(Ok(Response::Status(status))) => Some(status),
+            // The dnode has stopped, so it has no replica that could lead.
+            Ok(_) => Some(PeerStatus::default()),
+            Err(_) => None,
+        };
+        let leaders = status.iter().flat_map(|status| &status.vnodes).filter(|vnode| vnode.role == "leader").count();
+        (member.dnode, Successor { status, leaders })
+    }
+
+    /// Returns the replica on the dnode with the fewest leaders, preferably in the database's leader zone.
+    fn choose_successor(&self, group: &Group, successors: &mut BTreeMap<DnodeId, Successor>) -> Option<u64> {
+        let catalog = self.context.catalog();
+        let database = catalog.vgroups.get(&group.id).map(|vgroup| vgroup.database);
+        let rank = |(replica, Member { dnode, .. })| {
+            let Successor { status, leaders } = successors.get(&dnode)?;
+            let is_remote = database.is_some_and(|database| catalog.is_outside_leader_zone(database, dnode));
+            let can_lead = status.as_ref().is_none_or(|status| status.can_lead(group.id));
+            can_lead.then_some((status.is_none(), is_remote, *leaders, dnode, replica))
+        };
+        let (.., dnode, replica) = group.list_successors().into_iter().filter_map(rank).min()?;
+        successors.get_mut(&dnode)?.leaders += 1;
+        Some(replica)
+    }
+
+    async fn transfer(&self, group: &Group, successor: u64) {
+        let has_locks = self.vnodes.replica(group.id).is_some_and(|replica| replica.current_locks().is_some());
+        if let Err(error) = group.transfer_leadership(successor).await {
+            tracing::info!(group = %group.id, %error, "could not transfer the leadership");
+        } else if has_locks && let Err(error) = self.locks.prompt_handover(group.id).await {
+            tracing::info!(group = %group.id, %error, "could not hand over the locks");
+        }
+    }
+
+    /// Keeps leaders away from this dnode whenever its disk has stalled, until shutdown.
+    pub(crate) async fn step_down_while_stalled(self: Arc<Self>) {
+        while self.context.sleep_unless_stopping(self.context.job_interval()).await {
+            if self.context.state() == DnodeState::Stalled {
+                self.transfer_all().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Shortens the waits for locks after a leader has changed, or the dnode of a holder has crashed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use model::lock::Lock;
+use model::{DnodeId, feature_level};
+use parking_lot::Mutex;
+
+use super::RENEWAL_INTERVAL;
+use crate::context::DnodeContext;
+use crate::peers::locks::{LockHandover, LockOwner};
+use crate::peers::{Request, Response};
+use crate::raft::group::Group;
+use crate::vgroup::lock_table::LockTable;
+
+/// The time that a new leader waits for the locks of its predecessor, which may hang.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(250);
+/// The interval at which a waiting request looks for crashed holders.
+const CHECK_INTERVAL: Duration = Duration::from_millis(150);
+
+/// Asks other dnodes about locks and their holders.
+pub(crate) struct LockFailover {
+    /// The dnode of each process that has requested locks here, by writer id.
+    dnodes: Mutex<BTreeMap<u64, DnodeId>>,
+    context: Arc<DnodeContext>,
+}
+
+impl LockFailover {
+    pub(super) fn new(context: &Arc<DnodeContext>) -> Self {
+        Self { dnodes: Mutex::default(), context: Arc::clone(context) }
+    }
+
+    /// Records the dnode on which an owner's session runs.
+    pub(crate) fn record_dnode(&self, owner: LockOwner, dnode: DnodeId) {
+        self.dnodes.lock().insert(owner.session.0, dnode);
+    }
+
+    /// Fetches the locks of the term before `term` from the replica that has them.
+    pub(super) async fn fetch_locks(&self, group: &Group, term: u64) -> Option<LockHandover> {
+        if self.context.catalog().level < feature_level::LOCK_HANDOVER {
+            return None;
+        }
+        let (members, deadline) = (group.other_members(), tokio::time::Instant::now() + HANDOVER_TIMEOUT);
+        let mut responses = FuturesUnordered::new();
+        for member in &members {
+            responses.push(self.context.world.network.call(&member.endpoint, Request::TakeLocks(group.id, term)));
+        }
+        loop {
+            if let Ok(Response::Locks(Some(handover))) =
+                tokio::time::timeout_at(deadline, responses.next()).await.ok()??
+            {
+                return Some(handover);
+            }
+        }
+    }
+
+    /// Keeps ending the leases of those holders of `lock` whose process is gone. A mistake is safe, because a write
+    /// without its lease is refused.
+    pub(super) async fn expire_crashed_holders(&self, table: &LockTable, waiter: LockOwner, lock: &Lock) -> ! {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            for holder in table.find_silent_holders(waiter, lock, 2 * RENEWAL_INTERVAL) {
+                if self.has_crashed(holder.session.0).await {
+                    table.expire(holder);
+                }
+            }
+        }
+    }
+
+    /// Returns whether the dnode of a process refuses connections or has restarted.
+    async fn has_crashed(&self, writer: u64) -> bool {
+        let (catalog, dnode) = (self.context.catalog(), self.dnodes.lock().get(&writer).copied());
+        let dnode = dnode.and_then(|dnode| catalog.dnodes.get(&dnode));
+        let Some(dnode) = dnode.filter(|_| catalog.level >= feature_level::LOCK_HANDOVER) else { return false };
+        match self.context.world.network.call(&dnode.endpoint, Request::WriterId).await {
+            Ok(Response::Index(current)) => current != writer,
+            Ok(_) => false,
+            Err(unreachable) => !unreachable.sent,
+        }
+    }
+}
