@@ -126,6 +126,7 @@ impl PeerService {
                 Response::Maintained
             }
             Request::Status => Response::Status(self.status.local_status().into()),
+            Request::StatusOf(dnode) => self.status.relay_status(dnode).await,
             Request::Hello => Response::Hello(self.peers.hello()),
             Request::CheckToken => acknowledge(self.membership.check_token(caller)),
             Request::Moving => Response::Moving(self.mover.move_statuses()),

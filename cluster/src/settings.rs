@@ -109,6 +109,8 @@ pub struct Settings {
     pub clock_proven_s: u64,
     /// Milliseconds that a write, read or DDL statement waits for a leader before it fails with 57P03.
     pub leader_wait_ms: u64,
+    /// Milliseconds after which a pending write or sync of the WAL marks the dnode as stalled. 0 means never.
+    pub disk_stall_ms: u64,
     /// Milliseconds between two rounds of background work: compaction, and deleting buckets that are older than KEEP.
     pub background_ms: u64,
 }
@@ -157,6 +159,7 @@ impl Default for Settings {
             offline_threshold_s: 864_000,
             clock_proven_s: 3_600,
             leader_wait_ms: 10_000,
+            disk_stall_ms: 20_000,
             background_ms: 1_000,
         }
     }

@@ -159,6 +159,7 @@ impl Config {
             zone: self.zone.clone(),
             join_token: self.join_token.clone(),
             self_join: true,
+            disk_stall_ms: self.disk_stall_ms,
             has_peer_certificates: !self.rpc_tls_dir.is_empty(),
             has_remote_clients: !self.pg_listen.ip().to_canonical().is_loopback(),
             enforce_privileges: self.privileges == "enforced",

@@ -298,6 +298,9 @@ settings! {
     /// The number of milliseconds that a statement waits for a leader, for example during a failover, before it fails
     /// with 57P03. The client can then retry.
     leader_wait_ms: u64 = Settings::default().leader_wait_ms;
+    /// The number of milliseconds that one write or sync of the WAL may take. After that, the dnode fails /health, and
+    /// leaves its leaders and clients to the other dnodes until the disk responds. 0 turns this check off.
+    disk_stall_ms: u64 = Settings::default().disk_stall_ms;
     /// The interval between two rounds of background maintenance, in milliseconds.
     background_ms: u64 = Settings::default().background_ms;
 }

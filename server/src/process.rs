@@ -160,7 +160,7 @@ pub(crate) async fn run_with_task(
     let engine = Engine::new(plane, planner, wire::derive_verifier, engine_settings(&config, data_mode, &registry));
     let (phase, watching) = watch::channel(ServerPhase::Serving);
     let audit = AuditLog::start(&config, &node).map_err(|fault| other(format!("audit log: {fault}")))?;
-    let backend = EngineBackend { engine: Arc::clone(&engine), audit: audit.clone() };
+    let backend = EngineBackend { engine: Arc::clone(&engine), node: Arc::clone(&node), audit: audit.clone() };
     let shared = WireState::new(backend, registry, encryption);
     if let Err(why) = shared.check_file_limit() {
         let _ = node.shutdown(SHUTDOWN_TIMEOUT).await;

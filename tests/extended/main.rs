@@ -15,6 +15,7 @@ mod durability;
 mod fencing;
 mod final_segments;
 mod follower_reads;
+mod health;
 mod import_http;
 mod import_losses;
 mod import_variants;

@@ -3,6 +3,7 @@
 mod admission;
 pub(crate) mod boot;
 mod disk_space;
+mod stall;
 
 use std::sync::Arc;
 

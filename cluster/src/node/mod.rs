@@ -266,6 +266,12 @@ impl Node {
         self.status.gauges()
     }
 
+    /// Returns a 57P03 error while this dnode's disk does not complete writes.
+    #[must_use]
+    pub fn stall_error(&self) -> Option<model::Error> {
+        self.storage.stall_error()
+    }
+
     /// Raises the alert `name` for a problem elsewhere in the process. `None` resolves it.
     pub fn set_alert(&self, name: &'static str, message: Option<String>) {
         self.status.process_alerts.lock().insert(name, message);

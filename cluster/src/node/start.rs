@@ -326,6 +326,8 @@ impl Node {
         self.context.spawn(self.jobs.clone().run());
         self.context.spawn(self.vnodes.clone().rebuild_lost_replicas());
         self.context.spawn(self.clock.clone().run());
+        self.context.spawn(self.storage.clone().watch_for_stalls());
+        self.context.spawn(self.status.clone().monitor_health());
         self.context.spawn(self.status.clone().update_alerts());
         self.context.spawn(self.session_cleaner.clone().run());
     }

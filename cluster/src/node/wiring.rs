@@ -267,6 +267,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
 fn create_status_reporter(core: &CoreServices, jobs: &JobRunner, mover: &Arc<ReplicaMover>) -> Arc<StatusReporter> {
     Arc::new(StatusReporter {
         alerts: Alerts::default(),
+        health: Default::default(),
         process_alerts: Default::default(),
         storage: core.storage.clone(),
         context: core.context.clone(),

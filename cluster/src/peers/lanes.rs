@@ -102,6 +102,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Invite { .. }
         | Request::Hello
         | Request::WriterId
+        | Request::StatusOf(_)
         | Request::Lock(..)
         | Request::Recovery(RecoveryTask::Progress) => 2,
         Request::Recovery(RecoveryTask::InspectLog(..) | RecoveryTask::AckReader(..) | RecoveryTask::Refresh) => 5,

@@ -155,6 +155,8 @@ pub enum Request {
     TakeLocks(VgroupId, u64),
     /// Asks for the writer id of the receiving process, as a [`Response::Index`]. Needs the same level.
     WriterId,
+    /// Asks the receiver to fetch the status of another dnode. Needs [`model::feature_level::STATUS_RELAY`].
+    StatusOf(DnodeId),
 }
 
 /// Consecutive notifications from one dnode to another.

@@ -20,6 +20,7 @@ use openraft::{LinearizerOption, Raft, ServerState};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::catch_up::CatchUp;
 use super::config::build_config;
 use super::failover::{ReadLease, announced_lease, watch_leader};
 use super::log_store::LogStore;
@@ -87,6 +88,7 @@ pub(crate) struct Group {
     /// The snapshots that are being sent to other replicas.
     pub(crate) transfers: Arc<SnapshotTransfers>,
     role_ms: AtomicI64,
+    catch_up: Mutex<CatchUp>,
     /// Set when shutdown begins. Messages are then rejected, because openraft would log an error for each one.
     stopping: AtomicBool,
     #[cfg(test)]
@@ -187,6 +189,7 @@ impl Group {
             inbox,
             transfers,
             role_ms: AtomicI64::new(0),
+            catch_up: Mutex::default(),
             stopping: AtomicBool::new(false),
             #[cfg(test)]
             gate,
@@ -378,6 +381,20 @@ impl Group {
     /// Returns the index of the last applied entry.
     pub(crate) fn applied_index(&self) -> u64 {
         self.raft.data_metrics().borrow_watched().last_applied.as_ref().map_or(0, |id| id.index)
+    }
+
+    /// Returns whether this replica leads, or has applied what its leader had committed a moment ago.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        let applied = self.applied_index();
+        self.is_leader() || self.catch_up.lock().is_current(applied, Instant::now())
+    }
+
+    /// Returns whether a quorum has recently responded to this leader, through either kind of heartbeat.
+    pub(crate) fn reaches_quorum(&self) -> bool {
+        let (ages, voters) = (self.contact_ages(), self.voters());
+        let responds =
+            |voter: &&u64| **voter == self.replica || ages.get(voter).is_some_and(|age| *age < self.lease * 4);
+        2 * voters.iter().filter(responds).count() > voters.len()
     }
 
     /// Returns the time of the last role change, in milliseconds since the epoch.

@@ -1,6 +1,7 @@
 //! The Raft layer, and the only module that uses openraft. It implements openraft's log store on the shared write-ahead
 //! log and openraft's network on `peers`. The rest of the crate uses Raft through [`group::Group`].
 
+mod catch_up;
 mod config;
 mod failover;
 mod force_membership;

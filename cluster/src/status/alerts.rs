@@ -111,6 +111,7 @@ impl StatusReporter {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
                 () = self.clock.wait_for_comparison() => {}
+                () = self.health.polled.notified() => {}
             }
             let catalog = self.context.catalog();
             let mut problems = self.peers.feature_level_alerts(&catalog);
@@ -119,6 +120,7 @@ impl StatusReporter {
             problems.extend(self.unsynced_alerts());
             let lost_quorums = super::quorum::describe_lost_quorums(&self.context, &self.peers.unreachable_dnodes());
             problems.extend(lost_quorums.map(|message| (self.context.dnode(), "quorum", message)));
+            problems.extend(self.health.alerts(self.context.dnode()));
             problems.extend(self.lock_alert());
             problems.extend(
                 catalog

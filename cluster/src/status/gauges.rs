@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use model::redundancy::Redundancy;
+
 use super::StatusReporter;
 use crate::backup::schedule;
 use crate::vgroup::Replica;
@@ -16,6 +18,12 @@ pub struct Gauges {
     pub dnodes: usize,
     /// The reason why the mnode group has no leader, if that has lasted several seconds.
     pub leaderless: Option<String>,
+    /// A message if a cut link separates this dnode from the leader of a vgroup.
+    pub partition: Option<String>,
+    /// The state of all dnodes and Raft groups, a few seconds ago.
+    pub redundancy: Redundancy,
+    /// The names of the active alerts, with the dnodes that they concern.
+    pub alerts: Vec<(String, u32)>,
     /// The number of scans by this dnode's sessions that were served as follower reads (`max_staleness`).
     pub follower_scans: u64,
     /// The open vnodes of this dnode, ordered by vgroup.
@@ -78,6 +86,9 @@ impl StatusReporter {
             dnode: self.context.dnode().0,
             dnodes: self.context.catalog().dnodes.len(),
             leaderless: self.router.mnode_leader_error().map(|why| why.to_string()),
+            partition: self.health.describe_partition(),
+            redundancy: self.health.redundancy(),
+            alerts: self.alerts().into_iter().map(|alert| (alert.name, alert.dnode.0)).collect(),
             follower_scans: self.read_indexes.follower_scans(),
             vnodes: self.vnodes.replicas().iter().map(|replica| self.vnode_gauges(replica)).collect(),
             broken: self
@@ -108,7 +119,11 @@ impl StatusReporter {
         VnodeGauges {
             vgroup: status.vgroup.0,
             database: database.map(|database| database.name.clone()).unwrap_or_default(),
-            role: if status.role == "offline" { "offline" } else { group.role() },
+            role: match group.role() {
+                _ if status.role == "offline" => "offline",
+                "leader" if !group.reaches_quorum() => "candidate",
+                role => role,
+            },
             term: group.term(),
             applied: status.applied,
             queue: group.last_position().map_or(0, |last| last.index).saturating_sub(status.applied),

@@ -3,6 +3,7 @@
 
 pub(crate) mod alerts;
 pub(crate) mod gauges;
+mod health;
 mod protection;
 mod quorum;
 mod security;
@@ -32,6 +33,7 @@ use alerts::Alerts;
 /// Collects the status, metrics and alerts of this dnode from its services.
 pub(crate) struct StatusReporter {
     pub(crate) alerts: Alerts,
+    pub(crate) health: health::HealthMonitor,
     /// The messages of the alerts that other parts of the process have raised, by name.
     pub(crate) process_alerts: parking_lot::Mutex<std::collections::BTreeMap<&'static str, Option<String>>>,
     pub(crate) mover: Arc<ReplicaMover>,
@@ -101,13 +103,23 @@ impl StatusReporter {
             role: if vnode.is_some() { replica.group.role().to_owned() } else { "offline".to_owned() },
             role_ms: replica.group.role_ms(),
             start_ms: replica.start_ms,
-            restored: applied >= replica.start_index,
+            restored: applied >= replica.start_index && replica.group.has_caught_up(),
             tables: count(storage::vnode::Vnode::table_count),
             memtable_rows: count(storage::vnode::Vnode::memtable_rows),
             disk_bytes: count(storage::vnode::Vnode::disk_bytes),
             applied,
             fault: None,
         }
+    }
+
+    /// Fetches the status of a dnode for another one that cannot reach it.
+    pub(crate) async fn relay_status(&self, dnode: model::DnodeId) -> Response {
+        if let Some(peer) = self.context.catalog().dnodes.get(&dnode)
+            && let Ok(response) = self.context.world.network.call(&peer.endpoint, Request::Status).await
+        {
+            return response;
+        }
+        Response::Failed(model::error!(CannotConnectNow, "dnode {} is unreachable", dnode.0).into())
     }
 
     /// Collects the status of all dnodes. A dnode that does not respond is reported as offline.

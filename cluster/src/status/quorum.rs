@@ -3,16 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use model::DnodeId;
 use model::plane::Status;
+use model::redundancy::name_groups;
+use model::{DnodeId, VgroupId};
 
 use crate::context::DnodeContext;
 
-/// The maximum number of vgroups that an alert names.
-const NAMED_VGROUPS_MAX: usize = 10;
-
 /// Returns the dnodes that vote in the mnode group. Of two mnodes, only one does.
-fn list_voting_mnodes(context: &DnodeContext) -> Vec<DnodeId> {
+pub(super) fn list_voting_mnodes(context: &DnodeContext) -> Vec<DnodeId> {
     let members = context.mnode.members();
     context.mnode.voters().iter().filter_map(|voter| Some(members.get(voter)?.dnode)).collect()
 }
@@ -41,23 +39,19 @@ pub(super) fn describe_lost_quorums(context: &DnodeContext, unreachable: &BTreeS
     if unreachable.is_empty() {
         return None;
     }
-    let mnodes = lacks_quorum(list_voting_mnodes(context).into_iter(), unreachable).then(|| "the mnodes".to_owned());
+    let mnodes = lacks_quorum(list_voting_mnodes(context).into_iter(), unreachable).then_some(VgroupId::MNODE);
     let catalog = context.catalog();
-    let mut vgroups = catalog
+    let vgroups = catalog
         .vgroups
         .values()
         .filter(|vgroup| lacks_quorum(vgroup.replicas.iter().map(|replica| replica.dnode), unreachable));
-    let mut groups = Vec::from_iter(mnodes);
-    groups.extend(vgroups.by_ref().take(NAMED_VGROUPS_MAX).map(|vgroup| format!("vgroup {}", vgroup.id.0)));
-    if let others @ 1.. = vgroups.count() {
-        groups.push(format!("and {others} more"));
-    }
+    let groups = name_groups(mnodes.into_iter().chain(vgroups.map(|vgroup| vgroup.id)));
     let dnodes: Vec<String> = unreachable.iter().map(|dnode| format!("dnode {}", dnode.0)).collect();
-    (!groups.is_empty()).then(|| {
+    groups.map(|groups| {
         format!(
             "no quorum is reachable for {}, because there is no response from {}. Restart or reconnect them. If they \
              are permanently lost, see \"Recover from permanent quorum loss\" in the manual",
-            groups.join(", "),
+            groups,
             dnodes.join(", ")
         )
     })

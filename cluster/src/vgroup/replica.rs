@@ -44,8 +44,7 @@ pub(crate) struct Replica {
     pub(crate) group: Arc<Group>,
     pub(crate) shard: Arc<Shard>,
     pub(crate) start_ms: i64,
-    /// The last log index when the replica was opened. SHOW VNODES reports the replica as `restored` once it has
-    /// applied this index.
+    /// The last log index when the replica was opened.
     pub(crate) start_index: u64,
     clock: Arc<dyn Clock>,
     uids: Arc<UidGenerator>,

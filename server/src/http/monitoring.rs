@@ -1,6 +1,6 @@
 //! Serves `/health`, `/live` and `/metrics`.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use axum::Router;
 use axum::extract::{FromRequestParts, State};
@@ -46,12 +46,11 @@ async fn authorize_metrics(State(site): State<HttpState>, mut parts: Parts) -> H
     Ok(metrics_page(&site).await)
 }
 
-/// Handles `/health`. Returns 200 while serving, and 503 while starting or stopping, while the mnode group has no
-/// leader, once the cluster is fenced, or after a failure that needs a restart. It uses only local state, so it responds
-/// even if other dnodes do not.
+/// Handles `/health`, which returns 200 if this dnode can serve clients, and otherwise 503. Lost redundancy is only an
+/// alert, or all dnodes would be unready at once. It uses only local state, so it responds even if other dnodes do not.
 async fn health(State(site): State<HttpState>) -> impl IntoResponse {
     let (code, body) = match site.components.get() {
-        Some(pages) => health_status(pages),
+        Some(pages) => health_status(pages, &pages.node.gauges()),
         None => {
             let (reason, is_empty) = (site.startup.reason(), !site.config.data_dir.join("mnode").exists());
             let body = json!({"status": "starting", "version": VERSION, "reason": reason, "empty": is_empty});
@@ -62,17 +61,20 @@ async fn health(State(site): State<HttpState>) -> impl IntoResponse {
 }
 
 /// Returns the status code and the body of `/health` for a dnode that has started.
-fn health_status(pages: &ServerComponents) -> (StatusCode, serde_json::Value) {
-    let own = pages.node.gauges();
+fn health_status(pages: &ServerComponents, own: &Gauges) -> (StatusCode, serde_json::Value) {
     let fenced = pages.engine.plane().catalog().fenced_error().map(|why| why.to_string());
     let stopping = *pages.phase.borrow() > ServerPhase::Serving;
-    let (code, word) = match () {
-        () if stopping => (StatusCode::SERVICE_UNAVAILABLE, "stopping"),
-        () if own.failure.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "failed"),
-        () if fenced.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "fenced"),
-        () if own.leaderless.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "no leader"),
-        () => (StatusCode::OK, "ok"),
+    let stall = pages.node.stall_error().map(|why| why.to_string());
+    let (word, reason) = match () {
+        () if stopping => ("stopping", None),
+        () if own.failure.is_some() => ("failed", None),
+        () if fenced.is_some() => ("fenced", fenced),
+        () if stall.is_some() => ("stalled", stall),
+        () if own.leaderless.is_some() => ("no leader", own.leaderless.clone()),
+        () if own.partition.is_some() => ("partitioned", own.partition.clone()),
+        () => ("ok", None),
     };
+    let code = if word == "ok" { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({
         "status": word,
         "version": VERSION,
@@ -82,7 +84,7 @@ fn health_status(pages: &ServerComponents) -> (StatusCode, serde_json::Value) {
         "vnodes_broken": own.broken.len(),
         "broken": own.broken,
         "failure": own.failure,
-        "reason": fenced.or(own.leaderless),
+        "reason": reason,
     });
     (code, body)
 }
@@ -105,6 +107,7 @@ async fn metrics_page(site: &HttpState) -> Response {
     // Rendering many series is slow, so keep it off the threads that serve connections.
     let mut text = tokio::task::spawn_blocking(move || prometheus::render(&metrics)).await.unwrap_or_default();
     render_gauges(&mut text, &gauges);
+    render_health(&mut text, &gauges, health_status(pages, &gauges).0.is_success());
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
@@ -156,6 +159,17 @@ const REPLICATION_LAG: (&str, &str) = (
 const VNODE_ROLE: (&str, &str) =
     ("marigraph_vnode_role", "1 for the vnode's current Raft role, given in the label role.");
 
+const HEALTHY: (&str, &str) = ("marigraph_healthy", "1 if /health returns 200, so that this dnode can serve clients.");
+const DNODES_OFFLINE: (&str, &str) = ("marigraph_dnodes_offline", "Number of dnodes that do not respond to this one.");
+const REPLICAS_MISSING: (&str, &str) =
+    ("marigraph_replicas_missing", "Replicas and witnesses in the cluster that are missing, down or catching up.");
+const FAILURES_TOLERATED: (&str, &str) = (
+    "marigraph_vgroup_failures_tolerated",
+    "Further dnode failures that a vgroup survives, or -1 if it cannot serve. Vgroup 0 stands for the mnodes.",
+);
+const ALERT: (&str, &str) =
+    ("marigraph_alert", "1 for each active alert of SHOW ALERTS, with the labels name and dnode.");
+
 /// Returns the name and the description of each gauge in this module, for the manual.
 #[cfg(test)]
 pub(crate) fn gauge_descriptions() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -165,58 +179,71 @@ pub(crate) fn gauge_descriptions() -> impl Iterator<Item = (&'static str, &'stat
         .chain([RESTORES_STALLED, SCHEDULES_FAILING])
         .chain([VNODES, VNODES_BROKEN, CLOCK_SKEW, BACKUP_AGE, ARCHIVE_LAG, REPLICATION_LAG, VNODE_ROLE])
         .chain([ARCHIVE_FAILING, UNARCHIVED, STANDBY_LAG, STANDBY_STUCK])
+        .chain([HEALTHY, DNODES_OFFLINE, REPLICAS_MISSING, FAILURES_TOLERATED, ALERT])
+}
+
+/// Appends one gauge. Each sample has its labels, which may be empty, and its value.
+fn write_gauge<T: Display>(
+    text: &mut String,
+    (name, what): (&str, &str),
+    samples: impl IntoIterator<Item = (String, T)>,
+) {
+    // Writing to a string cannot fail.
+    let _ = writeln!(text, "# HELP {name} {what}\n# TYPE {name} gauge");
+    for (labels, value) in samples {
+        let labels = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
+        let _ = writeln!(text, "{name}{labels} {value}");
+    }
+}
+
+/// Appends the gauges for health, redundancy and alerts.
+fn render_health(text: &mut String, own: &Gauges, is_healthy: bool) {
+    let groups = &own.redundancy.groups;
+    for (gauge, value) in [
+        (HEALTHY, usize::from(is_healthy)),
+        (DNODES_OFFLINE, own.redundancy.dnodes.values().filter(|status| *status == "offline").count()),
+        (REPLICAS_MISSING, groups.iter().map(|group| group.missing_voters()).sum()),
+    ] {
+        write_gauge(text, gauge, [(String::new(), value)]);
+    }
+    let tolerated = groups.iter().map(|group| (format!("vgroup=\"{}\"", group.id.0), group.failures_tolerated()));
+    write_gauge(text, FAILURES_TOLERATED, tolerated);
+    write_gauge(text, ALERT, own.alerts.iter().map(|(name, dnode)| (format!("name=\"{name}\",dnode=\"{dnode}\""), 1)));
 }
 
 /// Appends the gauges of this dnode and its vnodes to `text`, in Prometheus format. They are not stored in the global
 /// metrics recorder, which would keep reporting vnodes that have moved to other dnodes.
 fn render_gauges(text: &mut String, own: &Gauges) {
-    let mut line = |line: std::fmt::Arguments<'_>| {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "{line}");
-    };
-    let troubles = [(RESTORES_STALLED, own.restores_stalled), (SCHEDULES_FAILING, own.schedules_failing)];
-    let recovery = [(UNARCHIVED, own.unarchived_databases), (STANDBY_STUCK, usize::from(own.standby_stuck))]
-        .into_iter()
-        .chain(troubles);
-    for ((name, what), value) in
-        [(VNODES, own.vnodes.len()), (VNODES_BROKEN, own.broken.len())].into_iter().chain(recovery)
-    {
-        line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
-        line(format_args!("{name} {value}"));
+    for (gauge, value) in [
+        (VNODES, own.vnodes.len()),
+        (VNODES_BROKEN, own.broken.len()),
+        (UNARCHIVED, own.unarchived_databases),
+        (STANDBY_STUCK, usize::from(own.standby_stuck)),
+        (RESTORES_STALLED, own.restores_stalled),
+        (SCHEDULES_FAILING, own.schedules_failing),
+    ] {
+        write_gauge(text, gauge, [(String::new(), value)]);
     }
     let database =
         |name: &str| format!("database=\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
     let labels = |vnode: &VnodeGauges| format!("vgroup=\"{}\",{}", vnode.vgroup, database(&vnode.database));
-    for ((name, what), all) in [
+    for (gauge, all) in [
         (BACKUP_AGE, &own.backup_ages),
         (ARCHIVE_LAG, &own.archive_lags),
         (STANDBY_LAG, &own.standby_lags),
         (REPLICATION_LAG, &own.replica_lags),
     ] {
-        line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
-        all.iter().for_each(|(of, ms)| line(format_args!("{name}{{{}}} {}", database(of), *ms as f64 / 1000.0)));
+        write_gauge(text, gauge, all.iter().map(|(name, ms)| (database(name), *ms as f64 / 1000.0)));
     }
-    let (name, what) = ARCHIVE_FAILING;
-    line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
-    for (of, fails) in &own.failing_archives {
-        line(format_args!("{name}{{{}}} {}", database(of), u8::from(*fails)));
-    }
+    let failing = own.failing_archives.iter().map(|(name, fails)| (database(name), u8::from(*fails)));
+    write_gauge(text, ARCHIVE_FAILING, failing);
     for (name, what, value) in VNODE_GAUGES {
-        line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
-        for vnode in &own.vnodes {
-            line(format_args!("{name}{{{}}} {}", labels(vnode), value(vnode)));
-        }
+        write_gauge(text, (name, what), own.vnodes.iter().map(|vnode| (labels(vnode), value(vnode))));
     }
-    let (name, what) = CLOCK_SKEW;
-    line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
-    for (dnode, ms) in &own.clock_offsets {
-        line(format_args!("{name}{{dnode=\"{dnode}\"}} {}", *ms as f64 / 1000.0));
-    }
-    let (name, what) = VNODE_ROLE;
-    line(format_args!("# HELP {name} {what}\n# TYPE {name} gauge"));
-    for vnode in &own.vnodes {
-        line(format_args!("{name}{{{},role=\"{}\"}} 1", labels(vnode), vnode.role));
-    }
+    let offsets = own.clock_offsets.iter().map(|(dnode, ms)| (format!("dnode=\"{dnode}\""), *ms as f64 / 1000.0));
+    write_gauge(text, CLOCK_SKEW, offsets);
+    let roles = own.vnodes.iter().map(|vnode| (format!("{},role=\"{}\"", labels(vnode), vnode.role), 1));
+    write_gauge(text, VNODE_ROLE, roles);
 }
 
 #[cfg(test)]

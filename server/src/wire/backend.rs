@@ -31,6 +31,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Returns the user with this name.
     fn user(&self, name: &str) -> Option<User>;
 
+    /// Returns the reason why a user's sessions must end now, if there is one.
+    fn session_error(&self, user: &str) -> Option<model::Error> {
+        self.user(user)?.check_enabled().err()
+    }
+
     /// Returns the audit log, unless auditing is off.
     fn audit_log(&self) -> Option<Arc<AuditLog>> {
         None

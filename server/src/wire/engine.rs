@@ -23,7 +23,15 @@ use crate::audit::AuditLog;
 /// The production backend, which opens sessions on one SQL engine.
 pub(crate) struct EngineBackend {
     pub(crate) engine: Arc<Engine>,
+    pub(crate) node: Arc<cluster::Node>,
     pub(crate) audit: Option<Arc<AuditLog>>,
+}
+
+impl EngineBackend {
+    /// Returns an error if this dnode's disk has stalled and its clients have another dnode to go to.
+    fn stall_error(&self) -> Option<model::Error> {
+        self.node.stall_error().filter(|_| self.engine.plane().catalog().dnodes.len() > 1)
+    }
 }
 
 impl Backend for EngineBackend {
@@ -31,6 +39,14 @@ impl Backend for EngineBackend {
 
     fn user(&self, name: &str) -> Option<User> {
         self.engine.plane().catalog().users.get(name).cloned()
+    }
+
+    fn session_error(&self, user: &str) -> Option<model::Error> {
+        match self.stall_error() {
+            // Not 57P03, which would promise that a running write has had no effect.
+            Some(stall) => Some(model::error!(AdminShutdown, "terminating connection because {stall}")),
+            None => self.user(user)?.check_enabled().err(),
+        }
     }
 
     fn audit_log(&self) -> Option<Arc<AuditLog>> {
@@ -42,7 +58,10 @@ impl Backend for EngineBackend {
     }
 
     fn open_session(&self, login: Login) -> BoxFuture<'_, Result<Session>> {
-        Box::pin(Session::open(&self.engine, login))
+        match self.stall_error() {
+            Some(error) => Box::pin(std::future::ready(Err(error))),
+            None => Box::pin(Session::open(&self.engine, login)),
+        }
     }
 }
 

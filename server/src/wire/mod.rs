@@ -65,8 +65,8 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which a shutdown checks whether all sessions have ended.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
-/// The interval at which the server looks for sessions of disabled users, and terminates them.
-const DISABLED_USERS_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which the server looks for sessions that must end, such as those of disabled users.
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state that all client connections share.
 pub(crate) struct WireState<B> {
@@ -103,7 +103,7 @@ pub(crate) async fn serve<B: Backend>(
     mut phase: watch::Receiver<ServerPhase>,
 ) {
     let mut connections = JoinSet::new();
-    let mut user_checks = tokio::time::interval(DISABLED_USERS_INTERVAL);
+    let mut user_checks = tokio::time::interval(SESSION_CHECK_INTERVAL);
     user_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let accepted = tokio::select! {
@@ -112,7 +112,7 @@ pub(crate) async fn serve<B: Backend>(
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             _ = user_checks.tick() => {
                 // A user may be disabled on any dnode or by a partner cluster, so the catalog must be polled.
-                shared.registry.end_sessions(|name| shared.backend.user(name)?.check_enabled().err());
+                shared.registry.end_sessions(|name| shared.backend.session_error(name));
                 continue;
             }
             accepted = listener.accept() => accepted,

@@ -108,6 +108,8 @@ levels! {
     QUERY_STAGES "0.4.0",
     /// A new leader asks its predecessor for the locks, and a leader asks whether the holder of a lock has crashed.
     LOCK_HANDOVER "0.4.0",
+    /// A dnode asks for another's status through a third, to tell a cut link from a crash.
+    STATUS_RELAY "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -21,6 +21,7 @@ pub mod notification;
 pub mod options;
 pub mod plane;
 pub mod recovery;
+pub mod redundancy;
 pub mod replication;
 pub mod scan;
 pub mod schema;

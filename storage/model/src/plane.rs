@@ -149,6 +149,8 @@ pub enum Command {
     Status,
     /// Returns the version that each dnode runs.
     Versions,
+    /// Reports how many failures each Raft group survives.
+    Redundancy,
     /// Returns alerts for the problems that this dnode sees right now. They supplement the past alerts stored in the
     /// catalog.
     Alerts,
@@ -194,6 +196,8 @@ pub enum Reply {
     Status(Status),
     /// The reply to [`Command::Versions`], for the reachable dnodes.
     Versions(Vec<DnodeVersion>),
+    /// The reply to [`Command::Redundancy`].
+    Redundancy(crate::redundancy::Redundancy),
     /// The reply to [`Command::Alerts`]: the problems that the queried dnode sees.
     Alerts(Vec<Alert>),
     /// The reply to [`Command::Connections`], for the reachable dnodes.

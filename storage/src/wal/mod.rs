@@ -198,6 +198,13 @@ impl Wal {
         self.0.shared.segments.lock().values().map(|segment| segment.length).sum()
     }
 
+    /// Returns a number for the writes and syncs that are pending, or `None` if there are none. It changes as soon as
+    /// they complete, so a number that stays the same shows a stalled disk.
+    #[must_use]
+    pub fn pending_round(&self) -> Option<u64> {
+        self.0.shared.pending_round()
+    }
+
     /// Returns the error that halted the log, if there was one.
     #[must_use]
     pub fn halted(&self) -> Option<Halt> {

@@ -94,6 +94,9 @@ pub(crate) const RUN_SHIFT: u32 = 32;
 #[derive(Default)]
 struct Queue {
     ops: VecDeque<Op>,
+    /// The number of times that the writer has finished its work.
+    rounds: u64,
+    is_writing: bool,
     halted: Option<Halt>,
 }
 
@@ -192,13 +195,28 @@ impl SharedState {
 
     /// Takes the queued operation if it is the only one and satisfies `condition`.
     pub(crate) fn take_single(&self, condition: impl FnOnce(&Op) -> bool) -> Option<Op> {
-        let ops = &mut self.queue.lock().ops;
-        if ops.len() == 1 && condition(&ops[0]) { ops.pop_front() } else { None }
+        let mut queue = self.queue.lock();
+        queue.is_writing = queue.ops.len() == 1 && condition(&queue.ops[0]);
+        if queue.is_writing { queue.ops.pop_front() } else { None }
     }
 
     /// Takes all queued operations without waiting.
     pub(crate) fn take(&self) -> VecDeque<Op> {
-        std::mem::take(&mut self.queue.lock().ops)
+        let mut queue = self.queue.lock();
+        queue.is_writing = true;
+        std::mem::take(&mut queue.ops)
+    }
+
+    /// Records that the writer has finished the operations that it took.
+    pub(crate) fn end_round(&self) {
+        let mut queue = self.queue.lock();
+        (queue.rounds, queue.is_writing) = (queue.rounds + 1, false);
+    }
+
+    /// Returns the number of the round that is running or due.
+    pub(crate) fn pending_round(&self) -> Option<u64> {
+        let queue = self.queue.lock();
+        (queue.is_writing || !queue.ops.is_empty()).then_some(queue.rounds)
     }
 
     /// Blocks until an operation is queued, the log halts, or the time `until` is reached.

@@ -154,11 +154,12 @@ impl Writer {
     pub(crate) fn step(&mut self, now_ms: u64) -> Option<u64> {
         self.ops.append(&mut self.shared.take());
         let outcome = self.process_queue(now_ms);
-        self.halt_on_error(outcome);
+        self.end_round(outcome);
         self.sync_due_ms
     }
 
-    fn halt_on_error(&mut self, outcome: Result<(), Halt>) {
+    fn end_round(&mut self, outcome: Result<(), Halt>) {
+        self.shared.end_round();
         if let Err(halt) = outcome {
             tracing::error!(%halt, "write-ahead log halted: this dnode cannot write until the log is reopened");
             self.fail(&halt);
@@ -390,6 +391,12 @@ impl Writer {
 
     /// Syncs everything written, and acknowledges the operations that waited for it.
     fn sync(&mut self) -> Result<(), Halt> {
+        #[cfg(feature = "failpoints")]
+        while fail::eval("wal_stall", |file| file.is_some_and(|file| std::path::Path::new(&file).exists()))
+            == Some(true)
+        {
+            std::thread::park_timeout(Duration::from_millis(10));
+        }
         if self.active.synced < self.active.end {
             self.allocate_ahead()?;
             let started = Instant::now();
@@ -576,7 +583,7 @@ impl SharedWriter {
         let (shared, now_ms) = (Arc::clone(&writer.shared), self.now_ms());
         let Some(op) = shared.take_single(|op| writer.can_write_inline(op, now_ms)) else { return false };
         let outcome = writer.encode(op, now_ms).and_then(|()| writer.flush());
-        writer.halt_on_error(outcome);
+        writer.end_round(outcome);
         if let end_ms = self.now_ms()
             && end_ms >= now_ms + SLOW_WRITE_MS
         {

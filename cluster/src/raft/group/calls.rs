@@ -67,6 +67,7 @@ impl Group {
         let is_accepted = !self.is_unsynced() && self.quiescence.accept_heartbeat(last);
         if is_accepted {
             self.read_lease.extend();
+            self.catch_up.lock().record(last.index, last.index, Instant::now());
         }
         is_accepted
     }
@@ -77,6 +78,10 @@ impl Group {
         lease: Option<Duration>,
     ) -> io::Result<AppendResponse> {
         self.read_lease.renew(request.vote, lease).await;
+        if let Some(committed) = request.leader_commit {
+            let applied = self.applied_index();
+            self.catch_up.lock().record(committed.index, applied, Instant::now());
+        }
         let last = request.last_log_id();
         Ok(AppendResponse::new(self.raft.append_entries(request).await.map_err(io::Error::other)?, last))
     }

@@ -46,12 +46,20 @@ struct SimulatedDisk {
     metas_at_start: Mutex<MetaSnapshot>,
     /// The number of power losses.
     power_losses: AtomicU64,
+    /// The simulated time until which the WAL completes no write.
+    hangs_until_ms: Arc<AtomicU64>,
 }
 
 impl SimulatedDisk {
     fn new() -> Self {
         let (directories, past, losses) = (Mutex::default(), Mutex::default(), AtomicU64::new(0));
-        Self { directories, stores: MemoryStores::in_directories(), metas_at_start: past, power_losses: losses }
+        Self {
+            directories,
+            stores: MemoryStores::in_directories(),
+            metas_at_start: past,
+            power_losses: losses,
+            hangs_until_ms: Arc::default(),
+        }
     }
 
     /// Simulates a process crash, or a power loss if `power` is a seed, which decides how much unsynced data survives.
@@ -79,7 +87,7 @@ impl Disk for SimulatedDisk {
     fn open_wal(&self, files: Arc<dyn LogFiles>, settings: WalSettings) -> Result<(Wal, Recovery), Halt> {
         let settings = WalSettings { segment_bytes: SEGMENT_BYTES, ..settings };
         let (wal, recovery, stepper) = Wal::open_stepped(files, settings)?;
-        tokio::spawn(run_wal_writer(stepper));
+        tokio::spawn(run_wal_writer(stepper, self.hangs_until_ms.clone()));
         Ok((wal, recovery))
     }
 
@@ -103,7 +111,7 @@ impl Disk for SimulatedDisk {
 }
 
 /// Does the work of the log's writer thread.
-async fn run_wal_writer(mut stepper: Stepper) {
+async fn run_wal_writer(mut stepper: Stepper, hangs_until_ms: Arc<AtomicU64>) {
     let begun = Instant::now();
     loop {
         let due = stepper.step(begun.elapsed().as_millis() as u64);
@@ -113,7 +121,8 @@ async fn run_wal_writer(mut stepper: Stepper) {
             () = stepper.wait_for_work() => {}
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
         }
-        sleep(WRITE_LATENCY).await;
+        let hang_ms = hangs_until_ms.load(Ordering::Relaxed).saturating_sub(super::system::now_ms());
+        sleep(WRITE_LATENCY + Duration::from_millis(hang_ms)).await;
     }
 }
 
@@ -291,6 +300,11 @@ impl Dnode {
     /// Sets the dnode's clock `ahead_ms` ahead of the true time.
     pub(super) fn set_clock_skew(&self, ahead_ms: i64) {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    }
+
+    /// Lets the writes to the WAL hang for `duration_ms`.
+    pub(super) fn hang_disk(&self, duration_ms: u64) {
+        self.disk.hangs_until_ms.store(super::system::now_ms() + duration_ms, Ordering::Relaxed);
     }
 
     /// Returns whether the process is running, even if it is not ready yet.

@@ -7,6 +7,7 @@ mod failover;
 mod faults;
 mod idle;
 mod invariants;
+mod links;
 mod low_bandwidth;
 mod recovery;
 mod scenarios;
@@ -69,7 +70,7 @@ struct Simulation {
 pub(super) fn run(seed: u64, directory: &Path) -> Outcome {
     system::enter(seed);
     let mut simulation = Simulation::new(seed, directory);
-    let violation = simulation.run_phases().err();
+    let violation = simulation.run_phases(seed).err();
     simulation.counts.histories = 1;
     simulation.counts.simulated_ms = system::now_ms();
     simulation.counts.acknowledged = simulation.ledger.acknowledged().values().sum();
@@ -91,6 +92,7 @@ pub(super) fn settings(directory: &Path, number: usize) -> Settings {
         first_ep: endpoint(1),
         balance: false,
         flush_interval_ms: 4_000,
+        disk_stall_ms: 2_000,
         // A history is too short to wait the default hour.
         clock_proven_s: 0,
         ..Settings::default()
@@ -142,8 +144,11 @@ impl Simulation {
         }
     }
 
-    fn run_phases(&mut self) -> SimResult {
+    fn run_phases(&mut self, seed: u64) -> SimResult {
         self.create_cluster()?;
+        if seed % 8 == 3 {
+            self.test_cut_link()?;
+        }
         self.test_fast_failover()?;
         self.test_quiescent_vgroup()?;
         self.start_archive_and_standby()?;

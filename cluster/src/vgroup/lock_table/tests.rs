@@ -80,3 +80,22 @@ async fn a_request_that_arrives_after_its_release_is_ignored() {
     assert!(!table.acquire(a, 0, &row(Exclusive, 7), WAIT).await);
     assert!(table.acquire(b, 0, &row(Exclusive, 7), None).await);
 }
+
+#[tokio::test]
+async fn inherited_locks_are_reserved_until_their_owner_says_which_it_has() {
+    let (old, [holder, rival, _]) = table_with_owners();
+    for id in [0, 1] {
+        assert!(old.acquire(holder, id as u64, &row(Exclusive, id), None).await);
+    }
+    let new = LockTable::new(2);
+    new.inherit(async { old.hand_over() }, || LeaseId(9)).await;
+    assert_eq!(old.renew(&request(1), || LeaseId(1)), None);
+    assert!(old.hand_over().is_none(), "a second handover would claim that there are no locks");
+    assert!(new.pin(LeaseId(0)).is_none(), "a write needs reclaimed locks");
+
+    new.renew(&request(1), || LeaseId(1));
+    assert!(!new.acquire(rival, 0, &row(Exclusive, 1), None).await);
+    new.renew(&LockRequest { action: LockAction::Reclaim(vec![(0, row(Exclusive, 0))]), ..request(0) }, || LeaseId(0));
+    assert!(!new.acquire(rival, 1, &row(Exclusive, 0), None).await);
+    assert!(new.acquire(rival, 2, &row(Exclusive, 1), None).await);
+}

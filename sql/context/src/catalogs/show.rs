@@ -155,7 +155,8 @@ fn table_tags_query(context: &CatalogContext, tags: &[String], table: &TableName
 fn system_table_query(thing: &str) -> Result<String> {
     let table = match thing {
         "dnodes" | "mnodes" | "vnodes" | "users" | "cluster" | "qnodes" | "snodes" | "arbgroups" | "topics"
-        | "subscriptions" | "streams" | "indexes" | "compacts" | "vgroups" | "alerts" | "versions" | "replicas" => {
+        | "subscriptions" | "streams" | "indexes" | "compacts" | "vgroups" | "alerts" | "versions" | "replicas"
+        | "health" | "redundancy" => {
             format!("information_schema.ins_{thing}")
         }
         "functions" => return Ok("SELECT name FROM information_schema.ins_functions".into()),

@@ -63,6 +63,12 @@ impl Simulation {
                 let others: Vec<usize> = (0..DNODES).filter(|other| *other != at).collect();
                 if self.rng.random() { self.partition(at, &others) } else { self.refuse(at, &others) }
             }
+            // With a periodic sync, a hung disk would put more than one period of writes at risk.
+            65..68 if !matches!(self.policy, FsyncPolicy::Every { .. }) => {
+                let duration_ms = self.rng.random_range(500..6_000);
+                self.note(at, format!("has a disk that hangs for {duration_ms} ms"));
+                self.dnodes[at].hang_disk(duration_ms);
+            }
             65..72 => {
                 let most_ms = self.rng.random_range(50..600);
                 self.note(at, format!("sends slowly to d{}: up to {most_ms} ms", other + 1));

@@ -1,5 +1,5 @@
 //! Generates the system tables that operators use to watch the cluster: `ins_transactions`, `ins_alerts`,
-//! `ins_backups` and `ins_versions`.
+//! `ins_health`, `ins_redundancy`, `ins_backups` and `ins_versions`.
 
 use model::Result;
 use model::catalog::moves::{Split, Transaction, TransactionKind};
@@ -150,6 +150,41 @@ pub(crate) async fn versions(context: &CatalogContext, rows: &mut RowsBuilder) -
             ("version", of.map_or(Cell::Null, |of| (&of.version).into())),
             ("level", of.map_or(Cell::Null, |of| of.level.into())),
             ("cluster_level", context.catalog.level.into()),
+        ]);
+    }
+    Ok(())
+}
+
+/// Adds one row to `ins_health` for each dnode, which says whether it can be stopped now.
+pub(crate) async fn add_health(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let Reply::Redundancy(redundancy) = context.plane.admin(Command::Redundancy).await? else { return Ok(()) };
+    for (dnode, status) in &redundancy.dnodes {
+        let reason = redundancy.explain_unsafe_stop(*dnode);
+        rows.add([
+            ("dnode_id", dnode.0.into()),
+            ("endpoint", context.catalog.dnodes.get(dnode).map(|dnode| dnode.endpoint.clone()).into()),
+            ("status", status.into()),
+            ("safe_to_stop", reason.is_none().into()),
+            ("reason", reason.into()),
+        ]);
+    }
+    Ok(())
+}
+
+/// Adds one row to `ins_redundancy` for the mnodes and for each vgroup.
+pub(crate) async fn add_redundancy(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let Reply::Redundancy(redundancy) = context.plane.admin(Command::Redundancy).await? else { return Ok(()) };
+    for group in &redundancy.groups {
+        let vgroup = context.catalog.vgroups.get(&group.id);
+        let lagging = group.voters.iter().filter(|voter| !voter.is_ready).map(|voter| voter.dnode.0);
+        let lagging = std::collections::BTreeSet::from_iter(lagging).into_iter().map(|dnode| dnode.to_string());
+        rows.add([
+            ("vgroup_id", group.id.0.into()),
+            ("db_name", vgroup.map_or(Cell::Null, |vgroup| super::database_name(context, vgroup))),
+            ("replicas_wanted", (group.replicas_wanted as i64).into()),
+            ("replicas_ready", (group.replicas_ready() as i64).into()),
+            ("failures_tolerated", group.failures_tolerated().into()),
+            ("dnodes_not_ready", lagging.reduce(|list, dnode| format!("{list}, {dnode}")).into()),
         ]);
     }
     Ok(())

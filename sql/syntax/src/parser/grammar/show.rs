@@ -21,6 +21,8 @@ const SIMPLE_FORMS: &[&str] = &[
     "CONNECTIONS",
     "TRANSACTIONS",
     "ALERTS",
+    "HEALTH",
+    "REDUNDANCY",
     "REPLICAS",
     "VERSIONS",
     "COMPACTS",
@@ -66,7 +68,7 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return Ok(Statement::Show(show));
     }
     let things = cursor.word_ahead().filter(|word| SIMPLE_FORMS.contains(&word.as_str()));
-    if let Some(thing) = things {
+    if let Some(thing) = things.filter(|_| cursor.peek(1).token != Token::Period) {
         cursor.skip();
         if thing == "CLUSTER" && cursor.eat("ALIVE") {
             return Ok(Statement::Show(Show::Alive(None)));

@@ -1,0 +1,142 @@
+//! Tests that health checks, alerts and metrics tell what a cluster can do, and that a planned stop loses no work.
+
+use std::process::Command;
+
+use tests::fixtures::cluster::{Cluster, host_list};
+use tests::fixtures::http::{http_get, metric};
+use tests::fixtures::statements::run;
+use tests::{Options, Server, column, root, sqlstate, wait_for, wait_until};
+use tokio_postgres::Client;
+
+const STOPPABLE: &str = "SELECT string_agg(dnode_id::text, ' ' ORDER BY dnode_id) \
+    FROM information_schema.ins_health WHERE safe_to_stop";
+const TOLERATED: &str = "SELECT failures_tolerated FROM information_schema.ins_redundancy WHERE db_name = 'postgres'";
+const LEADER: &str =
+    "SELECT dnode_id FROM information_schema.ins_vnodes WHERE db_name = 'postgres' AND status = 'leader'";
+
+async fn wait_for_alerts(client: &Client, name: &str, count: usize) {
+    wait_for(client, &format!("SELECT count(*) FROM information_schema.ins_alerts WHERE name = '{name}'"), count).await;
+}
+
+async fn wait_for_page(server: &Server, path: &str, code: u16, text: &str) {
+    wait_until(text, async || http_get(server, path).is_ok_and(|page| page.0 == code && page.1.contains(text))).await;
+}
+
+/// Returns the index of the dnode that leads the initial database.
+async fn find_leader(cluster: &Cluster) -> usize {
+    column(&cluster.servers[0].connect("postgres").await, LEADER).await[0].parse::<usize>().unwrap() - 1
+}
+
+#[tokio::test]
+async fn replica_counts_only_once_it_has_caught_up() {
+    let mut cluster =
+        Cluster::start_with(3, |_| Options::default().set("move_bytes_per_second=1").set("flush_rows=1000")).await;
+    let client = cluster.servers[0].connect("postgres").await;
+    wait_for(&client, STOPPABLE, "1 2 3").await;
+    wait_for(&client, TOLERATED, 1).await;
+    cluster.servers[2].stop().await;
+    run(&client, "CREATE TABLE t AS SELECT random() v FROM generate_series(1, 1000)").await;
+    for server in &cluster.servers[..2] {
+        wait_for_page(server, "/metrics", 200, "marigraph_memory_bytes{part=\"memtables\"} 0\n").await;
+    }
+    wait_for_alerts(&client, "redundancy", 1).await;
+    assert_eq!(metric(&cluster.servers[0], "marigraph_dnodes_offline"), 1.0);
+
+    // The snapshot for the restarted dnode takes hours.
+    cluster.servers[2] = cluster.start_dnode(2).await;
+    wait_for_page(&cluster.servers[0], "/metrics", 200, "\nmarigraph_replicas_missing 1\n").await;
+    assert_eq!(column(&client, "SELECT restored FROM information_schema.ins_vnodes WHERE dnode_id = 3").await, ["f"]);
+    wait_for(&client, STOPPABLE, 3).await;
+    wait_for(&client, TOLERATED, 0).await;
+    wait_for_page(&cluster.servers[2], "/health", 200, "ok").await;
+
+    let leader = find_leader(&cluster).await;
+    [1 - leader, 2].into_iter().for_each(|at| cluster.servers[at].kill());
+    for line in ["role=\"candidate\"} 1", "{vgroup=\"0\"} -1", "\nmarigraph_healthy 0", "alert{name=\"redundancy\""] {
+        wait_for_page(&cluster.servers[leader], "/metrics", 200, line).await;
+    }
+}
+
+#[tokio::test]
+async fn clients_and_leaders_leave_a_dnode_whose_disk_hangs() {
+    let folder = tempfile::tempdir().unwrap();
+    let switch = |at: usize| folder.path().join(at.to_string());
+    let failpoint = |at| format!("wal_stall=return({})", switch(at).display());
+    let options = |at| Options::default().set("disk_stall_ms=4000").env("FAILPOINTS", &failpoint(at));
+    let mut cluster = Cluster::start_with(3, options).await;
+    let leader = find_leader(&cluster).await;
+    cluster.servers.rotate_left(leader);
+    let proxy = Server::start_proxy(&["--primary", &host_list(&cluster.servers)]).await;
+    let (client, other) = (proxy.connect("postgres").await, cluster.servers[1].connect("postgres").await);
+    run(&client, "CREATE TABLE t (ts TIMESTAMP, v INT)").await;
+
+    std::fs::write(switch(leader), "").unwrap();
+    // A change of the catalog is synced on every dnode.
+    other.simple_query("CREATE USER u PASS 'password1'").await.ok();
+    wait_for_page(&cluster.servers[0], "/health", 503, "stalled").await;
+    assert_eq!(http_get(&cluster.servers[0], "/live").unwrap().0, 200);
+    wait_for_alerts(&other, "stalled", 1).await;
+    wait_for(&other, &format!("SELECT count(*) FROM ({LEADER} AND dnode_id <> {}) l", leader + 1), 1).await;
+    wait_until("the proxy moves on", async || client.simple_query("INSERT INTO t VALUES (now, 1)").await.is_ok()).await;
+    wait_for(&other, STOPPABLE, leader + 1).await;
+
+    std::fs::remove_file(switch(leader)).unwrap();
+    wait_for_page(&cluster.servers[0], "/health", 200, "ok").await;
+    wait_for(&other, STOPPABLE, "1 2 3").await;
+    wait_for_alerts(&other, "stalled", 0).await;
+}
+
+#[tokio::test]
+async fn planned_stop_keeps_locks_and_lets_transactions_commit() {
+    let mut cluster = Cluster::start_with(3, |_| Options::default().set("drain_ms=6000")).await;
+    let leader = find_leader(&cluster).await;
+    cluster.servers.rotate_left(leader);
+    let (holder, idle) = (cluster.servers[0].connect("postgres").await, cluster.servers[0].connect("postgres").await);
+    let rival = cluster.servers[1].connect("postgres").await;
+    run(&rival, "CREATE TABLE p (id int PRIMARY KEY, v int); INSERT INTO p VALUES (1, 0)").await;
+    wait_for(&rival, STOPPABLE, "1 2 3").await;
+    run(&holder, "BEGIN; UPDATE p SET v = 7 WHERE id = 1").await;
+
+    cluster.servers[0].signal("TERM");
+    wait_until("the idle session is closed", async || idle.is_closed()).await;
+    assert_eq!(sqlstate(&rival, "SELECT * FROM p FOR UPDATE NOWAIT").await, "55P03");
+    run(&holder, "COMMIT").await;
+    assert!(cluster.servers[0].wait().await.success());
+    assert_eq!(column(&rival, "SELECT v FROM p").await, ["7"]);
+}
+
+#[tokio::test]
+async fn row_locks_of_a_crashed_dnode_end_before_their_lease() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = find_leader(&cluster).await;
+    cluster.servers.rotate_left(leader);
+    let (rival, holder) = (cluster.servers[0].connect("postgres").await, cluster.servers[1].connect("postgres").await);
+    run(&rival, "CREATE TABLE p (id int PRIMARY KEY, v int); INSERT INTO p VALUES (1, 0)").await;
+    run(&holder, "BEGIN; UPDATE p SET v = 7 WHERE id = 1").await;
+    cluster.servers[1].kill();
+    run(&rival, "SET lock_timeout = '8s'; UPDATE p SET v = v + 1 WHERE id = 1").await;
+    assert_eq!(column(&rival, "SELECT v FROM p").await, ["1"]);
+}
+
+#[tokio::test]
+async fn server_fails_its_health_check_before_it_refuses_clients() {
+    let mut cluster = Cluster::start_with(1, |_| Options::default().set("stop_delay_ms=4000")).await;
+    let server = &mut cluster.servers[0];
+    server.signal("TERM");
+    wait_for_page(server, "/health", 503, "stopping").await;
+    assert!(server.try_connect("postgres").await.is_ok());
+    assert!(server.wait().await.success());
+}
+
+#[test]
+fn alert_rules_are_valid_and_use_documented_metrics() {
+    let (rules, unpacked) = (root().join("docs/prometheus/alerts.yaml"), root().join("target/peers/usr/bin/promtool"));
+    let program = if unpacked.exists() { unpacked } else { "promtool".into() };
+    let checked = Command::new(program).args(["check", "rules"]).arg(&rules).output().expect("promtool runs");
+    assert!(checked.status.success(), "{checked:?}");
+    let [rules, reference] =
+        [rules, root().join("docs/reference.md")].map(|path| std::fs::read_to_string(path).unwrap());
+    for name in rules.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| word.starts_with("marigraph_")) {
+        assert!(reference.contains(&format!("`{name}`")), "{name} is no metric");
+    }
+}
