@@ -38,8 +38,6 @@ pub const CERTIFICATE: &str = "tls.crt";
 /// The file in a dnode's TLS directory with the private key of its certificate.
 pub const KEY: &str = "tls.key";
 
-/// The timeout for connecting to a peer.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A dnode starts to warn this long before its certificate expires.
@@ -83,11 +81,9 @@ impl PeerTls {
         with_timeout(HANDSHAKE_TIMEOUT, self.state.current().acceptor.accept(stream)).await
     }
 
-    /// Connects to the dnode at `endpoint`, whose certificate must be valid for that host.
-    pub(crate) async fn connect(&self, endpoint: &str) -> io::Result<client::TlsStream<TcpStream>> {
+    /// Performs the client side of a handshake. The peer's certificate must be valid for the host of `endpoint`.
+    pub(crate) async fn connect(&self, endpoint: &str, stream: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
         let name = endpoint_server_name(endpoint)?;
-        let stream = with_timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await?;
-        stream.set_nodelay(true)?;
         with_timeout(HANDSHAKE_TIMEOUT, self.state.current().connector.connect(name, stream)).await
     }
 

@@ -38,7 +38,8 @@ async fn handshake(caller: &PeerTls, called: &PeerTls) -> (Result<(), String>, R
         stream.shutdown().await.map_err(|fault| fault.to_string())
     };
     let connect = async {
-        let mut stream = caller.connect(&endpoint).await.map_err(|fault| fault.to_string())?;
+        let stream = TcpStream::connect(&endpoint).await.map_err(|fault| fault.to_string())?;
+        let mut stream = caller.connect(&endpoint, stream).await.map_err(|fault| fault.to_string())?;
         stream.read_u8().await.map(|_| ()).map_err(|fault| describe_failure(&fault))
     };
     tokio::join!(connect, accept)

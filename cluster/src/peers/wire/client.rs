@@ -12,8 +12,7 @@ use futures::stream::BoxStream;
 use hyper_util::rt::TokioIo;
 use model::scan::{RowStream, ScanRequest};
 use model::{Error, Result, VgroupId, error};
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::client::Grpc;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
@@ -22,14 +21,13 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status};
 
 use super::frames::{self, Frame, FrameDecoder};
+use super::resolver::Resolver;
 use super::{BytesCodec, CALL_PATH, FOLLOWER_SCAN_PATH, MESSAGE_BYTES_MAX, SCAN_PATH, WireNetwork, unreachable_error};
 use crate::codec::{decode, encode};
 use crate::peers::lanes::{Lane, Transport, await_while_alive};
 use crate::peers::{FollowerReadTarget, Request, Response, Unreachable};
 use crate::tls::PeerTls;
 
-/// The timeout for connecting to a peer.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Used both as the interval between keep-alive pings and as the timeout of each ping, so a hung peer is detected after
 /// twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -44,14 +42,21 @@ const SCAN_WINDOW_BYTES: u32 = 1 << 20;
 /// scans would block all others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// Opens the TLS connections of a gRPC channel.
+/// A connection to a dnode, with or without TLS.
+trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> PeerStream for T {}
+
+/// Opens the connections of a gRPC channel.
+#[derive(Clone)]
 struct PeerConnector {
     endpoint: String,
-    tls: Arc<PeerTls>,
+    resolver: Arc<Resolver>,
+    tls: Option<Arc<PeerTls>>,
 }
 
 impl Service<Uri> for PeerConnector {
-    type Response = TokioIo<TlsStream<TcpStream>>;
+    type Response = TokioIo<Box<dyn PeerStream>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -60,8 +65,15 @@ impl Service<Uri> for PeerConnector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (endpoint, tls) = (self.endpoint.clone(), Arc::clone(&self.tls));
-        Box::pin(async move { tls.connect(&endpoint).await.map(TokioIo::new) })
+        let Self { endpoint, resolver, tls } = self.clone();
+        Box::pin(async move {
+            let stream = resolver.connect(&endpoint).await?;
+            let stream: Box<dyn PeerStream> = match tls {
+                Some(tls) => Box::new(tls.connect(&endpoint, stream).await?),
+                None => Box::new(stream),
+            };
+            Ok(TokioIo::new(stream))
+        })
     }
 }
 
@@ -108,12 +120,8 @@ impl WireNetwork {
                 Lane::Scans => SCAN_WINDOW_BYTES,
             })
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let channel = match &self.tls {
-            None => to.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect_lazy(),
-            Some(tls) => {
-                to.connect_with_connector_lazy(PeerConnector { endpoint: endpoint.to_owned(), tls: Arc::clone(tls) })
-            }
-        };
+        let (resolver, tls) = (Arc::clone(&self.resolver), self.tls.clone());
+        let channel = to.connect_with_connector_lazy(PeerConnector { endpoint: endpoint.to_owned(), resolver, tls });
         channels.insert(key, channel.clone());
         Ok(channel)
     }

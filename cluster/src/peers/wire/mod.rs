@@ -9,6 +9,7 @@ mod client;
 mod frames;
 mod heartbeats;
 mod local_user;
+mod resolver;
 mod server;
 mod workers;
 
@@ -78,6 +79,7 @@ pub struct WireNetwork {
     own_endpoint: String,
     /// The TLS configuration, or `None` for unencrypted connections.
     tls: Option<Arc<PeerTls>>,
+    resolver: Arc<resolver::Resolver>,
     caller: RwLock<Caller>,
     service: RwLock<Option<Weak<dyn Service>>>,
     worker: RwLock<Option<WorkerHandler>>,
@@ -97,6 +99,7 @@ impl WireNetwork {
             weak_self: myself.clone(),
             own_endpoint: own.to_owned(),
             tls,
+            resolver: Arc::default(),
             caller: RwLock::default(),
             service: RwLock::new(None),
             worker: RwLock::new(None),
