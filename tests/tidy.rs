@@ -51,6 +51,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
             "tls",
             "catalog",
             "peers",
+            "readdress",
             "world",
             "raft",
             "mnode",

@@ -19,6 +19,7 @@ use crate::mnode::Proposal;
 use crate::peers::{Caller, Request, Response};
 use crate::raft::group::{Group, ProposeError};
 use crate::raft::types::{ApplyResult, Member};
+use crate::readdress::AddressPlan;
 use crate::world::spawn_task;
 use crate::{Settings, World, mnode};
 
@@ -59,6 +60,7 @@ pub(crate) struct DnodeContext {
     pub(crate) identity: RwLock<Identity>,
     pub(crate) mnode: Arc<Group>,
     pub(crate) catalog: mnode::CatalogMachine,
+    pub(crate) addresses: AddressPlan,
     /// The log index of the catalog when this process first caught up with the mnode leader, or `u64::MAX` until then.
     pub(crate) startup_index: AtomicU64,
     /// The id that this process puts on its writes, unique across all dnodes and restarts. Together with a sequence
@@ -86,6 +88,7 @@ impl DnodeContext {
         identity: Identity,
         mnode: Arc<Group>,
         catalog: mnode::CatalogMachine,
+        addresses: AddressPlan,
         lock: std::fs::File,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -96,6 +99,7 @@ impl DnodeContext {
             identity: RwLock::new(identity),
             mnode,
             catalog,
+            addresses,
             startup_index: AtomicU64::new(u64::MAX),
             writer: AtomicU64::default(),
             seq: AtomicU64::default(),

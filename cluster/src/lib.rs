@@ -29,6 +29,7 @@ mod peer_status;
 pub mod peers;
 mod plane;
 mod raft;
+mod readdress;
 mod replication;
 mod restore;
 mod retention;
@@ -47,7 +48,7 @@ mod wal_archive;
 pub mod world;
 
 pub use local_storage::MemoryUse;
-pub use node::{Node, StartError, StartupStatus, force_metadata_recovery};
+pub use node::{Node, StartError, StartupStatus, force_metadata_recovery, readdress};
 pub use settings::Settings;
 pub use status::gauges::{Gauges, VnodeGauges};
 pub use world::World;

@@ -38,6 +38,11 @@ pub(crate) enum Command {
     /// changes that only the lost dnodes had are lost, and those dnodes are rejected if they return. To restore a
     /// backup, use `marigraph backup restore` instead.
     Restore(QuorumRecoveryArgs),
+    /// Give the dnodes of a stopped cluster new addresses.
+    ///
+    /// Run it for the data directory of every dnode and arbitrator, each time with the same list of all of them. Then
+    /// start them at their new endpoints. Without --dnode, it lists the present ones.
+    Readdress(ReaddressArgs),
     /// Create, list, verify, delete and restore backups in a directory or in object storage (S3).
     #[command(subcommand, after_help = backup::EXIT_CODES)]
     Backup(backup::BackupSubcommand),
@@ -161,6 +166,26 @@ pub(crate) struct QuorumRecoveryArgs {
     pub(crate) gone: Vec<u32>,
     #[command(flatten)]
     pub(crate) options: ConfigArgs,
+}
+
+/// The arguments of `marigraph readdress`.
+#[derive(Args, Debug)]
+pub(crate) struct ReaddressArgs {
+    /// The id and the new endpoint of a dnode. Repeat the option for each dnode.
+    #[arg(long, value_name = "ID=HOST:PORT", value_parser = parse_dnode_endpoint)]
+    pub(crate) dnode: Vec<(model::DnodeId, String)>,
+    #[command(flatten)]
+    pub(crate) options: ConfigArgs,
+}
+
+fn parse_dnode_endpoint(text: &str) -> Result<(model::DnodeId, String), &'static str> {
+    let parse = || {
+        let (id, endpoint) = text.split_once('=')?;
+        let address: axum::http::uri::Authority = endpoint.parse().ok()?;
+        address.port_u16().filter(|port| *port > 0 && !address.host().is_empty() && !endpoint.contains('@'))?;
+        Some((model::DnodeId(id.parse().ok()?), endpoint.to_owned()))
+    };
+    parse().ok_or("expected an id and an endpoint, such as 2=db2.example.org:6030")
 }
 
 /// The arguments of `marigraph arbitrator`. An arbitrator has the same settings as a dnode, but uses few of them.

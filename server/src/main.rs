@@ -60,9 +60,12 @@ fn main() -> ExitCode {
         Command::Arbitrator(options) => {
             load_config(options.into_config_args()).map_or_else(|code| code, run_arbitrator)
         }
-        Command::Restore(asked) => {
-            load_config(asked.options).map_or_else(|code| code, |config| run_quorum_recovery(config, &asked.gone))
-        }
+        Command::Restore(asked) => load_config(asked.options).map_or_else(
+            |code| code,
+            |config| run_offline(&config, process::force_metadata_recovery(&config, &asked.gone)),
+        ),
+        Command::Readdress(asked) => load_config(asked.options)
+            .map_or_else(|code| code, |config| run_offline(&config, process::readdress(&config, &asked.dnode))),
         Command::Backup(what) => backup::run(what.execute()),
         Command::Standby(what) => backup::run(what.execute()),
         Command::Replica(what) => backup::run(what.execute()),
@@ -186,10 +189,11 @@ fn run_proxy(options: proxy::ProxyArgs) -> ExitCode {
     }
 }
 
-fn run_quorum_recovery(config: Config, gone: &[u32]) -> ExitCode {
-    prepare_process(&config);
-    match build_runtime("restore", core_count(), 0) {
-        Ok(runtime) => report_exit(runtime.block_on(process::force_metadata_recovery(config, gone))),
+/// Runs a command on the data directory of a stopped dnode.
+fn run_offline(config: &Config, command: impl Future<Output = Result<(), process::StartError>>) -> ExitCode {
+    prepare_process(config);
+    match build_runtime("offline", core_count(), 0) {
+        Ok(runtime) => report_exit(runtime.block_on(command)),
         Err(fault) => report_exit(Err(format!("cannot start threads: {fault}"))),
     }
 }

@@ -310,10 +310,18 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
 /// # Errors
 ///
 /// If the configuration is invalid, or the recovery is rejected or fails.
-pub(crate) async fn force_metadata_recovery(config: Config, gone: &[u32]) -> Result<(), StartError> {
-    let settings = config.dnode_settings(&MemoryBudget::for_this_machine(&config).map_err(StartError::Other)?);
-    let network = WireNetwork::new(&settings.endpoint, load_peer_tls(&config, &settings.endpoint)?);
+pub(crate) async fn force_metadata_recovery(config: &Config, gone: &[u32]) -> Result<(), StartError> {
+    let settings = config.dnode_settings(&MemoryBudget::for_this_machine(config).map_err(StartError::Other)?);
+    let network = WireNetwork::new(&settings.endpoint, load_peer_tls(config, &settings.endpoint)?);
     stdio::print_status(cluster::force_metadata_recovery(World::real(network), &settings, gone).await?);
+    Ok(())
+}
+
+/// Records the new endpoints of all dnodes in the stopped dnode that `config` describes.
+pub(crate) async fn readdress(config: &Config, endpoints: &[(model::DnodeId, String)]) -> Result<(), StartError> {
+    let settings = config.dnode_settings(&MemoryBudget::for_this_machine(config).map_err(StartError::Other)?);
+    let world = World::real(WireNetwork::new(&settings.endpoint, None));
+    stdio::print_status(cluster::readdress(world, &settings, endpoints).await?);
     Ok(())
 }
 

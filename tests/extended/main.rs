@@ -30,6 +30,7 @@ mod logins;
 mod memory;
 mod notifications;
 mod object_stores;
+mod operations;
 mod parameters;
 mod plain_tables;
 mod plan_cache;

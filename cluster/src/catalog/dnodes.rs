@@ -97,6 +97,21 @@ pub(super) fn join(
     Ok(CatalogOutcome::Dnode(id))
 }
 
+/// Records new addresses of dnodes. A copy of a cluster also stops replicating, since the original may still do so.
+pub(crate) fn set_endpoints(
+    catalog: &mut Catalog,
+    endpoints: &std::collections::BTreeMap<DnodeId, String>,
+    is_copy: bool,
+) -> CatalogOutcome {
+    for (id, endpoint) in endpoints {
+        catalog.dnodes.entry(*id).and_modify(|dnode| dnode.endpoint.clone_from(endpoint));
+    }
+    if is_copy {
+        super::replication::stop_in_copy(catalog);
+    }
+    CatalogOutcome::Done
+}
+
 /// Sets the LEADER_ZONE of a database. An empty `zone` removes it.
 pub(super) fn set_leader_zone(catalog: &mut Catalog, id: DatabaseId, zone: &str) -> Result<CatalogOutcome> {
     super::database(catalog, id)?;

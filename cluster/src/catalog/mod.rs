@@ -120,6 +120,7 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
         CatalogChange::Outlive { vgroup, replica } => quorum_recovery::begin(next, *vgroup, *replica, stamp_ms)?,
         CatalogChange::Recovery(change) => recovery::apply(next, change, stamp_ms)?,
         CatalogChange::Preset(change) => presets::apply(next, change)?,
+        CatalogChange::SetEndpoints { endpoints, is_copy } => dnodes::set_endpoints(next, endpoints, *is_copy),
         CatalogChange::Integrity(change) => integrity::apply(next, change),
         CatalogChange::Replication(change) => replication::apply(next, change, stamp_ms)?,
         CatalogChange::Access(changes) => next.change_access(changes).map(|()| CatalogOutcome::Done)?,

@@ -152,11 +152,17 @@ impl MembershipService {
                 .await
                 .map_err(internal_error);
         }
+        let moved = crate::moves::changed_endpoints(&catalog, &self.context.mnode);
+        if !moved.is_empty() {
+            let change = MembershipChange::SetEndpoints(moved);
+            return self.context.mnode.change_membership(change, &members).await.map_err(internal_error);
+        }
         let ready = self.context.mnode.caught_up_replicas(LAG_ENTRIES_MAX);
         // If leadership has moved in the meantime, the new leader repeats these checks.
         let risen = self.peers.next_feature_level(&catalog).await;
         watch.initial_database.update(&catalog, risen.is_some() && catalog.level == feature_level::FIRST);
         let mut changes: Vec<CatalogChange> = risen.into_iter().collect();
+        changes.extend(self.context.addresses.pending_change(&catalog));
         changes.extend(self.plan_catalog_changes(&catalog, &members, &ready, &watch.initial_database));
         if watch.usage_checked_at.is_none_or(|at| {
             at.elapsed() > Duration::from_millis(self.context.settings.background_ms) * REBALANCE_ROUNDS

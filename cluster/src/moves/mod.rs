@@ -25,7 +25,7 @@ use crate::catalog::moves::active_moves;
 use crate::changes::ChangeExecutor;
 use crate::context::{DnodeContext, raft_member};
 use crate::peers::{Request, Response};
-use crate::raft::group::{Members, MembershipChange};
+use crate::raft::group::{Group, Members, MembershipChange};
 use crate::raft::types::Member;
 use crate::routing::Router;
 use crate::vgroup::Replica;
@@ -131,7 +131,9 @@ impl ReplicaMover {
         let members = replica.group.membership();
         let wanted = replica_ids(target);
         let settled = transaction.is_none() && !members.joint && members.voters == wanted && members.all == wanted;
-        settled && changed_endpoints(&catalog, replica).is_empty() && self.preferred_leader(&catalog, replica).is_none()
+        settled
+            && changed_endpoints(&catalog, &replica.group).is_empty()
+            && self.preferred_leader(&catalog, replica).is_none()
     }
 
     /// Returns a caught-up replica in the database's preferred leader zone, if this dnode is outside that zone.
@@ -166,7 +168,7 @@ impl ReplicaMover {
         if catalog.split_of(replica.id()).is_some() {
             return self.run_split_step(replica, &catalog).await;
         }
-        let moved = changed_endpoints(&catalog, replica);
+        let moved = changed_endpoints(&catalog, &replica.group);
         if !moved.is_empty() {
             return group.change_membership(MembershipChange::SetEndpoints(moved), &members).await;
         }
@@ -331,12 +333,12 @@ fn target_replicas(catalog: &Catalog, vgroup: VgroupId) -> Option<(&[Place], Opt
 }
 
 /// Returns the members of a vgroup whose dnodes have changed their endpoints, with the new endpoints.
-fn changed_endpoints(catalog: &Catalog, replica: &Replica) -> BTreeMap<u64, Member> {
+pub(crate) fn changed_endpoints(catalog: &Catalog, group: &Group) -> BTreeMap<u64, Member> {
     let now = |(id, known): (u64, Member)| {
         let endpoint = &catalog.dnodes.get(&known.dnode)?.endpoint;
         (*endpoint != known.endpoint).then(|| (id, Member { endpoint: endpoint.clone(), ..known }))
     };
-    replica.group.members().into_iter().filter_map(now).collect()
+    group.members().into_iter().filter_map(now).collect()
 }
 
 #[cfg(test)]

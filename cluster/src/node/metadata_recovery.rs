@@ -12,14 +12,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use model::catalog::{Catalog, Mnode};
 use model::{DnodeId, VgroupId};
-use storage::wal::WalSettings;
 
 use super::StartError;
 use super::force_membership::OfflineMnode;
-use super::open::{check_feature_level, io_context, lock_directory, open_wal};
+use super::offline::StoppedDnode;
+use super::open::io_context;
 use crate::catalog::mnode_replica;
 use crate::catalog::moves::record_alert;
-use crate::identity::{ABANDONED_UUID, Identity};
+use crate::identity::ABANDONED_UUID;
 use crate::peers::{Caller, RaftCall, Request, Response};
 use crate::raft::decode_log_end;
 use crate::raft::types::{LogId, Member};
@@ -35,20 +35,17 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 ///
 /// Fails with the reason and advice if the recovery is not safe or not needed. Nothing has been changed in that case.
-pub async fn force_metadata_recovery(world: World, settings: &Settings, gone: &[u32]) -> Result<String, StartError> {
+pub async fn force_metadata_recovery(
+    mut world: World,
+    settings: &Settings,
+    gone: &[u32],
+) -> Result<String, StartError> {
     let refused = |why: String| Err(StartError::Setting(why));
     let directory = &settings.data_dir;
-    let _lock = lock_directory(directory)?;
-    let marks = world.disk.open_directory(&directory.join("boot")).map_err(io_context("read", directory))?;
-    let Some(own) = Identity::load(&marks).map_err(io_context("read the identity in", directory))? else {
-        return refused(format!("{} is not the data directory of a dnode", directory.display()));
-    };
-    let files = world.disk.open_directory(&directory.join("wal")).map_err(io_context("read", directory))?;
-    let (wal, _) = open_wal(&*world.disk, files, WalSettings::for_memory(settings.log_bytes))?;
-    let files = world.disk.open_directory(&directory.join("mnode")).map_err(io_context("read", directory))?;
-    let metadata = OfflineMnode::open(files, &wal).map_err(io_context("read the metadata in", directory))?;
+    let dnode = StoppedDnode::open(&world, settings)?;
+    let StoppedDnode { identity: own, metadata, addresses, wal, .. } = dnode;
     let speaks = metadata.catalog().level;
-    check_feature_level(&world, speaks)?;
+    world.network = addresses.wrap(world.network, tokio::sync::watch::channel(metadata.catalog()).1);
     world.network.set_caller(Caller {
         identity: own,
         supported_level: world.feature_level,

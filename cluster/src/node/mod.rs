@@ -8,6 +8,7 @@ mod copy_detection;
 mod force_membership;
 mod join;
 mod metadata_recovery;
+mod offline;
 mod open;
 mod recover_from;
 mod start;
@@ -43,6 +44,7 @@ use crate::vnodes::VnodeManager;
 use crate::wal_archive::WalArchiver;
 use crate::{Settings, World};
 pub use metadata_recovery::force_metadata_recovery;
+pub use offline::readdress;
 use recover_from::RemoteWalTakeover;
 pub use startup_status::StartupStatus;
 

@@ -24,6 +24,7 @@ use crate::raft::group::{Group, GroupParts};
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::raft::types::Member;
+use crate::readdress::AddressPlan;
 use crate::unsynced_marker::UnsyncedMarker;
 use crate::vnodes::replica_manifest::ReplicaManifest;
 use crate::world::{Disk, run_blocking};
@@ -97,7 +98,11 @@ pub(super) fn open_wal(
 }
 
 /// Starts the dnode that the data directory belongs to, or a new dnode if the directory is empty.
-pub(super) async fn start(world: World, settings: Settings, waiting: StartupStatus) -> Result<Arc<Node>, StartError> {
+pub(super) async fn start(
+    mut world: World,
+    settings: Settings,
+    waiting: StartupStatus,
+) -> Result<Arc<Node>, StartError> {
     check_settings(&settings)?;
     let stores = StoreCache::new(&settings).map_err(|error| StartError::Setting(format_with_hint(&error)))?;
     let directory = settings.data_dir.clone();
@@ -121,11 +126,13 @@ pub(super) async fn start(world: World, settings: Settings, waiting: StartupStat
     let (wal, _) = opened.map_err(|error| io_context("open", &directory)(io::Error::other(error)))??;
     let env = world.disk.create_storage_env(&settings)?;
     env.set_disk_space(Arc::clone(&space));
-    let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, identity.dnode).await?;
+    let addresses = AddressPlan::load(&*marks).map_err(io_context("read the addresses in", &directory))?;
+    let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, &addresses, identity.dnode).await?;
+    world.network = addresses.wrap(world.network, catalog.watch());
     check_feature_level(&world, catalog.catalog().level)?;
     copy_detection::mark_as_original(&directory, &lock);
     let occupants = ReplicaManifest::load(marks.clone()).map_err(io_context("read", &directory.join("boot")))?;
-    let context = DnodeContext::new(settings, world, identity, group, catalog, lock);
+    let context = DnodeContext::new(settings, world, identity, group, catalog, addresses, lock);
     let storage = LocalStorage::new(&context, wal, env, space, boot, marks);
     let node = Arc::new(assemble(&CoreServices::new(context, storage, occupants, stores)));
     node.enter_service(&waiting, takeover).await?;
@@ -152,6 +159,7 @@ async fn open_mnode(
     settings: &Settings,
     wal: &Wal,
     marks: &Arc<dyn LogFiles>,
+    addresses: &AddressPlan,
     dnode: DnodeId,
 ) -> Result<(Arc<Group>, mnode::CatalogMachine), StartError> {
     let directory = settings.data_dir.join("mnode");
@@ -172,7 +180,7 @@ async fn open_mnode(
         replica,
         store,
         machine: Arc::new(machine.clone()),
-        network: world.network.clone(),
+        network: addresses.wrap(world.network.clone(), machine.watch()),
         unsynced: suspicion,
         inbox: SnapshotInbox::new(directory.join("incoming")).map_err(io_context("clear", &directory))?,
     };

@@ -200,12 +200,13 @@ impl Node {
     fn confirm_identity(&self) -> Result<(), StartError> {
         let mut identity = self.context.identity.write();
         let catalog = self.context.catalog();
-        let own = catalog.dnodes.get(&identity.dnode).filter(|own| own.endpoint != self.context.settings.endpoint);
-        if let Some(own) = own.filter(|_| catalog.dnodes.len() > 1) {
+        let own =
+            catalog.dnodes.get(&identity.dnode).map(|own| self.context.addresses.redirect(&catalog, &own.endpoint));
+        if let Some(own) = own.filter(|own| *own != self.context.settings.endpoint && catalog.dnodes.len() > 1) {
             return Err(StartError::Setting(format!(
-                "this dnode is registered in the cluster as {}, but was started as {}: set endpoint or rpc_listen \
-                 to the previous value",
-                own.endpoint, self.context.settings.endpoint
+                "this dnode is registered in the cluster as {own}, but was started as {}: set endpoint or rpc_listen \
+                 to the previous value, or see `marigraph readdress --help`",
+                self.context.settings.endpoint
             )));
         }
         let cluster_id = catalog.cluster_id;

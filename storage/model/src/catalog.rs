@@ -593,6 +593,13 @@ pub enum CatalogChange {
     Access(Vec<crate::access::AccessChange>),
     /// A change whose new objects belong to this user. Code that inspects a change calls [`Self::split_creator`] first.
     As(String, Box<Self>),
+    /// Records the new addresses of dnodes. Needs [`crate::feature_level::NEW_ENDPOINTS`].
+    SetEndpoints {
+        /// The `host:port` of each dnode that has moved.
+        endpoints: BTreeMap<DnodeId, String>,
+        /// Whether the cluster runs on copied directories, and so must stop replicating from other clusters.
+        is_copy: bool,
+    },
 }
 
 impl CatalogChange {

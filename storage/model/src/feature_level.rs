@@ -110,6 +110,8 @@ levels! {
     LOCK_HANDOVER "0.4.0",
     /// A dnode asks for another's status through a third, to tell a cut link from a crash.
     STATUS_RELAY "0.4.0",
+    /// The catalog change `SetEndpoints`, for `marigraph readdress`.
+    NEW_ENDPOINTS "0.4.0",
 }
 
 /// The newest feature level that this version supports.
