@@ -14,6 +14,7 @@
 //! log/<timeline>/idle                     the time until which nothing was written after the last segment
 //! owner/<number>                          the cluster that may acknowledge writes to the remote WAL; never overwritten
 //! diverged/<timeline>                     the source has lost entries that this timeline holds
+//! policies/<id>                           the backup schedules and the WAL_ARCHIVE of a cluster with a remote WAL
 //! promoted/<id>                           the standby that has replaced this cluster
 //! restoring/<backup>/<random>             lease of a restore that is reading this backup and its log
 //! deleting                                lease of a delete that is removing blobs
@@ -33,6 +34,7 @@ mod lease;
 mod manifest;
 mod marker;
 mod objects;
+pub mod policies;
 mod read_ahead;
 mod restore_plan;
 mod saved_access;

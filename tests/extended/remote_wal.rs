@@ -237,3 +237,22 @@ async fn unsupported_configurations_are_rejected() {
     run(&client, "ALTER DATABASE d LINGER 9").await;
     wait_for_row(&client, "SHOW CREATE DATABASE d", &format!("WAL_REMOTE '{url}' LINGER 9")).await;
 }
+
+#[tokio::test]
+async fn successor_resumes_schedules_and_the_cluster_archive() {
+    let site = Site::new();
+    let (mut server, client) = start_owner(&site, &[]).await;
+    run(&client, &format!("ALTER CLUSTER WAL_ARCHIVE '{}'", site.url())).await;
+    run(&client, "CREATE BACKUP SCHEDULE hourly FOR DATABASE d TO '' EVERY 1h WITH (KEEP_BACKUPS = 2)").await;
+    let mut search = Command::new("grep");
+    search.args(["-rqs", "hourly"]).arg(site.path("store/policies"));
+    tests::wait_until("the schedule is saved", async || search.status().unwrap().success()).await;
+    server.kill();
+
+    let successor = site.start("two", &[&recover_from(&site)]).await;
+    let client = successor.connect("d").await;
+    assert_eq!(column(&client, "SHOW BACKUP SCHEDULES").await, ["hourly"]);
+    run(&client, "CREATE DATABASE later VGROUPS 1").await;
+    let metrics = tests::fixtures::http::http_get(&successor, "/metrics").unwrap().1;
+    assert!(metrics.contains("marigraph_archive_failing{database=\"later\"}"), "{metrics}");
+}

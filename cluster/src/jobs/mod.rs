@@ -58,6 +58,8 @@ enum RecoveryJob {
     Schedule(u64),
     Standby,
     Replication(ReplicationJob),
+    /// Saves the backup schedules and the cluster's WAL_ARCHIVE beside the remote WALs.
+    SavePolicies,
 }
 
 /// Starts this dnode's background jobs for backups, restores, WAL archives, the standby and replication. Also
@@ -136,6 +138,7 @@ impl JobRunner {
             jobs.extend(restores(catalog).map(|(id, _)| RecoveryJob::RestoreDeadline(id)));
             // A restore prefers the cluster with the newest backup, which must not be a replaced one.
             if catalog.successors.is_empty() {
+                jobs.extend((!catalog.remote_wals.is_empty()).then_some(RecoveryJob::SavePolicies));
                 jobs.extend(catalog.backup_schedules.values().map(|schedule| RecoveryJob::Schedule(schedule.id)));
             }
             jobs.extend((!catalog.recovery.archives.is_empty()).then_some(RecoveryJob::WatchSuccessors));
@@ -158,6 +161,7 @@ impl JobRunner {
             RecoveryJob::RestoreReplicas(transaction) => self.restores.restore_replicas(transaction).await,
             RecoveryJob::RestoreDeadline(transaction) => self.restores.enforce_deadline(transaction).await,
             RecoveryJob::Schedule(id) => self.backups.run_schedule(id).await,
+            RecoveryJob::SavePolicies => self.stores.keep_policies_saved().await,
             RecoveryJob::Standby => self.standby.run_standby().await,
             RecoveryJob::Replication(job) => self.replication.run_replication_job(job).await,
         }

@@ -12,6 +12,7 @@ use futures::future::try_join_all;
 use model::catalog::CatalogChange;
 use model::recovery::RecoveryChange;
 use model::recovery::backup::RestoreOptions;
+use model::recovery::schedule::ScheduleChange;
 use model::{Error, Result, SqlState, error, fail};
 use storage::files::{LogFiles, read_small, write_durably};
 
@@ -135,7 +136,31 @@ impl RemoteWalTakeover {
         let found = fence_timelines(&archive, owner).await?;
         self.recover_users(&found).await?;
         try_join_all(found.iter().map(|found| self.recover_database(found, url))).await?;
+        self.recover_policies(&archive, owner.source).await?;
         archive.claim_ownership(OwnerRecord { number: owner.number + 1, cluster, source: cluster }).await
+    }
+
+    /// Resumes the backup schedules and the WAL_ARCHIVE of the cluster `source`. A problem with their stores must not
+    /// keep the data offline.
+    async fn recover_policies(&self, archive: &Archive, source: u64) -> Result<()> {
+        let policies = match archive.read_policies(source).await {
+            Ok(Some(policies)) => policies,
+            Err(error) if is_transient(&error) => return Err(error),
+            _ => {
+                tracing::warn!("backup schedules and the cluster's WAL_ARCHIVE were not saved: set them again");
+                return Ok(());
+            }
+        };
+        if let Some(old) = policies.archive
+            && let Err(error) = self.archiver.set_cluster_archive(Some(old.url.clone()), Some(old.interval_s)).await
+        {
+            tracing::error!(%error, url = old.url, "the cluster's WAL_ARCHIVE was not recovered: set it again");
+        }
+        for (name, schedule) in policies.schedules {
+            let create = ScheduleChange::Create { name, schedule, if_not_exists: true };
+            self.router.apply_recovery_change(RecoveryChange::Schedule(create)).await?;
+        }
+        Ok(())
     }
 
     /// Recreates the users that were saved in the remote WAL. Unlike RESTORE, this also sets root's password, because

@@ -5,6 +5,7 @@
 
 pub(crate) mod cache;
 mod fencing;
+mod policies;
 pub(crate) mod selection;
 
 use std::collections::BTreeSet;
