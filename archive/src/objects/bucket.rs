@@ -246,9 +246,13 @@ fn response_contains(error: &Error, words: &[&str]) -> bool {
     words.iter().any(|word| answer.contains(word))
 }
 
+/// The ways in which S3 servers say that their disks are full or a bucket has reached its quota.
+const FULL_CODES: [&str; 3] = ["507 Insufficient Storage", "XMinioStorageFull", "QuotaExceeded"];
+
 fn to_io_error(error: Error) -> io::Error {
     let kind = match error {
         _ if response_contains(&error, &[FROZEN_CODE]) => ErrorKind::ResourceBusy,
+        _ if response_contains(&error, &FULL_CODES) => ErrorKind::StorageFull,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
     };
@@ -328,6 +332,14 @@ impl ObjectStorage for S3Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn full_bucket_is_reported_as_full() {
+        let kind = |response: &str| to_io_error(Error::Generic { store: "S3", source: response.into() }).kind();
+        assert_eq!(kind("507 Insufficient Storage"), ErrorKind::StorageFull);
+        assert_eq!(kind("400 Bad Request: <Code>XMinioAdminBucketQuotaExceeded</Code>"), ErrorKind::StorageFull);
+        assert_eq!(kind("500 Internal Server Error"), ErrorKind::Other);
+    }
 
     #[test]
     fn incomplete_credentials_are_rejected() {
