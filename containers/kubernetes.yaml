@@ -53,6 +53,9 @@ spec:
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: PEERS, value: marigraph-0.marigraph-peers marigraph-1.marigraph-peers marigraph-2.marigraph-peers }
             - { name: MARIGRAPH_ENDPOINT, value: "$(POD).marigraph-peers:6030" }
+            # This is empty unless the pods carry the zone of their node as a label.
+            - name: MARIGRAPH_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             # Change this to "0" once the cluster exists.
             - { name: MARIGRAPH_MAY_FOUND, value: "1" }
             - { name: MARIGRAPH_ROOT_PASSWORD_FILE, value: /etc/marigraph/secrets/root-password }
@@ -63,6 +66,8 @@ spec:
           ports: [{ name: postgres, containerPort: 5433 }, { name: http, containerPort: 6041 }]
           readinessProbe: { httpGet: { path: /health, port: http }, periodSeconds: 5, timeoutSeconds: 3 }
           livenessProbe: { httpGet: { path: /live, port: http }, timeoutSeconds: 5, failureThreshold: 6 }
+          # The service needs a moment to stop sending new connections to a pod that is being deleted.
+          lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           resources: { requests: { cpu: "1", memory: 4Gi }, limits: { memory: 4Gi } }
           volumeMounts:
             - { name: data, mountPath: /var/lib/marigraph }

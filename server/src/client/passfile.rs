@@ -44,7 +44,10 @@ fn read_private(path: &Path) -> Result<String, String> {
         return Err("it is not a regular file".to_owned());
     }
     let mut file = std::fs::File::open(path).map_err(|fault| fault.to_string())?;
-    if file.metadata().map_err(|fault| fault.to_string())?.permissions().mode() & 0o077 != 0 {
+    let metadata = file.metadata().map_err(|fault| fault.to_string())?;
+    // Kubernetes mounts a secret as a read-only file that the pod reads through its group.
+    let is_mounted_secret = metadata.permissions().mode() & 0o777 == 0o440;
+    if metadata.permissions().mode() & 0o077 != 0 && !is_mounted_secret {
         return Err("its group or other users have access to it; run chmod 600 on it".to_owned());
     }
     let mut text = String::new();
@@ -100,6 +103,15 @@ impl Entry {
 mod tests {
     use super::*;
     use crate::client::ClientConfig;
+
+    #[test]
+    fn only_private_files_and_mounted_secrets_are_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (mode, is_read) in [(0o600, true), (0o440, true), (0o640, false), (0o444, false)] {
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(read_private(file.path()).is_ok(), is_read, "{mode:o}");
+        }
+    }
 
     #[test]
     fn the_first_matching_line_wins() {
