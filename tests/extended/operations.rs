@@ -49,3 +49,44 @@ async fn cluster_moves_to_new_addresses_and_frees_the_old_ones() {
     assert_eq!(column(&client, "SELECT sum(v) FROM t").await, ["3"]);
     wait_for(&client, TOLERATED, 1).await;
 }
+
+#[tokio::test]
+async fn first_dnode_is_replaced_and_all_databases_regain_their_replicas() {
+    let mut cluster = Cluster::start(3).await;
+    let (client, port) = (cluster.servers[1].connect("postgres").await, cluster.options[0].rpc_port.unwrap());
+    cluster.servers[0].kill();
+    std::fs::remove_dir_all(cluster.directory(0)).unwrap();
+    cluster.options[0] = Options::default().dnode(port, cluster.options[1].rpc_port);
+    let mut refused = Server::spawn(&cluster.directory(0), &cluster.options[0]);
+    refused.wait_for_log("run DROP DNODE 1 FORCE").await;
+    refused.kill();
+
+    run(&client, "DROP DNODE 1 FORCE").await;
+    run(&client, &format!("CREATE DNODE '127.0.0.1:{port}'")).await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'redundancy'", 1).await;
+    let url = format!("http://127.0.0.1:{}/write?db=metrics", cluster.servers[1].http_port);
+    let written = std::process::Command::new("curl")
+        .args(["-sf", "--noproxy", "*", "-u", "root:", "-d", "cpu v=1", &url])
+        .status();
+    assert!(written.unwrap().success());
+
+    cluster.servers[0] = cluster.start_dnode(0).await;
+    wait_for(&client, TOLERATED, 1).await;
+}
+
+#[test]
+fn secrets_gain_an_added_host_and_keep_their_token() {
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(tests::binary(), folder.path().join("marigraph")).unwrap();
+    let create = |hosts: &[&str]| {
+        let mut command = std::process::Command::new(tests::root().join("containers/entrypoint"));
+        command.env("PATH", format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap()));
+        assert!(command.env("SECRETS_DIR", folder.path()).arg("secrets").args(hosts).status().unwrap().success());
+        ["tls.crt", "join-token", "hosts"].map(|name| std::fs::read_to_string(folder.path().join(name)).unwrap())
+    };
+    let first = create(&["db1", "db2"]);
+    assert_eq!(create(&["db2", "db1"]), first);
+    let [certificate, token, hosts] = create(&["db1", "db3"]);
+    assert_ne!(certificate, first[0]);
+    assert_eq!((&token, hosts.as_str()), (&first[1], "db3\ndb1\ndb2\n"));
+}

@@ -69,10 +69,8 @@ pub(super) fn join(
         }
     };
     match catalog.joined.get(&id) {
-        None if id == FIRST_DNODE => {
-            fail!(DuplicateObject, "cannot join: \"{endpoint}\" is the endpoint of the dnode that created the cluster")
-        }
-        Some(other) if *other != uuid => {
+        // The first dnode has created the cluster instead of joining it.
+        known if known.map_or(id == FIRST_DNODE, |known| *known != uuid) => {
             return Err(error!(
                 DuplicateObject,
                 "dnode {} at \"{endpoint}\" has already joined with a different data directory", id.0

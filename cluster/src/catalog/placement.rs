@@ -24,6 +24,12 @@ pub(crate) fn replica_hosts(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
     available_dnodes(catalog).filter(|dnode| !dnode.is_arbitrator())
 }
 
+/// Returns the number of dnodes on which a new database can have replicas.
+#[must_use]
+pub fn count_replica_hosts(catalog: &Catalog) -> usize {
+    replica_hosts(catalog).count()
+}
+
 /// Checks that the cluster has a dnode for each of `replica` replicas, and one more for the witness if the number is
 /// even.
 pub(super) fn check_enough_dnodes(catalog: &Catalog, replica: u8) -> Result<()> {

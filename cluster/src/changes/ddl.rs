@@ -62,9 +62,29 @@ impl ChangeExecutor {
                 standby::check_user_change(&self.context.catalog(), name)?;
                 self.router.commit_change(change).await
             }
+            CatalogChange::CreateDnode { endpoint, .. } => {
+                self.wait_for_dropped_dnode(endpoint).await?;
+                self.router.commit_change(change).await
+            }
             CatalogChange::AcceptLoss(vgroup) => self.restore_vgroup(*vgroup).await,
             _ => self.router.commit_change(change).await,
         }
+    }
+
+    /// Waits until a running DROP DNODE has freed `endpoint`.
+    async fn wait_for_dropped_dnode(&self, endpoint: &str) -> Result<()> {
+        let is_free = |catalog: &model::Catalog| {
+            !catalog
+                .dnodes
+                .values()
+                .any(|old| old.endpoint == endpoint && catalog.work.drain_transaction(old.id).is_some())
+        };
+        tokio::time::timeout_at(self.context.deadline(), self.context.await_catalog(is_free)).await.map(drop).map_err(
+            |_| {
+                model::error!(DuplicateObject, "dnode \"{endpoint}\" is still being dropped")
+                    .with_hint("Retry when SHOW TRANSACTIONS no longer lists the drop")
+            },
+        )
     }
 
     /// Commits the `change` with `edit`, creates the series of its new tables, and deletes the rows of the dropped ones.

@@ -3,7 +3,7 @@
 
 use model::DatabaseId;
 use model::catalog::{Catalog, CatalogChange, Database};
-use model::options::DatabaseOptions;
+use model::options::{AWAITS_REPLICAS, DatabaseOptions};
 
 use crate::catalog::FIRST_DATABASE;
 use crate::catalog::placement::replica_hosts;
@@ -19,6 +19,7 @@ pub(super) struct InitialDatabase {
     /// This is derived from the catalog's list of newly joined dnodes. Each rebalance clears that list, so the result
     /// is kept here.
     needs_replicas: bool,
+    was_rejected: bool,
 }
 
 impl InitialDatabase {
@@ -32,17 +33,22 @@ impl InitialDatabase {
             && (self.needs_replicas || upgraded || old.count() < usize::from(REPLICAS));
     }
 
-    /// Returns the change that adds replicas to the initial database, if it is due and there are enough dnodes.
+    /// Returns the change that adds replicas to the initial database, or to one that a collector created while dnodes
+    /// were missing, if it is due and there are enough dnodes.
     pub(super) fn plan_replica_increase(&self, catalog: &Catalog) -> Option<CatalogChange> {
-        let first = unreplicated_database(catalog)
-            .filter(|_| self.needs_replicas && replica_hosts(catalog).count() >= usize::from(REPLICAS))?;
-        let options = DatabaseOptions { replica: REPLICAS, ..first.options.clone() };
-        Some(CatalogChange::AlterDatabase { database: first.id, options })
+        let awaits = |database: &&Database| database.options.comment.as_deref() == Some(AWAITS_REPLICAS);
+        let waiting = catalog.databases.values().map(AsRef::as_ref).filter(awaits).find(|of| of.options.replica == 1);
+        let first = unreplicated_database(catalog).filter(|_| self.needs_replicas);
+        let database = first.or(waiting.filter(|_| !self.was_rejected))?;
+        let comment = database.options.comment.clone().filter(|_| !awaits(&database));
+        let options = DatabaseOptions { replica: REPLICAS, comment, ..database.options.clone() };
+        let change = CatalogChange::AlterDatabase { database: database.id, options };
+        (replica_hosts(catalog).count() >= usize::from(REPLICAS)).then_some(change)
     }
 
     /// Records that adding replicas to the initial database was rejected, so that it is not proposed again.
     pub(super) fn record_rejection(&mut self) {
-        self.needs_replicas = false;
+        (self.needs_replicas, self.was_rejected) = (false, true);
     }
 }
 

@@ -145,3 +145,7 @@ impl DatabaseOptions {
         i64::from(self.duration_minutes) * 60 * self.precision.ticks_per_second()
     }
 }
+
+/// The comment of a database that a collector created while dnodes were missing. It gets three replicas once that is
+/// possible, unless its comment has been changed.
+pub const AWAITS_REPLICAS: &str = "gets REPLICA 3 once the cluster has three dnodes again";

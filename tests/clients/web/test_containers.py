@@ -56,7 +56,7 @@ class ContainerTest(unittest.TestCase):
         first.kill()
         shutil.rmtree(first.data)
         wait_until(lambda: second.sql("SELECT max(c0) + max(c1) + max(c2) FROM new.m", "grafana") == [(3,)])
-        self.check_refusal(first, "cannot join")
+        self.check_refusal(first, "has already joined with a different data directory")
         second.process.terminate()
         self.assertEqual(second.process.wait(), 0)
         wait_until(lambda: third.get("/health").status_code == 503)

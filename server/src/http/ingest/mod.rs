@@ -63,8 +63,14 @@ impl Format {
         if plane.catalog().database(database).is_some() || plane.refresh().await?.database(database).is_some() {
             return Ok(session);
         }
-        let dnodes = plane.catalog().dnodes.values().filter(|dnode| !dnode.is_arbitrator()).count();
-        let (name, precision, replica) = (quote_name(database), self.precision.name(), if dnodes >= 3 { 3 } else { 1 });
+        let dnodes = cluster::count_replica_hosts(&plane.catalog());
+        let is_degraded = plane.catalog().databases.values().any(|other| other.options.replica >= 3);
+        let replica = match dnodes {
+            3.. => "3".to_owned(),
+            _ if is_degraded => format!("1 COMMENT '{}'", model::options::AWAITS_REPLICAS),
+            _ => "1".to_owned(),
+        };
+        let (name, precision) = (quote_name(database), self.precision.name());
         match session
             .run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' REPLICA {replica}"))
             .await
