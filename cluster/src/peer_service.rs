@@ -9,6 +9,7 @@ use model::catalog::{CatalogChange, CatalogOutcome};
 use model::lock::LeaseId;
 use model::scan::{RowStream, ScanRequest};
 use model::{Error, Result, VgroupId, error};
+use tracing::{Instrument, Span};
 
 use crate::context::DnodeContext;
 use crate::identity::Identity;
@@ -54,7 +55,8 @@ pub(crate) struct PeerService {
 
 impl Service for PeerService {
     fn handle_request<'a>(&'a self, caller: &'a Caller, request: Request) -> BoxFuture<'a, Response> {
-        Box::pin(self.dispatch_request(caller, request))
+        let span = request_span(caller, &request);
+        Box::pin(self.dispatch_request(caller, request).instrument(span))
     }
 
     fn authorize(&self, caller: &Caller) -> Result<()> {
@@ -73,7 +75,7 @@ impl Service for PeerService {
             self.authorize(caller)?;
             let not_here = || error!(CannotConnectNow, "this dnode is not the leader of vgroup {}", vgroup.0);
             let rows = async { self.vnodes.readable_replica(vgroup, reached).await?.scan_applied(request).await };
-            rows.await.map_err(|error| match error {
+            rows.instrument(peer_span(caller, "scan", Some(vgroup))).await.map_err(|error| match error {
                 ReplicaError::Rejected(error) => error,
                 ReplicaError::Unavailable(_) => not_here(),
             })
@@ -279,6 +281,28 @@ impl PeerService {
             }
         }
     }
+}
+
+/// Returns the span for the log messages of a request. Heartbeats and appends are too frequent to have one.
+fn request_span(caller: &Caller, request: &Request) -> Span {
+    let (kind, vgroup) = match *request {
+        Request::Raft { call: RaftCall::Append(_), .. } | Request::Heartbeats(_) | Request::QuietHeartbeats(_) => {
+            return Span::none();
+        }
+        Request::Raft { group, .. } => ("raft", Some(group)),
+        Request::Write { vgroup, .. } | Request::GuardedWrite { vgroup, .. } => ("write", Some(vgroup)),
+        Request::Lookup { vgroup, .. } | Request::LookupNear { vgroup, .. } => ("lookup", Some(vgroup)),
+        Request::Lock(vgroup, _) | Request::TakeLocks(vgroup, _) => ("lock", Some(vgroup)),
+        Request::Maintain { vgroup, .. } | Request::Compact { vgroup, .. } => ("maintenance", Some(vgroup)),
+        Request::Define(_) | Request::Join { .. } => ("catalog", None),
+        Request::Recovery(_) => ("recovery", None),
+        _ => ("control", None),
+    };
+    peer_span(caller, kind, vgroup)
+}
+
+fn peer_span(caller: &Caller, kind: &str, vgroup: Option<VgroupId>) -> Span {
+    tracing::warn_span!("peer_request", dnode = caller.identity.dnode.0, kind, vgroup = vgroup.map(|vgroup| vgroup.0))
 }
 
 /// Returns the response to a request that has no result.

@@ -176,6 +176,8 @@ settings! {
     /// The filter for log messages on stderr: a level, or a list of target=level as in RUST_LOG. The default limits
     /// openraft to errors, because it logs every message to an unreachable peer. The server reports such a peer once.
     log: String = "warn,openraft=error,h2=error".to_owned();
+    /// The format of log messages: "text", or "json" for one object on each line.
+    log_format: String = "text".to_owned();
     /// The contents of the audit log in data_dir/audit. "ddl" records logins, denied statements, DDL and
     /// administration. "write" adds changes of rows, "all" adds all other statements, and "off" records nothing.
     audit: String = "ddl".to_owned();
@@ -407,6 +409,7 @@ impl Config {
         wrong(self.http_requests_max > 0, "http_requests_max must be at least 1");
         wrong(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
         wrong(self.stop_delay_ms <= 4_000, "stop_delay_ms must be at most 4000");
+        wrong(crate::logging::FORMATS.contains(&self.log_format.as_str()), "log_format must be text or json");
         wrong(self.heartbeat_ms > 0, "heartbeat_ms must be at least 1");
         wrong(self.election_min_ms > self.heartbeat_ms, "election_min_ms must be greater than heartbeat_ms");
         wrong(self.election_max_ms > self.election_min_ms, "election_max_ms must be greater than election_min_ms");

@@ -20,13 +20,21 @@ const OLD_SQL_MODULES: [(&[&str], &[&str]); 4] = [
     (&["session"], &["sql::values", "sql::statement", "sql::commands", "sql::session", "sql::background"]),
 ];
 
-/// Starts logging what `filter` selects, and every panic.
-pub(crate) fn start(filter: &str) {
+/// The values of the setting `log_format`.
+pub(crate) const FORMATS: [&str; 2] = ["text", "json"];
+
+/// Starts logging what `filter` selects, and every panic, in one of the [`FORMATS`].
+///
+/// Spans have the level `warn`, so that the default filter shows where a warning comes from.
+pub(crate) fn start(filter: &str, format: &str) {
     let filter = translate_old_targets(filter).parse::<EnvFilter>().unwrap_or_default();
-    let colours = std::io::stderr().is_terminal();
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
     // A line that cannot be written is lost. Reporting that on stderr would panic, and the panic would be logged again.
-    log.log_internal_errors(false).finish().with(HideStoppedGroups).init();
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+    let lines = match format {
+        "json" => lines.json().with_current_span(false).boxed(),
+        _ => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
+    };
+    tracing_subscriber::registry().with(lines).with(filter).with(HideStoppedGroups).init();
     std::panic::set_hook(Box::new(|panic| {
         let trace = std::backtrace::Backtrace::force_capture();
         tracing::error!("{panic}\n{trace}");

@@ -154,7 +154,7 @@ fn build_runtime(name: &str, count: usize, nice: i32) -> std::io::Result<tokio::
 /// Sets up logging, raises the open file limit and makes the data directory private. Returns the directory's permission
 /// bits, or `None` if it cannot be created or examined. Must be called before any thread starts.
 fn prepare_process(config: &Config) -> Option<u32> {
-    logging::start(&config.log);
+    logging::start(&config.log, &config.log_format);
     raise_open_file_limit();
     // If the directory cannot be created, a later check reports that with a clearer message.
     permissions::secure_data_dir(&config.data_dir).ok()
@@ -177,7 +177,7 @@ fn run_arbitrator(config: Config) -> ExitCode {
 }
 
 fn run_proxy(options: proxy::ProxyArgs) -> ExitCode {
-    logging::start(&options.log);
+    logging::start(&options.log, &options.log_format);
     raise_open_file_limit();
     match build_runtime("proxy", core_count(), 0) {
         Ok(runtime) => {

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use model::{Catalog, DatabaseId};
 use tokio::task::{AbortHandle, JoinSet};
+use tracing::Instrument;
 
 use crate::backup::BackupService;
 use crate::backup::progress::ProgressTracker;
@@ -101,7 +102,8 @@ impl JobRunner {
             running.retain(|_, task| !task.is_finished());
             while tasks.try_join_next().is_some() {}
             for job in wanted {
-                running.entry(job).or_insert_with(|| tasks.spawn(Arc::clone(&self).run_job(job)));
+                let run = || Arc::clone(&self).run_job(job).instrument(tracing::warn_span!("job", kind = ?job));
+                running.entry(job).or_insert_with(|| tasks.spawn(run()));
             }
             self.progress.forget_ended(&catalog);
             self.backups.forget_ended(&catalog);

@@ -51,7 +51,7 @@ pub(crate) fn run(config: Config) -> ExitCode {
             "--pg-listen must be a loopback or wildcard address, because root has no password",
         ));
     }
-    crate::logging::start(&config.log);
+    crate::logging::start(&config.log, &config.log_format);
     crate::raise_open_file_limit();
     let mut directory = None;
     let served = crate::run_on_server_threads(config, |config, queries| serve(config, queries, &mut directory));

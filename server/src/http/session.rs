@@ -9,6 +9,7 @@ use sql::statement::Login;
 use sql::values::{Notice, Outcome, TransactionStatus};
 use syntax::statement::ParsedStatement;
 use tokio::time::Instant;
+use tracing::{Instrument, Span};
 
 use super::ServerComponents;
 use super::error::HttpResult;
@@ -36,14 +37,14 @@ pub(super) struct HttpSession {
 }
 
 /// Interrupts the work of a request on KILL, `statement_timeout`, a shutdown or a panic.
-pub(super) struct RequestGuard(StatementGuard);
+pub(super) struct RequestGuard(StatementGuard, Span);
 
 impl RequestGuard {
     pub(super) async fn run<T, E: From<model::Error>>(
         &mut self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        match self.0.run_with_io(async { Ok(Box::pin(work).await) }).await {
+        match self.0.run_with_io(async { Ok(Box::pin(work).await) }).instrument(self.1.clone()).await {
             Ok(result) => result,
             Err(WireError::Statement(error) | WireError::Fatal(error)) => Err(error.into()),
             Err(WireError::Disconnected) => Err(error!(ConnectionFailure, "the client has disconnected").into()),
@@ -78,11 +79,8 @@ impl Client {
         sql.context.assume_database(database);
         let auditor = server.wire.backend.audit_log().map(|log| SessionAuditor::new(log, self.peer.address, "http"));
         auditor.iter().for_each(|auditor| auditor.record_login(&sql));
-        let guard = RequestGuard(StatementGuard {
-            cancel: Arc::clone(&seat.cancel),
-            phase: server.phase.clone(),
-            deadline: None,
-        });
+        let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase: server.phase.clone(), deadline: None };
+        let guard = RequestGuard(guard, seat.activity.connection_span());
         Ok(HttpSession { sql, guard, auditor, server, seat, timer: None })
     }
 }

@@ -74,6 +74,9 @@ pub(crate) struct ProxyArgs {
     /// The filter for log messages on stderr, in the syntax of RUST_LOG.
     #[arg(long, value_name = "FILTER", default_value = "info")]
     pub(crate) log: String,
+    /// The format of log messages.
+    #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = crate::logging::FORMATS)]
+    pub(crate) log_format: String,
 }
 
 /// The state that all sessions share.

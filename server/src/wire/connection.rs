@@ -17,6 +17,7 @@ use sql_context::notifier::Notifier;
 use syntax::statement::ParsedStatement;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
+use tracing::{Instrument, Span};
 
 use super::backend::WireSession;
 use super::charset::Charset;
@@ -169,6 +170,11 @@ where
     /// Handles one message. Returns false if the client sent Terminate.
     async fn handle_message(&mut self) -> Result<bool, WireError> {
         let (kind, message) = self.next_message().await?;
+        let span = if matches!(kind, b'Q' | b'E') { self.activity.statement_span() } else { Span::none() };
+        self.dispatch_message(kind, message).instrument(span).await
+    }
+
+    async fn dispatch_message(&mut self, kind: u8, message: Result<Message>) -> Result<bool, WireError> {
         let simple = matches!(kind, b'Q' | b'F');
         let done = match message {
             Err(error) => Err(WireError::Statement(error)),

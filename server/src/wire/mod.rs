@@ -36,6 +36,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use crate::audit::SessionAuditor;
 use backend::Backend;
@@ -227,7 +228,8 @@ async fn serve_connection<B: Backend>(
             let keeper = Arc::clone(shared);
             let input = input.with_reserve(Arc::new(move |bytes| keeper.backend.reserve_memory(bytes)));
             let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase, deadline: None };
-            Connection::new(*session, input, output, guard, &seat, auditor).run().await;
+            let span = seat.activity.connection_span();
+            Connection::new(*session, input, output, guard, &seat, auditor).run().instrument(span).await;
             tracing::debug!(%peer, pid = seat.pid, "disconnected");
         }
         Ok(StartupOutcome::Cancel) | Err(WireError::Disconnected) => {}

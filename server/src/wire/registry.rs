@@ -131,6 +131,18 @@ impl Activity {
         };
     }
 
+    /// Returns the span for the log messages of this session.
+    pub(crate) fn connection_span(&self) -> tracing::Span {
+        let shown = self.0.lock();
+        tracing::warn_span!("connection", pid = shown.backend, user = shown.user, peer = shown.address)
+    }
+
+    /// Returns the span for the next statement. Its text is left out, because it may hold secrets.
+    pub(crate) fn statement_span(&self) -> tracing::Span {
+        let shown = self.0.lock();
+        tracing::warn_span!("statement", number = shown.statement + 1, database = shown.database)
+    }
+
     /// Records a change of `application_name`.
     pub(crate) fn set_application(&self, application: &str) {
         application.clone_into(&mut self.0.lock().application);

@@ -52,6 +52,7 @@ struct FrozenRelation {
 impl Vnode {
     /// Flushes the memtable and returns the new durable position. Any error except a full disk stops the vnode.
     pub(crate) fn flush_memtable(&self) -> Result<Option<Position>, Halt> {
+        let _span = tracing::warn_span!("flush", vnode = %self.dir.display()).entered();
         let mut stalled = self.flushing.lock();
         // Check only after taking the lock. After a failed flush, its rows exist only in the log, and another flush
         // would move the watermark past them and lose them.
