@@ -26,7 +26,7 @@ RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 
 # A test of a default target is left to the extended suite if its name contains one of these.
 EXTENDED_NAMES = ::extended:: @3 function/generate_series replicas_move_while_rows_are_written_and_a_source_dies
 
-.PHONY: demo lint test-all test-extended console-vendor console-images package test-packages test-clients run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: demo lint test-all test-extended console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -73,6 +73,11 @@ test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchem
 	@scripts/setup clients
 	$(CARGO_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
 
+test-upgrade: setup-test ## Upgrades a cluster under load from OLD, the path of another release's binary.
+	$(if $(OLD),,$(error name the old binary, as in: make test-upgrade OLD=/usr/bin/marigraph))
+	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
+	BINARY=$(CURDIR)/target/debug/marigraph target/venv/bin/python3 scripts/upgrade.py $(abspath $(OLD))
+
 # The development loop.
 # Selecting one crate alone would give its dependencies other features, and compile them again.
 UNIT_TESTS = $(if $(filter marigraph server,$(1)),--workspace --bin marigraph,--lib $(addprefix -p ,$(patsubst sql,'sql*',$(1)) marigraph benches tests sqllogictests))
@@ -109,7 +114,7 @@ simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or 
 chaos: setup          ## The same with others each time, until MINUTES are over; a failure prints the command that repeats it.
 	@from=$$(date +%s); SEEDS=$$from..$$((from + 1000000)) MINUTES=$(MINUTES) $(SIMULATE)
 
-faults:               ## Three dnodes die and hang while clients write through all of them: what was lost, and how long they waited.
+faults:               ## Three dnodes crash, hang and restart under load: reports lost rows, the longest waits and needless elections.
 replicas:             ## What three replicas cost next to one, and what 200 vgroups cost that have nothing to do.
 drill:                ## Plays a disaster of docs/recovery.md through: NAME=backup, faults, time, drop, standby, active, remote, regions or all.
 
@@ -117,6 +122,7 @@ faults replicas drill:
 	@scripts/setup test
 	@$(CARGO) build --release -p marigraph
 	@target/venv/bin/python3 scripts/$@ $(if $(filter drill,$@),$(NAME) $(ARGS))
+	@$(if $(filter faults,$@),target/venv/bin/python3 scripts/failover.py $(ARGS))
 
 package: setup        ## Makes a .deb, a Python wheel and a tar in target/packages.
 	$(CARGO) build --release -p marigraph

@@ -49,6 +49,7 @@ class Cluster:
         self.folder = pathlib.Path(self.temporary.name)
         self.ports = [[next(PORTS) for _ in range(3)] for _ in range(dnodes)]
         self.processes = [None] * dnodes
+        self.binaries = [BINARY] * dnodes
 
     def __enter__(self):
         try:
@@ -78,7 +79,7 @@ class Cluster:
         if dnode:
             words += ["--first-ep", f"127.0.0.1:{self.ports[0][1]}"]
         with open(self.folder / f"{dnode}.log", "a", encoding="utf-8") as log:
-            self.processes[dnode] = subprocess.Popen([BINARY, "serve", *words], stdout=log, stderr=log, env=self.environment)
+            self.processes[dnode] = subprocess.Popen([self.binaries[dnode], "serve", *words], stdout=log, stderr=log, env=self.environment)
         while True:
             try:
                 return self.connect(dnode).close()

@@ -5,9 +5,12 @@ use std::process::Command;
 use tests::root;
 
 fn run_drill(name: &str) {
+    run_script("scripts/drill", &[name, "--small"]);
+}
+
+fn run_script(path: &str, args: &[&str]) {
     let mut drill = Command::new(root().join("target/venv/bin/python3"));
-    let output =
-        drill.arg(root().join("scripts/drill")).args([name, "--small"]).env("BINARY", tests::binary()).output();
+    let output = drill.arg(root().join(path)).args(args).env("BINARY", tests::binary()).output();
     let output = output.expect("scripts/setup test has made the environment");
     assert!(
         output.status.success(),
@@ -30,6 +33,17 @@ macro_rules! drills {
 }
 
 drills!(backup, faults, time, drop, standby, active, remote, regions);
+
+#[test]
+fn failover() {
+    run_script("scripts/failover.py", &["--rounds=1", "--seconds=1"]);
+}
+
+/// `make test-upgrade` runs the same with another release.
+#[test]
+fn rolling_upgrade() {
+    run_script("scripts/upgrade.py", &[tests::binary().to_str().unwrap(), "--small"]);
+}
 
 #[test]
 fn every_drill_has_a_test() {
