@@ -33,8 +33,8 @@ pub struct Settings {
     pub has_peer_certificates: bool,
     /// Whether this dnode accepts clients on an address other than loopback.
     pub has_remote_clients: bool,
-    /// Whether a cluster that this dnode creates enforces privileges.
-    pub enforce_privileges: bool,
+    /// The checks of privileges in a cluster that this dnode creates.
+    pub privileges: model::access::PrivilegeMode,
     /// The password of `root` in a cluster that this dnode creates, or the reason why it could not be read. An existing
     /// cluster starts in either case.
     pub root_password: Option<Result<ScramVerifier, String>>,
@@ -128,7 +128,7 @@ impl Default for Settings {
             self_join: true,
             has_peer_certificates: false,
             has_remote_clients: false,
-            enforce_privileges: false,
+            privileges: model::access::PrivilegeMode::Open,
             root_password: None,
             num_of_mnodes: 3,
             support_vnodes: 1024,

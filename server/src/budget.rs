@@ -162,7 +162,7 @@ impl Config {
             disk_stall_ms: self.disk_stall_ms,
             has_peer_certificates: !self.rpc_tls_dir.is_empty(),
             has_remote_clients: !self.pg_listen.ip().to_canonical().is_loopback(),
-            enforce_privileges: self.privileges == "enforced",
+            privileges: model::access::PrivilegeMode::parse(&self.privileges).unwrap_or_default(),
             may_found: self.may_found == 1,
             root_password: self.read_root_password(),
             num_of_mnodes: self.num_of_mnodes,

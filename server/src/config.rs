@@ -147,7 +147,8 @@ settings! {
     /// Whether clients must use TLS. "offered" also accepts unencrypted connections, and "required" refuses them.
     pg_tls: String = "offered".to_owned();
     /// The access of users in a new cluster. With "open", a user can read and change all data until its first GRANT or
-    /// REVOKE. With "enforced", it has only what it is granted. For an existing cluster, use ALTER SYSTEM.
+    /// REVOKE. With "enforced", it has only what it is granted. "strict" also checks CONNECT, TEMPORARY and USAGE on
+    /// schemas. For an existing cluster, use ALTER SYSTEM.
     privileges: String = "open".to_owned();
     /// The file whose first line becomes the password of root in a new cluster. An existing cluster ignores it.
     root_password_file: String = String::new();
@@ -387,7 +388,10 @@ impl Config {
             self.pg_tls != "required" || !self.pg_tls_cert.is_empty(),
             "pg_tls_cert must be set when pg_tls = \"required\"",
         );
-        wrong(matches!(self.privileges.as_str(), "open" | "enforced"), "privileges must be open or enforced");
+        wrong(
+            matches!(self.privileges.as_str(), "open" | "enforced" | "strict"),
+            "privileges must be open, enforced or strict",
+        );
         wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
         wrong(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
         wrong(matches!(self.audit_required, 0 | 1), "audit_required must be 0 or 1");

@@ -167,7 +167,7 @@ pub(crate) async fn run_with_task(
         return Err(other(why));
     }
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
-    let tasks = spawn_background_tasks(&engine, &node, &budget);
+    let tasks = spawn_background_tasks(&engine, &shared.registry, &node, &budget);
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
         engine: Arc::clone(&engine),
@@ -208,15 +208,22 @@ fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> 
     settings
 }
 
-async fn report_rejected_points(engine: Arc<Engine>, node: Arc<Node>) {
+async fn report_refusals(engine: Arc<Engine>, sessions: Arc<SessionRegistry>, node: Arc<Node>) {
     loop {
+        node.set_alert("connections", sessions.describe_pressure());
+        node.set_alert("staging", engine.memory().describe_pressure());
         node.set_alert("ingest", engine.describe_rejected_points());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
 /// Starts the tasks that validate plain tables, run streams and watch memory. They end when the result is dropped.
-fn spawn_background_tasks(engine: &Arc<Engine>, node: &Arc<Node>, budget: &MemoryBudget) -> tokio::task::JoinSet<()> {
+fn spawn_background_tasks(
+    engine: &Arc<Engine>,
+    sessions: &Arc<SessionRegistry>,
+    node: &Arc<Node>,
+    budget: &MemoryBudget,
+) -> tokio::task::JoinSet<()> {
     let (mut tasks, for_validator, for_streams) = (tokio::task::JoinSet::new(), Arc::clone(node), Arc::clone(node));
     tasks.spawn(sql::background::run_validator(Arc::clone(engine), move |message| {
         for_validator.set_alert("validation", message)
@@ -224,7 +231,7 @@ fn spawn_background_tasks(engine: &Arc<Engine>, node: &Arc<Node>, budget: &Memor
     tasks.spawn(sql::background::run_streams(Arc::clone(engine), move |health| {
         publish_stream_health(&for_streams, &health)
     }));
-    tasks.spawn(report_rejected_points(Arc::clone(engine), Arc::clone(node)));
+    tasks.spawn(report_refusals(Arc::clone(engine), Arc::clone(sessions), Arc::clone(node)));
     tasks.spawn(report_excess_memory(Arc::clone(node), budget.total));
     tasks
 }

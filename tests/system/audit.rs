@@ -176,3 +176,17 @@ async fn unwritable_log_raises_alert_and_refuses_required_statements() {
         wait_for_record(&server, "root CREATE TABLE [c] 00000").await;
     }
 }
+
+#[tokio::test]
+async fn records_name_sources_and_what_cascade_drops() {
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    run_all(
+        &mut RawClient::connect(server.port, "postgres"),
+        "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (g INT); CREATE VIEW w AS SELECT * FROM m; \
+         CREATE TOPIC p AS SELECT * FROM m; DROP CONSUMER GROUP IF EXISTS g ON p; DROP STABLE m CASCADE",
+    );
+    for record in ["CREATE TOPIC [m,p]", "DROP CONSUMER GROUP [g,p]", "DROP STABLE [m,p,w]"] {
+        wait_for_record(&server, &format!("root {record}")).await;
+    }
+}

@@ -26,6 +26,7 @@ mod restore;
 mod roles;
 mod shell;
 mod tls;
+mod user_limits;
 mod validation;
 mod wire;
 mod zone_rules;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use model::catalog::attributes::Attribute;
 use model::catalog::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::recovery::RecoveryChange;
@@ -48,7 +49,17 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Cata
             }
         }
         PresetChange::Reset(owner, Some(name)) => drop(settings_mut(catalog, owner)?.remove(name)),
-        PresetChange::Reset(owner, None) => settings_mut(catalog, owner)?.clear(),
+        PresetChange::Reset(owner, None) => {
+            let keeps_attributes = catalog.level >= feature_level::ATTRIBUTES;
+            settings_mut(catalog, owner)?.retain(|name, _| keeps_attributes && Attribute::is_key(name));
+        }
+        PresetChange::Attributes(owner, attributes) => {
+            let values = settings_mut(catalog, owner)?;
+            for (key, value) in attributes {
+                values.remove(key);
+                values.extend(value.clone().map(|value| (key.clone(), value)));
+            }
+        }
         PresetChange::Lifetime(suid, lifetime) => {
             let name =
                 catalog.relation(*suid).ok_or_else(|| super::relation::table_dropped_error(*suid))?.0.name.clone();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::access::{AccessChange, ROOT};
+use model::access::{PrivilegeMode, ROOT};
 use model::catalog::{CatalogChange, CatalogOutcome, User};
 use model::options::{DatabaseOptions, FsyncPolicy};
 use model::{SqlState, VgroupId};
@@ -130,8 +130,8 @@ impl Node {
     async fn configure_new_cluster(&self) -> Result<(), StartError> {
         let (level, known_by) = (self.context.world.feature_level, BTreeSet::from([FIRST_DNODE]));
         self.define_at_startup(CatalogChange::RaiseLevel { level, known_by }).await?;
-        if self.context.settings.enforce_privileges {
-            self.define_at_startup(CatalogChange::Access(vec![AccessChange::Enforce(true)])).await?;
+        if self.context.settings.privileges > PrivilegeMode::Open {
+            self.define_at_startup(CatalogChange::Access(self.context.settings.privileges.changes())).await?;
         }
         if let Some(password) = self.context.settings.root_password.clone() {
             let password = Some(password.map_err(StartError::Setting)?);

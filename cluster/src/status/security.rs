@@ -25,10 +25,13 @@ pub(super) fn security_alerts(context: &DnodeContext, catalog: &Catalog) -> Vec<
         );
         alerts.push((context.dnode(), "access", message));
     }
-    if context.settings.enforce_privileges && !catalog.access.enforced {
-        let message = "privileges are not enforced, because the server setting applies only to a new cluster. Run \
-                       ALTER SYSTEM SET privileges = 'enforced'";
-        alerts.push((context.dnode(), "enforcement", message.to_owned()));
+    if context.settings.privileges > catalog.access.mode() {
+        let mode = context.settings.privileges.keyword().to_lowercase();
+        let message = format!(
+            "privileges are not {mode}, because the server setting applies only to a new cluster. Run \
+             ALTER SYSTEM SET privileges = '{mode}'"
+        );
+        alerts.push((context.dnode(), "enforcement", message));
     }
     if let Some(users) = list_users(catalog, |user| user.password.as_ref().is_some_and(|own| !is_converted(own))) {
         let message = format!(

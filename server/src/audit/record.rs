@@ -49,6 +49,16 @@ impl Record {
         Self { objects, rights, ..self }
     }
 
+    /// Adds objects that the statement has affected without naming them.
+    pub(super) fn with_objects(mut self, mut more: std::collections::BTreeSet<String>) -> Self {
+        if more.is_empty() {
+            return self;
+        }
+        more.extend(self.objects.drain(..));
+        let rights = std::mem::take(&mut self.rights);
+        self.with_summary(StatementSummary { objects: more.into_iter().collect(), rights })
+    }
+
     /// Formats `count` occurrences of the record as a line of JSON.
     pub(super) fn format_line(&self, time: SystemTime, count: u64) -> String {
         let time_ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;

@@ -129,14 +129,19 @@ impl SessionAuditor {
     /// Notes that the current statement has succeeded.
     pub(crate) fn succeed(&mut self, session: &Session) {
         self.note_warnings(session);
+        let implied = summary::take_implied_objects(session);
         if let CurrentStatement::Recorded(record) = std::mem::take(&mut self.current) {
             self.has_uncommitted = true;
-            self.log.submit(Record { sqlstate: record.sqlstate.or(Some(SUCCESS)), ..*record }, Delivery::Single);
+            self.log.submit(
+                Record { sqlstate: record.sqlstate.or(Some(SUCCESS)), ..record.with_objects(implied) },
+                Delivery::Single,
+            );
         }
     }
 
     /// Notes that the current statement has failed.
     pub(crate) fn fail(&mut self, session: &Session, state: SqlState) {
+        let implied = summary::take_implied_objects(session);
         let record = match std::mem::take(&mut self.current) {
             CurrentStatement::Recorded(record) => *record,
             _ if state != SqlState::InsufficientPrivilege && !self.has_uncommitted => return,
@@ -147,7 +152,7 @@ impl SessionAuditor {
             CurrentStatement::None => self.session_record(&session.context, "UNKNOWN"),
         };
         let delivery = if self.has_uncommitted { Delivery::Single } else { Delivery::Summed };
-        self.log.submit(Record { sqlstate: Some(state.code()), ..record }, delivery);
+        self.log.submit(Record { sqlstate: Some(state.code()), ..record.with_objects(implied) }, delivery);
     }
 
     /// Notes that the session has no open transaction.

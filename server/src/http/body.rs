@@ -1,7 +1,6 @@
 //! Reads the body of a request within limits of size and time, and unpacks gzip as it arrives.
 
 use std::io::Write as _;
-use std::sync::Arc;
 
 use axum::body::{Body, BodyDataStream};
 use axum::http::StatusCode;
@@ -9,7 +8,7 @@ use bytes::{Buf, Bytes};
 use flate2::write::MultiGzDecoder;
 use futures::StreamExt;
 use model::{Error, error};
-use sql::statement::Engine;
+use sql_context::memory::SqlMemory;
 use syntax::points::quote_input;
 
 use super::error::{HttpError, HttpResult};
@@ -28,7 +27,7 @@ const RESERVATION_BYTES: usize = 16 << 10;
 pub(super) struct BodyReader {
     stream: BodyDataStream,
     slot: RequestSlot,
-    engine: Arc<Engine>,
+    memory: SqlMemory,
     gzip: Option<Box<MultiGzDecoder<Vec<u8>>>>,
     /// Received bytes that have not been unpacked yet.
     pending: Bytes,
@@ -60,7 +59,7 @@ impl BodyReader {
         Ok(Self {
             stream: body.into_data_stream(),
             slot: client.slot.clone(),
-            engine: Arc::clone(&client.server.engine),
+            memory: client.memory(),
             gzip: None,
             pending: Bytes::new(),
             packed_bytes: 0,
@@ -111,9 +110,9 @@ impl BodyReader {
         while let Some(chunk) = self.read_chunk().await? {
             whole.data.extend_from_slice(&chunk);
             // A body that could never fit must not get a 503, or its sender would repeat it for ever.
-            check_size(whole.data.len() as u64, self.engine.memory().staging_max() as u64 / 2)?;
+            check_size(whole.data.len() as u64, self.memory.staging_max() as u64 / 2)?;
             while whole.reservations.len() < whole.data.len() / RESERVATION_BYTES {
-                whole.reservations.push(self.engine.memory().reserve_message(RESERVATION_BYTES)?);
+                whole.reservations.push(self.memory.reserve_message(RESERVATION_BYTES)?);
             }
         }
         Ok(whole)

@@ -69,7 +69,7 @@ pub(super) fn routes() -> Router<HttpState> {
 async fn handle_upload(client: Client, body: Body, writes: bool) -> HttpResult {
     let mut upload = Upload::new(BodyReader::new(&client, body, u64::MAX)?);
     let answer = async {
-        let _memory = client.server.engine.memory().reserve_message(4 * SAMPLE_BYTES)?;
+        let _memory = client.memory().reserve_message(4 * SAMPLE_BYTES)?;
         if writes { import_file(&client, &mut upload).await } else { detect_sample(&client, &mut upload).await }
     };
     let answer = Box::pin(answer).await;
@@ -223,7 +223,7 @@ async fn copy_rows(
             break;
         }
         if reservations.len() < RESERVED_BLOCKS_MAX {
-            reservations.push(client.server.engine.memory().reserve_message(SAMPLE_BYTES)?);
+            reservations.push(client.memory().reserve_message(SAMPLE_BYTES)?);
         }
         block = session.guard.run(upload.read_block()).await?;
     }

@@ -195,6 +195,7 @@ impl LoginAttempt<'_> {
             (Some(_), Credentials::Token(_)) => fail!(InvalidPassword, "the token is invalid or has expired"),
         };
         let user = user.ok_or_else(|| wrong_password(name))?;
+        self.server.engine.plane().catalog().check_password_expiry(name, chrono::Utc::now().timestamp_millis())?;
         user.check_enabled().map(|()| (user, key))
     }
 

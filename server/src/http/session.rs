@@ -53,6 +53,11 @@ impl RequestGuard {
 }
 
 impl Client {
+    /// Returns the memory for requests, as it is charged to this user.
+    pub(super) fn memory(&self) -> sql_context::memory::SqlMemory {
+        self.server.engine.memory().for_user(&self.server.engine.plane().catalog(), &self.user.name)
+    }
+
     /// Opens a session with these settings. The database need not exist, since the request may be about to create it.
     pub(super) async fn open_session(&self, database: Option<&str>, settings: &[(&str, &str)]) -> Result<HttpSession> {
         let (server, database) = (Arc::clone(&self.server), database.unwrap_or(DEFAULT_DATABASE));

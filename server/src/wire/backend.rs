@@ -41,9 +41,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Reserves memory for a message. The reservation lasts until the returned value is dropped.
-    fn reserve_memory(&self, _bytes: usize) -> Result<Box<dyn Send>> {
-        Ok(Box::new(()))
+    /// Returns the catalog, for the limits of users and databases.
+    fn catalog(&self) -> Arc<model::Catalog> {
+        Arc::default()
     }
 
     /// Opens a session for an authenticated user.

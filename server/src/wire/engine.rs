@@ -45,7 +45,10 @@ impl Backend for EngineBackend {
         match self.stall_error() {
             // Not 57P03, which would promise that a running write has had no effect.
             Some(stall) => Some(model::error!(AdminShutdown, "terminating connection because {stall}")),
-            None => self.user(user)?.check_enabled().err(),
+            None => match self.user(user) {
+                Some(known) => known.check_enabled().err(),
+                None => Some(model::error!(InvalidAuthorizationSpecification, "role \"{user}\" does not exist")),
+            },
         }
     }
 
@@ -53,8 +56,8 @@ impl Backend for EngineBackend {
         self.audit.clone()
     }
 
-    fn reserve_memory(&self, bytes: usize) -> Result<Box<dyn Send>> {
-        self.engine.memory().reserve_message(bytes)
+    fn catalog(&self) -> Arc<model::Catalog> {
+        self.engine.plane().catalog()
     }
 
     fn open_session(&self, login: Login) -> BoxFuture<'_, Result<Session>> {

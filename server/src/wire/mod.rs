@@ -12,6 +12,7 @@ pub(crate) mod auth;
 pub(crate) mod backend;
 pub(crate) mod charset;
 mod connection;
+pub(crate) mod connection_limits;
 pub(crate) mod encryption;
 mod engine;
 mod extended;
@@ -39,7 +40,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use crate::audit::SessionAuditor;
-use backend::Backend;
+use backend::{Backend, WireSession};
 use connection::Connection;
 use encryption::{NegotiatedStream, PendingClient};
 use frame::Input;
@@ -225,8 +226,9 @@ async fn serve_connection<B: Backend>(
         Ok(StartupOutcome::Session(session, seat)) => {
             drop(caller);
             tracing::debug!(%peer, pid = seat.pid, "connected");
-            let keeper = Arc::clone(shared);
-            let input = input.with_reserve(Arc::new(move |bytes| keeper.backend.reserve_memory(bytes)));
+            if let Some(memory) = session.sql_session().map(|session| session.context.planner.memory().clone()) {
+                input = input.with_reserve(Arc::new(move |bytes| memory.reserve_message(bytes)));
+            }
             let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase, deadline: None };
             let span = seat.activity.connection_span();
             Connection::new(*session, input, output, guard, &seat, auditor).run().instrument(span).await;

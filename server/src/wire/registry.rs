@@ -2,27 +2,24 @@
 //! enforces the connection limit.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use model::connection::{CancelScope, Connection, Connections, State};
 use model::statements::{StatementStatistics, StatisticsRequest};
-use model::{DnodeId, Error, Result, error};
+use model::{DnodeId, Error, Result};
 use parking_lot::Mutex;
 use sql::statement::Login;
 use sql::values::TransactionStatus;
 use sql_context::catalogs::SessionObserver;
 use tokio::sync::Notify;
 
+use super::connection_limits::{Applicant, ConnectionCounts};
 use crate::statistics::StatementLog;
 
 /// The maximum bytes of a statement that other sessions can see, like PostgreSQL's `track_activity_query_size`.
 const TRACKED_QUERY_BYTES_MAX: usize = 1024;
-
-/// The number of extra sessions that superusers may open beyond the connection limit. They keep ordinary users from
-/// locking superusers out. There are no extra sessions if all open sessions belong to superusers.
-const RESERVED_SESSIONS: usize = 3;
 
 const NO_REQUEST: u8 = 0;
 const CANCEL: u8 = 1;
@@ -191,11 +188,8 @@ fn now_ms() -> i64 {
 /// The registry's record of one session.
 #[derive(Default)]
 struct Entry {
-    superuser: bool,
-    /// Whether this is a superuser session that was admitted beyond the limits, as one of the [`RESERVED_SESSIONS`].
-    reserved: bool,
-    /// Whether the session belongs to an HTTP request. Those have a limit of their own.
-    is_request: bool,
+    /// `None` for an HTTP request. Those have a limit of their own.
+    admitted: Option<Applicant>,
     secret: i32,
     cancel: Arc<CancelSignal>,
     activity: Arc<Activity>,
@@ -204,9 +198,7 @@ struct Entry {
 /// The registry of all connections that have logged in.
 pub(crate) struct SessionRegistry {
     entries: Mutex<HashMap<i32, Entry>>,
-    /// The number of entries that are not HTTP requests. It changes only while they are locked.
-    connections: AtomicUsize,
-    connections_max: usize,
+    counts: Mutex<ConnectionCounts>,
     pub(crate) statements: StatementLog,
 }
 
@@ -227,8 +219,7 @@ impl SessionRegistry {
     pub(crate) fn new(connections_max: usize, slow_ms: u64) -> Self {
         Self {
             entries: Mutex::default(),
-            connections: AtomicUsize::new(0),
-            connections_max,
+            counts: Mutex::new(ConnectionCounts::new(connections_max)),
             statements: StatementLog::new(slow_ms),
         }
     }
@@ -238,30 +229,20 @@ impl SessionRegistry {
     ///
     /// # Errors
     ///
-    /// `TooManyConnections` at the connection limit or the open file limit, unless the user is a superuser and one of
-    /// the [`RESERVED_SESSIONS`] is available.
-    pub(crate) fn register(self: &Arc<Self>, superuser: bool, open_files: Result<()>) -> Result<ConnectionSlot> {
-        let mut entries = self.entries.lock();
-        let room = if self.connections.load(Ordering::Relaxed) < self.connections_max {
-            open_files
-        } else {
-            Err(error!(TooManyConnections, "sorry, too many clients already")
-                .with_hint("Close connections, or raise pg_connections_max."))
-        };
-        let reserved = room.is_err()
-            && superuser
-            && entries.values().any(|entry| !entry.superuser && !entry.is_request)
-            && entries.values().filter(|entry| entry.reserved).count() < RESERVED_SESSIONS;
-        if !reserved {
-            room?;
-        }
-        metrics::gauge!("marigraph_pg_connections").set((self.connections.fetch_add(1, Ordering::Relaxed) + 1) as f64);
-        Ok(self.insert_entry(&mut entries, Entry { superuser, reserved, ..Entry::default() }))
+    /// `TooManyConnections` at a connection limit or the open file limit.
+    pub(crate) fn register(self: &Arc<Self>, applicant: Applicant, open_files: Result<()>) -> Result<ConnectionSlot> {
+        let admitted = Some(self.counts.lock().admit(applicant, open_files)?);
+        Ok(self.insert_entry(&mut self.entries.lock(), Entry { admitted, ..Entry::default() }))
+    }
+
+    /// Returns the message of an alert if all connections are taken.
+    pub(crate) fn describe_pressure(&self) -> Option<String> {
+        self.counts.lock().describe_pressure()
     }
 
     /// Registers the session of an HTTP request.
     pub(crate) fn register_request(self: &Arc<Self>) -> ConnectionSlot {
-        self.insert_entry(&mut self.entries.lock(), Entry { is_request: true, ..Entry::default() })
+        self.insert_entry(&mut self.entries.lock(), Entry::default())
     }
 
     fn insert_entry(self: &Arc<Self>, entries: &mut HashMap<i32, Entry>, entry: Entry) -> ConnectionSlot {
@@ -287,7 +268,10 @@ impl SessionRegistry {
     /// error.
     pub(crate) fn end_sessions(&self, refusal: impl Fn(&str) -> Option<Error>) {
         for entry in self.entries.lock().values() {
-            if let Some(error) = refusal(&entry.activity.0.lock().user) {
+            let shown = entry.activity.0.lock();
+            if !shown.user.is_empty()
+                && let Some(error) = refusal(&shown.user)
+            {
                 entry.cancel.reason.get_or_init(|| error);
                 entry.cancel.request(TERMINATE);
             }
@@ -339,9 +323,8 @@ impl Connections for SessionRegistry {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut entries = self.registry.entries.lock();
-        if entries.remove(&self.pid).is_some_and(|entry| !entry.is_request) {
-            let left = self.registry.connections.fetch_sub(1, Ordering::Relaxed) - 1;
-            metrics::gauge!("marigraph_pg_connections").set(left as f64);
+        if let Some(admitted) = entries.remove(&self.pid).and_then(|entry| entry.admitted) {
+            self.registry.counts.lock().release(&admitted);
         }
     }
 }

@@ -78,8 +78,11 @@ where
     let mut login = build_login(startup.parameters, caller).map_err(fatal)?;
     let user =
         authenticate(|name| shared.backend.user(name), &shared.throttle, caller, &login.user, input, output).await?;
+    let catalog = shared.backend.catalog();
+    catalog.check_password_expiry(&user.name, chrono::Utc::now().timestamp_millis()).map_err(fatal)?;
+    let applicant = super::connection_limits::Applicant::new(&catalog, &user, &login.database);
     // Take a slot only after authentication, so that unauthenticated clients cannot use up the connection limit.
-    let seat = shared.registry.register(user.superuser, caller.pending.check_file_limit()).map_err(fatal)?;
+    let seat = shared.registry.register(applicant, caller.pending.check_file_limit()).map_err(fatal)?;
     login.backend = seat.pid;
     let activity = Arc::clone(&seat.activity);
     let mut session = shared.backend.open_session(login.clone()).await.map_err(fatal)?;

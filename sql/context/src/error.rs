@@ -62,6 +62,9 @@ fn out_of_memory(message: &str) -> Error {
 
 /// Converts an I/O error on a temporary file.
 fn from_io(io: &std::io::Error) -> Error {
+    if let Some(own) = io.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        return own.clone();
+    }
     let text = io.to_string();
     if text.contains("used disk space during the spilling process") {
         return error!(ConfigurationLimitExceeded, "the query exceeded the size limit for temporary files")

@@ -226,7 +226,19 @@ impl Settings {
     /// Returns the statement timeout, or `None` if it is disabled.
     #[must_use]
     pub fn statement_timeout(&self) -> Option<Duration> {
-        self.derived.statement_timeout
+        // The limit of the user who has logged in overrides a longer setting.
+        let limit = |plane: &Arc<dyn model::DataPlane>| {
+            plane
+                .catalog()
+                .user_limit(self.get("session_authorization")?, model::catalog::attributes::Attribute::MaxStatementMs)
+        };
+        self.plane
+            .as_ref()
+            .and_then(limit)
+            .map(Duration::from_millis)
+            .into_iter()
+            .chain(self.derived.statement_timeout)
+            .min()
     }
 
     /// Returns how stale the data that a query reads may be, or `None` if it must see all acknowledged writes.

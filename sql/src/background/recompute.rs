@@ -161,7 +161,7 @@ impl Recomputer {
                 table_numbers: HashMap::new(),
                 missing: HashMap::new(),
                 seen: TimeRange::NONE,
-                memory: self.context.engine.memory().query_reservation("the results of a stream"),
+                memory: self.context.planner.memory().query_reservation("the results of a stream"),
             };
             match self.compute(&region, &mut results).await {
                 Err(error) if error.state() == SqlState::OutOfMemory => {
@@ -213,7 +213,7 @@ impl Recomputer {
         build::add_condition(&mut select.selection, ast::Expr::IsNotNull(Box::new(build::column(key))));
         let kind = ast::OrderByKind::Expressions(vec![build::ordered(build::number(1), true)]);
         let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
-        let planner = &self.context.engine.planner;
+        let planner = &self.context.planner;
         let planned = planner.plan_query(&query, self.context.plan_context(), &[]).await?;
         let (_, mut batches) = planner.execute(&planned, Vec::new()).await?;
         let (mut samples, mut next) = (Vec::new(), first);

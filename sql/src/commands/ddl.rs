@@ -58,6 +58,7 @@ pub(super) async fn create_database(
                 AccessChange::Owner(resolve::database(context.plane(), name).await?.id, Object::Database, owner);
             context.engine.plane.change_catalog(CatalogChange::Access(vec![change])).await?;
         }
+        super::admin::attributes::set_database_attributes(context, name, given).await?;
         set_leader_zone(context, name, given).await?;
         set_archive(context, name, given).await?;
         set_remote_wal(context, name, given).await?;
@@ -97,6 +98,7 @@ pub(super) async fn alter_database(
     if !super::admin::remote_wal::sets_only_remote_wal(given) {
         context.engine.plane.change_catalog(CatalogChange::AlterDatabase { database: database.id, options }).await?;
     }
+    super::admin::attributes::set_database_attributes(context, name, given).await?;
     set_leader_zone(context, name, given).await?;
     set_archive(context, name, given).await?;
     set_remote_wal(context, name, given).await?;
@@ -313,7 +315,13 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
             .changes
             .iter()
             .try_for_each(|change| check_final_windows(&context.plane().catalog(), change.suid(), None))?;
-        sql_context::access::tags::check_write(context.plane(), &context.current_user(), batch).await?;
+        sql_context::access::tags::check_write(
+            context.plane(),
+            &context.current_user(),
+            batch,
+            context.authorizer().tables_max(),
+        )
+        .await?;
     }
     for batch in batches {
         context.engine.plane.write(batch).await?.total()?;

@@ -22,7 +22,7 @@ pub(crate) async fn run_explain(
     let types: Vec<Option<PgType>> = bound.types.iter().copied().map(Some).collect();
     let values = context.parameter_values(bound)?;
     let planned = context.plan_client_query(&query, &types).await?;
-    let (schema, stream) = context.engine.planner.explain(&planned, values, options).await?;
+    let (schema, stream) = context.planner.explain(&planned, values, options).await?;
     Ok(Rows { columns: explain_columns(options.format), schema, stream, tag: "EXPLAIN", binary: false })
 }
 

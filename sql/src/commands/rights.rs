@@ -21,6 +21,10 @@ enum Right<'a> {
     Superuser(&'static str),
     /// The statement must be about the user's own account.
     OwnAccount(&'a str),
+    /// Having CREATEROLE.
+    CreateUser,
+    /// Having CREATEROLE, and having created this user.
+    ManageUser(&'a str),
     CreateDatabase,
     OwnDatabase(&'a str),
     /// Ownership of the database, or default access.
@@ -50,8 +54,8 @@ fn required_right(statement: &Statement) -> Right<'_> {
 
         S::AlterUser { name, options } if sets_only_password(options) => Right::OwnAccount(name),
         S::Preset { owner: Some(PresetOwner::User(name)), .. } => Right::OwnAccount(name),
-        S::AlterUser { .. } => Right::Superuser("change this user"),
-        S::CreateUser { .. } | S::DropUser { .. } => Right::Superuser("create or drop users"),
+        S::AlterUser { name, .. } | S::DropUser { name, .. } => Right::ManageUser(name),
+        S::CreateUser { .. } => Right::CreateUser,
 
         S::Cluster(ClusterStatement::Kill(_)) => Right::PerObject,
         S::CreateDnode { .. } | S::CreateMnode { .. } | S::Cluster(_) => Right::Superuser("change the cluster"),
@@ -143,7 +147,16 @@ fn check_right(
         Right::Backup => return backup::check_backup_role(context, statement),
         Right::StopCompaction(_) => (false, "stop this compaction"),
         Right::Superuser(action) => (false, action),
-        Right::OwnAccount(name) => (name == user, "change this user"),
+        Right::OwnAccount(name) => (name == user || catalog.manages_user(&user, name), "change this user"),
+        Right::CreateUser => (catalog.may_create_roles(&user), "create or drop users"),
+        Right::ManageUser(name) => {
+            let is_unknown = !catalog.users.contains_key(name) && catalog.may_create_roles(&user);
+            let drops = matches!(statement, Statement::DropUser { .. });
+            (
+                is_unknown || catalog.manages_user(&user, name),
+                if drops { "create or drop users" } else { "change this user" },
+            )
+        }
         Right::CreateDatabase => (catalog.users.get(&user).is_some_and(|own| own.createdb), "create database"),
         Right::Replication => (principal.is_member_of(REPLICATION), "manage replication"),
     };

@@ -23,6 +23,8 @@ pub(crate) fn warn_about_isolation(context: &mut StatementContext, setting: &str
 pub(super) async fn use_database(context: &mut StatementContext, name: &str) -> Result<String> {
     if !sql_context::catalogs::is_system_schema(name) {
         resolve::database(context.plane(), name).await?;
+        let check = || sql_context::access::check_connect(&context.plane().catalog(), &context.login.user, name);
+        sql_context::access::retry_refusal(context.plane(), check).await?;
     }
     name.clone_into(&mut context.database);
     Ok("USE".to_owned())

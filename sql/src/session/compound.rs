@@ -122,7 +122,7 @@ async fn keep_result(session: &mut Session, name: &str, renamed: &[String], mut 
 }
 
 fn new_reservation(session: &Session) -> MemoryReservation {
-    session.context.engine.memory().query_reservation("the intermediate results of the statement")
+    session.context.planner.memory().query_reservation("the intermediate results of the statement")
 }
 
 /// Stops at the innermost query that has a locking clause. Replaces it if there is a replacement, or else copies it.

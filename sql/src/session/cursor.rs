@@ -209,7 +209,7 @@ impl Cursors {
             let (_, rows) = cursor.fetch_rows(count, None).await?;
             return Ok(Outcome::Command(format!("MOVE {rows}")));
         }
-        let reserved = context.engine.memory().query_reservation("FETCH");
+        let reserved = context.planner.memory().query_reservation("FETCH");
         let (taken, _) = cursor.fetch_rows(count, Some(&reserved)).await?;
         let taken = taken.into_iter().map(move |batch| {
             // The reservation is released when the stream is dropped.

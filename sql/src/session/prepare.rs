@@ -67,7 +67,7 @@ impl Session {
             _ => Some(HUGE_PARSE_PERMITS.acquire().await.map_err(model::Error::internal)?),
         };
         let sql = sql.to_owned();
-        let parsed = self.context.engine.planner.run_on_pool(move || parse(&sql, &options)).await;
+        let parsed = self.context.planner.run_on_pool(move || parse(&sql, &options)).await;
         drop(turn);
         parsed
     }

@@ -14,7 +14,7 @@ use super::Session;
 use crate::statement::txn::read_only::write_command_name;
 use syntax::statement::{
     AccessStatement, AlterTable, ClusterStatement, CommentTarget, DnodeName, GrantTarget, IndexStatement, ObjectAction,
-    ObjectStatement, ParsedStatement, RoleName, Show, Statement, TableName, UnimplementedStatement,
+    ObjectStatement, ParsedStatement, RoleName, Show, Statement, StreamStatement, TableName, UnimplementedStatement,
 };
 use syntax::visit::VisitorMut;
 
@@ -156,6 +156,20 @@ pub fn summarize(session: &Session, text: &str) -> StatementSummary {
         names.add_tables(&syntax::insert::scan_tables(&parsed.text).unwrap_or_default());
     }
     names.add_statement(&mut parsed.statement);
+    if let Statement::Stream(statement) = &parsed.statement {
+        let query = match &**statement {
+            StreamStatement::Create(create) => Some(&create.query),
+            StreamStatement::CreateTopic { query, .. } => Some(query),
+            StreamStatement::DropTopic { group, .. } => {
+                names.add(group);
+                None
+            }
+            StreamStatement::Control { .. } => None,
+        };
+        if let Some(mut source) = query.and_then(|query| session.context.parse_one(&query.text).ok()) {
+            names.add_statement(&mut source.statement);
+        }
+    }
     // A URL may have been written in the place of a name by mistake.
     let objects = names.0.into_iter().filter(|name| !name.is_empty() && !name.contains("://")).collect();
     StatementSummary { objects, rights: list_rights(&parsed.statement) }
@@ -169,7 +183,7 @@ fn list_rights(statement: &Statement) -> Vec<&'static str> {
                 keywords.into_iter().chain(grant.condition.as_ref().map(|_| "WITH CONDITION")).collect()
             }
             AccessStatement::SetOwner(_) | AccessStatement::SetDatabaseOwner(..) => vec!["OWNER"],
-            AccessStatement::Enforce(enforced) => vec![if *enforced { "ENFORCED" } else { "OPEN" }],
+            AccessStatement::Enforce(mode) => vec![mode.keyword()],
             _ => Vec::new(),
         },
         Statement::CreateUser { options, .. } | Statement::AlterUser { options, .. } => {
@@ -179,8 +193,11 @@ fn list_rights(statement: &Statement) -> Vec<&'static str> {
                 (options.superuser, "SUPERUSER", "NOSUPERUSER"),
                 (options.createdb, "CREATEDB", "NOCREATEDB"),
                 (options.sysinfo, "SYSINFO 1", "SYSINFO 0"),
+                (options.createrole, "CREATEROLE", "NOCREATEROLE"),
             ];
-            flags.into_iter().filter_map(|(flag, on, off)| Some(if flag? { on } else { off })).collect()
+            let flags = flags.into_iter().filter_map(|(flag, on, off)| Some(if flag? { on } else { off }));
+            let limits = options.limits.iter().map(|(limit, _)| limit.keyword());
+            flags.chain(limits).chain(options.valid_until.as_ref().map(|_| "VALID UNTIL")).collect()
         }
         _ => Vec::new(),
     }
@@ -384,4 +401,10 @@ impl ObjectNames {
             _ => {}
         }
     }
+}
+
+/// Returns and forgets the objects that the last statement has dropped or was denied, although it does not name them.
+#[must_use]
+pub fn take_implied_objects(session: &Session) -> BTreeSet<String> {
+    std::mem::take(&mut session.context.implied_objects.lock())
 }

@@ -55,8 +55,8 @@ impl StatementContext {
         context: Arc<PlanContext>,
     ) -> Result<RowStream> {
         let query = syntax::build::query(select);
-        let planned = self.engine.planner.plan_query(&query, context, &[]).await?;
-        Ok(self.engine.planner.execute(&planned, parameters).await?.1)
+        let planned = self.planner.plan_query(&query, context, &[]).await?;
+        Ok(self.planner.execute(&planned, parameters).await?.1)
     }
 }
 

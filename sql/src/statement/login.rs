@@ -6,6 +6,7 @@ use model::{Catalog, DataPlane, Result, SqlState};
 
 use super::{Engine, StatementContext, resolve, role, sequences, txn};
 use crate::values::Notice;
+use sql_context::access::{check_connect, retry_refusal};
 use sql_context::locks::SessionLocks;
 use sql_context::settings::{Settings, SharedSettings};
 
@@ -50,6 +51,8 @@ impl StatementContext {
             Some(error) if superuser => cached_login_database(&*engine.plane, &login).ok_or_else(|| error.clone())?,
             Some(error) => return Err(error.clone()),
         };
+        retry_refusal(&*engine.plane, || check_connect(&engine.plane.catalog(), &login.user, &database)).await?;
+        let planner = engine.planner.for_user(&login.user);
         let restraint = txn::read_only::read_only_reason(&*engine.plane, leaderless.is_some());
         let notices = leaderless.or_else(|| engine.plane.catalog().fenced_error()).into_iter().map(|why| Notice {
             severity: "WARNING",
@@ -78,7 +81,7 @@ impl StatementContext {
             database,
             settings,
             transaction: txn::transaction::Transaction::new(
-                engine.memory().staging_reservation("the writes of a transaction"),
+                planner.memory().staging_reservation("the writes of a transaction"),
             ),
             pending_rows: None,
             plans: super::plan_cache::PlanCache::new(&engine.plans),
@@ -90,6 +93,8 @@ impl StatementContext {
             now_us: None,
             text: Arc::from(""),
             schema_auditor: OnceLock::new(),
+            implied_objects: Default::default(),
+            planner,
         })
     }
 }

@@ -82,6 +82,10 @@ pub struct StatementContext {
     /// The text of the running statement, for error positions.
     pub(crate) text: Arc<str>,
     pub(crate) schema_auditor: OnceLock<Box<dyn SchemaAuditor>>,
+    /// For the audit log, the objects that the statement has dropped or was denied, although it does not name them.
+    pub(crate) implied_objects: parking_lot::Mutex<std::collections::BTreeSet<String>>,
+    /// The engine's planner, which here charges memory and temporary files to the user who has logged in.
+    pub planner: sql_query::plan::Planner,
 }
 
 impl StatementContext {
@@ -125,6 +129,13 @@ impl StatementContext {
     /// Sets the auditor for the schema changes of schemaless writes. Only the first call has an effect.
     pub fn set_schema_auditor(&self, auditor: Box<dyn ingest::SchemaAuditor>) {
         let _ = self.schema_auditor.set(auditor);
+    }
+
+    /// Adds objects to the audit record of the running statement, if there is an audit log.
+    pub(crate) fn note_implied_objects(&self, names: impl IntoIterator<Item = String>) {
+        if self.schema_auditor.get().is_some() {
+            self.implied_objects.lock().extend(names);
+        }
     }
 
     /// Returns the user and connection details of the session.

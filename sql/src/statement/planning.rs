@@ -47,19 +47,19 @@ impl StatementContext {
         context.ddl_overlay =
             self.pending_ddl.as_ref().map(|_| sql_query::tables::context::DdlOverlay(self.shared_plane()));
         context.catalogs = Some(Arc::new(self.catalog_context()));
-        context.layouts = Arc::clone(self.engine.planner.layouts());
+        context.layouts = Arc::clone(self.planner.layouts());
         context
     }
 
     /// Plans a query that sees the newest data and the transaction's own writes.
     pub(crate) async fn plan(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<PlannedQuery> {
-        self.engine.planner.plan_query(query, self.plan_context(), types).await
+        self.planner.plan_query(query, self.plan_context(), types).await
     }
 
     /// Plans and runs a query that sees the newest data and the transaction's own writes.
     pub(crate) async fn run_query(&self, query: &ast::Query, values: Vec<ScalarValue>) -> Result<Rows> {
         let planned = self.plan(query, &[]).await?;
-        let (schema, stream) = self.engine.planner.execute(&planned, values).await?;
+        let (schema, stream) = self.planner.execute(&planned, values).await?;
         Ok(Rows { columns: planned.columns, schema, stream, tag: "SELECT", binary: false })
     }
 
@@ -84,7 +84,7 @@ impl StatementContext {
 
     /// Plans a query whose rows go to the client.
     pub(crate) async fn plan_client_query(&self, query: &ast::Query, types: &[Option<PgType>]) -> Result<PlannedQuery> {
-        Box::pin(self.engine.planner.plan_query(query, self.client_query_context(), types)).await
+        Box::pin(self.planner.plan_query(query, self.client_query_context(), types)).await
     }
 
     /// Plans and runs a query whose rows go to the client. `types` are the types of its parameters.
@@ -100,7 +100,7 @@ impl StatementContext {
 
     /// Executes a planned query with these parameter values.
     pub(crate) async fn run_planned(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<Rows> {
-        let (schema, stream) = Box::pin(self.engine.planner.execute(planned, values)).await?;
+        let (schema, stream) = Box::pin(self.planner.execute(planned, values)).await?;
         Ok(Rows { columns: Arc::clone(&planned.columns), schema, stream, tag: "SELECT", binary: false })
     }
 

@@ -82,7 +82,7 @@ impl RowQuery {
         };
         let mut planning = planning.with_precision(precision);
         Arc::make_mut(&mut planning).changed_rows.extend_from_slice(&self.tables);
-        Box::pin(context.engine.planner.plan_query(&query, planning, types)).await
+        Box::pin(context.planner.plan_query(&query, planning, types)).await
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn empty_table_like(
     relation: &Arc<Relation>,
     qualifier: &str,
 ) -> ChangedRowsTable {
-    let layout = context.engine.planner.layouts().get_or_build(relation, database.options.precision);
+    let layout = context.planner.layouts().get_or_build(relation, database.options.precision);
     let fields = layout.schema.fields().iter().take(stored_column_names(relation).count());
     ChangedRowsTable {
         target: Some((database.name.clone(), Arc::clone(relation))),

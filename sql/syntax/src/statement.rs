@@ -572,6 +572,12 @@ pub struct UserOptions {
     pub superuser: Option<bool>,
     /// IN ROLE, which only CREATE accepts.
     pub in_roles: Vec<RoleName>,
+    /// CREATEROLE or NOCREATEROLE.
+    pub createrole: Option<bool>,
+    /// The time after VALID UNTIL, as written.
+    pub valid_until: Option<String>,
+    /// The limits that are set, or removed by `None`.
+    pub limits: Vec<(model::catalog::attributes::Attribute, Option<i64>)>,
 }
 
 /// One of TDengine's SHOW statements.

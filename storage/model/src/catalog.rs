@@ -3,6 +3,7 @@
 //! The mnode group replicates [`CatalogChange`]s. Applying one to a [`Catalog`] is a pure function, implemented in
 //! `cluster`. Every statement is planned against one snapshot.
 
+pub mod attributes;
 pub mod counter;
 pub mod integrity;
 pub mod moves;

@@ -112,6 +112,8 @@ levels! {
     STATUS_RELAY "0.4.0",
     /// The catalog change `SetEndpoints`, for `marigraph readdress`.
     NEW_ENDPOINTS "0.4.0",
+    /// Attributes of users and databases, such as limits and CREATEROLE, and `privileges = 'strict'`.
+    ATTRIBUTES "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod aggregate;
+pub mod cardinality;
 pub mod catalog;
 pub mod command;
 pub mod connection;

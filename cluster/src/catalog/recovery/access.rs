@@ -46,9 +46,10 @@ pub(super) fn import(catalog: &mut Catalog, users: Option<&[User]>, saved: &Clus
         catalog.access.enforced = saved.enforced;
         for (name, role) in saved.roles.iter() {
             let own = catalog.access.role_mut(name);
-            if own.member_of.is_empty() && own.everywhere == Privileges::NONE {
+            if own.member_of.is_empty() && !own.everywhere.overlaps(Privileges::ALL) {
                 (own.member_of, own.everywhere) = (role.member_of.clone(), role.everywhere);
             }
+            own.everywhere = own.everywhere.with(role.everywhere.within(Privileges::STRICT));
         }
     } else if time_ms >= catalog.access_times.standby_ms {
         let followed = standby_access(catalog, saved, users.is_some());

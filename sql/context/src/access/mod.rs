@@ -6,10 +6,11 @@
 mod missing;
 pub mod tags;
 
-use model::access::{Object, Permission, Privileges, TagCondition};
+use model::access::{Object, Permission, PrivilegeMode, Privileges, TagCondition};
 use model::catalog::Database;
+use model::catalog::attributes::Attribute;
 use model::schema::ChildTable;
-use model::schema::namespace::split_name;
+use model::schema::namespace::{is_temporary_schema, split_name};
 use model::schema::sequence::Sequence;
 use model::{Catalog, DataPlane, Result, SqlState, error};
 
@@ -38,7 +39,41 @@ pub struct AccessCheck<'a> {
     pub missing: &'a MissingPrivileges,
 }
 
+/// Checks that a user may connect to a database, or name it from another one. An unknown database passes.
+pub fn check_connect(catalog: &Catalog, user: &str, database: &str) -> Result<()> {
+    let (Some(own), false) = (catalog.database(database), catalog.is_superuser(user)) else { return Ok(()) };
+    if catalog.database_attribute(own.id, Attribute::RefuseConnections).is_some() {
+        return Err(error!(
+            ObjectNotInPrerequisiteState,
+            "database \"{database}\" is not currently accepting connections"
+        ));
+    }
+    if !catalog.principal(user).may_enter(Privileges::CONNECT, own.id, &Object::Database) {
+        return Err(error!(InsufficientPrivilege, "permission denied for database \"{database}\"")
+            .with_detail("User does not have CONNECT privilege."));
+    }
+    Ok(())
+}
+
 impl AccessCheck<'_> {
+    /// Checks that the user may name an object from the database `current`: it needs CONNECT on any other database,
+    /// and USAGE on the schema of a table or view.
+    pub fn require_entry(&self, database: &Database, object: &Object, name: &str, current: &str) -> Result<()> {
+        if database.name != current {
+            check_connect(self.catalog, self.user, &database.name)?;
+        }
+        let (Object::Relation(suid), PrivilegeMode::Strict) = (object, self.catalog.access.mode()) else {
+            return Ok(());
+        };
+        // A dot in the name of a child table does not stand for a schema.
+        let (schema, _) = split_name(database.relations.get_by_suid(*suid).map_or(name, |record| &record.name));
+        let is_closed = |own| !self.catalog.principal(self.user).may_enter(Privileges::USAGE, database.id, &own);
+        if !is_temporary_schema(schema) && Object::schema(database, schema).is_some_and(is_closed) {
+            return Err(error!(InsufficientPrivilege, "permission denied for schema {schema}"));
+        }
+        Ok(())
+    }
+
     /// Checks a right on the object with this stored `name`. Returns the condition that limits it to some child tables.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ pub mod roles;
 pub(crate) mod sequences;
 
 use model::catalog::User;
+use model::catalog::attributes::Attribute;
 use model::connection::{Connection, State};
 
 use super::relations::{self, SystemRelation};
@@ -76,6 +77,7 @@ pub(super) fn system_relations() -> impl Iterator<Item = (&'static SystemRelatio
 fn databases(context: &CatalogContext, rows: &mut RowsBuilder) {
     for database in context.catalog.databases.values() {
         let acl = acls::ListedAcl::of_database(context, database.id);
+        let attribute = |attribute| context.catalog.database_attribute(database.id, attribute);
         rows.add([
             ("oid", names::database_oid(database.id).into()),
             ("datname", (&database.name).into()),
@@ -83,8 +85,8 @@ fn databases(context: &CatalogContext, rows: &mut RowsBuilder) {
             ("datacl", acl.items_cell()),
             ("encoding", 6.into()),
             ("datlocprovider", "c".into()),
-            ("datallowconn", true.into()),
-            ("datconnlimit", (-1).into()),
+            ("datallowconn", attribute(Attribute::RefuseConnections).is_none().into()),
+            ("datconnlimit", attribute(Attribute::ConnectionLimit).unwrap_or(-1).into()),
             ("dattablespace", 1663.into()),
             ("datcollate", "C.UTF-8".into()),
             ("datctype", "C.UTF-8".into()),
@@ -108,16 +110,18 @@ fn roles(context: &CatalogContext, rows: &mut RowsBuilder) {
         ]);
     }
     for user in context.catalog.users.values() {
+        let attribute = |attribute| context.catalog.user_attribute(&user.name, attribute);
         let mut cells = vec![
             ("oid", names::user_oid(&user.name).into()),
             ("rolname", (&user.name).into()),
             ("rolsuper", user.superuser.into()),
             ("rolinherit", true.into()),
-            ("rolcreaterole", user.superuser.into()),
+            ("rolcreaterole", context.catalog.may_create_roles(&user.name).into()),
             ("rolcreatedb", (user.createdb || user.superuser).into()),
             ("rolcanlogin", user.enabled.into()),
             ("rolreplication", user.superuser.into()),
-            ("rolconnlimit", (-1).into()),
+            ("rolconnlimit", attribute(Attribute::ConnectionLimit).unwrap_or(-1).into()),
+            ("rolvaliduntil", attribute(Attribute::ValidUntil).map(super::rows::timestamp_cell).into()),
             ("rolbypassrls", user.superuser.into()),
         ];
         if rows.relation().name == "pg_roles" {

@@ -4,6 +4,7 @@
 
 pub mod admission;
 pub mod query_context;
+mod users;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use datafusion::error::Result;
 use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
-use datafusion::execution::memory_pool::{GreedyMemoryPool, MemoryConsumer, MemoryPool, MemoryReservation};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use tokio::runtime::Handle;
@@ -105,6 +106,7 @@ pub struct SqlMemory {
     /// DataFusion's runtime for queries, which also manages the temporary files.
     runtime: Arc<RuntimeEnv>,
     staging: Arc<dyn MemoryPool>,
+    pool: Arc<users::StagingPool>,
     staging_max: usize,
     partitions: usize,
     admission: Arc<Admission>,
@@ -162,8 +164,30 @@ impl SqlMemory {
         let planning = Arc::new(QueryPool::without_slot(&admission));
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(planning).with_disk_manager_builder(disk);
         let staging_max = settings.staging_bytes;
-        let staging: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(staging_max));
-        Ok(Self { runtime: runtime.build_arc()?, staging, staging_max, partitions, admission, spilled: Arc::default() })
+        let pool = users::StagingPool::new(staging_max);
+        let (runtime, staging) = (runtime.build_arc()?, pool.open_account(model::access::ROOT, true));
+        Ok(Self { runtime, staging, pool, staging_max, partitions, admission, spilled: Arc::default() })
+    }
+
+    /// Returns a handle to the same memory that charges staged rows and temporary files to `user`.
+    #[must_use]
+    pub fn for_user(&self, catalog: &model::Catalog, user: &str) -> Self {
+        let account = self.pool.open_account(user, catalog.is_superuser(user));
+        let mut own = Self { staging: account.clone(), ..self.clone() };
+        if let Some(megabytes_max) = catalog.user_limit(user, model::catalog::attributes::Attribute::MaxTempMb) {
+            let disk = Arc::clone(&self.runtime.disk_manager);
+            let limited = DiskManager::builder()
+                .with_max_spill_merge_fan_in(disk.max_spill_merge_fan_in())
+                .with_temp_file_factory(Arc::new(users::LimitedFiles { disk, account, megabytes_max }));
+            Arc::make_mut(&mut own.runtime).disk_manager = Arc::new(limited.build().expect("no directory is created"));
+        }
+        own
+    }
+
+    /// Returns the message of an alert if the memory for staged rows is nearly full.
+    #[must_use]
+    pub fn describe_pressure(&self) -> Option<String> {
+        self.pool.describe_pressure()
     }
 
     /// Returns the parallelism of a query: the configured one, or less if its memory would not suffice.
@@ -230,7 +254,7 @@ impl SqlMemory {
             queries: self.admission.reserved() as u64,
             large: large as u64,
             waiting: waiting as u64,
-            staging: self.staging.reserved() as u64,
+            staging: self.pool.used() as u64,
             spilled: files.current_bytes,
             spilled_max: disk.max_temp_directory_size(),
             files: files.active_files_count as u64,

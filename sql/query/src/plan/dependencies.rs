@@ -65,7 +65,9 @@ impl PlanDependencies {
             (tables.collect::<Vec<_>>(), views.collect::<Vec<_>>())
         });
         let ids = tables.iter().map(|table| table.suid).chain(views.iter().map(|view| view.suid));
-        let mut objects = ids.map(Object::Relation).chain([Object::Database, Object::Contents]);
+        let acls = [old_access, new_access].into_iter().flatten().flat_map(|own| own.acls.keys());
+        let schemas = acls.filter(|object| matches!(object, Object::Schema(_))).cloned();
+        let mut objects = ids.map(Object::Relation).chain([Object::Database, Object::Contents]).chain(schemas);
         (before.id, &before.options, &before.vgroups) == (after.id, &after.options, &after.vgroups)
             && (&tables, &views) == (&newer.0, &newer.1)
             && objects.all(|object| self.catalog.access.acl(before.id, &object) == new.access.acl(after.id, &object))

@@ -96,6 +96,19 @@ pub struct Planner {
 }
 
 impl Planner {
+    /// Returns a planner that charges staged rows and temporary files to `user`.
+    #[must_use]
+    pub fn for_user(&self, user: &str) -> Self {
+        let catalog = self.plane.catalog();
+        // The stages on other dnodes would not count their temporary files.
+        let is_limited = catalog.user_limit(user, model::catalog::attributes::Attribute::MaxTempMb).is_some();
+        Self {
+            memory: self.memory.for_user(&catalog, user),
+            worker: self.worker.clone().filter(|_| !is_limited),
+            ..self.clone()
+        }
+    }
+
     /// Creates a planner that reads from `plane`.
     ///
     /// # Errors

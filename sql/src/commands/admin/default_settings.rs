@@ -2,6 +2,7 @@
 
 use model::Result;
 use model::catalog::CatalogChange;
+use model::catalog::attributes::Attribute;
 use model::catalog::presets::{PresetChange, PresetOwner};
 
 use crate::statement::StatementContext;
@@ -16,6 +17,9 @@ pub(crate) async fn set_default_setting(
     name: Option<String>,
     values: Option<Vec<String>>,
 ) -> Result<String> {
+    if let Some(name) = name.as_deref().filter(|name| Attribute::is_key(name)) {
+        model::fail!(UndefinedObject, "unrecognized configuration parameter \"{name}\"");
+    }
     let tag = preset_tag(owner.as_ref());
     let owner = owner.unwrap_or_else(|| PresetOwner::User(context.current_user()));
     let change = match (name, values) {

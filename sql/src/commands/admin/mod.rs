@@ -1,5 +1,6 @@
 //! Administrative statements: cluster membership, compaction, backup, replication, users and default settings.
 
+pub(crate) mod attributes;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod compact;

@@ -25,26 +25,36 @@ pub(crate) async fn create_user(
         context.notice("42710", format!("role \"{name}\" already exists, skipping"));
         return Ok("CREATE ROLE".to_owned());
     }
-    check_new_user(&catalog, name)?;
-    let mut memberships = Vec::new();
+    let creator = context.current_user();
+    let is_delegated = !catalog.is_superuser(&creator);
+    if catalog.access.enforced || is_delegated {
+        check_new_user(&catalog, name)?;
+    }
+    // A user that is not created by a superuser never has default access.
+    let (privileges, grantee) = (model::access::Privileges::NONE, name.to_owned());
+    let restriction = AccessChange::Privileges { grants: false, privileges, object: None, condition: None, grantee };
+    let mut access = Vec::from_iter(is_delegated.then_some(restriction));
     for role in grants::resolve_roles(context, &options.in_roles)? {
         grants::check_supported(&catalog)?;
-        memberships.push(AccessChange::Membership { grants: true, role, member: name.to_owned() });
+        super::attributes::check_may_grant_role(&catalog, &creator, &role)?;
+        access.push(AccessChange::Membership { grants: true, role, member: name.to_owned() });
     }
     let fresh = User {
         name: name.to_owned(),
         password: None,
         superuser: false,
         enabled: true,
-        sysinfo: true,
+        sysinfo: !is_delegated || catalog.users.get(&creator).is_some_and(|own| own.sysinfo),
         createdb: false,
         created_ms: 0,
     };
     let user = user_fields(context, &catalog, options)?.apply_to(fresh);
-    if memberships.is_empty() {
+    let mut setup = Vec::from_iter((!access.is_empty()).then_some(CatalogChange::Access(access)));
+    setup.extend(super::attributes::plan_user_attributes(context, name, options)?);
+    if setup.is_empty() {
         context.engine.plane.change_catalog(CatalogChange::PutUser { user, create: true }).await?;
     } else {
-        create_member(&*context.engine.plane, user, memberships).await?;
+        create_in_steps(&*context.engine.plane, user, setup).await?;
     }
     if options.enabled != Some(false) && context.engine.plane.catalog().principal(name).has_default_access() {
         let rule = "it can read and change all data until its first GRANT or REVOKE";
@@ -59,13 +69,19 @@ pub(crate) async fn alter_user(context: &mut StatementContext, name: &str, optio
     // The session's own user may have been dropped or disabled in the metadata that have just arrived.
     context.role(&catalog)?;
     let user = catalog.users.get(name).ok_or_else(|| error!(UndefinedObject, "role \"{name}\" does not exist"))?;
+    if name != context.current_user() {
+        check_manages(context, &catalog, name)?;
+    }
     let fields = user_fields(context, &catalog, options)?;
     let change = if catalog.level >= feature_level::ALTER_USER {
         CatalogChange::AlterUser { name: name.to_owned(), created_ms: user.created_ms, fields }
     } else {
         CatalogChange::PutUser { user: fields.apply_to(user.clone()), create: false }
     };
-    context.engine.plane.change_catalog(change).await?;
+    let attributes = super::attributes::plan_user_attributes(context, name, options)?;
+    for change in [change].into_iter().chain(attributes) {
+        context.engine.plane.change_catalog(change).await?;
+    }
     Ok("ALTER ROLE".to_owned())
 }
 
@@ -79,8 +95,21 @@ pub(crate) async fn drop_user(context: &mut StatementContext, name: &str, if_exi
     if name == context.login.user || name == context.current_user() {
         fail!(ObjectInUse, "current user cannot be dropped");
     }
+    check_manages(context, &catalog, name)?;
     context.engine.plane.change_catalog(CatalogChange::DropUser { name: name.to_owned() }).await?;
     Ok("DROP ROLE".to_owned())
+}
+
+/// Checks the right to change another user again, since the statement was authorized with an older catalog.
+fn check_manages(context: &StatementContext, catalog: &Catalog, name: &str) -> Result<()> {
+    let manager = context.current_user();
+    if !catalog.users.contains_key(name) {
+        fail!(UndefinedObject, "role \"{name}\" does not exist");
+    }
+    if !catalog.is_superuser(&manager) && !catalog.manages_user(&manager, name) {
+        fail!(InsufficientPrivilege, "permission denied to change this user");
+    }
+    Ok(())
 }
 
 /// Converts a statement's options into user fields, validating and hashing the password.
@@ -90,23 +119,22 @@ fn user_fields(context: &mut StatementContext, catalog: &Catalog, options: &User
     Ok(UserFields { password, superuser, enabled, sysinfo, createdb })
 }
 
-/// Creates a user with memberships. It cannot log in before it has them, because it would have default access.
-async fn create_member(plane: &dyn DataPlane, user: User, memberships: Vec<AccessChange>) -> Result<()> {
+/// Creates a user who cannot log in before `setup` has given it its memberships and limits.
+async fn create_in_steps(plane: &dyn DataPlane, user: User, setup: Vec<CatalogChange>) -> Result<()> {
     plane
         .change_catalog(CatalogChange::PutUser { user: User { enabled: false, ..user.clone() }, create: true })
         .await?;
-    if let Err(error) = plane.change_catalog(CatalogChange::Access(memberships)).await {
-        plane.change_catalog(CatalogChange::DropUser { name: user.name }).await?;
-        return Err(error);
+    for change in setup {
+        if let Err(error) = plane.change_catalog(change).await {
+            plane.change_catalog(CatalogChange::DropUser { name: user.name }).await?;
+            return Err(error);
+        }
     }
     plane.change_catalog(CatalogChange::PutUser { user, create: false }).await.map(drop)
 }
 
-/// Checks the name and the number of users, if privileges are enforced. Earlier releases limited neither.
+/// Checks the name and the number of users. Earlier releases limited neither.
 fn check_new_user(catalog: &Catalog, name: &str) -> Result<()> {
-    if !catalog.access.enforced {
-        return Ok(());
-    }
     if name.starts_with("pg_") || BUILT_IN_ROLES.contains(&name) || ["public", "none"].contains(&name) {
         fail!(ReservedName, "role name \"{name}\" is reserved");
     }

@@ -24,7 +24,7 @@ use syntax::statement::InsertTarget;
 /// Creates a buffer that collects a statement's rows before they are written. `what` names the statement in errors,
 /// for example `COPY`.
 pub(super) fn staging_buffer(context: &StatementContext, what: &'static str) -> StagingBuffer {
-    StagingBuffer::new(context.engine.memory(), what)
+    StagingBuffer::new(context.planner.memory(), what)
 }
 
 /// Runs the query of INSERT … SELECT or CREATE TABLE AS, and buffers its results as rows of the `target` table
@@ -39,8 +39,8 @@ pub(crate) async fn stage_query(
 ) -> Result<StagedRows> {
     let planning = context.plan_context().with_target_columns(super::query_rows::list_target_columns(target, tables)?);
     let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
-    let planned = context.engine.planner.plan_query(query, planning, &types).await?;
-    let (_, mut stream) = context.engine.planner.execute(&planned, values).await?;
+    let planned = context.planner.plan_query(query, planning, &types).await?;
+    let (_, mut stream) = context.planner.execute(&planned, values).await?;
     let mut staged = staging_buffer(context, "INSERT … SELECT");
     while let Some(batch) = stream.try_next().await? {
         for rows in convert_query_rows(context, target, tables, vec![batch])? {

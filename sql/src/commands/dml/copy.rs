@@ -60,7 +60,7 @@ async fn begin_lines_copy(context: &StatementContext, database: String, input: &
         database,
         unit_ns: parse_precision(unit)?,
         data: Vec::new(),
-        reservation: context.engine.memory().staging_reservation("COPY DATABASE"),
+        reservation: context.planner.memory().staging_reservation("COPY DATABASE"),
         skipped: SkippedRows::new(input),
     })
 }

@@ -19,7 +19,7 @@ pub(crate) struct DuplicateCounter {
 
 /// Creates a duplicate counter that starts with the rows of `batches`.
 pub(super) fn duplicate_counter(context: &StatementContext, batches: &[InsertBatch]) -> DuplicateCounter {
-    let reserved = Some(context.engine.memory().query_reservation("the check for duplicate timestamps"));
+    let reserved = Some(context.planner.memory().query_reservation("the check for duplicate timestamps"));
     let mut replaced = DuplicateCounter { hashes: Vec::new(), state: RandomState::new(), reserved };
     replaced.add(batches);
     replaced

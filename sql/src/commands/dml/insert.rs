@@ -135,7 +135,7 @@ pub(crate) async fn run_insert(
         let values = context.parameter_values(bound)?;
         let whole = Box::pin(stage_query(context, target, &tables, query, values, bound.types)).await?;
         if has_conflict_clause {
-            let reserved = context.engine.memory().query_reservation("the rows of ON CONFLICT");
+            let reserved = context.planner.memory().query_reservation("the rows of ON CONFLICT");
             let batches = super::inserted_rows::load_staged_rows(&whole, &reserved).await?;
             drop(whole);
             return upsert::run(context, &insert, batches, bound).await;

@@ -57,7 +57,7 @@ pub(super) async fn return_staged_rows(
     if insert.returning.is_empty() {
         return Ok(None);
     }
-    let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
+    let reserved = context.planner.memory().query_reservation("the rows of RETURNING");
     let batches = load_staged_rows(staged, &reserved).await?;
     return_inserted_rows(context, insert, &batches, bound).await.map(Some)
 }
@@ -123,7 +123,7 @@ async fn add_series_rows(
     types: &[PgType],
 ) -> Result<()> {
     let relation = table.relation()?;
-    let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
+    let reserved = context.planner.memory().query_reservation("the rows of RETURNING");
     reserve(&reserved, batches.iter().map(|rows| rows.rows() * LOCATION_BYTES).sum())?;
     // For each table and timestamp, the batch and the row within it where the query has returned that row.
     let mut locations: HashMap<&str, HashMap<i64, _>> = HashMap::new();
@@ -134,7 +134,8 @@ async fn add_series_rows(
     }
     let changes = batches.iter().map(|rows| Change::Rows(RowBatch::clone(rows))).collect();
     let write = WriteBatch { database: table.database.id, changes };
-    sql_context::access::tags::check_returned_rows(context.plane(), &context.current_user(), &write).await?;
+    let (user, tables_max) = (context.current_user(), context.authorizer().tables_max());
+    sql_context::access::tags::check_returned_rows(context.plane(), &user, &write, tables_max).await?;
     if let [rows] = batches
         && locations.values().map(HashMap::len).sum::<usize>() == rows.rows()
         && let Some(compiled) = returning.compile(context, types).await

@@ -70,7 +70,7 @@ pub(crate) async fn run(
     }
     let row_ids = tables.iter().map(|locked| build::qualified(&locked.qualifier, "_rowid")).collect();
     select.projection.extend(numbered_items(row_ids));
-    let reserved = context.engine.memory().query_reservation("the rows of FOR UPDATE");
+    let reserved = context.planner.memory().query_reservation("the rows of FOR UPDATE");
     let mut locking = LockingQuery { context, bound, query: extended, tables, reserved };
     // The query has been planned before, so it fails here only if it aggregates or depends on an outer query.
     let Ok(planned) = locking.plan().await else {

@@ -132,7 +132,7 @@ impl<'a> ResolvedMerge<'a> {
         let skipped = std::iter::repeat_n(None, ROW_ID + 1 + self.table.relation.columns.len());
         let targets = skipped.chain(self.assignments.iter().flatten().map(|(column, _)| Some(column)));
         let planning = context.plan_context().with_target_columns(targets);
-        context.engine.planner.plan_query(&query, planning, types).await
+        context.planner.plan_query(&query, planning, types).await
     }
 
     fn build_query(&self) -> Result<ast::Query> {
@@ -187,7 +187,7 @@ impl<'a> ResolvedMerge<'a> {
             .iter()
             .map(|assigned| RowEditor::new(context, self.table.clone(), assigned_columns(assigned)));
         let mut changes = MergeChanges { editors: editors.collect(), inserted: staging_buffer(context, "MERGE") };
-        let (mut seen, reserved) = (HashSet::new(), context.engine.memory().query_reservation("the rows of MERGE"));
+        let (mut seen, reserved) = (HashSet::new(), context.planner.memory().query_reservation("the rows of MERGE"));
         while let Some(batch) = batches.try_next().await? {
             let chosen = to_ticks(batch.column(0))?;
             reserve(&reserved, (chosen.len() - chosen.null_count()) * SEEN_BYTES)?;

@@ -135,9 +135,9 @@ impl<'a> RowChanges<'a> {
             seen: HashSet::new(),
             updated: staging_buffer(context, "UPDATE"),
             returning: target.returning(context, planned)?,
-            reserved: context.engine.memory().query_reservation(purpose),
+            reserved: context.planner.memory().query_reservation(purpose),
         };
-        let (_, mut batches) = context.engine.planner.execute(planned, context.parameter_values(bound)?).await?;
+        let (_, mut batches) = context.planner.execute(planned, context.parameter_values(bound)?).await?;
         while let Some(batch) = batches.try_next().await? {
             let mut batch = changes.remove_repeated_rows(batch)?;
             if let Some(locker) = &mut locker {

@@ -39,7 +39,7 @@ pub(super) async fn try_range_delete(
     }
     context.lock_table_exclusive(&target.relation).await?;
     let values = context.parameter_values(bound)?;
-    let Some((tables, range)) = context.engine.planner.plan_range_delete(planned, values).await? else {
+    let Some((tables, range)) = context.planner.plan_range_delete(planned, values).await? else {
         return Ok(None);
     };
     let change = Change::DeleteRange { suid: target.relation.suid, tables, range };

@@ -55,7 +55,7 @@ impl<'a> Returning<'a> {
     ) -> Result<Self> {
         let (relation, precision) = (table.relation()?, table.database.options.precision);
         let rows = empty_table_like(context, &table.database, relation, qualifier);
-        let reserved = context.engine.memory().query_reservation("the rows of RETURNING");
+        let reserved = context.planner.memory().query_reservation("the rows of RETURNING");
         let mut returning =
             Self { items: items.into(), query: RowQuery { tables: vec![rows], precision }, reserved, compiled: None };
         if matches!(table.object, TableOrView::Table(Table::Child(_))) {

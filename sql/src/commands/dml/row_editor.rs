@@ -27,7 +27,7 @@ impl RowEditor {
     /// Creates an editor that updates the `assigned` columns, or that deletes rows if this is `None`.
     pub(super) fn new(context: &StatementContext, table: PlainTable, assigned: Option<Vec<ColumnId>>) -> Self {
         let (checker, updates) = (RowChecker::new(context, table, assigned), staging_buffer(context, "UPDATE"));
-        let reserved = context.engine.memory().query_reservation("the rows to delete");
+        let reserved = context.planner.memory().query_reservation("the rows to delete");
         Self { checker, updates, deleted: Vec::new(), reserved }
     }
 

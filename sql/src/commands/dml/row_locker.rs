@@ -60,7 +60,7 @@ impl RowLocker {
             found: Vec::new(),
             has_left_out_rows: false,
             changed_before,
-            reserved: context.engine.memory().query_reservation("the rows to lock"),
+            reserved: context.planner.memory().query_reservation("the rows to lock"),
         })
     }
 

@@ -133,7 +133,7 @@ pub(crate) async fn describe_modification(
     for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
         reject_multi_row_value(context, &target, value, &types).await?;
     }
-    let planned = context.engine.planner.plan_query(&target.query, target.context(context), &types).await?;
+    let planned = context.planner.plan_query(&target.query, target.context(context), &types).await?;
     cell.store_if_reusable(&planned);
     match target.returning(context, &planned)? {
         Some(returning) => returning.describe(context, &planned.parameters).await,
@@ -158,7 +158,7 @@ async fn reject_multi_row_value(
     }
     let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
     let query = build::query(ast::Select { selection, ..select_from_tables(target.statement)? });
-    match context.engine.planner.plan_query(&query, target.context(context), types).await {
+    match context.planner.plan_query(&query, target.context(context), types).await {
         Err(error) if error.fields().message.contains("WHERE") => {
             Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
                 .with_hint("Move the function into a subquery, or write the rows with INSERT … SELECT"))

@@ -86,7 +86,7 @@ pub(super) fn run<'a>(
     Box::pin(async move {
         let (found, mut returning) = resolve_returning(context, insert).await?;
         let upsert = Upsert::new(insert, &found)?.ok_or_else(|| Error::internal("ON CONFLICT needs a plain table"))?;
-        let (table, reserved) = (&upsert.table, context.engine.memory().query_reservation("the rows of ON CONFLICT"));
+        let (table, reserved) = (&upsert.table, context.planner.memory().query_reservation("the rows of ON CONFLICT"));
         reserve(&reserved, batches.iter().map(|batch| 2 * batch.rows.bytes() + ROW_BYTES * batch.rows.rows()).sum())?;
         let proposed =
             batches.into_iter().map(|batch| table.rows_from_write(&batch.rows)).collect::<Result<Vec<_>>>()?;

@@ -61,10 +61,12 @@ impl Refusals {
         let (mut room, known) = (DefinitionRoom::measure(database), self.tables.len() + self.changes.len());
         for table in &round.tables {
             if let Err(error) = may_insert(table) {
+                context.note_implied_objects([table.draft.name.clone()]);
                 self.tables.insert(table.draft.name.clone(), error);
             } else if table.is_changed() {
                 let allowed = table.stored.as_ref().map_or_else(|| may_create.clone(), |own| admit(Need::Alter, own));
                 if let Err(error) = allowed.and_then(|()| room.take(table)) {
+                    context.note_implied_objects([table.draft.name.clone()]);
                     self.refuse_change(table, error);
                 }
             }
@@ -87,7 +89,13 @@ impl Refusals {
                 let names: Vec<String> = children.iter().map(|child| child.name.to_string()).collect();
                 for (found, child) in context.plane().lookup(round.database.id, &names).await?.into_iter().zip(children)
                 {
-                    if let Err(error) = check_child(&round.database, stable, &permission, child, found) {
+                    let checked = match (&self.table_limit, &found) {
+                        (Some((state, reason)), None) => {
+                            Err(model::cardinality::refuse_table(*state, &child.name, reason))
+                        }
+                        _ => check_child(&round.database, stable, &permission, child, found),
+                    };
+                    if let Err(error) = checked {
                         self.children.insert((stable.suid, child.name.clone()), error);
                     }
                 }

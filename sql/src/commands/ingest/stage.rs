@@ -34,6 +34,8 @@ pub(super) struct Refusals {
     pub(super) children: FastMap<(Suid, Name), Error>,
     /// Whether a write has failed because of a child table, so that the series cache cannot be trusted.
     pub(super) checks_children: bool,
+    /// The code and the reason with which a limit has refused a new table. No further tables are then created.
+    pub(super) table_limit: Option<(model::SqlState, String)>,
     /// The end of the previous attempt. A repetition stops there, so that it meets no further new tables.
     pub(super) end: Option<Position>,
 }

@@ -24,6 +24,7 @@ const ATTEMPTS_MAX: usize = 16;
 /// Writes the points of one request.
 pub struct PointWriter {
     engine: Arc<Engine>,
+    memory: sql_context::memory::SqlMemory,
     options: Arc<IngestOptions>,
     /// Holds the time for all points without one, so that a repeated round writes the same rows.
     literals: LiteralContext,
@@ -46,6 +47,7 @@ impl PointWriter {
         }
         Ok(Self {
             engine: Arc::clone(&context.engine),
+            memory: context.planner.memory().clone(),
             options: Arc::new(options),
             literals: LiteralContext { now_nanos: wall_clock_us().saturating_mul(1000), ..context.literal_context() },
             position: Position::default(),
@@ -59,7 +61,7 @@ impl PointWriter {
     ///
     /// `OutOfMemory` after a few seconds, or `ProgramLimitExceeded` if that much can never be free.
     pub async fn reserve_input(&self, bytes: usize) -> Result<IngestPermit> {
-        self.engine.ingest.input.reserve(self.engine.memory(), bytes).await
+        self.engine.ingest.input.reserve(&self.memory, bytes).await
     }
 
     /// Stores the complete points of the next piece of input, as durably as an INSERT. Points that cannot be stored are
@@ -99,7 +101,7 @@ impl PointWriter {
         let shared = &context.engine.ingest;
         let bytes_max =
             source.bytes().saturating_mul(8).clamp(ROUND_BYTES.0, ROUND_BYTES.1).min(shared.rows.capacity / 2);
-        let _memory = shared.rows.reserve(context.engine.memory(), bytes_max).await?;
+        let _memory = shared.rows.reserve(context.planner.memory(), bytes_max).await?;
         let (mut refusals, mut schema_lock, mut is_fresh) = (Refusals::default(), None, false);
         let mut failure = error!(SerializationFailure, "other sessions keep changing the tables of this write");
         for _ in 0..ATTEMPTS_MAX {
@@ -137,6 +139,9 @@ impl PointWriter {
                     self.report.add_round(report);
                     self.position = end;
                     return Ok(is_full);
+                }
+                Err(error) if let Some(reason) = model::cardinality::find_refusal_reason(&error) => {
+                    (refusals.table_limit, refusals.checks_children) = (Some((error.state(), reason)), true);
                 }
                 Err(error) if concerns_tables(&error) => (failure, refusals.checks_children) = (error, true),
                 Err(error) => return Err(error),

@@ -92,6 +92,9 @@ impl DropSet {
             own.include_tables(context, behavior).await?;
             own.include_views(context, behavior)?;
             own.include_defaults(context, behavior)?;
+            if behavior == Some(DropBehavior::Cascade) {
+                context.note_implied_objects(own.names.keys().cloned());
+            }
         }
         let mut dependents = crate::commands::streams::dependents::Dependents::default();
         for own in self.0.values_mut() {

@@ -21,6 +21,7 @@ use syntax::statement::{DropBehavior, OnCommit};
 /// remove the schema.
 pub(super) async fn ensure_schema(context: &mut StatementContext, database: &Database) -> Result<String> {
     check_supported(context, database)?;
+    context.authorizer().require_temporary(database)?;
     let owner = context.owner().await?;
     // A process id can be reused, so the time makes the name unique.
     let unique = || format!("pg_temp_{}_{}", owner.session.unsigned_abs(), wall_clock_us()).into();

@@ -55,7 +55,7 @@ impl ViewUpdates {
         let Some(change) = ColumnChange::between(before, after) else { return Ok(all) };
         for (owner, view) in list_candidates(&*context.plane().refresh().await?, database, before) {
             let planning = view_context(context, &owner, &view);
-            let adapted = Box::pin(context.engine.planner.adapt_view(&view, &change, planning)).await;
+            let adapted = Box::pin(context.planner.adapt_view(&view, &change, planning)).await;
             all.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
             let Ok(Some(rewritten)) = adapted else { continue };
             let lost = &rewritten.lost_columns;
@@ -169,7 +169,7 @@ impl ViewUpdate {
     /// Checks that the new query can be planned.
     async fn check(&self, context: &StatementContext) -> Result<()> {
         let (query, planning) = (parse_view(&self.view)?, view_context(context, &self.database, &self.view));
-        Box::pin(context.engine.planner.plan_query(&query, planning, &[])).await.map(drop)
+        Box::pin(context.planner.plan_query(&query, planning, &[])).await.map(drop)
     }
 }
 

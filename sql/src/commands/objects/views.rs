@@ -76,7 +76,7 @@ pub(crate) async fn create(
 /// Plans the query of a new view. As in PostgreSQL, the owner's privileges are checked only when the view is read.
 async fn plan_definition(context: &StatementContext, query: &str) -> Result<PlannedQuery> {
     let planning = context.plan_context().with_read_access(ReadAccess::Deferred);
-    context.engine.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await
+    context.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await
 }
 
 /// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.

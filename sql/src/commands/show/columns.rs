@@ -37,7 +37,7 @@ async fn describe_query(context: &StatementContext, database: &str, query: &str,
     planning.read_access = ReadAccess::Unchecked;
     database.clone_into(&mut planning.database);
     let catalog = Arc::clone(&planning.catalog);
-    let planned = context.engine.planner.plan_query(&*parse_internal_query(query)?, Arc::new(planning), &[]).await?;
+    let planned = context.planner.plan_query(&*parse_internal_query(query)?, Arc::new(planning), &[]).await?;
     let columns = planned.columns.iter().zip(planned.plan.schema().fields()).map(|(column, field)| {
         let declared = catalog.databases.values().find_map(|database| declared_type(database, column));
         (column, declared.or_else(|| computed_type(column, field.data_type())))

@@ -92,8 +92,8 @@ pub(super) struct Consumer {
     pub(super) group: WatchClient,
     /// The session in which the topic's query runs.
     owner: StatementContext,
-    /// Applies the consumer's own condition on tags, if it has one.
-    access: ReadAccess,
+    /// The consumer, whose privileges can change while it waits.
+    user: String,
 }
 
 impl Consumer {
@@ -109,19 +109,25 @@ impl Consumer {
             .authorizer()
             .require(Need::Any(Privileges::SELECT), database, Object::Relation(record.suid), &record.name)
             .await?;
-        let catalog = context.plane().catalog();
-        topic.check_source(&catalog)?;
-        let access = match catalog.principal(&context.current_user()).permission(
-            Privileges::SELECT,
-            database.id,
-            &Object::Relation(record.suid),
-        ) {
-            Permission::Full => ReadAccess::Checked,
-            Permission::Conditional(condition) => ReadAccess::Narrowed(condition),
-            Permission::Denied => fail!(InsufficientPrivilege, "permission denied for topic {}", record.name),
-        };
+        topic.check_source(&context.plane().catalog())?;
         let owner = open_owner_session(&context.engine, database, record, query).await?;
-        Ok(Self { group: topic.group_client(&context.engine.plane, group)?, topic, owner, access })
+        Ok(Self {
+            group: topic.group_client(&context.engine.plane, group)?,
+            topic,
+            owner,
+            user: context.current_user(),
+        })
+    }
+
+    /// Returns what the consumer may read now: it can have a condition on tags of its own.
+    fn check_access(&self) -> Result<ReadAccess> {
+        let (Topic { database, record, .. }, catalog) = (&self.topic, self.group.plane.catalog());
+        match catalog.principal(&self.user).permission(Privileges::SELECT, database.id, &Object::Relation(record.suid))
+        {
+            Permission::Full => Ok(ReadAccess::Checked),
+            Permission::Conditional(condition) => Ok(ReadAccess::Narrowed(condition)),
+            Permission::Denied => fail!(InsufficientPrivilege, "permission denied for topic {}", record.name),
+        }
     }
 
     /// Returns `false` if another consumer was faster.
@@ -147,12 +153,12 @@ impl Consumer {
         let kind = ast::OrderByKind::Expressions(vec![build::ordered(ast::Expr::Identifier("_rowts".into()), true)]);
         let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
         let mut context = self.owner.committed_context();
-        context.read_access = self.access.clone();
+        context.read_access = self.check_access()?;
         context.follower_read = batch.map(|batch| FollowerRead {
             staleness: Duration::ZERO,
             plane: Arc::new(TakenRowsPlane { group: self.group.clone(), batch }),
         });
-        Box::pin(self.owner.engine.planner.plan_query(&query, Arc::new(context), &[])).await
+        Box::pin(self.owner.planner.plan_query(&query, Arc::new(context), &[])).await
     }
 
     /// Waits for a batch with rows. An empty result means that all older rows are confirmed or lent to a consumer.
@@ -161,6 +167,7 @@ impl Consumer {
         let (mut drained, mut shortened) = (Vec::new(), BTreeMap::new());
         loop {
             let (is_late, mut vgroups) = (now_ms() >= deadline_ms, self.poll().await?);
+            self.check_access()?;
             vgroups.retain(|(hashes, state)| {
                 state.slice.is_some() && state.lease_end_ms <= now_ms() && !drained.contains(hashes)
             });

@@ -79,6 +79,9 @@ impl Dependents {
             self.targets.extend(readers.iter().map(|stream| stream.target.suid));
             self.topics.extend(topics.iter().map(|topic| topic.record.suid));
         }
+        let streams = self.targets.iter().filter_map(|suid| Some(catalog.stream(*suid)?.definition.name.clone()));
+        let topics = self.topics.iter().filter_map(|suid| Some(catalog.relation(*suid)?.1.name.clone()));
+        context.note_implied_objects(streams.chain(topics));
         Ok(())
     }
 

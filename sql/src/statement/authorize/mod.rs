@@ -44,9 +44,37 @@ impl Authorizer<'_> {
         AccessCheck { catalog, user: &self.user, missing: &self.context.engine.missing_privileges }
     }
 
+    /// Checks a need on an object that the statement names.
+    fn check_named(
+        &self,
+        catalog: &Catalog,
+        need: Need,
+        database: &Database,
+        object: &Object,
+        name: &str,
+    ) -> Result<Option<TagCondition>> {
+        let check = self.check_in(catalog);
+        check.require_entry(database, object, name, &self.context.database)?;
+        check.require(need, database, object, name)
+    }
+
+    /// Checks that the user may create temporary objects in a database.
+    pub(crate) fn require_temporary(&self, database: &Database) -> Result<()> {
+        let catalog = self.plane.catalog();
+        self.check_named(&catalog, Need::Nothing, database, &Object::Database, &database.name)?;
+        if !catalog.principal(&self.user).may_enter(Privileges::TEMPORARY, database.id, &Object::Database) {
+            model::fail!(
+                InsufficientPrivilege,
+                "permission denied to create temporary tables in database \"{}\"",
+                database.name
+            );
+        }
+        Ok(())
+    }
+
     /// Checks a right on the object with this stored name.
     pub(crate) async fn require(&self, need: Need, database: &Database, object: Object, name: &str) -> Result<()> {
-        let check = || self.check_in(&self.plane.catalog()).require(need, database, &object, name).map(drop);
+        let check = || self.check_named(&self.plane.catalog(), need, database, &object, name).map(drop);
         retry_refusal(self.plane, check).await
     }
 
@@ -117,7 +145,7 @@ impl Authorizer<'_> {
         if let Some(known) = passed.conditions.get(&(suid, need)) {
             return Ok(known.clone());
         }
-        let condition = self.check_in(&catalog).require(need, database, &Object::Relation(suid), name)?.map(Arc::new);
+        let condition = self.check_named(&catalog, need, database, &Object::Relation(suid), name)?.map(Arc::new);
         passed.conditions.insert((suid, need), condition.clone());
         Ok(condition)
     }

@@ -74,10 +74,16 @@ impl Authorizer<'_> {
         let (catalog, mut has_condition) = (self.plane.catalog(), false);
         for (database, table) in relations.filter_map(|suid| catalog.relation(suid)) {
             has_condition |= table.stream().is_some();
+            has_condition |= table.kind == RelationKind::Super && self.tables_max().is_some();
             has_condition |= table.kind == RelationKind::Super
                 && self.check_relation(Need::Any(Privileges::INSERT), database, table.suid, &table.name)?.is_some();
         }
         Ok(has_condition)
+    }
+
+    /// Returns the MAX_TABLES of the user who has logged in.
+    pub(crate) fn tables_max(&self) -> Option<u64> {
+        self.plane.catalog().user_limit(&self.context.login.user, model::catalog::attributes::Attribute::MaxTables)
     }
 
     /// Returns whether the user may insert and read all rows of a table, whatever their tags.
@@ -95,7 +101,7 @@ impl Authorizer<'_> {
                 check_final_windows(&catalog, rows.suid, given_keys(rows))?;
             }
             for write in group_by_database(batches.to_vec()) {
-                Box::pin(tags::check_write(self.plane, &self.user, &write)).await?;
+                Box::pin(tags::check_write(self.plane, &self.user, &write, self.tables_max())).await?;
             }
         }
         Ok(())

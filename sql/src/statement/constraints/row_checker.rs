@@ -57,7 +57,7 @@ impl RowChecker {
             KeyChanges { constraint, added, removed, is_update: assigned.is_some(), replacements }
         };
         let changes = constraints.into_iter().map(no_changes).collect();
-        let reserved = context.engine.memory().query_reservation("the primary key check");
+        let reserved = context.planner.memory().query_reservation("the primary key check");
         Self { table, updated: assigned, changes, reserved }
     }
 

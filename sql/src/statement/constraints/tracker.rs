@@ -151,7 +151,7 @@ impl KeyTracker {
     }
 
     fn reserve(&mut self, context: &StatementContext, bytes: usize) -> Result<()> {
-        let create = || context.engine.memory().query_reservation("the keys of a transaction");
+        let create = || context.planner.memory().query_reservation("the keys of a transaction");
         self.reserved.get_or_insert_with(create).try_grow(bytes).map_err(from_datafusion)
     }
 

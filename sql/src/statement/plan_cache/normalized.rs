@@ -216,7 +216,7 @@ async fn build_cached_plan(context: &StatementContext, candidate: &CacheCandidat
     if !planned.is_cacheable_except_for_time() {
         return None;
     }
-    let planner = &context.engine.planner;
+    let planner = &context.planner;
     let to_cached =
         |template, slots| CachedPlan { child: ChildSlot::new(normalized.child.as_ref(), &template), template, slots };
     let mut before = None;

@@ -195,7 +195,7 @@ impl PlanCache {
                 && let Some(planned) = planned.try_reuse(&context.engine.plane, context.client_query_context()).await?
             {
                 if cell.should_build_template() {
-                    let planner = &context.engine.planner;
+                    let planner = &context.planner;
                     let original = planner.bind_parameters(&planned, values.clone())?;
                     cell.store_template(planner.build_template(&planned, &values, &original));
                 }
@@ -210,7 +210,7 @@ impl PlanCache {
         if !planned.context.embeds_now() || planned.large || !context.settings.snapshot().caches_plans() {
             cell.store_plan(&planned);
         } else if planned.is_cacheable_except_for_time() && cell.store_timed_plan(&planned) {
-            cell.store_template(Box::pin(context.engine.planner.generalize_prepared(query, &values, &planned)).await);
+            cell.store_template(Box::pin(context.planner.generalize_prepared(query, &values, &planned)).await);
         }
         let rows = context.run_planned(&planned, values).await;
         let planning = self.take_planning_time() + cell.take_planning_time();
@@ -240,7 +240,7 @@ impl PlanCache {
         let mut planning = context.client_query_context();
         Arc::make_mut(&mut planning).text = Arc::from(parsed.text.as_str());
         let rows = Box::pin(async {
-            let planned = context.engine.planner.plan_query(query, planning, &[]).await?;
+            let planned = context.planner.plan_query(query, planning, &[]).await?;
             context.run_planned(&planned, Vec::new()).await
         })
         .await;
@@ -271,7 +271,7 @@ pub(crate) async fn reuse_or_plan(
         return Ok(planned);
     }
     let types: Vec<_> = types.iter().copied().map(Some).collect();
-    let planned = context.engine.planner.plan_query(query, planning, &types).await?;
+    let planned = context.planner.plan_query(query, planning, &types).await?;
     cell.store_if_reusable(&planned);
     Ok(planned)
 }
@@ -285,7 +285,7 @@ async fn run_template(
     child: Option<&str>,
 ) -> Option<Rows> {
     let planning = context.client_query_context();
-    let run = Box::pin(context.engine.planner.run_template(template, values, child, &planning)).await;
+    let run = Box::pin(context.planner.run_template(template, values, child, &planning)).await;
     let (schema, stream) = run.ok().flatten()?;
     Some(Rows { columns: template.columns(), schema, stream, tag: "SELECT", binary: false })
 }

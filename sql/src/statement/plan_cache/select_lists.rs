@@ -96,8 +96,7 @@ impl super::PlanCache {
 }
 
 async fn compile(context: &StatementContext, list: SelectList<'_>) -> Option<CompiledSelect> {
-    let (planner, planning, mut items) =
-        (&context.engine.planner, Arc::new(context.committed_context()), list.items.to_vec());
+    let (planner, planning, mut items) = (&context.planner, Arc::new(context.committed_context()), list.items.to_vec());
     let types: Vec<_> = list.types.iter().copied().chain([PgType::TIMESTAMPTZ]).map(Some).collect();
     let planned = match list.rows {
         Some(rows) => rows.plan(context, items, None, planning, &types).await,

@@ -41,7 +41,7 @@ pub enum AccessStatement {
     /// DROP OWNED.
     DropOwned(Vec<RoleName>),
     /// `ALTER SYSTEM SET privileges`.
-    Enforce(bool),
+    Enforce(model::access::PrivilegeMode),
 }
 
 /// OWNER TO of a schema, table, view or sequence.

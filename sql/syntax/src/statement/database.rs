@@ -37,6 +37,8 @@ pub enum DatabaseOption {
     Owner(String),
     /// The name of an option that is accepted but has no effect. A NOTICE reports it.
     Ignored(String),
+    /// An option that is stored as an attribute. `None` removes it.
+    Attribute(model::catalog::attributes::Attribute, Option<i64>),
 }
 
 impl DatabaseOption {
@@ -65,7 +67,7 @@ impl DatabaseOption {
             Self::SingleStable(yes) => options.single_stable = *yes,
             Self::Comment(text) => options.comment = Some(text.clone()),
             Self::LeaderZone(_) | Self::WalArchive(_) | Self::ArchiveInterval(_) | Self::Ignored(_) => {}
-            Self::WalRemote(_) | Self::LingerMs(_) | Self::Owner(_) => {}
+            Self::WalRemote(_) | Self::LingerMs(_) | Self::Owner(_) | Self::Attribute(..) => {}
         }
     }
 }

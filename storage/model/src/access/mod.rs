@@ -6,6 +6,7 @@ pub mod condition;
 mod lifecycle;
 mod principal;
 mod privileges;
+mod strict;
 pub mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ pub use change::AccessChange;
 pub use condition::{TagCondition, TagTest};
 pub use principal::{Permission, Principal};
 pub use privileges::Privileges;
+pub use strict::PrivilegeMode;
 
 /// The superuser that every cluster has.
 pub const ROOT: &str = "root";

@@ -126,11 +126,25 @@ impl Principal<'_> {
         !self.is_restricted() || self.owns(database, object) || self.held(database, object).overlaps(wanted)
     }
 
+    /// Returns whether the user has CONNECT or TEMPORARY on a database, or USAGE on a schema. Everyone does, unless the
+    /// mode is strict. Any grant on all tables of a database includes the use of its schemas.
+    #[must_use]
+    pub fn may_enter(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> bool {
+        let covers_tables = || self.inherited(database, object).with(self.built_in()).overlaps(Privileges::ALL);
+        self.access.mode() < super::PrivilegeMode::Strict
+            || self.owns(database, object)
+            || self
+                .held(database, object)
+                .with(self.access.remaining_initial_privileges(database, object))
+                .overlaps(wanted)
+            || (matches!(object, Object::Schema(_)) && covers_tables())
+    }
+
     /// Returns whether the user has both a grant on a whole database and a condition on one of its tables.
     #[must_use]
     pub fn has_narrowed_grant(&self) -> bool {
         self.access.databases.iter().any(|(id, own)| {
-            self.inherited(*id, &Object::Contents) != Privileges::NONE
+            self.inherited(*id, &Object::Contents).overlaps(Privileges::ALL)
                 && own
                     .acls
                     .keys()

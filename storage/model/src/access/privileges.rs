@@ -54,6 +54,22 @@ impl Privileges {
         (Self::TEMPORARY, "TEMPORARY"),
     ];
 
+    /// Marks `privileges = 'strict'` in the grant on `*.*` to everyone.
+    pub const STRICT: Self = Self(1 << 15);
+    const REVOKED_SHIFT: u32 = 16;
+
+    /// Returns the bits that record that these initial privileges were revoked from everyone.
+    #[must_use]
+    pub const fn to_revocation(self) -> Self {
+        Self(self.0 << Self::REVOKED_SHIFT)
+    }
+
+    /// Returns the initial privileges whose revocation is recorded here.
+    #[must_use]
+    pub const fn revoked(self) -> Self {
+        Self(self.0 >> Self::REVOKED_SHIFT)
+    }
+
     /// Returns the union.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {

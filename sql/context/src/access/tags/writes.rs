@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use model::access::{Object, Permission, Privileges, TagCondition};
+use model::scan::Series;
 use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, NewTable, TableRef, WriteBatch};
 use model::{DataPlane, DatabaseId, Error, Result, Suid, error, fail};
@@ -21,8 +22,9 @@ const LOOKUP_TABLES_MAX: usize = 1024;
 /// # Errors
 ///
 /// `InsufficientPrivilege` if a table is outside the user's conditions.
-pub async fn check_write(plane: &dyn DataPlane, user: &str, batch: &WriteBatch) -> Result<()> {
-    check_tables(plane, user, batch, &[Privileges::INSERT]).await
+/// `tables_max` is the session's MAX_TABLES.
+pub async fn check_write(plane: &dyn DataPlane, user: &str, batch: &WriteBatch, tables_max: Option<u64>) -> Result<()> {
+    check_tables(plane, user, batch, &[Privileges::INSERT], tables_max).await
 }
 
 /// Does the work of [`check_write`] for INSERT … RETURNING, whose user must also be allowed to read the tables.
@@ -30,13 +32,24 @@ pub async fn check_write(plane: &dyn DataPlane, user: &str, batch: &WriteBatch) 
 /// # Errors
 ///
 /// As [`check_write`].
-pub async fn check_returned_rows(plane: &dyn DataPlane, user: &str, batch: &WriteBatch) -> Result<()> {
-    check_tables(plane, user, batch, &[Privileges::INSERT, Privileges::SELECT]).await
+pub async fn check_returned_rows(
+    plane: &dyn DataPlane,
+    user: &str,
+    batch: &WriteBatch,
+    tables_max: Option<u64>,
+) -> Result<()> {
+    check_tables(plane, user, batch, &[Privileges::INSERT, Privileges::SELECT], tables_max).await
 }
 
-async fn check_tables(plane: &dyn DataPlane, user: &str, batch: &WriteBatch, needed: &[Privileges]) -> Result<()> {
+async fn check_tables(
+    plane: &dyn DataPlane,
+    user: &str,
+    batch: &WriteBatch,
+    needed: &[Privileges],
+    tables_max: Option<u64>,
+) -> Result<()> {
     let catalog = plane.catalog();
-    if !catalog.access.is_restricted(user) && catalog.users.contains_key(user) {
+    if !catalog.access.is_restricted(user) && catalog.users.contains_key(user) && tables_max.is_none() {
         return Ok(());
     }
     let (principal, database, mut checks) = (catalog.principal(user), batch.database, Vec::new());
@@ -60,8 +73,15 @@ async fn check_tables(plane: &dyn DataPlane, user: &str, batch: &WriteBatch, nee
                 }
             }
         }
-        if !conditions.is_empty() {
-            checks.push(WriteCheck { plane, database, stable, condition: TagCondition::All(conditions), changes });
+        if !conditions.is_empty() || tables_max.is_some() {
+            checks.push(WriteCheck {
+                plane,
+                database,
+                stable,
+                condition: TagCondition::All(conditions),
+                changes,
+                tables_max,
+            });
         }
     }
     if checks.is_empty() { Ok(()) } else { Box::pin(run_checks(&checks)).await }
@@ -85,7 +105,8 @@ async fn run_checks(checks: &[WriteCheck<'_>]) -> Result<()> {
 struct WriteCheck<'a> {
     plane: &'a dyn DataPlane,
     database: DatabaseId,
-    stable: &'a Relation,
+    stable: &'a std::sync::Arc<Relation>,
+    tables_max: Option<u64>,
     condition: TagCondition,
     changes: Vec<&'a Change>,
 }
@@ -109,7 +130,42 @@ impl WriteCheck<'_> {
             missing.push(NewTable { name, tags });
         }
         self.check_given_tags(&missing)?;
+        self.check_table_count(&missing).await?;
         Ok(missing)
+    }
+
+    /// Checks that the tables that the user may write stay within its MAX_TABLES. Concurrent statements do not see
+    /// each other's new tables.
+    async fn check_table_count(&self, missing: &[NewTable]) -> Result<()> {
+        let Some(limit) = self.tables_max else { return Ok(()) };
+        let mut new: Vec<String> = missing.iter().map(|table| table.name.clone()).collect();
+        for change in &self.changes {
+            if let Change::CreateTables { tables, .. } = change {
+                new.extend(
+                    self.check_stored_tags(&tables.iter().map(|table| table.name.clone()).collect::<Vec<_>>()).await?,
+                );
+            }
+        }
+        let (catalog, mut count) = (self.plane.catalog(), new.len());
+        let Some((database, name)) = catalog.database_by_id(self.database).zip(new.first()) else { return Ok(()) };
+        for vgroup in &database.vgroups {
+            let own = super::select_series(
+                self.plane,
+                *vgroup,
+                self.stable,
+                database.options.precision,
+                Series::All,
+                &self.condition,
+            );
+            if let Series::Sids(sids) = own.await? {
+                count += sids.len();
+            }
+        }
+        if count as u64 <= limit {
+            return Ok(());
+        }
+        let reason = format!("this user may have at most {limit} tables in \"{}\" (MAX_TABLES)", self.stable.name);
+        Err(model::cardinality::refuse_table(model::SqlState::ConfigurationLimitExceeded, name, reason))
     }
 
     async fn create_tables(&self, tables: Vec<NewTable>) -> Result<()> {

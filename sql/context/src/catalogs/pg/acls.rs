@@ -49,11 +49,13 @@ pub(crate) struct ListedAcl<'a> {
     pub(crate) owner: &'a str,
     letters: PrivilegeLetters,
     grants: BTreeMap<&'a str, Privileges>,
+    /// Whether initial privileges were revoked from everyone, so that even a list without grants is not the default.
+    is_narrowed: bool,
 }
 
 impl<'a> ListedAcl<'a> {
     fn new(owner: &'a str, letters: PrivilegeLetters) -> Self {
-        Self { owner, letters, grants: BTreeMap::new() }
+        Self { owner, letters, grants: BTreeMap::new(), is_narrowed: false }
     }
 
     /// Returns the list of a table, view, sequence or index. It includes the grants on `database.*`.
@@ -95,9 +97,7 @@ impl<'a> ListedAcl<'a> {
         list.add_grants(own, Privileges::ALL);
         list.add_grants(access.acl(database, &Object::Contents), Privileges::ALL);
         // pg_dump writes a REVOKE unless `public` has this initial privilege.
-        if is_public && (!list.grants.is_empty() || dump::is_dumping(context)) {
-            list.add(EVERYONE, Privileges::USAGE);
-        }
+        list.add_initial(access, database, &object, dump::is_dumping(context));
         list
     }
 
@@ -107,10 +107,17 @@ impl<'a> ListedAcl<'a> {
         let mut list = Self::new(access.owner(database, &Object::Database), DATABASE);
         list.add_grants(access.acl(database, &Object::Database), Privileges::ALL);
         list.add_grants(access.acl(database, &Object::Contents), Privileges::ALL);
-        if !list.grants.is_empty() {
-            list.add(EVERYONE, Privileges::TEMPORARY.with(Privileges::CONNECT));
-        }
+        list.add_initial(access, database, &Object::Database, false);
         list
+    }
+
+    /// Adds what everyone still has of the initial privileges. A default list stays empty, unless `always` is set.
+    fn add_initial(&mut self, access: &model::access::Access, database: DatabaseId, object: &Object, always: bool) {
+        let remaining = access.remaining_initial_privileges(database, object);
+        self.is_narrowed = remaining != object.initial_privileges();
+        if always || self.is_narrowed || !self.grants.is_empty() {
+            self.add(EVERYONE, remaining);
+        }
     }
 
     fn add_grants(&mut self, acl: Option<&'a Acl>, mask: Privileges) {
@@ -145,7 +152,11 @@ impl<'a> ListedAcl<'a> {
 
     /// Returns the `aclitem[]`, which is NULL if nothing is granted.
     pub(crate) fn items_cell(&self) -> Cell {
-        if self.grants.is_empty() { Cell::Null } else { Cell::Texts(self.format_items().collect()) }
+        if self.grants.is_empty() && !self.is_narrowed {
+            Cell::Null
+        } else {
+            Cell::Texts(self.format_items().collect())
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Exposes the default settings of users and databases in the catalogs where PostgreSQL has them, which psql's `\drds`
 //! reads.
 
+use model::catalog::attributes::Attribute;
 use model::catalog::presets::SettingValues;
 
 use crate::catalogs::rows::{Cell, RowsBuilder};
@@ -11,16 +12,21 @@ pub(crate) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let presets = &context.catalog.presets;
     let users = presets.users.iter().map(|(name, values)| (0, names::user_oid(name), values));
     let databases = presets.databases.iter().map(|(id, own)| (names::database_oid(*id), 0, &own.settings));
-    for (database, user, values) in users.chain(databases).filter(|(.., values)| !values.is_empty()) {
+    for (database, user, values) in users.chain(databases).filter(|(.., values)| has_settings(values)) {
         rows.add([("setdatabase", database.into()), ("setrole", user.into()), ("setconfig", config_cell(values))]);
     }
 }
 
 /// Returns a user's default settings as an array of `name=value`, for `pg_roles.rolconfig`.
 pub(crate) fn user_config(context: &CatalogContext, name: &str) -> Cell {
-    context.catalog.presets.users.get(name).map_or(Cell::Null, config_cell)
+    context.catalog.presets.users.get(name).filter(|values| has_settings(values)).map_or(Cell::Null, config_cell)
 }
 
 fn config_cell(values: &SettingValues) -> Cell {
-    Cell::Texts(values.iter().map(|(name, value)| format!("{name}={value}")).collect())
+    let settings = values.iter().filter(|(name, _)| !Attribute::is_key(name));
+    Cell::Texts(settings.map(|(name, value)| format!("{name}={value}")).collect())
+}
+
+fn has_settings(values: &SettingValues) -> bool {
+    !values.keys().all(|name| Attribute::is_key(name))
 }

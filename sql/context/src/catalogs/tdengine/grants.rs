@@ -160,3 +160,13 @@ pub(crate) fn add_policies(context: &CatalogContext, rows: &mut RowsBuilder) {
         }
     }
 }
+
+/// Adds one row to `ins_user_limits` for each limit that is set.
+pub(crate) fn add_user_limits(context: &CatalogContext, rows: &mut RowsBuilder) {
+    for user in context.catalog.users.keys() {
+        for limit in model::catalog::attributes::Attribute::LIMITS {
+            let Some(value) = context.catalog.user_attribute(user, limit) else { continue };
+            rows.add([("user_name", user.into()), ("name", limit.keyword().into()), ("value", value.into())]);
+        }
+    }
+}

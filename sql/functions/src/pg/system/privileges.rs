@@ -113,6 +113,9 @@ impl<'a> Inquiry<'a> {
                 _ if principal.is_superuser() => true,
                 Target::Stored(database, object) if is_to_grant => principal.owns(*database, object),
                 _ if is_to_grant => false,
+                Target::Stored(database, object) if open.overlaps(wanted) => {
+                    principal.may_enter(wanted, *database, object)
+                }
                 _ if open.overlaps(wanted) => true,
                 Target::Stored(database, object) => principal.has_any(wanted, *database, object),
                 Target::Fetched(database, table) => covers_table(&principal, wanted, *database, table),

@@ -31,6 +31,9 @@ impl Lowering<'_> {
             // System tables, and the functions that read a sequence, make their own checks.
             ResolvedTable::View(..) | ResolvedTable::System(..) => return Ok(None),
         };
+        if self.view_owners.is_empty() && !matches!(self.context.read_access, ReadAccess::Unchecked) {
+            self.access_check().require_entry(database, &Object::Relation(suid), name, &self.context.database)?;
+        }
         match &self.context.read_access {
             ReadAccess::Unchecked => return Ok(None),
             ReadAccess::Deferred if !self.is_hidden(table) => return Ok(None),

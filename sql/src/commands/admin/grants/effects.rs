@@ -58,7 +58,7 @@ fn report_grantee(context: &mut StatementContext, before: &Catalog, name: &str) 
     let (old, new) = (before.principal(name), after.principal(name));
     if old.has_default_access() && new.is_restricted() && before.users[name].enabled {
         let rule = "it now has only the privileges that it was granted";
-        context.notice("00000", format!("default access of user \"{name}\" has ended: {rule}"));
+        context.warn("01000", &format!("default access of user \"{name}\" has ended: {rule}"));
     }
     if new.has_narrowed_grant() && !old.has_narrowed_grant() {
         let risk =

@@ -8,7 +8,7 @@ mod targets;
 
 use std::collections::BTreeSet;
 
-use model::access::AccessChange;
+use model::access::{AccessChange, PrivilegeMode};
 use model::catalog::CatalogChange;
 use model::{Catalog, Result, fail, feature_level};
 
@@ -28,7 +28,7 @@ pub(crate) async fn run(context: &mut StatementContext, statement: AccessStateme
         AccessStatement::SetDatabaseOwner(name, owner) => owners::plan_database_owner(context, &name, &owner).await?,
         AccessStatement::ReassignOwned(old, new) => owners::plan_reassignment(context, &old, &new).await?,
         AccessStatement::DropOwned(roles) => owners::plan_drop_owned(context, &roles).await?,
-        AccessStatement::Enforce(enforced) => return set_enforcement(context, enforced).await.map(|()| tag.to_owned()),
+        AccessStatement::Enforce(mode) => return set_enforcement(context, mode).await.map(|()| tag.to_owned()),
     };
     let grantees: BTreeSet<String> = changes.iter().filter_map(find_grantee).cloned().collect();
     context.change_access(changes).await?;
@@ -104,11 +104,15 @@ fn plan_memberships(
     members: &[RoleName],
 ) -> Result<Vec<AccessChange>> {
     let (roles, members) = (resolve_roles(context, roles)?, resolve_roles(context, members)?);
-    require_superuser(context, "grant or revoke roles")?;
     check_pair_count(roles.len().saturating_mul(members.len()))?;
     let (catalog, mut changes) = (context.plane().catalog(), Vec::new());
     for role in &roles {
         for member in &members {
+            let manager = context.current_user();
+            if !catalog.manages_user(&manager, if *member == manager { role } else { member }) {
+                require_superuser(context, "grant or revoke roles")?;
+            }
+            super::attributes::check_may_grant_role(&catalog, &manager, role)?;
             let is_member = catalog.access.roles.get(member).is_some_and(|own| own.member_of.contains(role));
             if grants && is_member {
                 context.notice("00000", format!("role \"{member}\" is already a member of role \"{role}\""));
@@ -121,10 +125,13 @@ fn plan_memberships(
     Ok(changes)
 }
 
-async fn set_enforcement(context: &StatementContext, enforced: bool) -> Result<()> {
+async fn set_enforcement(context: &StatementContext, mode: PrivilegeMode) -> Result<()> {
     if context.transaction.is_block() {
         fail!(ActiveSqlTransaction, "ALTER SYSTEM cannot run inside a transaction block");
     }
     require_superuser(context, "run ALTER SYSTEM")?;
-    context.plane().change_catalog(CatalogChange::Access(vec![AccessChange::Enforce(enforced)])).await.map(drop)
+    if mode == PrivilegeMode::Strict {
+        super::attributes::check_supported(&context.plane().catalog())?;
+    }
+    context.plane().change_catalog(CatalogChange::Access(mode.changes())).await.map(drop)
 }

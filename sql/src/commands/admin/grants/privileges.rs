@@ -1,6 +1,6 @@
 //! Turns GRANT, REVOKE and ALTER DEFAULT PRIVILEGES into changes of the catalog.
 
-use model::access::{AccessChange, EVERYONE, Object, Privileges, TagCondition};
+use model::access::{AccessChange, EVERYONE, Object, PrivilegeMode, Privileges, TagCondition};
 use model::schema::RelationKind;
 use model::{DatabaseId, Result, error, fail};
 
@@ -35,6 +35,15 @@ pub(super) async fn plan_grant(
     }
     if !planner.changes.is_empty() {
         check_default_access_ends(planner.context, &planner.grantees)?;
+        if !statement.grants
+            && statement.grantees.contains(&RoleName::Public)
+            && !planner.context.plane().catalog().access.enforced
+        {
+            let remedy = "ALTER SYSTEM SET privileges = 'strict' ends it for all";
+            planner
+                .context
+                .warn("01000", &format!("REVOKE FROM PUBLIC does not limit users with default access: {remedy}"));
+        }
     }
     Ok(planner.changes)
 }
@@ -128,17 +137,40 @@ impl GrantPlanner<'_> {
         }
     }
 
+    /// Records that everyone loses initial privileges, and warns if a REVOKE leaves access in place.
+    fn plan_revocation(&mut self, target: &AccessTarget, privileges: Privileges) {
+        let (catalog, is_from_everyone) =
+            (self.context.plane().catalog(), self.grantees.iter().any(|name| name == EVERYONE));
+        let unchecked = match target.object {
+            _ if catalog.access.mode() == PrivilegeMode::Strict => Privileges::NONE,
+            Object::Database => ON_SESSION,
+            Object::Schema(_) => Privileges::USAGE,
+            _ => Privileges::NONE,
+        };
+        for (_, keyword) in privileges.within(unchecked).iter() {
+            self.context
+                .warn("01006", &format!("revoking {keyword} has no effect until privileges is set to 'strict'"));
+        }
+        let initial = privileges.within(target.object.initial_privileges());
+        if is_from_everyone && initial != Privileges::NONE && catalog.level >= model::feature_level::ATTRIBUTES {
+            self.changes.push(AccessChange::Privileges {
+                grants: true,
+                privileges: initial.to_revocation(),
+                object: Some((target.database.id, target.object.clone())),
+                condition: None,
+                grantee: EVERYONE.to_owned(),
+            });
+        }
+    }
+
     fn add_object(&mut self, target: &AccessTarget) -> Result<()> {
         let privileges = self.resolve_privileges(&target.object)?;
         if !target.is_owned_by(self.context) {
             return self.refuse_non_owner(target);
         }
-        let unchecked = match target.object {
-            Object::Database => ON_SESSION,
-            Object::Schema(_) => Privileges::USAGE,
-            _ => Privileges::NONE,
-        };
-        privileges.within(unchecked).iter().for_each(|(_, keyword)| self.warn_if_revoked(keyword));
+        if !self.statement.grants {
+            self.plan_revocation(target, privileges);
+        }
         // The conditions on a materialized view are kept with its table.
         if let Some(table) = target.materialized_table() {
             if self.statement.condition.is_some() {

@@ -56,7 +56,7 @@ impl TableEditor<'_> {
                 tables.iter().enumerate().map(|(at, table)| (at.to_string(), Arc::new(Relation::clone(table))));
             (database.relations, database.views) = (numbered.collect(), Default::default());
         }
-        let planned = self.context.engine.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await;
+        let planned = self.context.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await;
         // A position in the generated query would mislead the client.
         planned.map_err(|error| Error::new(error.state(), error.fields().message.clone()))
     }
@@ -75,7 +75,7 @@ impl TableEditor<'_> {
     async fn find_row(&self, query: &str, tables: &[&Relation]) -> Result<Option<String>> {
         tables.iter().try_for_each(|table| self.check_rows_committed(table))?;
         let planned = self.plan_over(&format!("{query} LIMIT 1"), tables, None).await?;
-        let batches: Vec<_> = self.context.engine.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
+        let batches: Vec<_> = self.context.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
         let (settings, mut texts) = (Arc::new(self.context.value_settings()), Vec::new());
         for (values, column) in batch.columns().iter().zip(planned.columns.iter()) {
@@ -210,7 +210,7 @@ impl TableEditor<'_> {
         let no_values = new_empty_array(planned.plan.schema().field(0).data_type());
         self.context.coerce_to_column(&no_values, column, precision)?;
         self.update_stored_table(Some(column)).await?;
-        let (_, mut batches) = self.context.engine.planner.execute(&planned, Vec::new()).await?;
+        let (_, mut batches) = self.context.planner.execute(&planned, Vec::new()).await?;
         while let Some(batch) = batches.try_next().await? {
             let rows = batch.num_rows();
             let values = if expression.is_some() {

@@ -6,6 +6,7 @@
 
 use std::ops::RangeInclusive;
 
+use model::catalog::attributes::Attribute;
 use model::options::CacheModel;
 use model::recovery::LINGER_MS_MAX;
 use model::{Precision, Result, error};
@@ -294,12 +295,19 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "ARCHIVE_INTERVAL" => Ok(DatabaseOption::ArchiveInterval(integer_in_range(cursor, &name, &(1..=3600))? as u32)),
         "WAL_REMOTE" => Ok(DatabaseOption::WalRemote(cursor.string()?)),
         "ENCODING" => encoding(cursor),
+        "CONNECTION" => {
+            cursor.expect("LIMIT")?;
+            cursor.eat_token(&Token::Eq);
+            super::user::limit(cursor, Attribute::ConnectionLimit)
+                .map(|(limit, value)| DatabaseOption::Attribute(limit, value))
+        }
+        "ALLOW_CONNECTIONS" => match cursor.option_value()?.to_ascii_lowercase().as_str() {
+            "true" | "on" | "1" => Ok(DatabaseOption::Attribute(Attribute::RefuseConnections, None)),
+            "false" | "off" | "0" => Ok(DatabaseOption::Attribute(Attribute::RefuseConnections, Some(1))),
+            _ => Err(error!(SyntaxError, "allow_connections requires a Boolean value").at(position)),
+        },
         _ => {
-            if name == "CONNECTION" {
-                cursor.expect("LIMIT")?;
-                cursor.eat_token(&Token::Eq);
-                cursor.integer()?;
-            } else if !matches!(cursor.peek(0).token, Token::Number(..)) && !cursor.is_string() {
+            if !matches!(cursor.peek(0).token, Token::Number(..)) && !cursor.is_string() {
                 cursor.identifier()?;
             } else {
                 cursor.skip();

@@ -102,10 +102,9 @@ pub(super) fn enforcement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.expect("TO")?;
     }
     match cursor.option_value()?.to_ascii_lowercase().as_str() {
-        "enforced" => Ok(AccessStatement::Enforce(true).into()),
-        "open" => Ok(AccessStatement::Enforce(false).into()),
+        name if let Some(mode) = model::access::PrivilegeMode::parse(name) => Ok(AccessStatement::Enforce(mode).into()),
         other => Err(error!(InvalidParameterValue, "invalid value for parameter \"privileges\": \"{other}\"")
-            .with_hint("Available values: open, enforced.")),
+            .with_hint("Available values: open, enforced, strict.")),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Parses CREATE, ALTER and DROP USER, in both TDengine's and PostgreSQL's syntax.
 
+use model::catalog::attributes::Attribute;
 use model::{Result, error};
 
 use crate::parser::cursor::Cursor;
@@ -80,6 +81,13 @@ fn options(cursor: &mut Cursor<'_>, creates: bool) -> Result<UserOptions> {
                 options.createdb = Some(if digit { flag(cursor, &word)? } else { true });
             }
             "NOCREATEDB" => options.createdb = Some(false),
+            "CREATEROLE" => options.createrole = Some(true),
+            "NOCREATEROLE" => options.createrole = Some(false),
+            "VALID" if cursor.eat("UNTIL") => options.valid_until = Some(cursor.string()?),
+            "CONNECTION" if cursor.eat("LIMIT") => options.limits.push(limit(cursor, Attribute::ConnectionLimit)?),
+            name if let Some(own) = Attribute::LIMITS.into_iter().find(|own| own.keyword() == name) => {
+                options.limits.push(limit(cursor, own)?)
+            }
             "LOGIN" => options.enabled = Some(true),
             "NOLOGIN" => options.enabled = Some(false),
             "SUPERUSER" => options.superuser = Some(true),
@@ -88,9 +96,8 @@ fn options(cursor: &mut Cursor<'_>, creates: bool) -> Result<UserOptions> {
                 options.in_roles.extend(cursor.list(super::grant::role_name)?)
             }
             // These options describe how every user already behaves.
-            "INHERIT" | "NOCREATEROLE" | "NOREPLICATION" | "NOBYPASSRLS" => {}
-            "NOINHERIT" | "CREATEROLE" | "REPLICATION" | "BYPASSRLS" | "CONNECTION" | "VALID" | "IN" | "ROLE"
-            | "ADMIN" | "HOST" | "TOTPSEED" | "SYSID" => {
+            "INHERIT" | "NOREPLICATION" | "NOBYPASSRLS" => {}
+            "NOINHERIT" | "REPLICATION" | "BYPASSRLS" | "IN" | "ROLE" | "ADMIN" | "HOST" | "TOTPSEED" | "SYSID" => {
                 return Err(error!(FeatureNotSupported, "the user option {word} is not supported").at(position));
             }
             _ => {
@@ -111,4 +118,15 @@ fn flag(cursor: &mut Cursor<'_>, name: &str) -> Result<bool> {
             .with_hint(format!("{name} must be 0 or 1"))
             .at(position)),
     }
+}
+
+/// Parses the value of a limit. For connections, -1 means none, as in PostgreSQL. For the others, 0 does.
+pub(super) fn limit(cursor: &mut Cursor<'_>, attribute: Attribute) -> Result<(Attribute, Option<i64>)> {
+    let (position, unlimited) = (cursor.position(), if attribute == Attribute::ConnectionLimit { -1 } else { 0 });
+    let (value, name) = (cursor.integer()?, attribute.keyword());
+    if !(unlimited..=i64::from(i32::MAX)).contains(&value) {
+        let hint = format!("{name} must be at most {}, or {unlimited} for no limit", i32::MAX);
+        return Err(error!(InvalidParameterValue, "{name} is out of range").with_hint(hint).at(position));
+    }
+    Ok((attribute, (value != unlimited).then_some(value)))
 }

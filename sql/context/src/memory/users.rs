@@ -1,0 +1,203 @@
+//! Counts staged rows and temporary files by user, so that one user cannot take them from all others.
+
+use std::collections::HashMap;
+use std::io::{self, Write};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::disk_manager::DiskManager;
+use datafusion::execution::memory_pool::{MemoryPool, MemoryReservation};
+use datafusion::execution::{SpillFile, SpillWriter, TempFileFactory};
+use futures::Stream;
+use parking_lot::Mutex;
+
+/// The pool is this many times as large as its reserve.
+const RESERVE_DIVISOR: usize = 4;
+
+/// The memory for staged rows. Any one user may fill it. A reserve on top is for superusers, streams, and users who
+/// hold no more than the reserve.
+#[derive(Debug, Default)]
+pub(super) struct StagingPool {
+    bytes_max: usize,
+    used: AtomicUsize,
+    accounts: Mutex<HashMap<String, Weak<UserAccount>>>,
+}
+
+/// The staged bytes and the temporary files of one user's sessions.
+#[derive(Debug, Default)]
+pub(super) struct UserAccount {
+    pool: Arc<StagingPool>,
+    is_superuser: AtomicBool,
+    staged: AtomicUsize,
+    spilled: AtomicU64,
+}
+
+impl StagingPool {
+    pub(super) fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { bytes_max, ..Self::default() })
+    }
+
+    /// Returns the account that all sessions of a user share.
+    pub(super) fn open_account(self: &Arc<Self>, user: &str, is_superuser: bool) -> Arc<UserAccount> {
+        let mut accounts = self.accounts.lock();
+        let account = accounts.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let account = Arc::new(UserAccount { pool: Arc::clone(self), ..UserAccount::default() });
+            accounts.retain(|_, other| other.strong_count() > 0);
+            accounts.insert(user.to_owned(), Arc::downgrade(&account));
+            account
+        });
+        account.is_superuser.store(is_superuser, Relaxed);
+        account
+    }
+
+    pub(super) fn used(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
+    /// Names the user who holds the most, if the pool is nine tenths full.
+    pub(super) fn describe_pressure(&self) -> Option<String> {
+        let accounts = (self.used() > self.bytes_max / 10 * 9).then(|| self.accounts.lock())?;
+        let (bytes, user) = accounts.iter().filter_map(|(user, own)| Some((own.upgrade()?.reserved(), user))).max()?;
+        let (held, total) = (bytes >> 20, self.bytes_max >> 20);
+        Some(format!("uncommitted rows fill their memory: user \"{user}\" holds {held} of {total} MiB"))
+    }
+}
+
+impl std::fmt::Display for UserAccount {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} of {} bytes are in use, {} by this user", self.pool.used(), self.pool.bytes_max, self.reserved())
+    }
+}
+
+impl MemoryPool for UserAccount {
+    fn name(&self) -> &str {
+        "staging"
+    }
+
+    fn grow(&self, _: &MemoryReservation, bytes: usize) {
+        self.staged.fetch_add(bytes, Relaxed);
+        self.pool.used.fetch_add(bytes, Relaxed);
+    }
+
+    fn shrink(&self, _: &MemoryReservation, bytes: usize) {
+        self.staged.fetch_sub(bytes, Relaxed);
+        self.pool.used.fetch_sub(bytes, Relaxed);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
+        let (own, size) = (self.reserved().saturating_add(bytes), self.pool.bytes_max);
+        let reserve = size / RESERVE_DIVISOR;
+        let has_reserve = own <= if self.is_superuser.load(Relaxed) { size } else { reserve };
+        let limit = if has_reserve { size.saturating_add(reserve) } else { size };
+        let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= limit || bytes == 0);
+        if self.pool.used.fetch_update(Relaxed, Relaxed, add).is_err() {
+            let purpose = reservation.consumer().name();
+            return Err(DataFusionError::ResourcesExhausted(format!(
+                "no room for {bytes} more bytes for {purpose}: {self}"
+            )));
+        }
+        self.staged.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+
+    fn reserved(&self) -> usize {
+        self.staged.load(Relaxed)
+    }
+}
+
+/// Creates the server's temporary files for a user who has MAX_TEMP_MB.
+#[derive(Clone)]
+pub(super) struct LimitedFiles {
+    pub(super) disk: Arc<DiskManager>,
+    pub(super) account: Arc<UserAccount>,
+    pub(super) megabytes_max: u64,
+}
+
+/// The bytes of one temporary file, which count for its user until it is deleted.
+struct FileCharge {
+    files: LimitedFiles,
+    bytes: AtomicU64,
+}
+
+impl Drop for FileCharge {
+    fn drop(&mut self) {
+        self.files.account.spilled.fetch_sub(*self.bytes.get_mut(), Relaxed);
+    }
+}
+
+/// A temporary file or its writer, with the file's charge.
+struct Charged<T>(T, Arc<FileCharge>);
+
+impl TempFileFactory for LimitedFiles {
+    fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
+        let charge = FileCharge { files: self.clone(), bytes: AtomicU64::new(0) };
+        Ok(Arc::new(Charged(self.disk.create_tmp_file(description)?, Arc::new(charge))))
+    }
+}
+
+impl SpillFile for Charged<Arc<dyn SpillFile>> {
+    fn path(&self) -> Option<&std::path::Path> {
+        self.0.path()
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.0.size()
+    }
+
+    fn read_stream(&self) -> Result<Pin<Box<dyn Stream<Item = Result<bytes::Bytes>> + Send>>> {
+        self.0.read_stream()
+    }
+
+    fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
+        Ok(Box::new(Charged(self.0.open_writer()?, Arc::clone(&self.1))))
+    }
+}
+
+impl Write for Charged<Box<dyn SpillWriter>> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (LimitedFiles { account, megabytes_max, .. }, length) = (&self.1.files, bytes.len() as u64);
+        self.1.bytes.fetch_add(length, Relaxed);
+        if account.spilled.fetch_add(length, Relaxed) + length > megabytes_max << 20 {
+            return Err(io::Error::other(model::error!(
+                ConfigurationLimitExceeded,
+                "the temporary files of this user exceed its MAX_TEMP_MB of {megabytes_max}"
+            )));
+        }
+        self.0.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl SpillWriter for Charged<Box<dyn SpillWriter>> {
+    fn finish(&mut self) -> Result<()> {
+        self.0.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::execution::memory_pool::MemoryConsumer;
+
+    use super::*;
+
+    #[test]
+    fn reserve_serves_others_when_one_user_has_filled_the_pool() {
+        let pool = StagingPool::new(400);
+        let reserve = |user: &str, bytes| {
+            let reservation = MemoryConsumer::new("rows").register(&(pool.open_account(user, user == "root") as _));
+            reservation.try_grow(bytes).ok().map(|()| reservation)
+        };
+        assert!(reserve("root", 401).is_none(), "a single user gets no reserve");
+        let held = [reserve("large", 300).unwrap(), reserve("large", 80).unwrap()];
+        assert!(reserve("large", 21).is_none() && reserve("small", 101).is_none());
+        assert!(reserve("small", 100).is_some() && reserve("root", 120).is_some());
+        assert!(pool.describe_pressure().unwrap().contains("\"large\""));
+        drop(held);
+        assert_eq!((pool.used(), pool.describe_pressure()), (0, None));
+    }
+}

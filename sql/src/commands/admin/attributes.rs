@@ -1,0 +1,113 @@
+//! Sets the attributes of users and databases, and keeps a user with CREATEROLE from giving more than it has.
+
+use model::access::PrivilegeMode;
+use model::catalog::CatalogChange;
+use model::catalog::attributes::Attribute;
+use model::catalog::presets::{PresetChange, PresetOwner};
+use model::{Catalog, Precision, Result, fail, feature_level};
+use syntax::statement::{DatabaseOption, UserOptions};
+
+use crate::statement::StatementContext;
+
+pub(super) fn check_supported(catalog: &Catalog) -> Result<()> {
+    if catalog.level < feature_level::ATTRIBUTES {
+        return Err(feature_level::upgrade_required("has no limits for users, CREATEROLE or strict privileges"));
+    }
+    Ok(())
+}
+
+fn to_entry((attribute, value): (Attribute, Option<i64>)) -> (String, Option<String>) {
+    (attribute.key().to_owned(), value.map(|value| value.to_string()))
+}
+
+/// Returns the change of attributes that CREATE USER or ALTER USER needs, if any. A new user inherits the limits of a
+/// creator who is no superuser.
+pub(super) fn plan_user_attributes(
+    context: &StatementContext,
+    name: &str,
+    options: &UserOptions,
+) -> Result<Option<CatalogChange>> {
+    let (catalog, manager) = (context.plane().catalog(), context.current_user());
+    let mut entries = Vec::new();
+    if !catalog.is_superuser(&manager) {
+        check_delegation(&catalog, &manager, options)?;
+        if !catalog.users.contains_key(name) {
+            entries.extend(Attribute::LIMITS.map(|limit| to_entry((limit, catalog.user_attribute(&manager, limit)))));
+            entries.push((Attribute::Creator.key().to_owned(), Some(manager)));
+        }
+    }
+    let mut values = options.limits.clone();
+    values.extend(options.createrole.map(|is_on| (Attribute::CreateRole, is_on.then_some(1))));
+    if let Some(text) = &options.valid_until {
+        let parse = || syntax::literal::time::parse_timestamp(text, Precision::Milli, &context.literal_context());
+        values.push((Attribute::ValidUntil, (!text.eq_ignore_ascii_case("infinity")).then(parse).transpose()?));
+    }
+    // pg_dumpall writes NOCREATEROLE for every user, which older clusters accept too.
+    values.retain(|(attribute, value)| *value != catalog.user_attribute(name, *attribute));
+    entries.extend(values.into_iter().map(to_entry));
+    if entries.is_empty() {
+        return Ok(None);
+    }
+    check_supported(&catalog)?;
+    Ok(Some(CatalogChange::Preset(PresetChange::Attributes(PresetOwner::User(name.to_owned()), entries))))
+}
+
+/// Checks that a user who is no superuser gives another no more than it has itself.
+fn check_delegation(catalog: &Catalog, manager: &str, options: &UserOptions) -> Result<()> {
+    let own = catalog.users.get(manager);
+    for (keyword, given, is_allowed) in [
+        ("SUPERUSER", options.superuser, false),
+        ("CREATEROLE", options.createrole, false),
+        ("CREATEDB", options.createdb, own.is_some_and(|own| own.createdb)),
+        ("SYSINFO", options.sysinfo, own.is_some_and(|own| own.sysinfo)),
+    ] {
+        if given == Some(true) && !is_allowed {
+            fail!(InsufficientPrivilege, "permission denied to give a user {keyword}");
+        }
+    }
+    for (limit, given) in &options.limits {
+        if let Some(own) = catalog.user_attribute(manager, *limit).filter(|own| given.is_none_or(|given| given > *own))
+        {
+            fail!(InsufficientPrivilege, "permission denied to raise {} above your own {own}", limit.keyword());
+        }
+    }
+    Ok(())
+}
+
+/// Checks that `manager` has created a role or is a member of it.
+pub(super) fn check_may_grant_role(catalog: &Catalog, manager: &str, role: &str) -> Result<()> {
+    if !catalog.is_superuser(manager)
+        && !catalog.manages_user(manager, role)
+        && !catalog.access.roles_of(manager).contains(role)
+    {
+        fail!(InsufficientPrivilege, "permission denied to grant role \"{role}\"");
+    }
+    Ok(())
+}
+
+/// Stores the attributes among the options of CREATE DATABASE or ALTER DATABASE.
+pub(crate) async fn set_database_attributes(
+    context: &mut StatementContext,
+    name: &str,
+    given: &[DatabaseOption],
+) -> Result<()> {
+    let (catalog, mut entries) = (context.plane().catalog(), Vec::new());
+    for option in given {
+        let DatabaseOption::Attribute(attribute, value) = *option else { continue };
+        if value == catalog.database(name).and_then(|own| catalog.database_attribute(own.id, attribute)) {
+            continue;
+        }
+        // Earlier versions ignored these options.
+        if value.is_some() && catalog.access.mode() < PrivilegeMode::Strict {
+            context.notice("00000", "limits on connections are ignored, because privileges is not 'strict'".to_owned());
+            continue;
+        }
+        entries.push(to_entry((attribute, value)));
+    }
+    if entries.is_empty() {
+        return Ok(());
+    }
+    check_supported(&catalog)?;
+    let change = PresetChange::Attributes(PresetOwner::Database(name.to_owned()), entries);
+    context.engine.plane.change_catalog(CatalogChange::Preset(change)).await.map(drop)
+}
