@@ -129,6 +129,7 @@ impl PeerService {
             }
             Request::Status => Response::Status(self.status.local_status().into()),
             Request::StatusOf(dnode) => self.status.relay_status(dnode).await,
+            Request::FreeSeries => Response::Index(self.storage.series.count_free()),
             Request::Hello => Response::Hello(self.peers.hello()),
             Request::CheckToken => acknowledge(self.membership.check_token(caller)),
             Request::Moving => Response::Moving(self.mover.move_statuses()),
@@ -211,8 +212,7 @@ impl PeerService {
     }
 
     async fn answer_lookup(&self, vgroup: VgroupId, reached: Option<FollowerReadTarget>, names: &[String]) -> Response {
-        let found =
-            self.vnodes.readable_replica(vgroup, reached).await.and_then(|replica| replica.lookup_applied(names));
+        let found = async { self.vnodes.readable_replica(vgroup, reached).await?.lookup_applied(names).await }.await;
         found.map_or_else(|why| self.read_error_response(why), Response::Found)
     }
 
@@ -242,7 +242,7 @@ impl PeerService {
             Ok(room) => room,
             Err(error) => return Response::Written(WriteOutcome::Refused(error.into())),
         };
-        let proposed = match replica.propose(&part, self.router.retention_cutoffs(&part)).await {
+        let proposed = match replica.propose(&part, self.router.write_rules(&part)).await {
             Ok(proposed) => proposed,
             Err(ReplicaError::Rejected(error)) => return Response::Written(WriteOutcome::Refused(error.into())),
             Err(ReplicaError::Unavailable(ProposeError::Unknown(why))) => {

@@ -3,10 +3,13 @@
 
 use std::sync::Arc;
 
+use model::catalog::attributes::Attribute;
 use model::catalog::presets::Lifetime;
 use model::catalog::{CatalogChange, Database};
 use model::schema::Relation;
+use model::schema::RelationKind;
 use model::{Catalog, DatabaseId, Result, SqlState, Suid};
+use storage::vnode::TableExpiry;
 
 use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
@@ -87,8 +90,9 @@ impl RetentionService {
         Ok(())
     }
 
-    /// Drops the child tables whose TTL has expired at `now_ms`, if the replica leads its vgroup. In a database
-    /// replicated from another cluster, first waits for that cluster's changes, which may extend a TTL.
+    /// Drops the child tables that have expired at `now_ms` by their TTL or by DROP_EMPTY_TABLES, if the replica leads its
+    /// vgroup. In a database replicated from another cluster, first waits for that cluster's changes, which may extend
+    /// a TTL or add rows.
     pub(crate) async fn drop_expired_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.context.catalog();
         let database =
@@ -97,8 +101,28 @@ impl RetentionService {
         else {
             return Ok(());
         };
-        let names = self.schemas.confirm_expired_children(replica, id, replica.expired_children(now_ms).await?).await;
-        replica.drop_expired(id, &names, now_ms, &|| self.context.next_write_id(), self.context.deadline()).await
+        let mut expiry = TableExpiry { now_ms, ..TableExpiry::default() };
+        // The source of a one-way link may still write to an empty table, so it decides.
+        let is_copy = catalog.inbound(id).is_some() && catalog.outbound(id).is_none();
+        if let Some(database) =
+            database.filter(|_| !is_copy && catalog.database_attribute(id, Attribute::DropEmptyTables).is_some())
+        {
+            let ticks_per_ms = database.options.precision.ticks_per_second() / 1000;
+            let stables = database.relations.values().filter(|relation| relation.kind == RelationKind::Super);
+            expiry.empty_before_ms = stables
+                .map(|stable| (stable.suid, catalog.retention_cutoff(database, stable.suid, now_ms) / ticks_per_ms))
+                .collect();
+        }
+        loop {
+            let names = replica.expired_children(expiry.clone()).await?;
+            let names = self.schemas.confirm_expired_children(replica, id, names).await;
+            replica
+                .drop_expired(id, &names, &expiry, &|| self.context.next_write_id(), self.context.deadline())
+                .await?;
+            if names.len() < TableExpiry::TABLES_MAX || self.context.catalog().split_of(replica.id()).is_some() {
+                return Ok(());
+            }
+        }
     }
 
     /// Runs TRIM on the leader of the replica's vgroup, which deletes all data that has expired by now. Fails with

@@ -62,6 +62,10 @@ pub struct Settings {
     pub cache_bytes: u64,
     /// The size of the block header cache that all vnodes share, in bytes.
     pub header_bytes: u64,
+    /// The memory for series: their identities, and names and tags that are new or cached.
+    pub series_bytes: u64,
+    /// The memory of identities at which new child tables are refused.
+    pub identity_bytes_max: u64,
     /// Memory for the log entries of all groups, in bytes. Half is for entries that wait to be written, and half caches
     /// the newest entries.
     pub log_bytes: u64,
@@ -140,6 +144,8 @@ impl Default for Settings {
             memtable_bytes: 1 << 30,
             cache_bytes: 256 << 20,
             header_bytes: 256 << 20,
+            series_bytes: 1 << 30,
+            identity_bytes_max: u64::MAX,
             log_bytes: 128 << 20,
             worker_threads: std::thread::available_parallelism().map_or(2, usize::from),
             merge_threads: std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),

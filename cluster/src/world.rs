@@ -116,6 +116,7 @@ impl Disk for RealDisk {
             block_cache_bytes: bytes(settings.cache_bytes),
             header_bytes_max: bytes(settings.header_bytes),
             memtable_bytes_max: settings.memtable_bytes,
+            series_bytes: settings.series_bytes,
             workers: settings.worker_threads,
             merge_workers: settings.merge_threads,
             merge_bytes_per_second: settings.merge_bytes_per_second,

@@ -40,6 +40,9 @@ struct Shares {
 /// not tracked.
 const SHARES: Shares = Shares { memtables: 25, block_cache: 15, headers: 5, log: 5, queries: 30, staging: 10 };
 
+/// The share of series. They borrow it from the memtables and the block cache.
+const SERIES_PERCENT: u64 = 20;
+
 /// The maximum size of the log cache. A larger one has no benefit.
 const LOG_CACHE_MAX: u64 = 128 << 20;
 
@@ -60,6 +63,9 @@ pub(crate) struct MemoryBudget {
     pub(crate) log: u64,
     pub(crate) queries: u64,
     pub(crate) staging: u64,
+    series: u64,
+    /// The memory of identities at which new series are refused.
+    identities_max: u64,
 }
 
 impl MemoryBudget {
@@ -91,8 +97,11 @@ impl MemoryBudget {
         }
         let divided = total - BASELINE_BYTES.min(total / 2);
         let part = |percent| percent_of(divided, percent);
+        let series = config.series_bytes.to_bytes(total, part(SERIES_PERCENT));
         let budget = Self {
             total,
+            series,
+            identities_max: if config.series_bytes == Size::Auto { machine / 4 } else { series / 4 * 3 },
             memtables: config.memtable_bytes.to_bytes(total, part(SHARES.memtables)),
             block_cache: config.cache_bytes.to_bytes(total, part(SHARES.block_cache)),
             headers: part(SHARES.headers),
@@ -130,13 +139,14 @@ impl MemoryBudget {
             ("block_cache", stored.block_cache),
             ("headers", stored.headers),
             ("log", stored.log),
+            ("series", stored.series),
             ("queries", queries.queries),
             ("staging", queries.staging),
         ];
         for (part, bytes) in held.into_iter().chain([("resident", resident_bytes())]) {
             metrics::gauge!("marigraph_memory_bytes", "part" => part).set(bytes as f64);
         }
-        for (part, bytes) in self.components().into_iter().chain([("resident", self.total)]) {
+        for (part, bytes) in self.components().into_iter().chain([("series", self.series), ("resident", self.total)]) {
             metrics::gauge!("marigraph_memory_limit_bytes", "part" => part).set(bytes as f64);
         }
         metrics::gauge!("marigraph_large_queries", "state" => "running").set(queries.large as f64);
@@ -189,6 +199,8 @@ impl Config {
             memtable_bytes: budget.memtables,
             cache_bytes: budget.block_cache,
             header_bytes: budget.headers,
+            series_bytes: budget.series,
+            identity_bytes_max: budget.identities_max,
             log_bytes: budget.log,
             worker_threads: self.worker_threads,
             merge_threads: self.merge_threads,
@@ -210,8 +222,8 @@ pub(crate) async fn report_excess_memory(node: Arc<Node>, budget: u64) {
         let used = anonymous_bytes();
         let message = (used > percent_of(budget, TOLERATED_PERCENT)).then(|| {
             format!(
-                "the server uses {} MiB of memory, although its budget is {} MiB. The names and tags of child tables \
-                 are not limited by the budget: drop unused tables, add dnodes, or raise the setting memory",
+                "the server uses {} MiB of memory, although its budget is {} MiB. Too many child tables can cause \
+                 this: drop unused tables, add dnodes, or raise the setting memory",
                 used >> 20,
                 budget >> 20
             )

@@ -290,6 +290,9 @@ settings! {
     memtable_bytes: Size = Size::Auto;
     /// The size of the block cache that all vnodes share. "auto" is 15% of memory.
     cache_bytes: Size = Size::Auto;
+    /// The memory for child tables, which they take from the two above as they grow. New ones are refused when their
+    /// identities fill three quarters of it. "auto" is 20% of memory, and refuses only at a quarter of the machine's.
+    series_bytes: Size = Size::Auto;
     /// The number of threads that flush memtables.
     worker_threads: usize = Settings::default().worker_threads;
     /// The number of low-priority compaction threads. It limits the concurrent compactions, including those of COMPACT

@@ -5,6 +5,7 @@
 
 mod access_control;
 mod audit;
+mod cardinality;
 mod catalogs;
 mod clients;
 mod cluster;

@@ -1,6 +1,8 @@
 //! Measures the same number of rows over few and over many series, using TDengine's meters. There is one server for
 //! each series count, and they are loaded in turns. Creating the child tables is timed separately.
 
+mod text_tags;
+
 use std::time::Instant;
 
 use super::{format_percent, format_rates};
@@ -10,8 +12,15 @@ use crate::report::{Report, format_count};
 use crate::servers::MarigraphServer;
 use crate::shapes::Shape;
 
-/// Runs the mode and prints its table.
+/// Runs the mode and prints its tables. The first needs several numbers of series to compare.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
+    if arguments.series.len() > 1 {
+        measure_ingest(arguments, report).await;
+    }
+    text_tags::run(arguments, report).await;
+}
+
+async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
     let (form, clients) = (*arguments.forms.last().expect("there is a form"), arguments.clients[0]);
     let (mut servers, mut subjects) = (Vec::new(), Vec::new());
     for series in &arguments.series {

@@ -15,6 +15,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
 use crate::context::DnodeContext;
+use crate::vgroup::series_limits::SeriesLimits;
 use admission::{Admission, MemtableReservation};
 use boot::BootState;
 
@@ -27,6 +28,8 @@ pub struct MemoryUse {
     pub block_cache: u64,
     /// Cached block headers.
     pub headers: u64,
+    /// The identities of tables, and the names and tags in memory.
+    pub series: u64,
     /// WAL entries held in memory.
     pub log: u64,
 }
@@ -35,6 +38,7 @@ pub struct MemoryUse {
 pub(crate) struct LocalStorage {
     pub(crate) wal: Wal,
     admission: Admission,
+    pub(crate) series: SeriesLimits,
     pub(crate) env: Arc<StorageEnv>,
     pub(crate) space: Arc<DiskSpace>,
     pub(crate) boot: BootState,
@@ -54,6 +58,7 @@ impl LocalStorage {
         Arc::new(Self {
             wal,
             admission: Admission::new(env.memtables().limit() / 4),
+            series: SeriesLimits::new(context.dnode(), env.series(), &context.settings),
             env,
             space,
             boot,
@@ -89,6 +94,7 @@ impl LocalStorage {
             memtables: self.env.memtables().used_bytes(),
             block_cache: self.env.block_cache_bytes(),
             headers: self.env.header_bytes(),
+            series: self.env.series().used_bytes(),
             log: self.wal.memory_bytes(),
         }
     }

@@ -221,13 +221,14 @@ impl MaintenanceService {
         pinning: &BTreeMap<VgroupId, u64>,
         ages: &mut BTreeMap<VgroupId, Instant>,
     ) {
+        self.storage.env.rebalance_memory();
         let mut due: Vec<Arc<Replica>> = Vec::new();
         let limit = Duration::from_millis(self.context.settings.flush_interval_ms);
         let mut sizes = Vec::new();
         let (mut total, mark) = (0, self.storage.env.memtables().flush_threshold());
         for replica in replicas {
             let Ok(vnode) = replica.shard.vnode() else { continue };
-            let (rows, bytes) = (vnode.memtable_rows(), vnode.memtable_bytes());
+            let bytes = vnode.memtable_bytes();
             total += bytes;
             sizes.push((bytes, replica));
             // Even without rows, created tables and blank entries may pin the WAL. Entries retained for log readers are
@@ -237,7 +238,7 @@ impl MaintenanceService {
             let since = *ages.entry(replica.id()).or_insert_with(Instant::now);
             let deletes = vnode.has_unflushed_deletes();
             vnode.schedule_compactions();
-            if rows == 0 && !pins && !deletes {
+            if bytes == 0 && !pins && !deletes {
                 ages.insert(replica.id(), Instant::now());
             } else if pins || since.elapsed() > limit || (deletes && since.elapsed() > DELETE_FLUSH_DELAY) {
                 ages.insert(replica.id(), Instant::now());

@@ -148,7 +148,7 @@ impl MaintenanceService {
         let stamp = Stamp { hlc: 0, origin: 0, writer, seq };
         let part = EntryBatch { stamp, database: vgroup.database, epoch: vgroup.epoch, steps, lease: None };
         let pending = replica
-            .propose(&part, self.router.retention_cutoffs(&part))
+            .propose(&part, self.router.write_rules(&part))
             .await
             .map_err(|error| io::Error::other(format!("{error:?}")))?;
         let answer = replica.group.await_proposal(pending, Instant::now()).await;

@@ -139,6 +139,10 @@ fn requests() -> Vec<Request> {
         Request::Invite { first_ep: "h:1".to_owned() },
         Request::Heartbeats(vec![Heartbeat { group: vgroup, replica: 9, append: bytes() }]),
         Request::Hello,
+        Request::TakeLocks(VgroupId(5), 300),
+        Request::WriterId,
+        Request::StatusOf(DnodeId(2)),
+        Request::FreeSeries,
         Request::QuietHeartbeats(vec![super::QuiescentHeartbeat {
             group: vgroup,
             replica: 9,
@@ -195,6 +199,7 @@ fn responses() -> Vec<Response> {
         Response::Found(vec![None, Some(found)]),
         Response::Written(WriteOutcome::Applied(ApplyOutcome::Done(Effect { written: 300, ..Effect::default() }))),
         Response::Maintained,
+        Response::Locks(None),
         Response::Status(status),
         Response::Joined(Identity { cluster_id: 1, dnode: DnodeId(2), uuid: 3 }),
         Response::NotLeader(Some("h:1".to_owned())),

@@ -103,6 +103,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Hello
         | Request::WriterId
         | Request::StatusOf(_)
+        | Request::FreeSeries
         | Request::Lock(..)
         | Request::Recovery(RecoveryTask::Progress) => 2,
         Request::Recovery(RecoveryTask::InspectLog(..) | RecoveryTask::AckReader(..) | RecoveryTask::Refresh) => 5,

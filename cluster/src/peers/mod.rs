@@ -157,6 +157,9 @@ pub enum Request {
     WriterId,
     /// Asks the receiver to fetch the status of another dnode. Needs [`model::feature_level::STATUS_RELAY`].
     StatusOf(DnodeId),
+    /// Asks how many more series the receiver accepts, as a [`Response::Index`]. Needs
+    /// [`model::feature_level::SERIES_PAGES`].
+    FreeSeries,
 }
 
 /// Consecutive notifications from one dnode to another.

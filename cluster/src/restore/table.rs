@@ -223,7 +223,7 @@ impl TableRestorer<'_> {
     async fn prepare_target(&mut self, vnode: &Vnode) -> Result<RestoreMapping> {
         let TableRestore { name, new_name, child_prefix } = self.table;
         let relations = &self.slice.database.relations;
-        let child = vnode.lookup(std::slice::from_ref(name)).pop().flatten();
+        let child = vnode.lookup(std::slice::from_ref(name)).map_err(crate::vgroup::halt_to_error)?.pop().flatten();
         let parent = || relations.get_by_suid(child.as_ref()?.suid).filter(|of| of.kind == RelationKind::Super);
         let Some(source) = relations.get(name).filter(|of| of.is_table()).or_else(parent).cloned() else {
             let (database, then) = (&self.slice.database.name, format_time_ms(self.reached_ms));
@@ -425,7 +425,13 @@ impl TableRestorer<'_> {
                 tags.sort_by_key(|(id, _)| *id);
                 NewTable { name: self.new_name(mapping, &child.name), tags }
             };
-            let tables: Vec<NewTable> = vnode.lookup(&names).into_iter().flatten().map(describe).collect();
+            let tables: Vec<NewTable> = vnode
+                .lookup(&names)
+                .map_err(crate::vgroup::halt_to_error)?
+                .into_iter()
+                .flatten()
+                .map(describe)
+                .collect();
             for old in &names {
                 // Only the child's own name may have dots, not a prefix or a new name.
                 let (old, new) = (old.as_str(), self.new_name(mapping, old.as_str()));

@@ -11,7 +11,7 @@ use model::catalog::Vgroup;
 use model::command::{ApplyOutcome, Operation, Rejection, Stamp};
 use model::lock::{LeaseId, WriteGuard};
 use model::write::{Effect, Outcome, ShardOutcome, WriteBatch};
-use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, VgroupId, error};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId, error};
 use tokio::time::Instant;
 
 use super::sharding::{reroute_batch, split_by_vgroup};
@@ -21,7 +21,7 @@ use crate::peers::{Request, Response, WriteOutcome};
 use crate::raft::group::{PendingProposal, ProposeError};
 use crate::vgroup::Replica;
 use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, estimate_bytes, split_into_entries};
-use crate::vgroup::replica::{ReplicaError, into_applied, locks_lost};
+use crate::vgroup::replica::{ReplicaError, WriteRules, into_applied, locks_lost};
 
 /// The maximum number of retries for a write whose table was dropped after the leader looked it up. A few are enough,
 /// because a retry is rejected in the same way only if another drop races with it.
@@ -212,7 +212,7 @@ impl Router {
         if !replica.group.is_leader() {
             return None;
         }
-        let proposed = replica.propose(part, self.retention_cutoffs(part)).await;
+        let proposed = replica.propose(part, self.write_rules(part)).await;
         Some(proposed.map(|pending| (replica, pending)))
     }
 
@@ -349,9 +349,9 @@ impl Router {
         }
     }
 
-    /// Returns the retention cutoff of each time-series relation that has a range delete in `part`. The cutoff is the
-    /// oldest timestamp that KEEP retains. Queries do not see older rows, so DELETE must not count them.
-    pub(crate) fn retention_cutoffs(&self, part: &EntryBatch) -> BTreeMap<Suid, i64> {
+    /// Returns the limits on new tables, and the retention cutoff of each time-series relation that has a range delete
+    /// in `part`.
+    pub(crate) fn write_rules(&self, part: &EntryBatch) -> WriteRules<'_> {
         let floors = part.steps.iter().filter_map(|step| {
             let Operation::DeleteRange { suid, .. } = step.operation else { return None };
             let catalog = self.context.catalog();
@@ -364,7 +364,7 @@ impl Router {
                 )
             })
         });
-        floors.collect()
+        WriteRules { keep_floors: floors.collect(), limits: Some((&self.storage.series, self.context.catalog())) }
     }
 }
 

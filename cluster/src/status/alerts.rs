@@ -132,6 +132,13 @@ impl StatusReporter {
             problems.extend(super::security::security_alerts(&self.context, &catalog));
             problems.extend(self.constraint_alert(&catalog));
             problems.extend(self.key_index_alert(&catalog));
+            let vnodes = self
+                .vnodes
+                .replicas()
+                .into_iter()
+                .filter_map(|replica| Some((replica.id(), replica.shard.vnode().ok()?)));
+            let shortage = self.storage.series.describe_shortage(&catalog, vnodes);
+            problems.extend(shortage.map(|message| (self.context.dnode(), "series", message)));
             problems.extend(self.recovery_alerts(&catalog));
             problems.extend(self.replication.replication_alerts(&catalog));
             self.alerts.set(self.context.wall_clock_ms(), problems);

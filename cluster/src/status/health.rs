@@ -85,6 +85,7 @@ impl StatusReporter {
     pub(crate) async fn monitor_health(self: Arc<Self>) {
         let poll = || async {
             let redundancy = self.redundancy().await;
+            self.storage.series.set_free_on_peers(ask_for_free_series(&self.context, &redundancy).await);
             Poll { cut_links: find_cut_links(&self.context, &redundancy).await, redundancy }
         };
         while let Some(newest) = self.context.unless_stopping(poll()).await {
@@ -96,6 +97,25 @@ impl StatusReporter {
             self.context.sleep_unless_stopping(self.context.job_interval() * POLL_ROUNDS).await;
         }
     }
+}
+
+/// Asks the other dnodes that have responded how many more series they accept.
+async fn ask_for_free_series(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<DnodeId, u64> {
+    let catalog = context.catalog();
+    let is_asked = |id| {
+        catalog.level >= feature_level::SERIES_PAGES && seen.dnodes.get(&id).is_some_and(|status| status == "ready")
+    };
+    let mut requests = Vec::new();
+    for peer in catalog.dnodes.values().filter(|peer| peer.id != context.dnode() && is_asked(peer.id)) {
+        requests.push(async move {
+            let Ok(Response::Index(free)) = context.world.network.call(&peer.endpoint, Request::FreeSeries).await
+            else {
+                return None;
+            };
+            Some((peer.id, free))
+        });
+    }
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Asks other dnodes for the status of those that have not responded.
@@ -128,7 +148,10 @@ fn assess_redundancy(context: &DnodeContext, status: &Status) -> Redundancy {
     let (mut led, mut ready) = (BTreeSet::new(), BTreeSet::new());
     for vnode in &status.vnodes {
         led.extend((vnode.role == "leader").then_some(vnode.vgroup));
-        if is_up(vnode.dnode) && vnode.restored && matches!(vnode.role.as_str(), "leader" | "follower" | "arb") {
+        if is_up(vnode.dnode)
+            && vnode.restored
+            && matches!(vnode.role.as_str(), "leader" | "follower" | "candidate" | "arb")
+        {
             ready.insert((vnode.vgroup, vnode.dnode, vnode.role == "arb"));
         }
     }

@@ -323,3 +323,27 @@ async fn lifetimes_expire_automatically_but_spare_restored_data_for_a_day() {
     drop(plane);
     stop(node).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_tables_are_dropped_only_on_request() {
+    let (directory, watch) = (tempfile::tempdir().expect("a directory"), TestClock::new());
+    let settings = Settings { clock_proven_s: 0, ..dnode_settings(directory.path(), 1) };
+    let node = start(&LocalNetwork::new(), settings, &watch).await;
+    let plane = node.plane();
+    let (database, meters) = create_filled_database(&*plane, 1).await;
+    set_lifetimes(&*plane, database, &meters).await;
+    watch.set(7);
+    wait_until("the new time is trusted", async || !node.catalog().databases["d"].relations.contains_key("n")).await;
+    let trim = async || {
+        plane.admin(Command::Trim(database)).await.expect("trimmed");
+        node.replica(node.catalog().databases["d"].vgroups[0]).unwrap().shard.vnode().unwrap().compact().unwrap();
+        existing_tables(&*plane, database).await
+    };
+    assert_eq!([trim().await, trim().await], ["bc", "bc"]);
+    let option = (model::catalog::attributes::Attribute::DropEmptyTables.key().to_owned(), Some("1".to_owned()));
+    let change = PresetChange::Attributes(PresetOwner::Database("d".to_owned()), vec![option]);
+    plane.change_catalog(CatalogChange::Preset(change)).await.expect("set");
+    assert_eq!(trim().await, "b");
+    drop(plane);
+    stop(node).await;
+}

@@ -64,7 +64,7 @@ async fn update_unchecked(node: &Arc<Node>, relation: &Relation, keys: Vec<i64>)
     let (database, _) = catalog.relation(relation.suid).expect("there");
     let vgroup = catalog.vgroup_of(database, &relation.name);
     let replica = node.replica(vgroup.id).expect("here");
-    let found = replica.shard.vnode().expect("open").lookup(std::slice::from_ref(&relation.name));
+    let found = replica.shard.vnode().expect("open").lookup(std::slice::from_ref(&relation.name)).unwrap();
     let table = found[0].as_ref().expect("there");
     let column = &relation.columns[1];
     let chunk = Chunk {

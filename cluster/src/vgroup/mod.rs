@@ -12,6 +12,7 @@ mod pending_deletes;
 pub(crate) mod replica;
 mod resolve;
 mod scan;
+pub(crate) mod series_limits;
 mod shard;
 pub(crate) mod witness;
 

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use model::catalog::Vgroup;
-use model::catalog::presets::Ttl;
+use model::catalog::{Catalog, Vgroup};
 use model::command::{ApplyOutcome, COUNTER_BITS, Operation, ReaderAck, Rejection, Stamp};
 use model::lock::LeaseId;
 use model::scan::{RowStream, ScanRequest};
 use model::{DatabaseId, Suid, VgroupId};
 use storage::Halt;
 use storage::entry::{Item, encode_items};
-use storage::vnode::{Compaction, SeriesInfo, Vnode};
+use storage::vnode::{Compaction, SeriesInfo, TableExpiry, Vnode};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -23,6 +22,7 @@ use super::entry_batch::EntryBatch;
 use super::lock_table::{LockTable, WritePin};
 use super::pending_deletes::PendingDeletes;
 use super::resolve::{self, ResolvedStep, halt_to_error};
+use super::series_limits::{Proposal, SeriesLimits};
 use crate::catalog::split::EPOCHS;
 use crate::hlc::{Hlc, UidGenerator};
 use crate::peers::FoundTable;
@@ -62,6 +62,14 @@ pub(crate) struct Replica {
     epoch: AtomicU64,
     /// The split transaction that is blocking writers, and the time since which it has done so.
     splitting: parking_lot::Mutex<Option<(u64, Instant)>>,
+}
+
+/// What a leader needs to know of its dnode and the catalog to propose a write.
+#[derive(Default)]
+pub(crate) struct WriteRules<'a> {
+    /// The oldest timestamp that KEEP retains for each relation. A DELETE leaves older rows out of its count.
+    pub(crate) keep_floors: BTreeMap<Suid, i64>,
+    pub(crate) limits: Option<(&'a SeriesLimits, Arc<Catalog>)>,
 }
 
 /// The reason why a replica did not propose a write or serve a read.
@@ -249,16 +257,19 @@ impl Replica {
         self.propose_internal(database, epoch, &items, self.clock.now_ms(), deadline).await.map(drop).map_err(lost)
     }
 
-    /// Returns the child tables whose TTL has expired at `now_ms`. Returns none unless this replica is the leader.
-    pub(crate) async fn expired_children(&self, now_ms: i64) -> Result<Vec<String>, model::Error> {
+    /// Returns the child tables that have expired. Returns none unless this replica is the leader.
+    pub(crate) async fn expired_children(&self, expiry: TableExpiry) -> Result<Vec<String>, model::Error> {
         if self.group.leading_term().is_none() {
             return Ok(Vec::new());
         }
         let vnode = self.shard.vnode().map_err(halt_to_error)?;
-        run_blocking(move || vnode.ttl_expired_tables(now_ms)).await.map_err(model::Error::internal)
+        run_blocking(move || vnode.find_expired_tables(&expiry))
+            .await
+            .map_err(model::Error::internal)?
+            .map_err(halt_to_error)
     }
 
-    /// Drops the child tables in `names` whose TTL is still expired at `now_ms`, if this replica is the leader.
+    /// Drops the child tables in `names` that are still expired, if this replica is the leader.
     ///
     /// Each entry gets a writer id and sequence number from `next_seq`, like a client's write, so that the drop is
     /// replicated to a partner cluster.
@@ -266,15 +277,15 @@ impl Replica {
         &self,
         database: DatabaseId,
         names: &[String],
-        now_ms: i64,
+        expiry: &TableExpiry,
         next_seq: &(dyn Fn() -> (u128, u64) + Sync),
         deadline: Instant,
     ) -> Result<(), model::Error> {
         const AT_ONCE: usize = 4096;
         let Some(term) = self.group.leading_term() else { return Ok(()) };
         for names in names.chunks(AT_ONCE) {
-            // A table could be recreated or get a longer TTL, so no other entry may be proposed between the final check
-            // and the drop.
+            // A table could be recreated, or get rows or a longer TTL, so no other entry may be proposed between the
+            // final check and the drop.
             let mut hlc = self.hlc.lock().await;
             let mut say = |operations: &[Operation]| {
                 let (writer, seq) = next_seq();
@@ -284,15 +295,14 @@ impl Replica {
                 async move { self.group.await_proposal(self.group.propose(bytes).await?, deadline).await }
             };
             say(&[]).await.map_err(|lost| self.leader_change_error(&lost))?;
-            let mut tables: Vec<SeriesInfo> =
-                self.shard.vnode().map_err(halt_to_error)?.lookup(names).into_iter().flatten().collect();
-            tables.retain(|of| Ttl::from_tags(&of.tags).is_some_and(|ttl| ttl.has_expired(of.created_ms, now_ms)));
-            let drops: Vec<_> =
-                tables.into_iter().map(|of| Operation::DropTables { suid: of.suid, names: vec![of.name] }).collect();
+            let (vnode, expiry, names) = (self.shard.vnode().map_err(halt_to_error)?, expiry.clone(), names.to_vec());
+            let tables = run_blocking(move || vnode.confirm_expired_tables(&expiry, &names)).await;
+            let tables = tables.map_err(model::Error::internal)?.map_err(halt_to_error)?.into_iter();
+            let drops: Vec<_> = tables.map(|(suid, name)| Operation::DropTables { suid, names: vec![name] }).collect();
             if self.group.leading_term() != Some(term) {
                 break;
             }
-            tracing::info!(vgroup = %self.id(), tables = drops.len(), "dropping tables whose TTL has expired");
+            tracing::info!(vgroup = %self.id(), tables = drops.len(), "dropping expired child tables");
             say(&drops).await.map_err(|lost| self.leader_change_error(&lost))?;
         }
         Ok(())
@@ -410,13 +420,10 @@ impl Replica {
 
     /// Resolves the table names of a write, timestamps it and proposes it to Raft. Writes that one caller proposes in
     /// sequence keep that order in the log.
-    ///
-    /// `keep_floors` holds the oldest timestamp that KEEP retains for each relation. A DELETE leaves older rows out of
-    /// the row count that it reports.
     pub(crate) async fn propose(
         &self,
         part: &EntryBatch,
-        keep_floors: BTreeMap<Suid, i64>,
+        rules: WriteRules<'_>,
     ) -> Result<PendingProposal, ReplicaError> {
         let term = self.wait_term_ready().await.map_err(ReplicaError::Unavailable)?;
         let pin = match part.lease {
@@ -426,7 +433,7 @@ impl Replica {
         let vnode = self.shard.vnode().map_err(ReplicaError::from)?;
         let (updates, deletes) = (resolve::updates_rows(&vnode, part), resolve::deletes_rows(part));
         let reader = updates.then(|| self.pending_deletes.register_update(term, || self.shard.hlc()));
-        let mut resolved = self.resolve(&vnode, part, updates || deletes, keep_floors).await?;
+        let mut resolved = self.resolve(&vnode, part, updates || deletes, rules.keep_floors).await?;
         let mut hlc = self.hlc.lock().await;
         let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..part.stamp };
         if let Some(reader) = &reader {
@@ -447,6 +454,10 @@ impl Replica {
                 "row or definition is too large: its log entry has {} bytes, the maximum is {most}",
                 bytes.len()
             )));
+        }
+        if let Some((limits, catalog)) = rules.limits {
+            let proposal = Proposal { vgroup: self.id(), term, hlc: stamp.hlc, items: &items };
+            limits.admit(&catalog, &vnode, &proposal).map_err(ReplicaError::Rejected)?;
         }
         for delete in resolved.iter().filter_map(|one| one.as_plain_delete(&vnode)) {
             self.pending_deletes.add(term, stamp.hlc, delete, self.shard.hlc());
@@ -480,13 +491,21 @@ impl Replica {
     /// Looks up tables by name. The result reflects all writes acknowledged before the call.
     pub(crate) async fn lookup(&self, names: &[String]) -> Result<Vec<Option<FoundTable>>, ReplicaError> {
         self.read_barrier().await?;
-        self.lookup_applied(names)
+        self.lookup_applied(names).await
     }
 
     /// Looks up tables by name in this replica's applied state, which may be stale.
-    pub(crate) fn lookup_applied(&self, names: &[String]) -> Result<Vec<Option<FoundTable>>, ReplicaError> {
+    pub(crate) async fn lookup_applied(&self, names: &[String]) -> Result<Vec<Option<FoundTable>>, ReplicaError> {
         let vnode = self.shard.vnode().map_err(ReplicaError::from)?;
-        Ok(vnode.lookup(names).into_iter().map(|found| found.map(to_found_table)).collect())
+        let found = match vnode.try_quick_lookup(names) {
+            Some(found) => found,
+            None => {
+                let names = names.to_vec();
+                let found = run_blocking(move || vnode.lookup(&names)).await;
+                found.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))??
+            }
+        };
+        Ok(found.into_iter().map(|found| found.map(to_found_table)).collect())
     }
 
     /// Starts a scan that sees all writes acknowledged before the call.

@@ -40,6 +40,7 @@ pub(super) async fn create_database(
     let mut options = DatabaseOptions::default();
     apply_options(context, &mut options, given);
     check_options(&options)?;
+    super::admin::attributes::check_cardinality_options(context, given)?;
     check_leader_zone(context, given).await?;
     check_remote_wal(context, given, &options, None).await?;
     check_archive(context, given, context.plane().catalog().archival.cluster.is_some()).await?;
@@ -92,6 +93,7 @@ pub(super) async fn alter_database(
     let mut options = database.options.clone();
     apply_options(context, &mut options, given);
     check_options(&options)?;
+    super::admin::attributes::check_cardinality_options(context, given)?;
     check_leader_zone(context, given).await?;
     check_remote_wal(context, given, &options, Some(database.id)).await?;
     check_archive(context, given, context.plane().catalog().recovery.archives.contains_key(&database.id)).await?;

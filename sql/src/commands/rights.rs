@@ -73,6 +73,7 @@ fn required_right(statement: &Statement) -> Right<'_> {
         | S::Object(_) | S::Stream(_) | S::Consume(_) => Right::PerObject,
         S::Show(
             Show::Databases | Show::UserDatabases | Show::Tables(..) | Show::Stables(..) | Show::Views(..)
+            | Show::Cardinality(_)
             | Show::Tags(_) | Show::TableTags(..) | Show::Indexes(_) | Show::CreateTable(_) | Show::CreateView(_)
             | Show::CreateDatabase(_) | Show::Vgroups(_) | Show::Compact(_) | Show::Alive(_) | Show::Variables(..)
             | Show::VnodesOn(_) | Show::Streams(_) | Show::Thing(_),

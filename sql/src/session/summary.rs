@@ -12,9 +12,10 @@ use sqlparser::ast::{Ident, ObjectName};
 
 use super::Session;
 use crate::statement::txn::read_only::write_command_name;
+use syntax::statement::streams::StreamStatement;
 use syntax::statement::{
     AccessStatement, AlterTable, ClusterStatement, CommentTarget, DnodeName, GrantTarget, IndexStatement, ObjectAction,
-    ObjectStatement, ParsedStatement, RoleName, Show, Statement, StreamStatement, TableName, UnimplementedStatement,
+    ObjectStatement, ParsedStatement, RoleName, Show, Statement, TableName, UnimplementedStatement,
 };
 use syntax::visit::VisitorMut;
 
@@ -320,7 +321,9 @@ impl ObjectNames {
             Statement::CreateView { view: name, .. }
             | Statement::Describe(name)
             | Statement::Index(IndexStatement::Rename { index: name, .. })
-            | Statement::Show(Show::Tags(name) | Show::TableTags(_, name) | Show::Indexes(name))
+            | Statement::Show(
+                Show::Tags(name) | Show::TableTags(_, name) | Show::Indexes(name) | Show::Cardinality(Some(name)),
+            )
             | Statement::Show(Show::CreateTable(name) | Show::CreateView(name))
             | Statement::Comment(CommentTarget::Table(name) | CommentTarget::Column(name, _), _)
             | Statement::Comment(CommentTarget::Constraint(name, _) | CommentTarget::Index(name), _)

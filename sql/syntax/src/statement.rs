@@ -595,6 +595,8 @@ pub enum Show {
     Tags(TableName),
     /// `SHOW TABLE TAGS [tag, …] FROM st`, which lists the tag values of each child table of a super table.
     TableTags(Vec<String>, TableName),
+    /// `SHOW CARDINALITY [FOR st]`, which counts the child tables of each super table, or the values of each tag.
+    Cardinality(Option<TableName>),
     /// SHOW CREATE TABLE, SHOW CREATE STABLE.
     CreateTable(TableName),
     /// SHOW CREATE DATABASE.

@@ -1,8 +1,11 @@
-//! The errors with which a limit refuses new child tables.
+//! The cost of a child table, and the errors with which a limit refuses new ones.
 
 use std::fmt::Display;
 
 use crate::{Error, SqlState};
+
+/// The average memory of one replica of a table whose name and tags are on disk.
+pub const IDENTITY_BYTES: u64 = 56;
 
 const REFUSAL: &str = "cannot create table";
 

@@ -114,6 +114,8 @@ levels! {
     NEW_ENDPOINTS "0.4.0",
     /// Attributes of users and databases, such as limits and CREATEROLE, and `privileges = 'strict'`.
     ATTRIBUTES "0.4.0",
+    /// Vnode metadata format 6, with pages of series, and the request for a dnode's free series.
+    SERIES_PAGES "0.4.0",
 }
 
 /// The newest feature level that this version supports.

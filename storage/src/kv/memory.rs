@@ -235,6 +235,10 @@ impl BlockStore for MemoryStore {
         }
     }
 
+    fn get_meta(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt> {
+        Ok(self.content.lock().meta.get(key).cloned().map(StoredValue::Shared))
+    }
+
     fn visit_meta(&self, visit: &mut Visit<'_>) -> Result<(), Halt> {
         let meta = self.content.lock().meta.clone();
         for (key, value) in &meta {

@@ -62,6 +62,13 @@ pub trait BlockStore: Send + Sync {
     /// If the disk fails, a file is damaged, or `visit` fails.
     fn visit(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Halt>;
 
+    /// Returns the value of a metadata key.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`BlockStore::get`].
+    fn get_meta(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt>;
+
     /// Calls `visit` for all metadata keys in ascending order, until it returns false.
     ///
     /// # Errors

@@ -2,8 +2,7 @@
 //! compact rows.
 //!
 //! Data files are written by `SstFileWriter`, ingested into the last level, and dropped by `delete_file_in_range`.
-//! Automatic compaction is off for data, whose files never overlap. The metadata is small, and RocksDB manages it as
-//! usual.
+//! Automatic compaction is off for data, whose files never overlap. RocksDB manages the metadata as usual.
 
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
@@ -45,6 +44,7 @@ const CLOSING_WAIT: Duration = Duration::from_secs(10);
 /// The block cache, write buffer budget and background threads shared by all RocksDB instances of a dnode.
 pub struct RocksShared {
     cache: Cache,
+    capacity: usize,
     buffers: WriteBufferManager,
     write_buffer: usize,
     env: Env,
@@ -99,7 +99,12 @@ impl RocksShared {
         let write_buffer = META_WRITE_BUFFER_BYTES.min(all / 8).max(META_BUFFER_BYTES_MIN);
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(all, false, cache.clone());
         let env = Env::new().map_err(|error| to_halt("create the RocksDB environment", &error))?;
-        Ok(Self { cache, buffers, write_buffer, env, open: Arc::default() })
+        Ok(Self { cache, capacity: cache_bytes, buffers, write_buffer, env, open: Arc::default() })
+    }
+
+    /// Makes the block cache `bytes` smaller than it was configured, but at most by half.
+    pub(crate) fn lend_cache(&self, bytes: usize) {
+        self.cache.clone().set_capacity(self.capacity - bytes.min(self.capacity / 2));
     }
 
     /// Returns the current size of the block cache in bytes.
@@ -141,13 +146,17 @@ impl RocksShared {
         options.set_paranoid_checks(true);
         // Otherwise RocksDB would open with the state before a damaged record, and silently drop everything after it.
         options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+        options.set_block_based_table_factory(&self.block_options());
+        options
+    }
+
+    fn block_options(&self) -> BlockBasedOptions {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&self.cache);
         blocks.set_block_size(16 << 10);
         blocks.set_format_version(6);
         blocks.set_cache_index_and_filter_blocks(true);
-        options.set_block_based_table_factory(&blocks);
-        options
+        blocks
     }
 
     fn data_options(&self) -> Options {
@@ -161,6 +170,11 @@ impl RocksShared {
     fn meta_options(&self) -> Options {
         let mut options = self.options();
         options.set_compression_type(DBCompressionType::Lz4);
+        // Every flush writes both ends of the key space, so all new files overlap. A filter keeps a lookup out of them.
+        let mut blocks = self.block_options();
+        blocks.set_bloom_filter(10.0, false);
+        blocks.set_block_size(8 << 10);
+        options.set_block_based_table_factory(&blocks);
         options
     }
 }
@@ -410,6 +424,14 @@ impl BlockStore for RocksStore {
             iterator.next();
         }
         iterator.status().map_err(|error| self.to_halt("read", &error))
+    }
+
+    fn get_meta(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt> {
+        let value = match cache_only::count_read()? {
+            true => self.db.get_pinned_cf_opt(self.meta(), key, &CACHE_ONLY).map_err(|_| cache_only::would_block())?,
+            false => self.db.get_pinned_cf(self.meta(), key).map_err(|error| self.to_halt("read", &error))?,
+        };
+        Ok(value.map(StoredValue::Pinned))
     }
 
     fn visit_meta(&self, visit: &mut Visit<'_>) -> Result<(), Halt> {

@@ -17,8 +17,8 @@ use crate::vnode::runs::run::Run;
 use crate::vnode::{Bookmarks, StorageEnv, Vnode, VnodeOptions, meta, options};
 use crate::wal::Position;
 
-/// The number of metadata keys that an import writes in one batch.
-const IMPORT_BATCH_KEYS: usize = 65_536;
+/// The size of the metadata that an import writes in one batch.
+const IMPORT_BATCH_BYTES: u64 = 4 << 20;
 
 /// The files that hold the exported state of a vnode.
 #[derive(Clone, Debug)]
@@ -155,11 +155,12 @@ fn read_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
         file.read_exact(&mut bytes).map_err(disk())?;
         Ok::<_, Halt>(bytes)
     };
-    let mut batch = MetaBatch::default();
+    let (mut batch, mut unwritten) = (MetaBatch::default(), left);
     while left > 0 {
         let key = next(&mut left)?;
         batch.put(key, next(&mut left)?);
-        if batch.changes.len() == IMPORT_BATCH_KEYS || left == 0 {
+        if unwritten - left >= IMPORT_BATCH_BYTES || left == 0 {
+            unwritten = left;
             store.write_meta(std::mem::take(&mut batch))?;
         }
     }

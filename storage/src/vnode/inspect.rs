@@ -56,7 +56,7 @@ fn open(path: &Path) -> io::Result<Arc<dyn BlockStore>> {
 /// Runs [`inspect`] on an open store.
 pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) -> io::Result<bool> {
     let mut damaged = false;
-    let precision = match meta::read(&**store, "the vnode") {
+    let precision = match meta::read(store, "the vnode") {
         Ok((identity, state)) => {
             print_state(identity.as_ref(), &state, out)?;
             identity.map_or(Precision::Milli, |identity| identity.precision)
@@ -115,10 +115,10 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
         )?;
     }
     writeln!(out, "series {}", state.table_count())?;
-    for suid in state.relations() {
-        for series in state.relation(suid).iter() {
+    for part in state.relations().into_iter().flat_map(|suid| state.relation(suid).parts().to_vec()) {
+        for series in super::series::source::read_tables(part.sources()).map_err(io::Error::other)? {
             let tags = series.tags.iter().map(|(id, value)| format!("{id}={value:?}")).collect::<Vec<_>>().join(" ");
-            let line = format!("s{} of {suid} uid {:016x} {:?} {tags}", series.sid, series.uid, series.name);
+            let line = format!("s{} of {} uid {:016x} {:?} {tags}", series.sid, series.suid, series.uid, series.name);
             writeln!(out, "  {}", line.trim_end())?;
         }
     }
@@ -177,7 +177,7 @@ pub(crate) fn inspect_store_runs(
     number: Option<u32>,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
-    let identity = meta::read(&**store, "the vnode").ok().and_then(|(identity, _)| identity);
+    let identity = meta::read(store, "the vnode").ok().and_then(|(identity, _)| identity);
     let precision = identity.map_or(Precision::Milli, |identity| identity.precision);
     let mut found = open_runs(store).map_err(io::Error::other)?;
     found.retain(|run| bucket.is_none_or(|of| of == run.bucket) && number.is_none_or(|of| of == run.number));

@@ -14,16 +14,22 @@ use crate::kv::{BlockStore, MetaBatch};
 use crate::vnode::aliases::Aliases;
 use crate::vnode::keys;
 use crate::vnode::pair::histories::History;
+use crate::vnode::series::Series;
+use crate::vnode::series::changes::{SeriesChanges, WrittenPage};
+use crate::vnode::series::page::PageInfo;
 use crate::vnode::state::State;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::watchers::Watchers;
-use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
 use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format version of vnode metadata. It is written only for vnodes with watchers (record type `X`).
-const FORMAT: u32 = 5;
+/// The newest format version of vnode metadata. It is written only for vnodes with pages of series (record types `H`,
+/// `I`, `J` and `Z`).
+const FORMAT: u32 = 6;
+
+/// The metadata format version of vnodes with watchers (record type `X`).
+const FORMAT_WATCHED: u32 = 5;
 
 /// The metadata format version of vnodes with active-active replication, which adds the record types `Y` (replication
 /// state) and `V` (table histories).
@@ -79,7 +85,7 @@ struct Counters {
     next_sid: u32,
 }
 
-fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("vnode metadata is always serializable")
 }
 
@@ -95,7 +101,7 @@ fn decode<T: DeserializeOwned>(place: &str, key: &[u8], bytes: &[u8]) -> Result<
 /// The metadata changes since the last flush. Collecting them must be cheap, because writes are blocked meanwhile.
 /// [`Changes::encode`] does the expensive work later.
 pub(crate) struct Changes {
-    series: Vec<(u32, Option<Arc<Series>>)>,
+    series: SeriesChanges,
     tombstones: Vec<(Suid, Option<Arc<Tombstones>>)>,
     row_ids: Vec<(Suid, Option<i64>)>,
     dropped: BTreeSet<Suid>,
@@ -114,10 +120,10 @@ pub(crate) struct Changes {
 
 /// Collects for a flush the metadata that changed since the previous call, and clears its dirty flags. The caller must
 /// write the flush's rows to disk before these changes, so that the metadata is never ahead of the data.
-pub(crate) fn take_changes(state: &mut State) -> Changes {
+pub(crate) fn take_changes(state: &mut State, paging_threshold: Option<usize>) -> Changes {
     let dirty = std::mem::take(&mut state.dirty);
     Changes {
-        series: dirty.sids.into_iter().map(|sid| (sid, state.by_sid(sid).cloned())).collect(),
+        series: state.series.take_changes(paging_threshold),
         tombstones: dirty.tombstones.into_iter().map(|suid| (suid, state.tombstones(suid))).collect(),
         row_ids: dirty.row_ids.into_iter().map(|suid| (suid, state.row_ids.get(&suid).copied())).collect(),
         dropped: dirty.dropped,
@@ -127,7 +133,7 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
         pairing: (dirty.pairing, state.pairing.clone()),
         histories: state.histories.take_changes(),
         watchers: state.watchers.take_changes(),
-        format: choose_format(state.pairing.is_some(), !state.watchers.is_empty()),
+        format: choose_format(state.pairing.is_some(), !state.watchers.is_empty(), state.series.is_paged),
         counters: counters(state),
     }
 }
@@ -135,11 +141,14 @@ pub(crate) fn take_changes(state: &mut State) -> Changes {
 impl Changes {
     /// Encodes the changes as one atomic batch, together with the last applied log position. `runs` holds the time
     /// bucket and number of each run file that the same flush wrote, and is stored too.
-    pub(crate) fn encode(self, options: &VnodeOptions, runs: &[(i32, u32)]) -> MetaBatch {
+    pub(crate) fn encode(
+        self,
+        options: &VnodeOptions,
+        store: &Arc<dyn BlockStore>,
+        runs: &[(i32, u32)],
+    ) -> Result<(MetaBatch, Vec<WrittenPage>), Halt> {
         let mut batch = MetaBatch::default();
-        for (sid, series) in self.series {
-            put_or_delete(&mut batch, b'S', &sid.to_be_bytes(), series.as_deref());
-        }
+        let pages = self.series.encode(store, &mut batch)?;
         for suid in self.dropped {
             batch.put(keys::meta(b'D', &suid.0.to_be_bytes()), Vec::new());
         }
@@ -154,7 +163,7 @@ impl Changes {
         }
         put_retries(&mut batch, self.retries);
         let (changed, pairing) = self.pairing;
-        if changed || self.bookmarks.is_some() || self.watchers.is_some() {
+        if changed || self.bookmarks.is_some() || self.watchers.is_some() || !pages.is_empty() {
             put_identity(&mut batch, options, self.format);
         }
         if let Some(watchers) = &self.watchers {
@@ -171,7 +180,7 @@ impl Changes {
         }
         // The runs follow the counters, so that older releases can still read the counters.
         batch.put(keys::meta(b'A', &[]), [encode(&self.counters), encode(&runs)].concat());
-        batch
+        Ok((batch, pages))
     }
 }
 
@@ -181,9 +190,10 @@ pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, format
 }
 
 /// Returns the lowest format version that holds bookmarks and these records.
-const fn choose_format(is_paired: bool, is_watched: bool) -> u32 {
+const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool) -> u32 {
     match (is_paired, is_watched) {
-        (_, true) => FORMAT,
+        _ if is_paged => FORMAT,
+        (_, true) => FORMAT_WATCHED,
         (true, false) => FORMAT_PAIRED,
         (false, false) => FORMAT_BOOKMARKED,
     }
@@ -191,17 +201,12 @@ const fn choose_format(is_paired: bool, is_watched: bool) -> u32 {
 
 /// Returns the lowest format version that holds bookmarks and the records in `store`.
 pub(crate) fn find_format(store: &dyn BlockStore) -> Result<u32, Halt> {
-    let (mut is_paired, mut is_watched) = (false, false);
-    store.visit_meta(&mut |key, _| {
-        is_paired |= key == b"Y";
-        is_watched |= key == b"X";
-        Ok(true)
-    })?;
-    Ok(choose_format(is_paired, is_watched))
+    let has = |key: &[u8]| store.get_meta(key).map(|value| value.is_some());
+    Ok(choose_format(has(b"Y")?, has(b"X")?, has(b"H")?))
 }
 
 /// Sets a metadata key, or deletes it if `value` is `None`.
-fn put_or_delete<T: Serialize>(batch: &mut MetaBatch, letter: u8, rest: &[u8], value: Option<&T>) {
+pub(super) fn put_or_delete<T: Serialize>(batch: &mut MetaBatch, letter: u8, rest: &[u8], value: Option<&T>) {
     let key = keys::meta(letter, rest);
     match value {
         Some(value) => batch.put(key, encode(value)),
@@ -232,12 +237,23 @@ fn counters(state: &State) -> Counters {
 
 /// Loads a vnode's fixed properties ([`Identity`], `None` for a new store) and its other metadata from `store`. `place`
 /// names the vnode in error messages.
-pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identity>, State), Halt> {
+pub(crate) fn read(store: &Arc<dyn BlockStore>, place: &str) -> Result<(Option<Identity>, State), Halt> {
     let mut state = State::default();
     let mut identity = None;
     store.visit_meta(&mut |key, value| {
         match key.first() {
             Some(b'F') => identity = Some(read_identity(place, value)?),
+            Some(b'I') => {
+                let (id, identities) = (fixed_bytes(place, &key[1..])?, store.get_meta(&identities_key(key))?);
+                state.series.load_page(
+                    u64::from_be_bytes(id),
+                    decode(place, key, value)?,
+                    identities.as_deref(),
+                    store,
+                )?;
+            }
+            Some(b'J') => {}
+            Some(b'Z') => return Ok(false),
             Some(_) => load_record(&mut state, place, key, value)?,
             None => return Err(Halt::corrupt(format!("{place}: empty metadata key"))),
         }
@@ -245,6 +261,11 @@ pub(crate) fn read(store: &dyn BlockStore, place: &str) -> Result<(Option<Identi
     })?;
     state.dirty = Default::default();
     Ok((identity, state))
+}
+
+/// Returns the key of a page's identities, given that of its description.
+fn identities_key(info_key: &[u8]) -> Vec<u8> {
+    keys::meta(b'J', &info_key[1..])
 }
 
 /// Checks that a store belongs to the vnode that `options` describes. `found` is the identity read from the store; if
@@ -304,7 +325,17 @@ pub(crate) fn split_batch(
                 put_or_delete(&mut batch, b'L', &[], Some(&bookmarks));
                 format = format.max(FORMAT_BOOKMARKED);
             }
-            Some(b'X') => format = FORMAT,
+            Some(b'H') => format = FORMAT,
+            Some(b'I') => {
+                if let Some(identities) = store.get_meta(&identities_key(key))? {
+                    let mut info: PageInfo = decode(place, key, value)?;
+                    info.restrict_to(&identities, options.hashes())?;
+                    gaps.insert(info.suid);
+                    batch.put(key.to_vec(), encode(&info));
+                }
+            }
+            Some(b'Z') => return Ok(false),
+            Some(b'X') => format = format.max(FORMAT_WATCHED),
             Some(b'Y') => format = format.max(FORMAT_PAIRED),
             Some(b'S') => {
                 let series: Series = decode(place, key, value)?;
@@ -375,6 +406,15 @@ fn remap_suids(
                 let watchers: Watchers = decode(place, key, value)?;
                 put_or_delete(batch, b'X', &[], Some(&watchers.remap(suids)).filter(|all| !all.is_empty()));
             }
+            Some((b'I', _)) => {
+                let mut info: PageInfo = decode(place, key, value)?;
+                match suids.get(&info.suid) {
+                    Some(new) => info.suid = *new,
+                    None => batch.delete(identities_key(key)),
+                }
+                batch.put(key.to_vec(), encode(&info));
+            }
+            Some((b'Z', _)) => return Ok(false),
             Some((b'S', sid)) => {
                 let series: Series = decode(place, key, value)?;
                 put_or_delete(
@@ -427,8 +467,10 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
         }
         b'S' => {
             let series: Series = decode(place, key, value)?;
-            state.load_series(series);
+            state.next_sid = state.next_sid.max(series.sid + 1);
+            state.series.load_table(series);
         }
+        b'H' => state.series.load_key(decode(place, key, value)?),
         b'D' => {
             state.dropped.insert(suid()?);
         }

@@ -17,6 +17,7 @@ mod options;
 mod pair;
 mod read;
 mod runs;
+mod series;
 mod snapshot;
 mod split;
 mod state;
@@ -28,18 +29,17 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
 use bytes::Bytes;
-use model::catalog::presets::Ttl;
 use model::command::{ApplyOutcome, Entry, Operation, Rejection};
 use model::scan::ScanRequest;
 use model::types::Value;
-use model::{ColumnId, Name, Sid, Suid};
+use model::{ColumnId, Sid, Suid};
 
 use crate::halt::Halt;
 use crate::kv::BlockStore;
@@ -54,6 +54,9 @@ use crate::vnode::runs::run::Run;
 use crate::vnode::runs::scheduler::BackgroundWork;
 use crate::vnode::runs::write_stats::WriteMetrics;
 pub use crate::vnode::runs::write_stats::WriteStats;
+pub use crate::vnode::series::expiry::TableExpiry;
+pub use crate::vnode::series::memory::SeriesMemory;
+use crate::vnode::series::memory::SeriesUsage;
 use crate::vnode::state::State;
 use crate::vnode::write::apply::{self, EntryDecision};
 use crate::vnode::write::budget::BudgetUsage;
@@ -61,7 +64,6 @@ pub use crate::vnode::write::budget::MemtableBudget;
 use crate::vnode::write::memtable::Memtable;
 #[cfg(test)]
 pub(crate) use crate::vnode::write::memtable::{as_type, if_any_set};
-use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::RetryLookup;
 use crate::wal::Position;
 pub use bookmarks::Bookmarks;
@@ -115,6 +117,7 @@ pub struct Vnode {
     inner: RwLock<Inner>,
     /// The part of the dnode's memtable budget that this vnode uses.
     budget_usage: BudgetUsage,
+    series_usage: SeriesUsage,
     /// Serializes flushes and checkpoints. If a flush finds the disk full, its memtable is kept here for the next try.
     flushing: Mutex<Option<FrozenMemtable>>,
     /// Serializes compactions.
@@ -139,8 +142,8 @@ struct Inner {
     active: Memtable,
     /// The memtable that is being flushed.
     frozen: Option<Arc<Memtable>>,
-    /// The series id and relation of each table whose drop will become durable with the flush in progress.
-    frozen_drops: BTreeMap<u32, Suid>,
+    /// The sids of each relation's tables whose drop will become durable with the flush in progress.
+    frozen_drops: BTreeMap<Suid, Vec<u32>>,
     /// The runs of each bucket, from oldest to newest.
     runs: BTreeMap<i32, Vec<Arc<Run>>>,
     /// Caches, for each relation, the index that finds its run files by time. It is cleared whenever `runs` changes.
@@ -241,13 +244,17 @@ impl Vnode {
     /// If this replica cannot continue, including after an earlier failure in the background.
     pub fn apply(&self, position: Position, entry: &Entry) -> Result<ApplyOutcome, Halt> {
         self.wait_while_stalled()?;
-        let verdict = {
+        let (verdict, changed_tables) = {
             let inner = self.inner.read();
             if inner.state.applied.is_some_and(|applied| position.index <= applied.index) {
                 return Ok(inner.outcome_of(entry));
             }
-            inner.state.bookmarks.is_in_sequence(entry).then(|| apply::plan(&inner.state, &self.options, entry))
+            let verdict =
+                inner.state.bookmarks.is_in_sequence(entry).then(|| apply::plan(&inner.state, &self.options, entry));
+            let tables = verdict.as_ref().map_or(Ok(Vec::new()), |verdict| verdict.read_changed_tables(&inner.state));
+            (verdict, tables)
         };
+        let changed_tables = self.halt_on_error(changed_tables)?;
         let mut inner = self.inner.write();
         for bookmark in entry.operations.iter().filter(|operation| verdict.is_some() && operation.is_bookmark()) {
             inner.state.bookmarks.update(bookmark);
@@ -270,7 +277,15 @@ impl Vnode {
             EntryDecision::Rejected(applied) => (applied, true),
             EntryDecision::Execute(plan) => {
                 inner.state.epoch = inner.state.epoch.max(entry.epoch);
-                (inner.execute_plan(plan, &self.options), true)
+                let bytes_before = inner.state.series.resident_bytes;
+                inner.state.series.make_resident(changed_tables);
+                let outcome = inner.execute_plan(plan, &self.options);
+                self.series_usage.update(&inner.state.series);
+                // Tables that the next flush moves to pages count as part of the memtable.
+                if self.env.series().paging_threshold(&inner.state.series, &self.options).is_some() {
+                    inner.active.bytes += inner.state.series.resident_bytes.saturating_sub(bytes_before);
+                }
+                (outcome, true)
             }
         };
         if remember && entry.stamp.writer != 0 {
@@ -387,20 +402,6 @@ impl Vnode {
         self.plan_retention_deletes(floor)
     }
 
-    /// Returns the names of the tables whose TTL has expired at `now_ms`. This visits every table.
-    #[must_use]
-    pub fn ttl_expired_tables(&self, now_ms: i64) -> Vec<String> {
-        let mut names = Vec::new();
-        for suid in self.relations() {
-            let tables = self.inner.read().state.relation(suid);
-            let ended = tables
-                .iter()
-                .filter(|of| Ttl::from_tags(&of.tags).is_some_and(|ttl| ttl.has_expired(of.created_ms, now_ms)));
-            names.extend(ended.map(|series| series.name.to_string()));
-        }
-        names
-    }
-
     /// Starts a scan of a consistent snapshot, which includes everything applied before the call and nothing after it.
     ///
     /// # Errors
@@ -409,24 +410,6 @@ impl Vnode {
     pub fn scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
         self.check_running()?;
         self.start_scan(request)
-    }
-
-    /// Returns the description of the table with each name, or `None` for a name that does not exist.
-    #[must_use]
-    pub fn lookup(&self, names: &[String]) -> Vec<Option<SeriesInfo>> {
-        let inner = self.inner.read();
-        names.iter().map(|name| inner.state.by_name(name).map(|series| series.info())).collect()
-    }
-
-    /// Returns the ids of the table with each name, or `None` for a name that does not exist. This is cheaper than
-    /// [`Vnode::lookup`], because no tags are copied.
-    #[must_use]
-    pub fn find_ids(&self, names: &[Name]) -> Vec<Option<TableId>> {
-        let inner = self.inner.read();
-        let of = |series: &Series| TableId { suid: series.suid, uid: series.uid, sid: Sid(series.sid) };
-        let mut found = Vec::with_capacity(names.len());
-        inner.state.find_all(names, |series| found.push(series.map(of)));
-        found
     }
 
     /// Returns the log position and membership that a checkpoint taken now would have.
@@ -511,18 +494,6 @@ impl Vnode {
     #[must_use]
     pub fn memtable_bytes(&self) -> u64 {
         self.inner.read().memtable_size().1 as u64
-    }
-
-    /// Returns the number of tables in this vnode.
-    #[must_use]
-    pub fn table_count(&self) -> u64 {
-        self.inner.read().state.table_count() as u64
-    }
-
-    /// Returns the relations that have tables in this vnode, in ascending order.
-    #[must_use]
-    pub fn relations(&self) -> Vec<Suid> {
-        self.inner.read().state.relations()
     }
 
     /// Returns the directory of the vnode.
@@ -663,9 +634,8 @@ impl Inner {
 
     /// Returns the series ids of the relation's dropped tables whose drop has not been flushed yet. Compaction must
     /// keep their rows until then.
-    fn unflushed_drops(&self, suid: Suid) -> BTreeSet<u32> {
-        let gone = self.frozen_drops.iter().chain(&self.state.dirty.dropped_tables);
-        gone.filter(|(_, of)| **of == suid).map(|(sid, _)| *sid).collect()
+    fn unflushed_drops(&self, suid: Suid) -> impl Iterator<Item = u32> {
+        self.frozen_drops.get(&suid).into_iter().chain(self.state.dirty.dropped_tables.get(&suid)).flatten().copied()
     }
 }
 

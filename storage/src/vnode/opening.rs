@@ -20,6 +20,7 @@ use crate::vnode::options::TornStore;
 use crate::vnode::read::last_cache;
 use crate::vnode::runs::run::Run;
 use crate::vnode::runs::write_stats;
+use crate::vnode::series::memory::SeriesUsage;
 use crate::vnode::state::State;
 use crate::vnode::write::budget::BudgetUsage;
 use crate::vnode::{Inner, StorageEnv, Vnode, VnodeOptions, meta, options, snapshot};
@@ -34,7 +35,7 @@ struct StoreContents {
 
 impl StoreContents {
     fn read(store: &Arc<dyn BlockStore>, env: &StorageEnv, place: &str) -> Result<Self, Halt> {
-        let (identity, state) = meta::read(&**store, place)?;
+        let (identity, state) = meta::read(store, place)?;
         let runs = Run::open_all(store, env.headers(), (state.inherited, &state.aliases), place)?;
         Ok(Self { identity, state, runs })
     }
@@ -117,6 +118,7 @@ impl Vnode {
             metrics: write_stats::WriteMetrics::new(options.vgroup),
             options,
             budget_usage: share,
+            series_usage: SeriesUsage::new(env.series(), &state.series),
             env,
             store,
             inner: RwLock::new(Inner::new(state, next_run)),

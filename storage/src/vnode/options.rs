@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use model::schema::Compression;
@@ -15,6 +15,7 @@ use crate::kv::{BlockStore, LogTail, MemoryStores, RocksShared, RocksStore};
 use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::runs::rate_limit::RateLimiter;
 use crate::vnode::runs::scheduler::Scheduler;
+use crate::vnode::series::memory::SeriesMemory;
 use crate::vnode::write::budget::MemtableBudget;
 use crate::wal::GroupState;
 
@@ -59,6 +60,8 @@ pub struct VnodeOptions {
     /// The time that a time bucket must receive no rows before it is compacted into one run. It is counted in calls of
     /// [`super::Vnode::schedule_compactions`], which come about once a second.
     pub cold_rounds: u64,
+    /// The number of tables up to which their names and tags stay in memory, unless the dnode is short of it.
+    pub unpaged_tables_max: usize,
 }
 
 /// The `ENCODE`, `COMPRESS` and `LEVEL` options of the columns that have any. They can change while a vnode is open,
@@ -66,7 +69,7 @@ pub struct VnodeOptions {
 #[derive(Clone, Debug, Default)]
 pub struct ColumnOptions {
     columns: Arc<RwLock<Columns>>,
-    packs_floats: Arc<AtomicBool>,
+    feature_level: Arc<AtomicU32>,
 }
 
 type Columns = Arc<BTreeMap<(Suid, ColumnId), Compression>>;
@@ -81,11 +84,15 @@ impl ColumnOptions {
 
     /// Allows the encodings that all dnodes of this feature level can read.
     pub fn set_feature_level(&self, level: u32) {
-        self.packs_floats.store(level >= model::feature_level::PACKED_FLOATS, Ordering::Relaxed);
+        self.feature_level.store(level, Ordering::Relaxed);
     }
 
     pub(crate) fn packs_floats(&self) -> bool {
-        self.packs_floats.load(Ordering::Relaxed)
+        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::PACKED_FLOATS
+    }
+
+    pub(crate) fn allows_series_pages(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::SERIES_PAGES
     }
 
     /// Returns the current options.
@@ -149,6 +156,7 @@ impl VnodeOptions {
             columns: ColumnOptions::default(),
             log: None,
             cold_rounds: 600,
+            unpaged_tables_max: 65_536,
         }
     }
 }
@@ -161,6 +169,7 @@ pub struct StorageEnv {
     rate_limiter: RateLimiter,
     headers: Arc<HeaderCache>,
     memtables: Arc<MemtableBudget>,
+    series: Arc<SeriesMemory>,
     /// The free space tracker of the disk. If it is unset, space is unlimited.
     space: OnceLock<Arc<DiskSpace>>,
 }
@@ -180,6 +189,8 @@ pub struct EnvOptions {
     pub header_bytes_max: usize,
     /// The memory budget for all memtables together, in bytes.
     pub memtable_bytes_max: u64,
+    /// The memory for the tables of all vnodes, in bytes.
+    pub series_bytes: u64,
     /// The number of flush threads. With 0, nothing runs in the background, and the caller must flush and compact.
     pub workers: usize,
     /// The number of compaction threads, which is also the maximum number of concurrent compactions.
@@ -195,6 +206,7 @@ impl Default for EnvOptions {
             block_cache_bytes: 256 << 20,
             header_bytes_max: 256 << 20,
             memtable_bytes_max: 1 << 30,
+            series_bytes: 1 << 30,
             workers: 2,
             merge_workers: 1,
             merge_bytes_per_second: 64 << 20,
@@ -223,6 +235,7 @@ impl StorageEnv {
             rate_limiter: RateLimiter::new(if options.workers == 0 { 0 } else { options.merge_bytes_per_second }),
             headers: Arc::new(HeaderCache::new(options.header_bytes_max)),
             memtables: MemtableBudget::new(options.memtable_bytes_max),
+            series: SeriesMemory::new(options.series_bytes),
             space: OnceLock::new(),
         }))
     }
@@ -243,6 +256,7 @@ impl StorageEnv {
             rate_limiter: RateLimiter::new(0),
             headers: Arc::new(HeaderCache::new(64 << 20)),
             memtables: MemtableBudget::new(1 << 30),
+            series: SeriesMemory::new(1 << 30),
             space: OnceLock::new(),
         })
     }
@@ -323,6 +337,23 @@ impl StorageEnv {
     #[must_use]
     pub fn memtables(&self) -> &Arc<MemtableBudget> {
         &self.memtables
+    }
+
+    /// Returns the memory that the tables of all vnodes share.
+    #[must_use]
+    pub fn series(&self) -> &Arc<SeriesMemory> {
+        &self.series
+    }
+
+    /// Takes the memory of series from the memtables and the block cache, in the ratio of their default shares. Call it
+    /// about once a second.
+    pub fn rebalance_memory(&self) {
+        self.series.trim_cache();
+        let megabytes = self.series.lasting_bytes() >> 20;
+        self.memtables.lend((megabytes * 5 / 8) << 20);
+        if let StoreBackend::Rocks(shared) = &self.stores {
+            shared.lend_cache(((megabytes * 3 / 8) << 20) as usize);
+        }
     }
 
     /// Returns the bytes in use in the block cache, including RocksDB's write buffers and indexes.

@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::{Name, Suid, TimeRange};
+use model::{Suid, TimeRange};
 
 use crate::vnode::aliases::Aliases;
 use crate::vnode::bookmarks::Bookmarks;
 use crate::vnode::pair::ReplicationState;
 use crate::vnode::pair::gaps::SkippedPositions;
 use crate::vnode::pair::histories::Histories;
+use crate::vnode::series::{Series, SeriesId, SeriesList, SeriesRegistry};
 use crate::vnode::tombstones::Tombstones;
-use crate::vnode::write::registry::{Series, SeriesList};
 use crate::vnode::write::retry::RetryTable;
-use crate::vnode::write::table_index::TableIndex;
 use crate::wal::Position;
 
 /// The row id of a plain table's first row.
@@ -53,8 +52,7 @@ pub(crate) struct State {
     pub(crate) watchers: crate::vnode::watchers::Watchers,
     /// The parts of the state that changed since the last flush began, and so must be written by the next one.
     pub(crate) dirty: DirtyState,
-    tables: TableIndex,
-    relations: HashMap<Suid, SeriesList>,
+    pub(crate) series: SeriesRegistry,
     tombstones: HashMap<Suid, Arc<Tombstones>>,
     /// The relations from which at least one table was dropped. Their stored rows may belong to tables that no longer
     /// exist, and must be filtered by series id.
@@ -63,13 +61,12 @@ pub(crate) struct State {
     deletes: HashMap<Suid, u64>,
 }
 
-/// Tracks the parts of the state that the next flush must write. The retry table and the table histories track their
-/// own changes.
+/// Tracks the parts of the state that the next flush must write. The tables, their histories and the retry table track
+/// their own changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DirtyState {
-    pub(crate) sids: BTreeSet<u32>,
-    /// The series id and relation of each table that was dropped since the last flush began.
-    pub(crate) dropped_tables: BTreeMap<u32, Suid>,
+    /// The sids of each relation's tables that were dropped since the last flush began.
+    pub(crate) dropped_tables: BTreeMap<Suid, Vec<u32>>,
     pub(crate) dropped: BTreeSet<Suid>,
     pub(crate) tombstones: BTreeSet<Suid>,
     pub(crate) row_ids: BTreeSet<Suid>,
@@ -80,36 +77,34 @@ pub(crate) struct DirtyState {
 
 impl State {
     /// Returns the table with this name.
-    pub(crate) fn by_name(&self, name: &str) -> Option<&Arc<Series>> {
-        self.tables.by_name(name)
+    pub(crate) fn by_name(&self, name: &str) -> Option<&SeriesId> {
+        self.series.index.by_name(name)
     }
 
     /// Returns the table with this series id.
-    pub(crate) fn by_sid(&self, sid: u32) -> Option<&Arc<Series>> {
-        self.tables.by_sid(sid)
+    pub(crate) fn by_sid(&self, sid: u32) -> Option<&SeriesId> {
+        self.series.index.by_sid(sid)
     }
 
-    /// Looks up many names at once, which is faster than one at a time. Calls `found` for each name in order.
-    pub(crate) fn find_all<'a>(&'a self, names: &[Name], found: impl FnMut(Option<&'a Series>)) {
-        self.tables.find_all(names, found);
+    /// Returns a table that the running entry changes, if it exists.
+    pub(crate) fn table_to_change(&self, sid: u32) -> Option<Arc<Series>> {
+        self.by_sid(sid)?;
+        Some(Arc::clone(self.series.resident(sid).expect("the tables that an entry changes are read beforehand")))
     }
 
     /// Returns the tables of a relation.
     pub(crate) fn relation(&self, suid: Suid) -> SeriesList {
-        self.relations.get(&suid).cloned().unwrap_or_default()
+        self.series.relation(suid)
     }
 
     /// Returns the relations that have tables, in ascending order.
     pub(crate) fn relations(&self) -> Vec<Suid> {
-        let mut suids: Vec<Suid> =
-            self.relations.iter().filter(|(_, list)| list.iter().next().is_some()).map(|(suid, _)| *suid).collect();
-        suids.sort_unstable();
-        suids
+        self.series.count_tables().map(|(suid, _)| suid).collect()
     }
 
     /// Returns the number of tables.
     pub(crate) fn table_count(&self) -> usize {
-        self.tables.len()
+        self.series.index.len()
     }
 
     /// Returns whether any table of the relation was ever dropped, in which case stored rows may belong to no table.
@@ -135,31 +130,20 @@ impl State {
 
     /// Adds a table, or replaces the table with the same sid, and marks it for the next flush.
     pub(crate) fn put_series(&mut self, series: Series) {
-        if let Some(old) = self.tables.by_sid(series.sid).filter(|old| old.visible_tags().ne(series.visible_tags())) {
-            self.watchers.record_former_table(old);
+        if let Some(old) = self.table_to_change(series.sid).filter(|old| old.visible_tags().ne(series.visible_tags())) {
+            self.watchers.record_former_table(&old);
             self.watchers.record_range(series.suid, Some(&[series.sid]), TimeRange::ALL);
         }
-        self.dirty.sids.insert(series.sid);
-        self.load_series(series);
-    }
-
-    /// Adds a table from stored metadata, without marking it for the next flush.
-    pub(crate) fn load_series(&mut self, series: Series) {
-        let series = Arc::new(series);
         self.next_sid = self.next_sid.max(series.sid + 1);
-        self.relations.entry(series.suid).or_default().put(Arc::clone(&series));
-        self.tables.put(series);
+        self.series.put(series);
     }
 
     /// Removes the table with this sid, if it exists, and marks the drop for the next flush.
     pub(crate) fn remove_series(&mut self, sid: u32) {
-        let Some(series) = self.tables.remove(sid) else { return };
+        let Some(series) = self.table_to_change(sid) else { return };
         self.watchers.record_former_table(&series);
-        if let Some(list) = self.relations.get_mut(&series.suid) {
-            list.remove(sid);
-        }
-        self.dirty.sids.insert(sid);
-        self.dirty.dropped_tables.insert(sid, series.suid);
+        self.series.remove(&series);
+        self.dirty.dropped_tables.entry(series.suid).or_default().push(sid);
         self.record_table_drop(series.suid);
     }
 
@@ -172,9 +156,8 @@ impl State {
     /// Drops all tables of a relation and rejects further writes to it. Returns the number of dropped tables.
     pub(crate) fn drop_relation(&mut self, suid: Suid) -> u64 {
         self.watchers.remove_source(suid);
-        let sids: Vec<u32> = self.relation(suid).iter().map(|series| series.sid).collect();
-        sids.iter().for_each(|sid| self.remove_series(*sid));
-        self.relations.remove(&suid);
+        let sids = self.series.remove_relation(suid).sids();
+        self.dirty.dropped_tables.entry(suid).or_default().extend_from_slice(&sids);
         self.record_table_drop(suid);
         if self.dropped.insert(suid) {
             self.dirty.dropped.insert(suid);

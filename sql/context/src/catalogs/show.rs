@@ -51,6 +51,7 @@ pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<St
             )
         }
         Show::TableTags(tags, table) => table_tags_query(context, tags, table)?,
+        Show::Cardinality(table) => cardinality_query(context, table.as_ref())?,
         Show::Alive(None) => "SELECT CASE WHEN count(*) FILTER (WHERE status <> 'ready') = 0 THEN 1 \
             WHEN count(*) FILTER (WHERE status = 'ready') = 0 THEN 0 ELSE 2 END AS status \
             FROM information_schema.ins_dnodes"
@@ -150,6 +151,30 @@ fn table_tags_query(context: &CatalogContext, tags: &[String], table: &TableName
     let list: Vec<_> = tags.iter().map(|tag| ident(tag)).collect();
     let list = list.join(", ");
     Ok(format!("SELECT DISTINCT tbname, {list} FROM {}.{} ORDER BY tbname", ident(&db), ident(&name)))
+}
+
+fn cardinality_query(context: &CatalogContext, table: Option<&TableName>) -> Result<String> {
+    let Some(table) = table else {
+        return Ok("SELECT * FROM information_schema.ins_cardinality ORDER BY series DESC, db_name, stable_name".into());
+    };
+    let (db, name) = resolve_table_name(context, table)?;
+    let ident = super::names::quote_ident;
+    let relation = context.catalog.database(&db).and_then(|database| database.relations.get(&name));
+    let Some(relation) = relation.filter(|relation| !relation.tags.is_empty()) else {
+        fail!(UndefinedTable, "super table \"{name}\" does not exist");
+    };
+    let list = |format: &dyn Fn(&str) -> String| {
+        relation.tags.iter().map(|tag| format(&tag.name)).collect::<Vec<_>>().join(", ")
+    };
+    Ok(format!(
+        "SELECT unnest(ARRAY[{}]) AS tag_name, unnest(counts) AS distinct_values \
+         FROM (SELECT ARRAY[{}] AS counts FROM (SELECT TAGS {} FROM {}.{}) AS children) AS counted ORDER BY 2 DESC, 1",
+        list(&quote_literal),
+        list(&|tag| format!("hyperloglog({})", ident(tag))),
+        list(&|tag| ident(tag).to_string()),
+        ident(&db),
+        ident(&name)
+    ))
 }
 
 fn system_table_query(thing: &str) -> Result<String> {

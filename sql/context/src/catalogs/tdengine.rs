@@ -29,6 +29,7 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
     match rows.relation().name {
         "ins_databases" => databases(context, rows).await?,
         "ins_stables" => stables(context, rows),
+        "ins_cardinality" => children::add_cardinality(context, rows).await?,
         "ins_columns" => columns(context, rows),
         "ins_views" => views(context, rows),
         "ins_streams" => streams::add_streams(context, rows).await,

@@ -13,7 +13,8 @@ use super::relations::SystemRelation;
 use crate::access::tags;
 
 /// The `ins_*` and `perf_*` tables that every user may read. Each must filter its rows by the user's rights.
-const FILTERED_TABLES: [&str; 15] = [
+const FILTERED_TABLES: [&str; 16] = [
+    "ins_cardinality",
     "ins_databases",
     "ins_stables",
     "ins_tables",
@@ -93,6 +94,9 @@ pub fn is_database_listed(context: &CatalogContext, database: &Database) -> bool
 
 /// Returns the extent to which the user may read a table.
 pub(super) fn read_permission(context: &CatalogContext, database: &Database, table: &Relation) -> Permission {
+    if !context.principal().may_enter(Privileges::CONNECT, database.id, &Object::Database) {
+        return Permission::Denied;
+    }
     context.principal().permission(Privileges::SELECT, database.id, &Object::Relation(table.suid))
 }
 

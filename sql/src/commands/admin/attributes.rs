@@ -39,7 +39,7 @@ pub(super) fn plan_user_attributes(
     let mut values = options.limits.clone();
     values.extend(options.createrole.map(|is_on| (Attribute::CreateRole, is_on.then_some(1))));
     if let Some(text) = &options.valid_until {
-        let parse = || syntax::literal::time::parse_timestamp(text, Precision::Milli, &context.literal_context());
+        let parse = || syntax::literal::parse_timestamp(text, Precision::Milli, &context.literal_context());
         values.push((Attribute::ValidUntil, (!text.eq_ignore_ascii_case("infinity")).then(parse).transpose()?));
     }
     // pg_dumpall writes NOCREATEROLE for every user, which older clusters accept too.
@@ -85,6 +85,23 @@ pub(super) fn check_may_grant_role(catalog: &Catalog, manager: &str, role: &str)
     Ok(())
 }
 
+/// Checks, before anything is changed, that the options on child tables can be set.
+pub(crate) fn check_cardinality_options(context: &StatementContext, given: &[DatabaseOption]) -> Result<()> {
+    let catalog = context.plane().catalog();
+    for option in given {
+        match option {
+            DatabaseOption::Attribute(Attribute::MaxTables, _) if !catalog.is_superuser(&context.current_user()) => {
+                model::fail!(InsufficientPrivilege, "must be superuser to set MAX_TABLES of a database");
+            }
+            DatabaseOption::Attribute(attribute, Some(_)) if Attribute::CARDINALITY.contains(attribute) => {
+                check_supported(&catalog)?
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// Stores the attributes among the options of CREATE DATABASE or ALTER DATABASE.
 pub(crate) async fn set_database_attributes(
     context: &mut StatementContext,
@@ -98,7 +115,10 @@ pub(crate) async fn set_database_attributes(
             continue;
         }
         // Earlier versions ignored these options.
-        if value.is_some() && catalog.access.mode() < PrivilegeMode::Strict {
+        if value.is_some()
+            && !Attribute::CARDINALITY.contains(&attribute)
+            && catalog.access.mode() < PrivilegeMode::Strict
+        {
             context.notice("00000", "limits on connections are ignored, because privileges is not 'strict'".to_owned());
             continue;
         }

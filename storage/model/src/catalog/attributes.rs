@@ -19,7 +19,7 @@ pub enum Attribute {
     MaxStatementMs,
     /// The most temporary files on each dnode, in MiB.
     MaxTempMb,
-    /// The most child tables that a user may write in one super table.
+    /// The most child tables in a database, or that a user may write in one super table.
     MaxTables,
     /// The time at which the password expires, in milliseconds since the epoch.
     ValidUntil,
@@ -29,11 +29,16 @@ pub enum Attribute {
     Creator,
     /// Whether a database has ALLOW_CONNECTIONS false.
     RefuseConnections,
+    /// Whether a database drops child tables that have no rows and are older than KEEP.
+    DropEmptyTables,
 }
 
 impl Attribute {
     /// The limits of a user.
     pub const LIMITS: [Self; 4] = [Self::ConnectionLimit, Self::MaxStatementMs, Self::MaxTempMb, Self::MaxTables];
+
+    /// The options of a database that bound its child tables.
+    pub const CARDINALITY: [Self; 2] = [Self::MaxTables, Self::DropEmptyTables];
 
     /// Returns the stored name.
     #[must_use]
@@ -47,6 +52,7 @@ impl Attribute {
             Self::CreateRole => "@CREATEROLE",
             Self::Creator => "@CREATOR",
             Self::RefuseConnections => "@REFUSE_CONNECTIONS",
+            Self::DropEmptyTables => "@DROP_EMPTY_TABLES",
         }
     }
 

@@ -92,8 +92,13 @@ impl Ttl {
     /// came from a slow clock.
     #[must_use]
     pub fn has_expired(self, created_ms: i64, now_ms: i64) -> bool {
-        let since_ms = created_ms.max(i64::from(self.since_minute) * MINUTE_MS);
-        now_ms.saturating_sub(since_ms) >= i64::from(self.days) * DAY_MS
+        now_ms >= self.expiry_ms(created_ms)
+    }
+
+    /// Returns the time from which [`Self::has_expired`] holds.
+    #[must_use]
+    pub fn expiry_ms(self, created_ms: i64) -> i64 {
+        created_ms.max(i64::from(self.since_minute) * MINUTE_MS).saturating_add(i64::from(self.days) * DAY_MS)
     }
 
     /// Encodes the TTL as the integer that is stored in a child table's hidden tag, [`Ttl::TAG`].

@@ -71,7 +71,13 @@ impl HashRange {
     /// Returns whether the hash of this table name is in the range.
     #[must_use]
     pub fn contains_table(self, name: &str) -> bool {
-        (self.first..=self.last).contains(&crate::hash::table_hash(name))
+        self.contains_hash(crate::hash::table_hash(name))
+    }
+
+    /// Returns whether the hash of a table name is in the range.
+    #[must_use]
+    pub fn contains_hash(self, hash: u32) -> bool {
+        (self.first..=self.last).contains(&hash)
     }
 
     /// Returns the intersection of two ranges, or `None` if they are disjoint.

@@ -17,9 +17,9 @@ use model::{ColumnId, Suid, Value};
 
 use crate::vnode::pair::ReplicationState;
 use crate::vnode::pair::histories::{History, MARGIN};
+use crate::vnode::series::Series;
 use crate::vnode::state::{FIRST_ROW_ID, State};
 use crate::vnode::write::memtable::{MemChunk, as_type};
-use crate::vnode::write::registry::Series;
 use crate::vnode::{Inner, VnodeOptions};
 
 /// A batch (page) of changes replicated from the partner cluster, as read from this vnode's log, with the lookup tables
@@ -37,6 +37,10 @@ pub(crate) struct IncomingPage {
 }
 
 impl IncomingPage {
+    /// Returns the names of the tables that the page may create, change or drop.
+    pub(crate) fn table_names(&self) -> impl Iterator<Item = &str> {
+        self.page.tables.iter().map(|table| table.name.as_str())
+    }
     /// Extracts the batch of replicated changes from an `Apply` or `ApplyChecked` operation. Returns `None` for other
     /// operations.
     pub(crate) fn from_op(change: &ReplicationOp) -> Option<Self> {
@@ -159,7 +163,7 @@ impl State {
         if self.dropped.contains(&theirs.suid) || self.is_stale_incarnation(incoming, theirs.suid, &table.name) {
             return;
         }
-        let known = self.by_name(&table.name).cloned();
+        let known = self.by_name(&table.name).and_then(|known| self.table_to_change(known.sid));
         let yields = self.pairing.as_ref().is_some_and(ReplicationState::partner_wins_ties);
         let joined = known
             .as_ref()
@@ -185,9 +189,11 @@ impl State {
             None if page.hashes.covers(options.hashes()) => None,
             // Limit the delete to the page's hash range. The source's other vgroups send their own deletes, with
             // different versions.
-            None => Some(
-                self.relation(suid).iter().filter(|of| page.hashes.contains_table(&of.name)).map(|of| of.sid).collect(),
-            ),
+            None => {
+                let is_covered =
+                    |sid: &u32| self.by_sid(*sid).is_some_and(|id| page.hashes.contains_hash(id.routing_hash));
+                Some(self.relation(suid).sids().iter().copied().filter(is_covered).collect())
+            }
         };
         self.count_delete(suid);
         self.watchers.record_range(suid, sids.as_deref(), range);

@@ -25,9 +25,9 @@ use crate::vnode::read::view::View;
 use crate::vnode::runs::flush::chunk_sources;
 use crate::vnode::runs::headers::BlockStream;
 use crate::vnode::runs::run::{Block, Run};
+use crate::vnode::series::Series;
 use crate::vnode::state::State;
 use crate::vnode::write::memtable::if_any_set;
-use crate::vnode::write::registry::Series;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
 /// The approximate size of one batch (page) of changes sent to the partner cluster. The receiver splits a batch that is
@@ -225,10 +225,10 @@ impl Vnode {
         while next != RoundPhase::Done && filling.has_capacity() {
             next = match next {
                 _ if !first && pairing.written <= after => RoundPhase::Done,
-                RoundPhase::Tables(sid) => filling.export_tables(sid),
-                RoundPhase::Histories(age) => filling.export_histories(&age),
+                RoundPhase::Tables(sid) => filling.export_tables(sid)?,
+                RoundPhase::Histories(age) => filling.export_histories(&age)?,
                 RoundPhase::Rows(suid, place) => filling.export_rows(suid, place)?,
-                RoundPhase::Deletes(place) => filling.export_deletes(place),
+                RoundPhase::Deletes(place) => filling.export_deletes(place)?,
                 RoundPhase::Done => RoundPhase::Done,
             };
         }
@@ -253,9 +253,9 @@ impl PageBuilder<'_> {
 
     /// Returns what the partner cluster is told about table `name`: its definition and its last DROP. An initial copy
     /// leaves out a local DROP from before the replication link was created.
-    fn describe_table(&mut self, state: &State, name: &str) -> TableState {
-        self.sids.extend(state.by_name(name).map(|series| series.sid));
-        let table = state.table_state(name);
+    fn describe_table(&mut self, state: &State, name: &str, series: Option<&Series>) -> TableState {
+        self.sids.extend(series.map(|series| series.sid));
+        let table = state.table_state(name, series);
         let is_old =
             self.filter.first && table.dropped <= self.filter.after && self.filter.site.originated(table.dropped);
         TableState { dropped: if is_old { 0 } else { table.dropped }, ..table }
@@ -265,41 +265,47 @@ impl PageBuilder<'_> {
     /// receiver can then tell the table's rows and deletes from those of a dropped table with the same name.
     fn add_incarnation(&mut self, state: &State, series: &Series) {
         if self.request.include_tables || state.histories.drop_version(&series.name) > 0 {
-            let table = self.describe_table(state, &series.name);
+            let table = self.describe_table(state, &series.name, Some(series));
             self.add_table(TableState { live: table.live.filter(|_| self.request.include_tables), ..table });
         } else {
             self.sids.push(series.sid);
         }
     }
 
-    fn export_tables(&mut self, from: u32) -> RoundPhase {
+    /// Reads a table, if it exists and is in the requested range of hashes.
+    fn read_table(&self, state: &State, sid: u32) -> Result<Option<Arc<Series>>, Halt> {
+        let id = state.by_sid(sid).filter(|id| self.request.hashes.contains_hash(id.routing_hash));
+        Ok(state.series.read(id.map(|id| id.sid))?.pop())
+    }
+
+    fn export_tables(&mut self, from: u32) -> Result<RoundPhase, Halt> {
         let state = &self.vnode.inner.read().state;
         for sid in from..state.next_sid {
             if !self.has_capacity() {
-                return RoundPhase::Tables(sid);
+                return Ok(RoundPhase::Tables(sid));
             }
             self.bytes += 16 * SKIPPED_ITEM_BYTES;
-            if let Some(series) = state.by_sid(sid).filter(|series| self.request.hashes.contains_table(&series.name)) {
-                let table = self.describe_table(state, &series.name);
+            if let Some(series) = self.read_table(state, sid)? {
+                let table = self.describe_table(state, &series.name, Some(&series));
                 self.add_table(table);
             }
         }
-        RoundPhase::Histories((self.filter.after, String::new()))
+        Ok(RoundPhase::Histories((self.filter.after, String::new())))
     }
 
-    fn export_histories(&mut self, done: &HistoryKey) -> RoundPhase {
+    fn export_histories(&mut self, done: &HistoryKey) -> Result<RoundPhase, Halt> {
         let state = &self.vnode.inner.read().state;
         for (last, name, history) in state.histories.iter_after(done) {
             self.bytes += 16 * SKIPPED_ITEM_BYTES;
             if history.written > self.filter.after && self.request.hashes.contains_table(name) {
-                let table = self.describe_table(state, name);
+                let table = self.describe_table(state, name, state.series.read_named([name])?.pop().as_deref());
                 self.add_table(table);
             }
             if !self.has_capacity() {
-                return RoundPhase::Histories((last, name.to_owned()));
+                return Ok(RoundPhase::Histories((last, name.to_owned())));
             }
         }
-        RoundPhase::Rows(Suid(0), None)
+        Ok(RoundPhase::Rows(Suid(0), None))
     }
 
     fn export_rows(&mut self, from: Suid, mut done: Option<(u32, i64)>) -> Result<RoundPhase, Halt> {
@@ -315,7 +321,7 @@ impl PageBuilder<'_> {
                     break;
                 }
                 let last = picks.sids().pop().zip(picks.keys().pop());
-                self.add_rows(suid, picks, &columns, done);
+                self.add_rows(suid, picks, &columns, done)?;
                 // Rows before the cursor do not count as progress, because the next page would have to skip them again.
                 if last > done {
                     done = last;
@@ -346,7 +352,7 @@ impl PageBuilder<'_> {
         let columns = ScanColumn::distinct(all, self.vnode.options.precision);
         let [from_cursor, after_cursor] = [0, 1].map(|skip| {
             let series = done.map_or(SeriesFilter::All, |(sid, _)| {
-                SeriesFilter::Set(view.list.sids().into_iter().filter(|other| *other >= sid + skip).collect())
+                SeriesFilter::Set(view.list.sids().iter().copied().filter(|other| *other >= sid + skip).collect())
             });
             Arc::new(ScanSpec {
                 columns: columns.clone(),
@@ -369,7 +375,13 @@ impl PageBuilder<'_> {
         Ok((SeriesMerge::new(sources).with_layers(VersionGaps::above(sieve.after)), columns))
     }
 
-    fn add_rows(&mut self, suid: Suid, mut picks: MergedRows, columns: &[ScanColumn], done: Option<(u32, i64)>) {
+    fn add_rows(
+        &mut self,
+        suid: Suid,
+        mut picks: MergedRows,
+        columns: &[ScanColumn],
+        done: Option<(u32, i64)>,
+    ) -> Result<(), Halt> {
         let (sids, keys, versions) = (picks.sids(), picks.keys(), picks.versions());
         let (mut targets, mut ordinals, mut mask) = (Vec::new(), Vec::new(), vec![false; sids.len()]);
         let (vnode, mut start) = (self.vnode, 0);
@@ -381,8 +393,7 @@ impl PageBuilder<'_> {
                 rows.filter(|row| Some((sid, keys[*row])) > done && self.filter.passes(versions[*row])).peekable();
             // Use the current state rather than the view: rows of a table that was dropped since must not be sent
             // together with that DROP.
-            let series = passing.peek().and_then(|_| inner.state.by_sid(sid));
-            let Some(series) = series.filter(|series| self.request.hashes.contains_table(&series.name)) else {
+            let Some(series) = passing.peek().map_or(Ok(None), |_| self.read_table(&inner.state, sid))? else {
                 continue;
             };
             for row in passing {
@@ -392,7 +403,7 @@ impl PageBuilder<'_> {
             targets
                 .push(Target::Create(TableCreation { name: series.name.to_string(), uid: 0, tags: Vec::new() }.into()));
             self.bytes += 16 + series.name.len();
-            self.add_incarnation(&inner.state, series);
+            self.add_incarnation(&inner.state, &series);
         }
         drop(inner);
         self.bytes += sids.len() * SKIPPED_ITEM_BYTES;
@@ -410,6 +421,7 @@ impl PageBuilder<'_> {
                 columns,
             });
         }
+        Ok(())
     }
 
     /// Builds the columns to send to the partner cluster for the rows `picks`, plus a column with their versions. In
@@ -433,7 +445,7 @@ impl PageBuilder<'_> {
     ///
     /// Deletes are sent after all rows. If a row is deleted during the transfer, the row is not sent. The receiver may
     /// have an older version of it, and so still needs the delete.
-    fn export_deletes(&mut self, done: Option<TombstoneKey>) -> RoundPhase {
+    fn export_deletes(&mut self, done: Option<TombstoneKey>) -> Result<RoundPhase, Halt> {
         let (vnode, sieve) = (self.vnode, VersionFilter { first: false, ..self.filter });
         let all: Vec<_> = {
             let state = &vnode.inner.read().state;
@@ -448,21 +460,20 @@ impl PageBuilder<'_> {
         places.sort_unstable();
         let state = &vnode.inner.read().state;
         for place @ (suid, sid, min, max, version) in places {
-            let series =
-                sid.map(|sid| state.by_sid(sid).filter(|series| self.request.hashes.contains_table(&series.name)));
-            if !matches!(series, Some(None)) {
-                if let Some(series) = series.flatten().filter(|series| self.sids.last() != Some(&series.sid)) {
+            let series = sid.map_or(Ok(None), |sid| self.read_table(state, sid))?;
+            if sid.is_none() || series.is_some() {
+                if let Some(series) = series.as_ref().filter(|series| self.sids.last() != Some(&series.sid)) {
                     self.add_incarnation(state, series);
                 }
-                let table = series.flatten().map(|series| series.name.to_string());
+                let table = series.map(|series| series.name.to_string());
                 self.bytes += 40 + table.as_ref().map_or(0, String::len);
                 self.output.page.deletes.push(Delete { suid, table, range: TimeRange { min, max }, version });
             }
             if !self.has_capacity() {
-                return RoundPhase::Deletes(Some(place));
+                return Ok(RoundPhase::Deletes(Some(place)));
             }
         }
-        RoundPhase::Done
+        Ok(RoundPhase::Done)
     }
 }
 

@@ -10,8 +10,8 @@ use model::replication::pair::{LiveTable, TableState};
 use model::{ColumnId, Value};
 use serde::{Deserialize, Serialize};
 
+use crate::vnode::series::Series;
 use crate::vnode::state::State;
-use crate::vnode::write::registry::Series;
 
 /// The time that a table's [`History`] is kept after both clusters have its changes: one minute, as a difference of
 /// versions. Changes that the partner sent before it learned of a DROP may still be in flight. The history is needed to
@@ -151,8 +151,8 @@ impl State {
     }
 
     /// Returns the replicated state of a table name: its last DROP, and the table if it exists.
-    pub(super) fn table_state(&self, name: &str) -> TableState {
-        let living = self.by_name(name).map(|series| self.live_table(series));
+    pub(super) fn table_state(&self, name: &str, series: Option<&Series>) -> TableState {
+        let living = series.map(|series| self.live_table(series));
         TableState { name: name.to_owned(), dropped: self.histories.drop_version(name), live: living }
     }
 }

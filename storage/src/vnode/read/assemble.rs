@@ -170,25 +170,25 @@ fn all_absent(wanted: &ScanColumn, rows: usize) -> Cells {
 /// Builds a column whose value depends only on the row's series, such as a tag. `sids` has each row's series id.
 /// `values` is called once, without consecutive duplicates (`[7, 9]` for `[7, 7, 9]`), and its results are repeated to
 /// match the rows.
-pub(crate) fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) -> ArrayRef {
+pub(crate) fn per_series<E>(sids: &[u32], values: impl FnOnce(&[u32]) -> Result<ArrayRef, E>) -> Result<ArrayRef, E> {
     let runs = split_runs(sids);
     let runs = || runs.iter().copied();
     let distinct: Vec<u32> = runs().map(|run| run[0]).collect();
-    let values = values(&distinct);
+    let values = values(&distinct)?;
     if distinct.len() == sids.len() {
-        return values;
+        return Ok(values);
     }
     if *values.data_type() == Arrow::Utf8
         && let Some(repeated) = repeat_texts(values.as_string(), runs().map(<[u32]>::len), sids.len())
     {
-        return Arc::new(repeated);
+        return Ok(Arc::new(repeated));
     }
     let mut indices: Vec<u32> = Vec::with_capacity(sids.len());
     for (at, run) in runs().enumerate() {
         indices.extend(std::iter::repeat_n(at as u32, run.len()));
     }
     let indices = arrow::array::UInt32Array::from(indices);
-    arrow::compute::take(&values, &indices, None).expect("every index refers to a distinct sid")
+    Ok(arrow::compute::take(&values, &indices, None).expect("every index refers to a distinct sid"))
 }
 
 /// Splits series ids into runs of equal ones, comparing whole vectors where it can.
@@ -235,6 +235,10 @@ fn repeat_texts(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn per_series(sids: &[u32], values: impl FnOnce(&[u32]) -> ArrayRef) -> ArrayRef {
+        super::per_series(sids, |distinct| Ok::<_, ()>(values(distinct))).unwrap()
+    }
 
     #[test]
     fn integers_of_different_widths_are_interleaved() {

@@ -220,7 +220,7 @@ impl Vnode {
         let answer = kept.build_result(prepared, request);
         let bytes = kept.columns.iter().map(CachedColumn::bytes).sum();
         *slot = kept.memory.resize(bytes).then_some(kept);
-        Ok(answer)
+        answer.transpose()
     }
 }
 
@@ -323,7 +323,7 @@ impl CacheEntry {
 
     /// Builds the result from the cache. Returns `None` if a table's newest row is after the requested time range. The
     /// query then needs an older row, which is not cached.
-    fn build_result(&self, prepared: &ScanInput, request: &AggregateRequest) -> Option<RecordBatch> {
+    fn build_result(&self, prepared: &ScanInput, request: &AggregateRequest) -> Option<Result<RecordBatch, Halt>> {
         let TimeRange { min, max } = request.rows.range;
         let newest = &self.columns[0];
         let sids: Vec<u32> =
@@ -333,10 +333,10 @@ impl CacheEntry {
         }
         let schema = request.schema();
         if sids.is_empty() {
-            return Some(RecordBatch::new_empty(schema));
+            return Some(Ok(RecordBatch::new_empty(schema)));
         }
         let (relation, tables) = (&request.rows.relation, prepared.tables());
-        let mut columns: Vec<ArrayRef> = Vec::with_capacity(schema.fields().len());
+        let mut columns = Vec::with_capacity(schema.fields().len());
         for key in &request.series {
             columns.push(match key {
                 SeriesKey::Tag(id) => tables.tags(&sids, *id, relation, request.rows.precision),
@@ -355,12 +355,12 @@ impl CacheEntry {
                 (sids, rows) = (&newest, 1);
             }
             let key = |sid: &u32| column.key(*sid).filter(|key| *key >= min);
-            columns.push(Arc::new(sids.iter().map(key).collect::<Int64Array>()));
+            columns.push(Ok(Arc::new(sids.iter().map(key).collect::<Int64Array>())));
             let wanted = schema.field(columns.len()).data_type();
             // The column may have been altered to a wider type since it was cached.
-            columns.push(as_type(&column.cells(sids, min), wanted));
+            columns.push(Ok(as_type(&column.cells(sids, min), wanted)));
         }
-        Some(batch(&schema, columns, rows))
+        Some(columns.into_iter().collect::<Result<_, _>>().map(|columns| batch(&schema, columns, rows)))
     }
 }
 

@@ -9,9 +9,9 @@ use model::write::WriteColumn;
 use model::write::{Change, Keys, Overlay, RowBatch, Tables, UNCOMMITTED_ROW_ID};
 
 use crate::vnode::read::view::View;
+use crate::vnode::series::{Series, SeriesId};
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
-use crate::vnode::write::registry::Series;
 
 /// A transaction's uncommitted changes, converted to memtable chunks and tombstones so that its own scans can merge
 /// them with the stored data.
@@ -62,7 +62,7 @@ struct Builder<'a> {
 pub(crate) fn build(
     view: &View,
     overlay: &Overlay,
-    named: &[Option<Arc<Series>>],
+    named: &[Option<SeriesId>],
     is_ours: &dyn Fn(&str) -> bool,
 ) -> OverlayData {
     let known = names(overlay, view.suid).into_iter().zip(named).filter_map(|(name, series)| {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array, PrimitiveArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array};
+use arrow::array::{ArrayRef, Int64Array, PrimitiveArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use model::scan::{
     ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, column_bytes,
@@ -23,10 +23,10 @@ use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::time_merge::TimeMerge;
 use crate::vnode::read::top::TopScan;
 use crate::vnode::read::view::View;
+use crate::vnode::series::source::{TableSource, read_column};
+use crate::vnode::series::{self, SeriesList, TableAttribute};
 use crate::vnode::tombstones::Tombstones;
-use crate::vnode::values::array_of;
 use crate::vnode::watchers::change_set::{ChangeSet, merge_ranges};
-use crate::vnode::write::registry::{self, SeriesList};
 use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 
 /// The lower bound for a scan's batch size in rows, which is otherwise reduced for wide rows to limit the bytes per
@@ -54,7 +54,7 @@ impl Vnode {
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
             ScanRequest::Aggregate(request) => self.aggregate(request)?,
             ScanRequest::Keyed(request) => Box::new(self.scan_keys(request)?),
-            ScanRequest::Watchers(query) => Box::new(self.query_watchers(&query).into_iter().map(Ok)),
+            ScanRequest::Watchers(query) => Box::new(self.query_watchers(&query)?.into_iter().map(Ok)),
             ScanRequest::Taken(request) => Box::new(self.scan_taken(request)),
         };
         Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
@@ -90,7 +90,7 @@ impl Vnode {
             Series::Named(list) => {
                 let stored = named[of_overlay..].iter().flatten().filter(|series| series.suid == suid);
                 let held = overlaid.tables.iter().filter(|table| list.iter().any(|name| **name == *table.name));
-                let mut sids: Vec<u32> = stored.chain(held).map(|series| series.sid).collect();
+                let mut sids: Vec<u32> = stored.map(|id| id.sid).chain(held.map(|series| series.sid)).collect();
                 sids.sort_unstable();
                 sids.dedup();
                 SeriesFilter::Set(sids.into())
@@ -187,7 +187,7 @@ impl ScanInput {
     pub(crate) fn list_series(&self, series: &SeriesFilter) -> Vec<u32> {
         match series {
             SeriesFilter::All => {
-                let mut sids = self.view.list.sids();
+                let mut sids = self.view.list.sids().to_vec();
                 sids.extend(self.overlay.tables.iter().map(|series| series.sid));
                 sids
             }
@@ -233,31 +233,33 @@ enum Merge {
 /// Looks up the names and tags of the tables in a scan, both stored and uncommitted.
 pub(crate) struct TableLookup {
     stored: SeriesList,
-    uncommitted: Vec<Arc<registry::Series>>,
+    uncommitted: Vec<Arc<series::Series>>,
 }
 
 impl TableLookup {
-    fn get(&self, sid: u32) -> Option<&Arc<registry::Series>> {
-        self.stored.get(sid).or_else(|| self.uncommitted.iter().find(|series| series.sid == sid))
+    fn read(&self, attribute: &TableAttribute, sids: &[u32]) -> Result<ArrayRef, Halt> {
+        let uncommitted = |sid| self.uncommitted.iter().find(|series| series.sid == sid).map(TableSource::Memory);
+        let find = |sid: &u32| {
+            self.stored.get(*sid).or_else(|| uncommitted(*sid)).expect("a scan returns only its own tables")
+        };
+        per_series(sids, |distinct| read_column(attribute, distinct.iter().map(find)))
     }
 
     /// Returns the value of tag `id` for each row, given the rows' sids.
-    pub(crate) fn tags(&self, sids: &[u32], id: ColumnId, relation: &Relation, precision: Precision) -> ArrayRef {
-        per_series(sids, |distinct| {
-            let tag =
-                relation.tags.iter().find(|tag| tag.id == id).expect("the tag was checked when the schema was built");
-            let null = model::Value::Null;
-            let value = |sid: &u32| self.get(*sid).map_or(&null, |series| series.tag(id));
-            array_of(tag.data_type, precision, distinct.iter().map(value))
-        })
+    pub(crate) fn tags(
+        &self,
+        sids: &[u32],
+        id: ColumnId,
+        relation: &Relation,
+        precision: Precision,
+    ) -> Result<ArrayRef, Halt> {
+        let tag = relation.tags.iter().find(|tag| tag.id == id).expect("the tag was checked when the schema was built");
+        self.read(&TableAttribute::Tag(id, tag.data_type, precision), sids)
     }
 
     /// Returns the table name for each row, given the rows' sids.
-    pub(crate) fn names(&self, sids: &[u32]) -> ArrayRef {
-        per_series(sids, |distinct| {
-            let name = |sid: &u32| self.get(*sid).map_or("", |series| &*series.name);
-            Arc::new(StringArray::from_iter_values(distinct.iter().map(name)))
-        })
+    pub(crate) fn names(&self, sids: &[u32]) -> Result<ArrayRef, Halt> {
+        self.read(&TableAttribute::Name, sids)
     }
 }
 
@@ -353,7 +355,7 @@ impl RowsScan {
         if self.left > 0 && self.batches.is_power_of_two() {
             self.prepared.view.restrict_to(self.steps.pending_range());
         }
-        let rows = self.assemble(&picks);
+        let rows = self.assemble(&picks)?;
         let bytes: usize = rows.columns().iter().map(column_bytes).sum();
         if let Some(width) = bytes.checked_div(picks.rows) {
             self.step = BATCH_ROWS_MAX.min(BATCH_BYTES / width.max(1)).max(BATCH_ROWS_MIN);
@@ -379,24 +381,24 @@ impl RowsScan {
         rows.retain(&keys.mask(&arrays));
     }
 
-    fn assemble(&self, picks: &MergedRows) -> RecordBatch {
+    fn assemble(&self, picks: &MergedRows) -> Result<RecordBatch, Halt> {
         let needs_sids = self.output.iter().any(|output| !matches!(output, Output::Column(_)));
         let sids = if needs_sids { picks.sids() } else { Vec::new() };
-        let columns = self.output.iter().map(|output| self.column(*output, picks, &sids)).collect();
-        batch(&self.schema, columns, picks.rows)
+        let columns = self.output.iter().map(|output| self.column(*output, picks, &sids)).collect::<Result<_, _>>()?;
+        Ok(batch(&self.schema, columns, picks.rows))
     }
 
-    fn column(&self, output: Output, picks: &MergedRows, sids: &[u32]) -> ArrayRef {
-        match output {
+    fn column(&self, output: Output, picks: &MergedRows, sids: &[u32]) -> Result<ArrayRef, Halt> {
+        Ok(match output {
             Output::Column(ColumnId::KEY) => key_array(picks.keys(), &self.relation, self.precision),
             Output::Column(id) => match self.wanted.columns.iter().position(|want| want.id == id) {
                 Some(at) => picks.column(at, &self.wanted.columns[at]).values,
                 None => panic!("{} has no column {id}", self.relation.name),
             },
-            Output::Tag(id) => self.tables.tags(sids, id, &self.relation, self.precision),
-            Output::TableName => self.tables.names(sids),
+            Output::Tag(id) => self.tables.tags(sids, id, &self.relation, self.precision)?,
+            Output::TableName => self.tables.names(sids)?,
             Output::Sid => Arc::new(UInt32Array::from(sids.to_vec())),
-        }
+        })
     }
 }
 

@@ -29,6 +29,11 @@ impl TagIndex {
         Self { entries }
     }
 
+    /// Returns the memory of the index.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of_val(&*self.entries)
+    }
+
     /// Returns the ascending positions of the tables whose tag may have one of `hashes`, or `None` if there are more
     /// than `limit` matches.
     pub(crate) fn find_candidates(&self, hashes: &[u64], limit: usize) -> Option<Vec<u32>> {

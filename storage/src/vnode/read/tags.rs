@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use model::Sid;
 use model::scan::{Series, TagFilter, TagsRequest};
 
 use crate::halt::Halt;
 use crate::vnode::read::key_set::hash_rows;
 use crate::vnode::read::scan::batch;
+use crate::vnode::series::source::read_column;
+use crate::vnode::series::{SeriesPart, TableAttribute};
 use crate::vnode::values::array_of;
-use crate::vnode::write::registry::{self, SeriesPart, TableAttribute};
-use crate::vnode::{BATCH_ROWS_MAX, Vnode};
+use crate::vnode::{SeriesMemory, Vnode};
 
 /// A lookup is used if it finds at most one in this many tables. Otherwise all are returned, which needs no copy.
 const SELECTIVITY_MIN: usize = 16;
@@ -28,21 +30,19 @@ impl Vnode {
             _ => Vec::new(),
         };
         let (view, named) = self.view_with_tables(suid, &names);
-        let mut pieces: Vec<TagsBatch> = match &request.series {
-            Series::All => {
-                let lookups: Vec<_> = filters.iter().filter_map(|filter| TagLookup::new(&request, filter)).collect();
-                view.list.parts().iter().filter_map(|part| TagsBatch::look_up(part, &lookups)).collect()
-            }
-            Series::Sids(sids) => {
-                view.list.locate(sids).map(|(part, places)| TagsBatch::select(part, places)).collect()
-            }
+        let select =
+            |sids: &[Sid]| view.list.locate(sids).map(|(part, places)| TagsBatch::select(part, places)).collect();
+        let pieces: Vec<TagsBatch> = match &request.series {
+            Series::All => view.list.parts().iter().map(TagsBatch::whole).collect(),
+            Series::Sids(sids) => select(sids),
             Series::Named(_) => {
-                let mut tables: Vec<_> = named.into_iter().flatten().filter(|series| series.suid == suid).collect();
-                tables.sort_by_key(|series| series.sid);
-                tables.dedup_by_key(|series| series.sid);
-                tables.chunks(BATCH_ROWS_MAX).map(|some| TagsBatch::Few(some.to_vec())).collect()
+                let mut sids: Vec<Sid> = named.into_iter().flatten().map(|id| Sid(id.sid)).collect();
+                sids.sort_unstable();
+                sids.dedup();
+                select(&sids)
             }
         };
+        let lookups: Vec<_> = filters.iter().filter_map(|filter| TagLookup::new(&request, filter)).collect();
         let schema = request.schema();
         let mut columns = vec![TableAttribute::Sid];
         if !request.bare {
@@ -50,12 +50,14 @@ impl Vnode {
         }
         let tags = request.tags.iter().filter_map(|id| request.relation.tags.iter().find(|tag| tag.id == *id));
         columns.extend(tags.map(|tag| TableAttribute::Tag(tag.id, tag.data_type, request.precision)));
-        pieces.reverse();
-        std::iter::from_fn(move || {
-            let piece = pieces.pop()?;
-            let arrays: Vec<ArrayRef> = columns.iter().map(|known| piece.column(known)).collect();
-            Some(Ok(batch(&schema, arrays, piece.len())))
-        })
+        let memory = Arc::clone(self.env.series());
+        let read = move |piece: TagsBatch| {
+            let Some(piece) = piece.look_up(&lookups, &memory)? else { return Ok(None) };
+            let arrays =
+                columns.iter().map(|attribute| piece.column(attribute, &memory)).collect::<Result<_, Halt>>()?;
+            Ok(Some(batch(&schema, arrays, piece.len())))
+        };
+        pieces.into_iter().map(read).filter_map(Result::transpose)
     }
 }
 
@@ -75,58 +77,49 @@ impl TagLookup {
 }
 
 /// The tables that form one batch of a tag scan.
-enum TagsBatch {
-    Whole(Arc<SeriesPart>),
-    /// A subset of a group of tables ([`SeriesPart`]), given as indices into that group.
-    Some(Arc<SeriesPart>, UInt32Array),
-    Few(Vec<Arc<registry::Series>>),
+struct TagsBatch {
+    part: Arc<SeriesPart>,
+    /// The indexes of the tables in the part, or `None` for all.
+    places: Option<UInt32Array>,
 }
 
 impl TagsBatch {
-    /// Builds a batch of the tables of `part` that the most selective of `lookups` finds. Returns `None` if it is empty.
-    fn look_up(part: &Arc<SeriesPart>, lookups: &[TagLookup]) -> Option<Self> {
-        let (mut best, mut limit) = (None, part.sids().len().div_ceil(SELECTIVITY_MIN));
+    fn whole(part: &Arc<SeriesPart>) -> Self {
+        Self { part: Arc::clone(part), places: None }
+    }
+
+    fn select(part: &Arc<SeriesPart>, places: Vec<u32>) -> Self {
+        Self { part: Arc::clone(part), places: (places.len() < part.sids().len()).then(|| places.into()) }
+    }
+
+    /// Narrows a whole part to the tables that the most selective of `lookups` finds. Returns `None` if there are none.
+    fn look_up(mut self, lookups: &[TagLookup], memory: &Arc<SeriesMemory>) -> Result<Option<Self>, Halt> {
+        if self.places.is_some() {
+            return Ok(Some(self));
+        }
+        let mut limit = self.len().div_ceil(SELECTIVITY_MIN);
         for lookup in lookups {
-            match part.index(&lookup.tag).find_candidates(&lookup.hashes, limit) {
-                Some(positions) if positions.is_empty() => return None,
-                Some(positions) => (limit, best) = (positions.len(), Some(positions)),
+            match self.part.index(&lookup.tag, memory)?.find_candidates(&lookup.hashes, limit) {
+                Some(places) if places.is_empty() => return Ok(None),
+                Some(places) => (limit, self.places) = (places.len(), Some(places.into())),
                 None => {}
             }
         }
-        Some(match best {
-            Some(positions) => Self::Some(Arc::clone(part), positions.into()),
-            None => Self::Whole(Arc::clone(part)),
-        })
-    }
-
-    /// Builds a batch of the tables at the indices `places` in `part`. A small selection reads its tags directly from
-    /// the tables. It avoids the cached tag columns, which might first have to be built for all tables in `part`.
-    fn select(part: &Arc<SeriesPart>, places: Vec<u32>) -> Self {
-        if places.len() == part.sids().len() {
-            Self::Whole(Arc::clone(part))
-        } else if places.len() * 16 < part.sids().len() {
-            Self::Few(places.iter().map(|place| Arc::clone(&part.series()[*place as usize])).collect())
-        } else {
-            Self::Some(Arc::clone(part), places.into())
-        }
+        Ok(Some(self))
     }
 
     fn len(&self) -> usize {
-        match self {
-            Self::Whole(part) => part.sids().len(),
-            Self::Some(_, places) => places.len(),
-            Self::Few(tables) => tables.len(),
-        }
+        self.places.as_ref().map_or(self.part.sids().len(), UInt32Array::len)
     }
 
-    fn column(&self, known: &TableAttribute) -> ArrayRef {
-        match self {
-            Self::Whole(part) => part.column(known),
-            Self::Some(part, places) => {
-                arrow::compute::take(&part.column(known), places, None).expect("the indices are inside the part")
-            }
-            Self::Few(tables) => known.column(tables),
+    fn column(&self, attribute: &TableAttribute, memory: &Arc<SeriesMemory>) -> Result<ArrayRef, Halt> {
+        let Some(places) = &self.places else { return self.part.column(attribute, memory) };
+        // A few tables are read directly, because the column might first have to be built for all.
+        if places.len() * SELECTIVITY_MIN < self.part.sids().len() {
+            return read_column(attribute, places.values().iter().map(|place| self.part.source(*place as usize)));
         }
+        Ok(arrow::compute::take(&self.part.column(attribute, memory)?, places, None)
+            .expect("the indexes are inside the part"))
     }
 }
 
@@ -136,14 +129,14 @@ mod tests {
 
     use super::*;
     use crate::codec::native_values;
-    use crate::vnode::write::registry::SeriesList;
+    use crate::vnode::series::{self, SeriesList};
 
     const DEVICE: ColumnId = ColumnId(8);
     const REGION: ColumnId = ColumnId(9);
 
     fn put_table(list: &mut SeriesList, sid: u32, device: Value) {
         let tags = vec![(REGION, Value::Int((sid % 2).into()))];
-        let mut series = registry::Series { sid, suid: Suid(1), uid: 0, name: "t".into(), tags, created_ms: 0 };
+        let mut series = series::Series { sid, suid: Suid(1), uid: 0, name: "t".into(), tags, created_ms: 0 };
         series.set_tag(DEVICE, device);
         list.put(Arc::new(series));
     }
@@ -154,8 +147,11 @@ mod tests {
             hashes: hash_rows(&[Arc::new(arrow::array::Int64Array::from(values.to_vec()))]),
         };
         let lookups: Vec<_> = filters.iter().map(to_lookup).collect();
-        let batches = list.parts().iter().filter_map(|part| TagsBatch::look_up(part, &lookups));
-        batches.flat_map(|batch| native_values::<u32>(&batch.column(&TableAttribute::Sid)).to_vec()).collect()
+        let memory = SeriesMemory::new(1 << 20);
+        let batches = list.parts().iter().filter_map(|part| TagsBatch::whole(part).look_up(&lookups, &memory).unwrap());
+        batches
+            .flat_map(|batch| native_values::<u32>(&batch.column(&TableAttribute::Sid, &memory).unwrap()).to_vec())
+            .collect()
     }
 
     #[test]

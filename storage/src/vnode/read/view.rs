@@ -16,9 +16,9 @@ use crate::vnode::runs::flush::chunk_sources;
 use crate::vnode::runs::headers::HeaderReader;
 use crate::vnode::runs::index::{RunIndex, TimeSlice};
 use crate::vnode::runs::run::{Block, Run, RunSource};
+use crate::vnode::series::{SeriesId, SeriesList};
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
-use crate::vnode::write::registry::{Series, SeriesList};
 
 /// A snapshot of one relation's tables, tombstones, memtable chunks and runs.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ impl Vnode {
     }
 
     /// Takes a snapshot of a relation, and looks up the tables with the given `names` at the same instant.
-    pub(crate) fn view_with_tables(&self, suid: Suid, names: &[&str]) -> (View, Vec<Option<Arc<Series>>>) {
+    pub(crate) fn view_with_tables(&self, suid: Suid, names: &[&str]) -> (View, Vec<Option<SeriesId>>) {
         let inner = self.inner.read();
         let frozen = inner.frozen.iter().flat_map(|frozen| frozen.chunks(suid));
         let chunks = frozen.chain(inner.active.chunks(suid)).cloned().collect();
@@ -68,7 +68,7 @@ impl Vnode {
             deletes: inner.state.delete_count(suid),
             has_dropped_tables: inner.state.has_dropped_tables(suid),
         };
-        let named = names.iter().map(|name| inner.state.by_name(name).cloned()).collect();
+        let named = names.iter().map(|name| inner.state.by_name(name).copied()).collect();
         (view, named)
     }
 }
@@ -83,7 +83,7 @@ pub(crate) type RunBlocks = (Arc<Run>, Vec<Arc<Block>>);
 impl View {
     /// Returns a filter that selects every existing table of the relation.
     pub(crate) fn all_series(&self) -> SeriesFilter {
-        if self.has_dropped_tables { SeriesFilter::Set(self.list.sids().into()) } else { SeriesFilter::All }
+        if self.has_dropped_tables { SeriesFilter::Set(self.list.sids()) } else { SeriesFilter::All }
     }
 
     /// Estimates the number of rows that the runs hold in `range`.

@@ -265,10 +265,12 @@ impl Vnode {
         let suids: BTreeSet<Suid> =
             runs.iter().flat_map(|run| run.header.relations.iter().map(|(suid, ..)| *suid)).collect();
         let relation = |suid: Suid| {
-            let gone = inner.unflushed_drops(suid);
             let series = if inner.state.has_dropped_tables(suid) {
-                let live = inner.state.relation(suid).iter().map(|series| series.sid).collect::<BTreeSet<u32>>();
-                SeriesFilter::Set(live.union(&gone).copied().collect())
+                let (live, mut kept) =
+                    (inner.state.relation(suid).sids(), inner.unflushed_drops(suid).collect::<Vec<_>>());
+                kept.extend_from_slice(&live);
+                kept.sort();
+                SeriesFilter::Set(kept.into())
             } else {
                 SeriesFilter::All
             };
@@ -474,7 +476,7 @@ impl Inner {
         let dead = |suid: Suid| {
             let dropped = self.state.dropped.contains(&suid)
                 && !self.state.dirty.dropped.contains(&suid)
-                && self.unflushed_drops(suid).is_empty();
+                && self.unflushed_drops(suid).next().is_none();
             dropped || self.is_fully_deleted(run, suid, self.durable_clock)
         };
         header.relations.iter().filter(|(suid, ..)| !dead(*suid)).map(|(.., bytes)| bytes).sum()

@@ -99,7 +99,8 @@ impl Vnode {
         fail::fail_point!("flush.ingested", |_| std::process::abort());
         self.halt_on_error(runs.iter().try_for_each(|run| preload_headers(run)))?;
         let written: Vec<(i32, u32)> = runs.iter().map(|run| (run.bucket, run.number)).collect();
-        self.halt_on_error(self.store.write_meta(frozen.changes.encode(&self.options, &written)))?;
+        let (batch, pages) = self.halt_on_error(frozen.changes.encode(&self.options, &self.store, &written))?;
+        self.halt_on_error(self.store.write_meta(batch))?;
         fail::fail_point!("flush.meta_written", |_| std::process::abort());
         let bytes: u64 = files.iter().map(|file| file.bytes).sum();
         let memory = frozen.memtable.bytes as u64;
@@ -108,6 +109,8 @@ impl Vnode {
             let mut inner = self.inner.write();
             inner.frozen = None;
             inner.frozen_drops.clear();
+            pages.iter().for_each(|page| inner.state.series.install_page(page));
+            self.series_usage.update(&inner.state.series);
             (inner.durable_clock, inner.durable_horizon) = (frozen.clock, frozen.horizon);
             inner.durable_membership = frozen.membership;
             let inner = &mut *inner;
@@ -138,10 +141,10 @@ impl Vnode {
         inner.next_run += 1;
         let state = &mut inner.state;
         let relation = |suid: &Suid| {
-            let sids = || state.relation(*suid).sids().into();
+            let sids = || state.relation(*suid).sids();
             let relation = FrozenRelation {
                 plain_bucket: state.row_ids.contains_key(suid).then(|| {
-                    let series = state.relation(*suid).sids().first().and_then(|sid| state.by_sid(*sid));
+                    let series = sids().first().and_then(|sid| state.series.resident(*sid));
                     series.map_or(PLAIN_BUCKET, |series| plain_bucket_of(&series.name, series.sid))
                 }),
                 series: if state.has_dropped_tables(*suid) { SeriesFilter::Set(sids()) } else { SeriesFilter::All },
@@ -150,7 +153,8 @@ impl Vnode {
             (*suid, relation)
         };
         let relations = memtable.relations.keys().map(relation).collect();
-        let changes = meta::take_changes(state);
+        let paging_threshold = self.env.series().paging_threshold(&state.series, &self.options);
+        let changes = meta::take_changes(state, paging_threshold);
         let (position, membership, clock) = (state.applied, state.membership.clone(), state.clock);
         Some(FrozenMemtable {
             memtable,

@@ -270,7 +270,8 @@ impl Run {
         Ok(stored.as_ref().is_none_or(|(stored, _)| stored.contains_any(sids)))
     }
 
-    fn read_series(&self) -> Result<SeriesSet, Halt> {
+    /// Reads the set of series that have rows in the run.
+    pub(crate) fn read_series(&self) -> Result<SeriesSet, Halt> {
         if let Some(bytes) = self.store.get(&keys::kind_prefix(self.bucket, self.number, keys::KIND_SERIES))? {
             return SeriesSet::decode(&bytes)
                 .ok_or_else(|| Halt::corrupt(format!("{}: could not decode the list of series", self.place)));

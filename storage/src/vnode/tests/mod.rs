@@ -9,6 +9,7 @@ mod concurrency;
 mod crash;
 mod history;
 mod keyed;
+mod pages;
 mod pairs;
 mod random;
 mod restoring;
@@ -73,7 +74,11 @@ fn relation(suid: u32, kind: RelationKind) -> Arc<Relation> {
 }
 
 fn options() -> VnodeOptions {
+    let columns = super::ColumnOptions::default();
+    columns.set_feature_level(model::feature_level::NEWEST);
     VnodeOptions {
+        columns,
+        unpaged_tables_max: 2,
         duration_ticks: 100,
         merge_trigger: 3,
         maxrows: 128,

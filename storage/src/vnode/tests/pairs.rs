@@ -159,7 +159,7 @@ impl TestPair {
         };
         let kinds: [fn(i32) -> Cell; 3] = [Cell::Int, |x| Cell::Text(format!("x{x}")), |x| Cell::Float(x.into())];
         let rows: Vec<[Cell; 3]> = keys.iter().map(|_| kinds.map(&mut cell)).collect();
-        let is_new = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name))[0].is_none();
+        let is_new = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name)).unwrap()[0].is_none();
         let write = chunk(SUID, vec![Target::Create(creation(&name, tag).into())], Vec::new(), keys.clone(), &rows);
         let version = self.apply(at, 7, write).expect("written");
         let table = self.sides[at].drops.incarnation(&name);
@@ -176,7 +176,9 @@ impl TestPair {
     /// Makes a random client change to an existing table: a delete, a tag update or a drop.
     fn change(&mut self, at: usize, drops: bool) {
         let (name, suid) = (format!("t{}", self.random.random_range(0..5)), Suid(SUID));
-        let Some(table) = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name)).remove(0) else { return };
+        let Some(table) = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name)).unwrap().remove(0) else {
+            return;
+        };
         let (min, tag) = (self.random.random_range(90..105), self.random.random_range(0..1000));
         let range = TimeRange { min, max: min + self.random.random_range(0..6) };
         let incarnation = self.sides[at].drops.incarnation(&name);
@@ -325,7 +327,7 @@ impl TestPair {
         assert_eq!(one, other, "the two sides");
         let tables = |side: &Side| {
             let names: Vec<String> = (0..5).map(|table| format!("t{table}")).collect();
-            side.bench.vnode().lookup(&names).into_iter().map(|of| of.map(|of| of.tags)).collect::<Vec<_>>()
+            side.bench.vnode().lookup(&names).unwrap().into_iter().map(|of| of.map(|of| of.tags)).collect::<Vec<_>>()
         };
         assert_eq!(tables(&self.sides[0]), tables(&self.sides[1]), "their tables");
         for side in &mut self.sides {

@@ -164,7 +164,7 @@ fn operation(bench: &TestVnode, rows: &[Row], fresh: bool) -> Operation {
     let mut ordinals = Vec::new();
     for (table, ..) in rows {
         let at = seen.iter().position(|other| other == table).unwrap_or_else(|| {
-            let known = bench.vnode().lookup(&[name(*table)]).remove(0).filter(|_| !fresh);
+            let known = bench.vnode().lookup(&[name(*table)]).unwrap().remove(0).filter(|_| !fresh);
             targets.push(match known {
                 Some(info) => Target::Existing { uid: info.uid, sid: info.sid },
                 None => Target::Create(creation(&name(*table), *table as i64).into()),

@@ -177,7 +177,7 @@ impl Runner {
         names.dedup();
         let mut targets = Vec::new();
         for name in &names {
-            targets.push(match self.bench.vnode().lookup(&[(*name).to_owned()]).remove(0) {
+            targets.push(match self.bench.vnode().lookup(&[(*name).to_owned()]).unwrap().remove(0) {
                 Some(info) if by_sid => Target::Existing { uid: info.uid, sid: info.sid },
                 _ => Target::Create(creation(name, 0).into()),
             });
@@ -349,7 +349,7 @@ impl Runner {
             "scan" | "last" | "newest" | "tags" | "stats" => return self.read(&command.name, &mut args),
             "lookup" => {
                 let names: Vec<String> = positions(&mut args).into_iter().map(str::to_owned).collect();
-                let found = vnode.lookup(&names).into_iter().zip(&names).map(|(info, name)| match info {
+                let found = vnode.lookup(&names).unwrap().into_iter().zip(&names).map(|(info, name)| match info {
                     Some(info) => format!("{name}: {} {} tags {:?}\n", info.suid, info.sid, info.tags),
                     None => format!("{name}: none\n"),
                 });

@@ -8,7 +8,7 @@ use model::TimeRange;
 use model::fast_hash::FastHashState;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::vnode::write::registry::Series;
+use crate::vnode::series::Series;
 
 /// The most ranges of one table. A further one merges the nearest two.
 const RANGES_MAX: usize = 4;

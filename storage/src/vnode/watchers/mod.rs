@@ -13,8 +13,8 @@ use model::watch::{Round, RunnerFailure, WatchAction, WatchOp, WatcherId};
 use model::{Suid, TimeRange};
 use serde::{Deserialize, Serialize};
 
+use crate::vnode::series::Series;
 use crate::vnode::write::memtable::MemChunk;
-use crate::vnode::write::registry::Series;
 use change_set::{ChangeSet, ChangedRange, RangeList};
 
 /// The state of one stream or consumer group.

@@ -5,9 +5,11 @@ use model::TimeRange;
 use model::watch::{PollOptions, Round, SliceLimits, TableChange, WatchQuery, WatcherId, WatcherSummary, encode_items};
 
 use super::change_set::{ChangedRange, RangeList, merge_ranges};
+use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::read::view::View;
-use crate::vnode::write::registry::Series;
+use crate::vnode::series::Series;
+use crate::vnode::series::source::read_tables;
 
 impl Vnode {
     /// Lists the watchers with their epochs.
@@ -16,8 +18,8 @@ impl Vnode {
         self.inner.read().state.watchers.by_id.iter().map(|(id, watcher)| (id.clone(), watcher.epoch)).collect()
     }
 
-    pub(crate) fn query_watchers(&self, query: &WatchQuery) -> Vec<RecordBatch> {
-        match query {
+    pub(crate) fn query_watchers(&self, query: &WatchQuery) -> Result<Vec<RecordBatch>, Halt> {
+        Ok(match query {
             WatchQuery::List(source) => {
                 let ids = self.list_watchers().into_iter().filter(|(id, _)| id.source == *source);
                 encode_items(
@@ -25,8 +27,8 @@ impl Vnode {
                 )
             }
             WatchQuery::Poll(id, options) => encode_items(self.summarize_watcher(id, *options).as_slice()),
-            WatchQuery::Taken(id, round) => encode_items(&self.list_taken(id, *round)),
-        }
+            WatchQuery::Taken(id, round) => encode_items(&self.list_taken(id, *round)?),
+        })
     }
 
     fn summarize_watcher(&self, id: &WatcherId, options: PollOptions) -> Option<WatcherSummary> {
@@ -58,7 +60,7 @@ impl Vnode {
         Some(summary)
     }
 
-    fn list_taken(&self, id: &WatcherId, round: Round) -> Vec<TableChange> {
+    fn list_taken(&self, id: &WatcherId, round: Round) -> Result<Vec<TableChange>, Halt> {
         let inner = self.inner.read();
         let (taken, tables) =
             (inner.state.watchers.taken(id, round).unwrap_or_default(), inner.state.relation(id.source));
@@ -70,9 +72,11 @@ impl Vnode {
         };
         // A missing table is recorded as a former table, or belongs to the other half of a split.
         let current = taken.sorted_tables().into_iter().filter_map(|(sid, ranges)| Some((tables.get(sid)?, ranges)));
-        let all = current.chain(taken.former_tables.iter().map(|(table, ranges)| (table, ranges)));
+        let (sources, ranges): (Vec<_>, Vec<_>) = current.unzip();
+        let current = read_tables(sources.into_iter())?;
+        let all = current.iter().zip(ranges).chain(taken.former_tables.iter().map(|(table, ranges)| (table, ranges)));
         let shared = (!taken.shared.0.is_empty()).then(|| describe(None, &taken.shared));
-        all.map(|(table, ranges)| describe(Some(table), ranges)).chain(shared).collect()
+        Ok(all.map(|(table, ranges)| describe(Some(table), ranges)).chain(shared).collect())
     }
 }
 

@@ -10,11 +10,12 @@ use model::types::Value;
 use model::write::{Effect, Keys};
 use model::{ColumnId, Sid, Suid, TimeRange};
 
+use crate::halt::Halt;
 use crate::vnode::pair::apply::{self, IncomingPage};
 use crate::vnode::pair::histories::TableEvent;
+use crate::vnode::series::Series;
 use crate::vnode::state::{FIRST_ROW_ID, State};
 use crate::vnode::write::memtable::{MemChunk, Memtable};
-use crate::vnode::write::registry::Series;
 use crate::vnode::write::retry::RetryLookup;
 use crate::vnode::{Inner, VnodeOptions};
 
@@ -72,6 +73,24 @@ pub(crate) enum EntryDecision {
     /// The entry is rejected, and this outcome is remembered for retries.
     Rejected(ApplyOutcome),
     Execute(Plan),
+}
+
+impl EntryDecision {
+    /// Reads the existing tables that the entry changes or drops, so that executing it needs no disk.
+    pub(crate) fn read_changed_tables(&self, state: &State) -> Result<Vec<Arc<Series>>, Halt> {
+        let Self::Execute(plan) = self else { return Ok(Vec::new()) };
+        let mut sids = Vec::new();
+        for step in &plan.steps {
+            match step {
+                Step::DropTable(sid) | Step::SetTags { sid, .. } => sids.push(*sid),
+                Step::ApplyPage(incoming, _) => {
+                    sids.extend(incoming.table_names().filter_map(|name| Some(state.by_name(name)?.sid)));
+                }
+                _ => {}
+            }
+        }
+        state.series.read(sids)
+    }
 }
 
 /// Validates an entry and decides what it does, without changing the state.
@@ -191,15 +210,13 @@ impl Planner<'_> {
         if let Some((sid, suid, uid)) = self.created.get(name) {
             return Some(Table { sid: *sid, suid: *suid, uid: *uid });
         }
-        let series = self.state.by_name(name)?;
-        let known = Table { sid: series.sid, suid: series.suid, uid: series.uid };
-        (!self.dropped_sids.contains(&known.sid)).then_some(known)
+        self.by_sid(self.state.by_name(name)?.sid)
     }
 
     fn by_sid(&self, sid: u32) -> Option<Table> {
         let series = self.state.by_sid(sid)?;
         let known = Table { sid, suid: series.suid, uid: series.uid };
-        (!self.dropped_sids.contains(&sid)).then_some(known)
+        (!self.dropped_sids.contains(&sid) && !self.dropped.contains(&known.suid)).then_some(known)
     }
 
     /// Returns the named table of a relation, or the rejection `NoTable`.
@@ -261,16 +278,9 @@ impl Planner<'_> {
 
     fn drop_relation(&mut self, suid: Suid) {
         let created = self.created.values().filter(|(_, of, _)| *of == suid).count();
-        let stored: Vec<u32> = self
-            .state
-            .relation(suid)
-            .iter()
-            .map(|series| series.sid)
-            .filter(|sid| !self.dropped_sids.contains(sid))
-            .collect();
-        self.effect.dropped += (created + stored.len()) as u64;
+        let stored = self.state.relation(suid).sids().iter().filter(|sid| self.by_sid(**sid).is_some()).count();
+        self.effect.dropped += (created + stored) as u64;
         self.created.retain(|_, (_, of, _)| *of != suid);
-        self.dropped_sids.extend(stored);
         self.dropped.insert(suid);
         self.steps.push(Step::DropRelation(suid));
     }
@@ -360,7 +370,6 @@ impl Inner {
             Step::Watch(operation) => state.watchers.apply(operation),
             Step::Create(series) => {
                 state.record_table_event(&series.name, TableEvent::Created, version);
-                state.next_sid = state.next_sid.max(series.sid + 1);
                 state.put_series(series);
             }
             Step::Rows { suid, chunk } => {
@@ -374,7 +383,7 @@ impl Inner {
                 }
             }
             Step::DropTable(sid) => {
-                if let Some(series) = state.by_sid(sid).cloned() {
+                if let Some(series) = state.table_to_change(sid) {
                     state.record_table_event(&series.name, TableEvent::Dropped, version);
                 }
                 state.remove_series(sid);
@@ -385,8 +394,8 @@ impl Inner {
                 fail::fail_point!("drop.relation", |_| std::process::abort());
             }
             Step::SetTags { sid, values } => {
-                if let Some(series) = state.by_sid(sid) {
-                    let mut series = Series::clone(series);
+                if let Some(series) = state.table_to_change(sid) {
+                    let mut series = Series::clone(&series);
                     state.record_table_event(&series.name, TableEvent::TagsSet(&values), version);
                     values.into_iter().for_each(|(id, value)| series.set_tag(id, value));
                     state.put_series(series);

@@ -14,6 +14,8 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub struct MemtableBudget {
     limit: u64,
+    /// The part of the limit that series have taken.
+    lent: AtomicU64,
     used: AtomicU64,
     flush_requested: Notify,
 }
@@ -21,7 +23,7 @@ pub struct MemtableBudget {
 impl MemtableBudget {
     /// Creates a budget of `limit` bytes.
     pub(crate) fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { limit, used: AtomicU64::new(0), flush_requested: Notify::new() })
+        Arc::new(Self { limit, lent: AtomicU64::new(0), used: AtomicU64::new(0), flush_requested: Notify::new() })
     }
 
     /// Returns the bytes in all memtables, including those that are being flushed.
@@ -33,13 +35,18 @@ impl MemtableBudget {
     /// Returns the limit for all memtables together, in bytes.
     #[must_use]
     pub fn limit(&self) -> u64 {
-        self.limit
+        self.limit - self.lent.load(Ordering::Relaxed)
+    }
+
+    /// Makes the limit `bytes` lower than it was configured, but at most by half.
+    pub(crate) fn lend(&self, bytes: u64) {
+        self.lent.store(bytes.min(self.limit / 2), Ordering::Relaxed);
     }
 
     /// Returns the flush threshold. Above it, the largest memtables are flushed until the total is back under it.
     #[must_use]
     pub fn flush_threshold(&self) -> u64 {
-        self.limit / 2
+        self.limit() / 2
     }
 
     /// Waits until a flush is requested, which happens when the memtables grow beyond [`Self::flush_threshold`]. The
@@ -56,7 +63,7 @@ impl MemtableBudget {
     /// Returns whether the memtables use more than 125% of their limit. Vnodes must then wait for a flush before
     /// applying more log entries, even committed ones.
     pub(crate) fn is_overfull(&self) -> bool {
-        self.used_bytes() > self.limit.saturating_add(self.limit / 4)
+        self.used_bytes() > self.limit().saturating_add(self.limit / 4)
     }
 }
 

@@ -3,7 +3,5 @@
 pub(crate) mod apply;
 pub(crate) mod budget;
 pub(crate) mod memtable;
-pub(crate) mod registry;
 pub(crate) mod retry;
-pub(crate) mod table_index;
 pub(crate) mod write_stall;

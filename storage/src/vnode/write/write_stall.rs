@@ -19,7 +19,7 @@ impl Vnode {
 
     /// Returns whether the dnode's memtables are far over their budget, and this vnode has rows that it could flush.
     pub(crate) fn is_overfull(&self) -> bool {
-        self.budget_usage.budget().is_overfull() && self.inner.read().active.rows > 0
+        self.budget_usage.budget().is_overfull() && self.inner.read().active.bytes > 0
     }
 
     /// Returns whether [`Vnode::apply`] can proceed without waiting, and requests a flush if not. A caller that must

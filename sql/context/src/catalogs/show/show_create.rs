@@ -93,6 +93,11 @@ impl DefinitionWriter {
         if let Some(comment) = &of.comment {
             let _ = write!(text, " COMMENT {}", quote_literal(comment));
         }
+        for option in model::catalog::attributes::Attribute::CARDINALITY {
+            if let Some(value) = catalog.database_attribute(database.id, option) {
+                let _ = write!(text, " {} {value}", option.keyword());
+            }
+        }
         if let Some(zone) = catalog.work.leader_zones.get(&database.id) {
             let _ = write!(text, " LEADER_ZONE {}", quote_literal(zone));
         }

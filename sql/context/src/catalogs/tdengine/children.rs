@@ -1,4 +1,4 @@
-//! Generates the rows of `ins_tables` and `ins_tags`.
+//! Generates the rows of `ins_tables`, `ins_tags` and `ins_cardinality`.
 //!
 //! Child tables are read from one vgroup at a time, so that memory use stays constant. Conditions on `db_name`,
 //! `stable_name` and `table_name` are used to skip vgroups that cannot match.
@@ -22,6 +22,37 @@ use crate::catalogs::provider::EqualityFilters;
 use crate::catalogs::relations::SystemRelation;
 use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
 use crate::catalogs::{CatalogContext, latest_catalog, visibility};
+
+/// Adds one row to `ins_cardinality` for each super table that the user may read in full.
+pub(super) async fn add_cardinality(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    let hour_ago_ms = chrono::Utc::now().timestamp_millis() - 3_600_000;
+    for (database, stable) in all_relations(context).collect::<Vec<_>>() {
+        if stable.kind != RelationKind::Super
+            || visibility::read_permission(context, database, stable) != Permission::Full
+        {
+            continue;
+        }
+        let (mut series, mut new) = (0, 0);
+        for vgroup in matching_vgroups(context, database, &EqualityFilters::default()) {
+            let (relation, precision) = (Arc::clone(stable), database.options.precision);
+            let request = TagsRequest { relation, precision, tags: Vec::new(), series: Series::All, bare: false };
+            let mut batches = context.plane.scan(vgroup, ScanRequest::Tags(request)).await?;
+            while let Some(batch) = batches.next().await.transpose()? {
+                let created = batch.column(3).as_primitive::<Int64Type>().values();
+                series += created.len() as i64;
+                new += created.iter().filter(|created_ms| **created_ms >= hour_ago_ms).count() as i64;
+            }
+        }
+        rows.add([
+            ("db_name", (&database.name).into()),
+            ("stable_name", (&stable.name).into()),
+            ("series", series.into()),
+            ("new_last_hour", new.into()),
+            ("bytes", (series * model::cardinality::IDENTITY_BYTES as i64).into()),
+        ]);
+    }
+    Ok(())
+}
 
 /// Streams the rows of `ins_tables` or `ins_tags`: first the relations in the catalog, then the child tables of each
 /// super table, by vgroup.

@@ -270,6 +270,8 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "WAL_ARCHIVE",
         "ARCHIVE_INTERVAL",
         "WAL_REMOTE",
+        "MAX_TABLES",
+        "DROP_EMPTY_TABLES",
     ]
     .contains(&name.as_str());
     if !known && !IGNORED_OPTIONS.contains(&name.as_str()) && !matches!(name.as_str(), "ENCODING" | "CONNECTION") {
@@ -295,17 +297,7 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "ARCHIVE_INTERVAL" => Ok(DatabaseOption::ArchiveInterval(integer_in_range(cursor, &name, &(1..=3600))? as u32)),
         "WAL_REMOTE" => Ok(DatabaseOption::WalRemote(cursor.string()?)),
         "ENCODING" => encoding(cursor),
-        "CONNECTION" => {
-            cursor.expect("LIMIT")?;
-            cursor.eat_token(&Token::Eq);
-            super::user::limit(cursor, Attribute::ConnectionLimit)
-                .map(|(limit, value)| DatabaseOption::Attribute(limit, value))
-        }
-        "ALLOW_CONNECTIONS" => match cursor.option_value()?.to_ascii_lowercase().as_str() {
-            "true" | "on" | "1" => Ok(DatabaseOption::Attribute(Attribute::RefuseConnections, None)),
-            "false" | "off" | "0" => Ok(DatabaseOption::Attribute(Attribute::RefuseConnections, Some(1))),
-            _ => Err(error!(SyntaxError, "allow_connections requires a Boolean value").at(position)),
-        },
+        "CONNECTION" | "ALLOW_CONNECTIONS" | "MAX_TABLES" | "DROP_EMPTY_TABLES" => attribute(cursor, &name),
         _ => {
             if !matches!(cursor.peek(0).token, Token::Number(..)) && !cursor.is_string() {
                 cursor.identifier()?;
@@ -315,6 +307,28 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
             Ok(DatabaseOption::Ignored(name))
         }
     }
+}
+
+/// Parses the value of an option that is stored as an [`Attribute`].
+fn attribute(cursor: &mut Cursor<'_>, name: &str) -> Result<DatabaseOption> {
+    let position = cursor.position();
+    let (attribute, value) = match name {
+        "MAX_TABLES" => super::user::limit(cursor, Attribute::MaxTables)?,
+        "DROP_EMPTY_TABLES" => {
+            (Attribute::DropEmptyTables, (integer_in_range(cursor, name, &(0..=1))? == 1).then_some(1))
+        }
+        "CONNECTION" => {
+            cursor.expect("LIMIT")?;
+            cursor.eat_token(&Token::Eq);
+            super::user::limit(cursor, Attribute::ConnectionLimit)?
+        }
+        _ => match cursor.option_value()?.to_ascii_lowercase().as_str() {
+            "true" | "on" | "1" => (Attribute::RefuseConnections, None),
+            "false" | "off" | "0" => (Attribute::RefuseConnections, Some(1)),
+            _ => return Err(error!(SyntaxError, "allow_connections requires a Boolean value").at(position)),
+        },
+    };
+    Ok(DatabaseOption::Attribute(attribute, value))
 }
 
 fn immutable_option(cursor: &Cursor<'_>, name: &str) -> model::Error {

@@ -119,6 +119,9 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
             "Tables share data files, so disk usage is reported per vgroup: see information_schema.ins_disk_usage",
         ));
     }
+    if cursor.peek(1).token != Token::Period && cursor.eat("CARDINALITY") {
+        return Ok(Some(Show::Cardinality(cursor.eat("FOR").then(|| cursor.table()).transpose()?)));
+    }
     if cursor.eat_all(&["TAGS", "FROM"]) {
         return Ok(Some(Show::Tags(table_in_database(cursor)?)));
     }

@@ -44,9 +44,9 @@ impl Aggregation {
         let key_column = |key: &SeriesKey| match key {
             SeriesKey::Tag(id) => self.tables.tags(&sids, *id, relation, precision),
             SeriesKey::TableName => self.tables.names(&sids),
-            SeriesKey::Text(_) => texts.remove(0),
+            SeriesKey::Text(_) => Ok(texts.remove(0)),
         };
-        let mut columns: Vec<ArrayRef> = self.request.series.iter().map(key_column).collect();
+        let mut columns: Vec<ArrayRef> = self.request.series.iter().map(key_column).collect::<Result<_, _>>()?;
         if self.groups.has_windows() {
             let starts: ArrayRef = Arc::new(Int64Array::from(starts));
             columns.push(cast(&starts, &DataType::Timestamp.arrow(precision)).expect("a timestamp is an integer"));

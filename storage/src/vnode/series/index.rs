@@ -1,79 +1,115 @@
-//! Finds tables by name and by sid. Every written row needs such a lookup.
+//! Finds the identities of tables by name and by sid. Every written row needs such a lookup, so it reads no disk.
 //!
-//! With a million tables, most lookups miss the processor's caches. The index is therefore compact (8 bytes per name
-//! and 8 per sid), and [`TableIndex::find_all`] looks up many names in independent steps, so that the processor can
-//! overlap the memory accesses.
+//! Names are not kept. Two names count as equal if they have the same 96-bit hash under the vnode's random key. Among
+//! ten million tables, the chance of any collision is below 10⁻¹⁵, and no client can choose names that collide.
+//!
+//! With a million tables, most lookups miss the processor's caches. [`TableIndex::find_all`] therefore looks up many
+//! names in independent steps, so that the processor can overlap the memory accesses.
 
-use std::hash::BuildHasher;
-use std::sync::Arc;
+use model::{Name, Suid};
+use serde::{Deserialize, Serialize};
+use siphasher::sip128::SipHasher13;
 
-use model::Name;
-use model::fast_hash::FastHashState;
+use super::Series;
 
-use crate::vnode::write::registry::Series;
-
-/// The number of consecutive series ids in one separately allocated part (page) of the array that maps ids to tables.
-const PAGE_SIDS: usize = 1024;
+/// The number of consecutive sids in a [`Bucket`].
+const BUCKET_SIDS: usize = 1024;
+/// The number of identities by which a bucket grows.
+const BUCKET_STEP: usize = 128;
 /// The number of table names that are looked up together, so that their memory accesses overlap. It is small enough
 /// that what one stage of the lookup fetches is still in the CPU cache for the next stage.
 const LOOKUP_BATCH: usize = 128;
-/// The series id that means "no table", for example in an empty hash slot. A vnode never creates enough tables to reach
-/// it.
+/// The series id that means "no table", for example in an empty hash slot. Leaders refuse new tables before it.
 const NO_SID: u32 = u32::MAX;
 
-/// All tables of a vnode, indexed by name and by sid.
-#[derive(Default)]
-pub(crate) struct TableIndex {
-    names: NameIndex,
-    /// The tables indexed by series id, in pages of [`PAGE_SIDS`] ids. A page is freed (`None`) when all its tables are
-    /// dropped, because ids are never reused.
-    pages: Vec<Option<Page>>,
-    len: usize,
+type NameHash = [u32; 3];
+
+/// What stays in memory of every table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SeriesId {
+    pub(crate) sid: u32,
+    pub(crate) suid: Suid,
+    pub(crate) uid: u64,
+    /// The hash of the name that decides the vgroup.
+    pub(crate) routing_hash: u32,
+    pub(super) name_hash: NameHash,
 }
 
-/// The tables of one range of consecutive sids.
-struct Page {
-    series: Box<[Option<Arc<Series>>]>,
-    len: usize,
+/// The key under which a vnode hashes the names of its tables.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct NameKey([u8; 16]);
+
+impl Default for NameKey {
+    fn default() -> Self {
+        Self(rand::random())
+    }
+}
+
+impl NameKey {
+    fn hash(&self, name: &str) -> NameHash {
+        let hash = SipHasher13::new_with_key(&self.0).hash(name.as_bytes());
+        [hash.h1 as u32, (hash.h1 >> 32) as u32, hash.h2 as u32]
+    }
+
+    pub(super) fn identify(&self, series: &Series) -> SeriesId {
+        let (routing_hash, name_hash) = (model::hash::table_hash(&series.name), self.hash(&series.name));
+        SeriesId { sid: series.sid, suid: series.suid, uid: series.uid, routing_hash, name_hash }
+    }
+}
+
+/// The identities of all tables of a vnode, indexed by name and by sid.
+#[derive(Default)]
+pub(crate) struct TableIndex {
+    pub(super) key: NameKey,
+    names: NameIndex,
+    /// A bucket is freed when all its tables are dropped, because sids are never reused.
+    buckets: Vec<Option<Box<Bucket>>>,
+}
+
+/// The tables of one range of consecutive sids. A sid without a table, as after a split, takes two bytes.
+struct Bucket {
+    ids: Vec<SeriesId>,
+    /// The index in `ids` for each sid, or `u16::MAX`.
+    indexes: [u16; BUCKET_SIDS],
 }
 
 impl TableIndex {
     /// Returns the number of tables.
     pub(crate) fn len(&self) -> usize {
-        self.len
+        self.names.len
     }
 
     /// Returns the table with this sid.
-    pub(crate) fn by_sid(&self, sid: u32) -> Option<&Arc<Series>> {
-        let page = self.pages.get(sid as usize / PAGE_SIDS)?.as_ref()?;
-        page.series[sid as usize % PAGE_SIDS].as_ref()
+    pub(crate) fn by_sid(&self, sid: u32) -> Option<&SeriesId> {
+        let bucket = self.buckets.get(sid as usize / BUCKET_SIDS)?.as_ref()?;
+        bucket.ids.get(usize::from(bucket.indexes[sid as usize % BUCKET_SIDS]))
     }
 
     /// Returns the table with this name.
-    pub(crate) fn by_name(&self, name: &str) -> Option<&Arc<Series>> {
-        self.find(self.names.hash(name), name)
+    pub(crate) fn by_name(&self, name: &str) -> Option<&SeriesId> {
+        self.find(self.key.hash(name))
     }
 
-    fn find(&self, hash: u32, name: &str) -> Option<&Arc<Series>> {
-        self.names.candidates(hash).find_map(|sid| self.by_sid(sid).filter(|series| &*series.name == name))
+    fn find(&self, hash: NameHash) -> Option<&SeriesId> {
+        self.names.candidates(hash[0]).find_map(|sid| self.by_sid(sid).filter(|id| id.name_hash == hash))
     }
 
     /// Looks up many names, and calls `found` with the result for each name in order.
-    pub(crate) fn find_all<'a>(&'a self, mut names: &[Name], mut found: impl FnMut(Option<&'a Series>)) {
+    pub(crate) fn find_all(&self, mut names: &[Name], mut found: impl FnMut(Option<&SeriesId>)) {
         let mut next = NO_SID;
         while !names.is_empty() {
             // Batches often list tables in creation order, so try the next sid first. Those tables are also adjacent in
             // memory.
             while let Some((name, rest)) = names.split_first()
-                && let Some(series) = self.by_sid(next).filter(|series| *series.name == **name)
+                && let Some(id) = self.by_sid(next).filter(|id| id.name_hash == self.key.hash(name))
             {
-                found(Some(series));
+                found(Some(id));
                 (names, next) = (rest, next + 1);
             }
             let (some, rest) = names.split_at(names.len().min(LOOKUP_BATCH));
-            self.find_batch(some, |series| {
-                next = series.map_or(NO_SID, |series| series.sid + 1);
-                found(series);
+            self.find_batch(some, |id| {
+                next = id.map_or(NO_SID, |id| id.sid + 1);
+                found(id);
             });
             names = rest;
         }
@@ -81,71 +117,66 @@ impl TableIndex {
 
     /// Looks up at most [`LOOKUP_BATCH`] table names together, so that their memory accesses overlap. Calls `found`
     /// with the result for each name, in order.
-    fn find_batch<'a>(&'a self, names: &[Name], mut found: impl FnMut(Option<&'a Series>)) {
-        let mut hashes = [0; LOOKUP_BATCH];
+    fn find_batch(&self, names: &[Name], mut found: impl FnMut(Option<&SeriesId>)) {
+        let mut hashes = [NameHash::default(); LOOKUP_BATCH];
         let mut slots = [Slot::EMPTY; LOOKUP_BATCH];
-        let mut series: [Option<&Series>; LOOKUP_BATCH] = [None; LOOKUP_BATCH];
+        let mut ids: [Option<&SeriesId>; LOOKUP_BATCH] = [None; LOOKUP_BATCH];
         let hashes = &mut hashes[..names.len()];
-        hashes.iter_mut().zip(names).for_each(|(hash, name)| *hash = self.names.hash(name));
+        hashes.iter_mut().zip(names).for_each(|(hash, name)| *hash = self.key.hash(name));
         // Each step fetches the data for the next one, and no step branches on the data that it fetches itself.
-        slots.iter_mut().zip(&*hashes).for_each(|(slot, hash)| *slot = self.names.first_slot(*hash));
-        for ((series, slot), hash) in series.iter_mut().zip(&slots).zip(&*hashes) {
+        slots.iter_mut().zip(&*hashes).for_each(|(slot, hash)| *slot = self.names.first_slot(hash[0]));
+        for ((id, slot), [hash, ..]) in ids.iter_mut().zip(&slots).zip(&*hashes) {
             let sid = if slot.hash == *hash { slot.sid } else { self.names.candidates(*hash).next().unwrap_or(NO_SID) };
-            *series = self.by_sid(sid).map(|series| &**series);
+            *id = self.by_sid(sid);
         }
-        for ((name, series), hash) in names.iter().zip(&series).zip(&*hashes) {
-            let same = series.filter(|series| *series.name == **name);
-            found(same.or_else(|| self.find(*hash, name).map(|series| &**series)));
+        for (id, hash) in ids.iter().zip(&*hashes) {
+            found(id.filter(|id| id.name_hash == *hash).or_else(|| self.find(*hash)));
         }
     }
 
-    /// Adds a table, or replaces the table with the same sid, which must have the same name.
-    pub(crate) fn put(&mut self, series: Arc<Series>) {
-        let (page, at) = (series.sid as usize / PAGE_SIDS, series.sid as usize % PAGE_SIDS);
-        if page >= self.pages.len() {
-            self.pages.resize_with(page + 1, || None);
+    /// Adds a table with a new sid.
+    pub(super) fn insert(&mut self, id: SeriesId) {
+        let number = id.sid as usize / BUCKET_SIDS;
+        if number >= self.buckets.len() {
+            self.buckets.resize_with(number + 1, || None);
         }
-        let page = self.pages[page].get_or_insert_with(Page::empty);
-        let name = Arc::clone(&series.name);
-        let sid = series.sid;
-        if page.series[at].replace(series).is_none() {
-            page.len += 1;
-            self.len += 1;
-            let hash = self.names.hash(&name);
-            self.names.insert(hash, sid);
+        let empty = || Box::new(Bucket { ids: Vec::new(), indexes: [u16::MAX; BUCKET_SIDS] });
+        let bucket = self.buckets[number].get_or_insert_with(empty);
+        if bucket.ids.len() == bucket.ids.capacity() {
+            bucket.ids.reserve_exact(BUCKET_STEP);
         }
+        bucket.indexes[id.sid as usize % BUCKET_SIDS] = bucket.ids.len() as u16;
+        bucket.ids.push(id);
+        self.names.insert(id.name_hash[0], id.sid);
     }
 
     /// Removes and returns the table with this sid.
-    pub(crate) fn remove(&mut self, sid: u32) -> Option<Arc<Series>> {
-        let place = self.pages.get_mut(sid as usize / PAGE_SIDS)?;
-        let page = place.as_mut()?;
-        let series = page.series[sid as usize % PAGE_SIDS].take()?;
-        page.len -= 1;
-        self.len -= 1;
-        if page.len == 0 {
-            *place = None;
+    pub(super) fn remove(&mut self, sid: u32) -> Option<SeriesId> {
+        let id = *self.by_sid(sid)?;
+        let slot = &mut self.buckets[sid as usize / BUCKET_SIDS];
+        let bucket = slot.as_mut()?;
+        let index = std::mem::replace(&mut bucket.indexes[sid as usize % BUCKET_SIDS], u16::MAX);
+        bucket.ids.swap_remove(index.into());
+        if let Some(moved) = bucket.ids.get(usize::from(index)) {
+            bucket.indexes[moved.sid as usize % BUCKET_SIDS] = index;
         }
-        let hash = self.names.hash(&series.name);
-        self.names.remove(hash, sid);
-        Some(series)
+        if bucket.ids.is_empty() {
+            *slot = None;
+        } else if bucket.ids.len() * 2 < bucket.ids.capacity() {
+            bucket.ids.shrink_to_fit();
+        }
+        self.names.remove(id.name_hash[0], sid);
+        Some(id)
     }
 }
 
-impl Page {
-    fn empty() -> Self {
-        Self { series: (0..PAGE_SIDS).map(|_| None).collect(), len: 0 }
-    }
-}
-
-/// A hash table from the hash of a name to sids. The caller must compare the names. It uses linear probing and is at
-/// most half full.
+/// A hash table from the hash of a name to sids. The caller must compare the whole hashes. It uses linear probing and
+/// is at most three quarters full.
 #[derive(Default)]
 struct NameIndex {
     /// The slots. Their number is zero or a power of two.
     slots: Vec<Slot>,
     len: usize,
-    state: FastHashState,
 }
 
 /// A slot of the hash table, with the hash of a table's name and its sid.
@@ -160,10 +191,6 @@ impl Slot {
 }
 
 impl NameIndex {
-    fn hash(&self, name: &str) -> u32 {
-        (self.state.hash_one(name) >> 32) as u32
-    }
-
     /// Returns the first slot that is probed for a hash.
     fn first_slot(&self, hash: u32) -> Slot {
         let mask = self.slots.len().wrapping_sub(1);
@@ -179,13 +206,17 @@ impl NameIndex {
 
     fn insert(&mut self, hash: u32, sid: u32) {
         self.len += 1;
-        if self.len * 2 > self.slots.len() {
-            let slots = vec![Slot::EMPTY; (self.len * 4).next_power_of_two()];
-            for slot in std::mem::replace(&mut self.slots, slots).into_iter().filter(|slot| slot.sid != NO_SID) {
-                self.insert_slot(slot);
-            }
+        if self.len * 4 > self.slots.len() * 3 {
+            self.resize();
         }
         self.insert_slot(Slot { hash, sid });
+    }
+
+    fn resize(&mut self) {
+        let slots = vec![Slot::EMPTY; (self.len * 2).next_power_of_two()];
+        for slot in std::mem::replace(&mut self.slots, slots).into_iter().filter(|slot| slot.sid != NO_SID) {
+            self.insert_slot(slot);
+        }
     }
 
     fn insert_slot(&mut self, slot: Slot) {
@@ -227,6 +258,9 @@ impl NameIndex {
             }
         }
         self.slots[hole] = Slot::EMPTY;
+        if self.len * 8 < self.slots.len() {
+            self.resize();
+        }
     }
 }
 
@@ -234,14 +268,12 @@ impl NameIndex {
 mod tests {
     use std::collections::{BTreeMap, HashMap};
 
-    use model::Suid;
     use proptest::prelude::*;
 
     use super::*;
 
-    fn series(sid: u32, name: &str) -> Arc<Series> {
-        let (suid, tags) = (Suid(1), Vec::new());
-        Arc::new(Series { sid, suid, uid: u64::from(sid) + 7, name: Arc::from(name), tags, created_ms: 0 })
+    fn series(sid: u32, name: &str) -> Series {
+        Series { sid, suid: Suid(1), uid: u64::from(sid) + 7, name: name.into(), tags: Vec::new(), created_ms: 0 }
     }
 
     #[test]
@@ -256,7 +288,7 @@ mod tests {
                 assert_eq!(tables.remove(old).map(|series| series.sid), Some(old));
             }
             if (seed >> 20) % 5 > 0 {
-                tables.put(series(sid, &name));
+                tables.insert(tables.key.identify(&series(sid, &name)));
                 by_name.insert(name, sid);
             }
         }
@@ -274,8 +306,8 @@ mod tests {
             assert_eq!(tables.by_name(name).map(|series| series.sid), found);
         }
         assert!((0..6000).all(|sid| tables.by_sid(sid).is_some() == by_name.values().any(|other| *other == sid)));
-        by_name.into_values().for_each(|sid| drop(tables.remove(sid)));
-        assert!(tables.len() == 0 && tables.pages.iter().all(Option::is_none));
+        by_name.into_values().for_each(|sid| _ = tables.remove(sid));
+        assert!(tables.len() == 0 && tables.buckets.iter().all(Option::is_none));
         assert!(tables.names.slots.iter().all(|slot| *slot == Slot::EMPTY));
     }
 

@@ -1,0 +1,103 @@
+//! Measures the memory and the pauses of a server whose series have eight text tags, two of them unique.
+
+use std::time::{Duration, Instant};
+
+use tests::MemorySampler;
+
+use crate::arguments::Arguments;
+use crate::report::{Report, format_count};
+use crate::servers::{BenchSubject, DATABASE, MarigraphServer};
+
+const SCHEMA: &str = "CREATE STABLE requests (ts timestamp, v int) TAGS (id varchar(40), pod varchar(40), \
+    host varchar(40), region varchar(40), service varchar(40), path varchar(40), method varchar(40), status varchar(40)); \
+    CREATE STABLE probes (ts timestamp, v int) TAGS (id int)";
+/// Writes to enough tables to reach every vgroup.
+const PROBE: &str = "INSERT INTO probes (tbname, ts, v, id) SELECT 'p' || g, now(), 1, g FROM generate_series(1, 32) g";
+const BATCH_SERIES: usize = 5000;
+
+/// Runs the steps with the largest number of series, and prints a row for each.
+pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
+    let series = *arguments.series.iter().max().expect("there is a number of series");
+    let mut server = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let (mut steps, mut rows) = (Steps::connect(&server).await, Vec::new());
+    steps.subject.run(&format!("{SCHEMA}; {PROBE}")).await;
+    let batches = (0..series).step_by(BATCH_SERIES).map(|first| insert(first + 1, series.min(first + BATCH_SERIES)));
+    rows.push(steps.measure("create the series", batches.chain([format!("FLUSH DATABASE {DATABASE}")])).await);
+
+    server.server.stop().await;
+    let start = Instant::now();
+    server.restart().await;
+    steps = Steps::connect(&server).await;
+    steps.subject.run(PROBE).await;
+    rows.push(steps.format_row("restart", start.elapsed(), None));
+
+    let lookup = |number| format!("SELECT last(v) FROM requests WHERE pod = 'pod-{number}'");
+    let vgroup = format!("SELECT min(vgroup_id) FROM information_schema.ins_vgroups WHERE db_name = '{DATABASE}'");
+    for (name, sql) in [
+        ("look up a tag, uncached", lookup(1)),
+        ("look up a tag, cached", lookup(series / 2)),
+        ("group by a tag", "SELECT region, avg(v) FROM requests GROUP BY region".to_owned()),
+        ("group by table", "SELECT sum(v) FROM (SELECT last(v) v FROM requests GROUP BY tbname) x".to_owned()),
+        ("SPLIT VGROUP", format!("SPLIT VGROUP {}", steps.subject.query_number(&vgroup).await)),
+    ] {
+        rows.push(steps.measure(name, [sql]).await);
+    }
+    assert_eq!(steps.subject.query_number("SELECT count(*) FROM requests").await as usize, series);
+
+    steps.subject.run(&format!("ALTER DATABASE {DATABASE} MAX_TABLES 1")).await;
+    let start = Instant::now();
+    assert_eq!(tests::sqlstate(steps.subject.client(), &insert(series + 1, series + BATCH_SERIES)).await, "53400");
+    rows.push(steps.format_row("refuse 5,000 new series", start.elapsed(), None));
+    rows.push(steps.measure("DROP STABLE", ["DROP STABLE requests".to_owned()]).await);
+    report.line(&format!("{} series with eight text tags.\n", format_count(series as f64)));
+    report.table(&["step", "ms", "longest other write, ms", "peak RssAnon, MiB"], &rows);
+}
+
+fn insert(first: usize, last: usize) -> String {
+    format!(
+        "INSERT INTO requests (tbname, ts, v, id, pod, host, region, service, path, method, status) \
+         SELECT 't_' || md5(g::text), now(), 1, md5((-g)::text), 'pod-' || g, 'host-' || g % 5000, 'region-' || g % 9, \
+         'service-' || g % 70, '/api/v1/items/' || g % 900, 'GET', '200' FROM generate_series({first}, {last}) g"
+    )
+}
+
+/// The connections to one run of the server, and the watch on its memory.
+struct Steps {
+    subject: BenchSubject,
+    memory: MemorySampler,
+}
+
+impl Steps {
+    async fn connect(server: &MarigraphServer) -> Self {
+        Self { memory: MemorySampler::start(server.server.pid()), subject: server.connect("Marigraph", 2).await }
+    }
+
+    /// Runs statements while a second connection writes to another super table.
+    async fn measure(&self, name: &str, statements: impl IntoIterator<Item = String>) -> Vec<String> {
+        let (start, elapsed) = (Instant::now(), std::sync::OnceLock::new());
+        let work = async {
+            for sql in statements {
+                self.subject.run(&sql).await;
+            }
+            *elapsed.get_or_init(|| start.elapsed())
+        };
+        let probe = async {
+            let mut longest = Duration::ZERO;
+            while elapsed.get().is_none() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+                let start = Instant::now();
+                self.subject.connections[1].batch_execute(PROBE).await.expect("other writes continue");
+                longest = longest.max(start.elapsed());
+            }
+            longest
+        };
+        let (elapsed, longest) = tokio::join!(work, probe);
+        self.format_row(name, elapsed, Some(longest))
+    }
+
+    fn format_row(&self, name: &str, elapsed: Duration, longest: Option<Duration>) -> Vec<String> {
+        let format_ms = |time: Duration| format_count(time.as_secs_f64() * 1000.0);
+        let peak = format_count((self.memory.take_peak() >> 20) as f64);
+        vec![name.to_owned(), format_ms(elapsed), longest.map(format_ms).unwrap_or_default(), peak]
+    }
+}
