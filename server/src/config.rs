@@ -155,8 +155,8 @@ settings! {
     /// The minimum number of characters in a password that a user other than a superuser chooses, while privileges are
     /// enforced.
     password_length_min: usize = 8;
-    /// The file with the passwords for replication sources, in the format of .pgpass and with mode 0600. It is read for
-    /// each connection. If it is set, PGPASSWORD is ignored.
+    /// The file with the passwords for replication sources, in the format of .pgpass and with mode 0600 or 0440. It is
+    /// read for each connection. If it is set, PGPASSWORD is ignored.
     replica_passfile: String = String::new();
     /// The address to listen on for HTTP: the console, REST, line protocol, Prometheus, OTLP, /health and /metrics.
     http_listen: SocketAddr = loopback_address(6041);
@@ -186,7 +186,7 @@ settings! {
     /// the record cannot be written. With 0, the statement runs and the loss is counted.
     audit_required: u32 = 0;
     /// The maximum number of client connections. Further clients are refused with 53300. Superusers get three extra
-    /// connections as long as other users hold some.
+    /// connections as long as other users hold some. Users with few connections share a reserve of a quarter more.
     pg_connections_max: usize = 1000;
     /// The graceful shutdown timeout: how many milliseconds running statements and open transactions get to finish.
     drain_ms: u64 = 3_000;
@@ -273,7 +273,8 @@ settings! {
     recover_from: String = String::new();
     /// The maximum number of vnodes that this dnode may host. With 0 it only votes, like an arbitrator.
     support_vnodes: u32 = Settings::default().support_vnodes;
-    /// The interval between the Raft heartbeats of a leader, in milliseconds.
+    /// The interval between the Raft heartbeats of a leader, in milliseconds. A leader whose process has crashed is
+    /// replaced after two intervals.
     heartbeat_ms: u64 = Settings::default().heartbeat_ms;
     /// The minimum election timeout in milliseconds: how long a replica waits to start an election after the lease of
     /// an unreachable leader has expired. It affects the failover time.
