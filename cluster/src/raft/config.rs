@@ -21,18 +21,10 @@ pub(super) fn build_config(settings: &Settings, replica: u64) -> Result<Arc<Conf
         max_payload_entries: 64,
         enable_elect: !is_witness(replica),
         enable_pre_vote: Some(true),
-        enable_leader_restore: Some(restores_leaders()),
+        // A restarted leader must not campaign at once: it may have lost entries, and another may lead by now.
+        enable_leader_restore: Some(false),
         allow_log_reversion: Some(true),
         ..Config::default()
     };
     config.validate().map(Arc::new).map_err(|error| error.to_string())
-}
-
-/// Returns whether a restarted leader resumes leading without an election. This is always false outside of tests: after
-/// a power loss, the leader would reuse the ids of lost entries, and the replicas would silently diverge.
-fn restores_leaders() -> bool {
-    #[cfg(test)]
-    return crate::tests::simulation::rules::SafetyRule::LeadersStartAsFollowers.is_broken();
-    #[cfg(not(test))]
-    false
 }

@@ -283,7 +283,16 @@ impl Transport for SimulatedInterface {
 
 impl Network for SimulatedInterface {
     fn call<'a>(&'a self, endpoint: &'a str, request: Request) -> BoxFuture<'a, Result<Response, Unreachable>> {
-        Box::pin(self.lanes.send(self, endpoint, request))
+        let is_only_narrow = || !self.network.has_faults() && self.network.0.lock().bandwidth.is_some();
+        let is_large =
+            matches!(&request, Request::Raft { call: RaftCall::Append(message), .. } if message.len() > 64 << 10);
+        let must_arrive = is_large && is_only_narrow();
+        Box::pin(self.lanes.send(self, endpoint, request).inspect(move |answer| match answer {
+            Err(error) if must_arrive && error.sent && is_only_narrow() => {
+                self.ledger.record_violation(format!("an append over a narrow link was taken for lost: {error}"));
+            }
+            _ => {}
+        }))
     }
 
     fn scan<'a>(

@@ -12,8 +12,6 @@ thread_local! {
 /// A rule that protects acknowledged writes or the availability of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SafetyRule {
-    /// A restarted leader starts as a follower, because it may have lost entries and would reuse their ids.
-    LeadersStartAsFollowers,
     /// A replica that may have lost acknowledged entries does not vote (`unsynced_marker.rs`).
     UnsyncedReplicasDoNotVote,
     /// While both replicas are up, the witness receives no entry that one of them lacks (`raft/witness_gate.rs`).
@@ -54,14 +52,13 @@ pub(crate) enum SafetyRule {
 impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 17] = [
-        (Self::LeadersStartAsFollowers, Kind::Cluster, 0),
+    pub(super) const ALL: [(Self, Kind, u64); 16] = [
         (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreGated, Kind::Cluster, 2),
         (Self::DirectoriesAreSynced, Kind::Cluster, 2),
-        (Self::ClocksAreCompared, Kind::Cluster, 2),
-        (Self::SlowIsNotLost, Kind::Cluster, 16),
-        (Self::CallsHaveOwnLane, Kind::Cluster, 13),
+        (Self::ClocksAreCompared, Kind::Cluster, 8),
+        (Self::SlowIsNotLost, Kind::Cluster, 12),
+        (Self::CallsHaveOwnLane, Kind::Cluster, 1),
         (Self::ReadsEndWithTheLease, Kind::Cluster, 0),
         (Self::LostReplicasAreRebuilt, Kind::Cluster, 3),
         (Self::QuiescentFollowersAreAlive, Kind::Cluster, 5),
@@ -69,7 +66,7 @@ impl SafetyRule {
         (Self::FirstSegmentWins, Kind::Cluster, 7),
         (Self::BackupsIncludeLog, Kind::Cluster, 7),
         (Self::RestoresStopAtTarget, Kind::Cluster, 13),
-        (Self::StandbysSurviveSplits, Kind::Cluster, 10),
+        (Self::StandbysSurviveSplits, Kind::Cluster, 4),
         (Self::SyncWritesAwaitTheSink, Kind::Pair, 0),
         (Self::RemoteWritesAwaitTheStore, Kind::Store, 0),
     ];

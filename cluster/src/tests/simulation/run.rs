@@ -154,7 +154,7 @@ impl Simulation {
         self.start_archive_and_standby()?;
         self.inject_faults()?;
         self.inject_idle_faults()?;
-        self.heal_and_wait()?;
+        self.heal_and_wait(seed % 12 == 4)?;
         self.check_invariants()?;
         self.check_restores()
     }
@@ -236,7 +236,7 @@ impl Simulation {
     }
 
     /// Ends all faults, and waits until all dnodes are back, moves have ended and writes succeed.
-    fn heal_and_wait(&mut self) -> SimResult {
+    fn heal_and_wait(&mut self, splits: bool) -> SimResult {
         self.trace.note("network", "is left in peace");
         self.network.heal();
         self.dnodes.iter().for_each(|dnode| dnode.set_clock_skew(0));
@@ -258,6 +258,13 @@ impl Simulation {
             self.run_until("one has begun", |own| own.ledger.moves() > 0)?;
         }
         self.run_until("moves have ended", |own| own.newest_catalog().work.transactions.is_empty())?;
+        // A split amid faults often leaves a gap in the archive. This one tests the standby without a gap.
+        if splits {
+            self.run_for(2_000)?;
+            self.begin_split(0);
+            self.run_for(3_000)?;
+            self.run_until("the split has ended", |own| own.newest_catalog().work.transactions.is_empty())?;
+        }
         self.run_until("every write has ended", |own| own.ledger.close())?;
         self.run_until("all replicas have applied the same", Self::has_converged)
     }

@@ -196,7 +196,7 @@ impl Simulation {
     }
 
     /// Asks a dnode to split a vgroup. The request may fail.
-    fn begin_split(&mut self, at: usize) {
+    pub(super) fn begin_split(&mut self, at: usize) {
         let Some(node) = self.dnodes[at].node() else { return };
         let vgroups: Vec<VgroupId> = self.vgroups().into_keys().collect();
         let vgroup = *vgroups.choose(&mut self.rng).expect("a database has vgroups");
