@@ -147,7 +147,11 @@ impl RetentionService {
 
     /// Drops the normal and plain tables of a database whose TTL has expired.
     pub(crate) async fn drop_expired_relations(&self, database: DatabaseId) -> Result<()> {
-        let suids = expired_relations(&self.context.catalog(), database, self.clock.estimated_time_ms());
+        if self.context.catalog().presets.databases.get(&database).is_none_or(|own| own.lifetimes.is_empty()) {
+            return Ok(());
+        }
+        let now_ms = self.clock.agreed_time().await?;
+        let suids = expired_relations(&self.context.catalog(), database, now_ms);
         for suid in self.schemas.confirm_expired_relations(database, suids).await {
             // Check again with a fresh catalog, because the TTL may have been extended through another dnode.
             if expired_relations(&*self.router.refresh().await?, database, self.clock.agreed_time().await?)

@@ -236,11 +236,6 @@ impl ClusterClock {
         self.compared.notified().await;
     }
 
-    /// Returns the best estimate of the current time, even if no majority confirms it.
-    pub(crate) fn estimated_time_ms(&self) -> i64 {
-        self.estimator.now_ms(Instant::now())
-    }
-
     /// Returns the majority-agreed time, provided that the local clock has not jumped within `clock_proven_s`.
     pub(crate) fn stable_time_ms(&self) -> Option<i64> {
         self.estimator.trusted_ms(Instant::now(), self.context.settings.clock_proven())
