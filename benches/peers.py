@@ -1,4 +1,4 @@
-"""Runs queries on an engine inside this process, with one thread, and prints what each took.
+"""Runs queries on an engine inside this process and prints what each took.
 
 usage: peers.py DuckDB|ClickHouse DATA QUERIES.tsv FOLDER
 
@@ -64,6 +64,7 @@ class ClickHouse:
         self.session = session.Session(self.folder.name)
         self.session.query("CREATE DATABASE b ENGINE = Atomic")
         self.session.query("USE b")
+        self.session.query("SET max_threads = 1")
 
     def load(self, data):
         gauges = ", ".join(f"{gauge} Int64" for gauge in GAUGES)
@@ -76,7 +77,7 @@ class ClickHouse:
         self.session.query(sql)
 
     def run(self, sql):
-        return self.session.query(sql.rstrip(";").replace(" FROM cpu", " FROM b.cpu") + " SETTINGS max_threads = 1", "TabSeparated")
+        return self.session.query(sql.rstrip(";").replace(" FROM cpu", " FROM b.cpu"), "TabSeparated")
 
     def rows(self, sql):
         return str(self.run(sql)).splitlines()

@@ -1,5 +1,4 @@
-//! Runs the engines that are embedded in a Python process, DuckDB and ClickHouse (chdb), on the same rows with one
-//! thread each.
+//! Runs the engines that are embedded in a Python process, DuckDB and ClickHouse (chdb), on the same rows.
 //!
 //! `peers.py` loads a file, runs the queries, prints their times and writes their results to files. An engine that is
 //! not installed is skipped, with a note in the report.

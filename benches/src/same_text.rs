@@ -163,7 +163,8 @@ async fn measure_clickhouse(
     report: &mut Report,
 ) -> Option<EngineTimings> {
     let mut statements = vec![format!(
-        "SET session_timezone = '{}', format_csv_delimiter = '|', date_time_input_format = 'best_effort'",
+        "SET max_threads = {}, session_timezone = '{}', format_csv_delimiter = '|', date_time_input_format = 'best_effort'",
+        count_cores(),
         workload.zone
     )];
     for (name, create) in (workload.define_tables)(Dialect::ClickHouse) {
