@@ -186,8 +186,10 @@ settings! {
     /// the record cannot be written. With 0, the statement runs and the loss is counted.
     audit_required: u32 = 0;
     /// The maximum number of client connections. Further clients are refused with 53300. Superusers get three extra
-    /// connections as long as other users hold some. Users with few connections share a reserve of a quarter more.
+    /// connections as long as other users hold some.
     pg_connections_max: usize = 1000;
+    /// Further connections for users who hold less than a quarter of this number, so that one pool locks nobody out.
+    pg_connections_reserve: usize = 0;
     /// The graceful shutdown timeout: how many milliseconds running statements and open transactions get to finish.
     drain_ms: u64 = 3_000;
     /// The number of milliseconds, at most 4000, for which a server still accepts clients after a stop signal. Its

@@ -10,7 +10,7 @@ use model::{Result, error, fail};
 /// superusers out. There are no extra sessions if all open sessions belong to superusers.
 const SUPERUSER_SESSIONS: usize = 3;
 
-/// `pg_connections_max` is this many times as large as the reserve, and the reserve as the share of one user.
+/// The reserve is this many times as large as the share of one user.
 const RESERVE_DIVISOR: usize = 4;
 
 /// An authenticated client that asks for a connection, with the limits that apply to it.
@@ -44,8 +44,7 @@ impl Applicant {
 /// The numbers of open connections.
 #[derive(Default)]
 pub(super) struct ConnectionCounts {
-    total_max: usize,
-    total: usize,
+    total_max: usize, reserve: usize, total: usize,
     superusers: usize,
     extra: usize,
     by_user: HashMap<String, usize>,
@@ -53,8 +52,7 @@ pub(super) struct ConnectionCounts {
 }
 
 impl ConnectionCounts {
-    pub(super) fn new(total_max: usize) -> Self {
-        Self { total_max, ..Self::default() }
+    pub(super) fn new(total_max: usize, reserve: usize) -> Self { Self { total_max, reserve, ..Self::default() }
     }
 
     /// Counts a new connection, or fails with 53300. `open_files` says whether enough file descriptors are left.
@@ -69,8 +67,8 @@ impl ConnectionCounts {
         {
             fail!(TooManyConnections, "too many connections for database \"{}\"", new.database);
         }
-        let reserve = self.total_max / RESERVE_DIVISOR;
-        let room = match self.total < self.total_max + if own < reserve / RESERVE_DIVISOR { reserve } else { 0 } {
+        let reserve = if own < self.reserve.div_ceil(RESERVE_DIVISOR) { self.reserve } else { 0 };
+let room = match self.total < self.total_max.saturating_add(reserve) {
             true => open_files,
             false => Err(error!(TooManyConnections, "sorry, too many clients already")
                 .with_hint("Close connections, or raise pg_connections_max.")),
@@ -114,7 +112,7 @@ mod tests {
 
     #[test]
     fn users_with_few_connections_share_a_reserve() {
-        let mut counts = ConnectionCounts::new(32);
+        let mut counts = ConnectionCounts::new(32, 8);
         let admitted = ["pool", "a", "b", "c", "d", "late", "root"].map(|user| {
             let applicant = Applicant { user: user.to_owned(), is_superuser: user == "root", ..Applicant::default() };
             (0..99).take_while(|_| counts.admit(applicant.clone(), Ok(())).is_ok()).count()

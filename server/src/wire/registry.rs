@@ -216,10 +216,10 @@ pub(crate) struct ConnectionSlot {
 }
 
 impl SessionRegistry {
-    pub(crate) fn new(connections_max: usize, slow_ms: u64) -> Self {
+    pub(crate) fn new(connections_max: usize, reserve: usize, slow_ms: u64) -> Self {
         Self {
             entries: Mutex::default(),
-            counts: Mutex::new(ConnectionCounts::new(connections_max)),
+            counts: Mutex::new(ConnectionCounts::new(connections_max, reserve)),
             statements: StatementLog::new(slow_ms),
         }
     }

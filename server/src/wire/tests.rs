@@ -262,7 +262,7 @@ struct Client {
 
 impl Client {
     async fn open(timeout: Option<Duration>, hello: &[u8], address: &str) -> (Self, Vec<String>) {
-        let shared = WireState::new(MockBackend { timeout }, Arc::new(super::SessionRegistry::new(3, 0)), None);
+        let shared = WireState::new(MockBackend { timeout }, Arc::new(super::SessionRegistry::new(3, 0, 0)), None);
         Self::join(shared, hello, address).await
     }
 
@@ -377,7 +377,7 @@ async fn startup_and_rejections() {
 
 #[tokio::test]
 async fn session_starts_after_declined_encryption() {
-    let shared = WireState::new(MockBackend { timeout: None }, Arc::new(super::SessionRegistry::new(3, 0)), None);
+    let shared = WireState::new(MockBackend { timeout: None }, Arc::new(super::SessionRegistry::new(3, 0, 0)), None);
     let (mut client, _) = Client::join(Arc::clone(&shared), &startup(&["user", "root"]), "127.0.0.1").await;
     let (mut stream, server) = tokio::io::duplex(1 << 10);
     let (phase, watching) = watch::channel(ServerPhase::Serving);
