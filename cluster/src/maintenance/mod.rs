@@ -64,7 +64,7 @@ impl MaintenanceService {
         let mut stop = self.context.stop.subscribe();
         let mut round = tokio::time::interval(Duration::from_millis(self.context.settings.background_ms));
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut ages = BTreeMap::new();
+        let (mut ages, mut dropping) = (BTreeMap::new(), BTreeMap::new());
         // Check for expired data as soon as the time is trusted.
         let mut rounds = RETENTION_ROUNDS;
         let mut looked = CleanupProgress::default();
@@ -92,7 +92,7 @@ impl MaintenanceService {
                 && let Some(now_ms) = self.clock.stable_time_ms()
             {
                 rounds = 0;
-                self.enforce_retention(&replicas, now_ms).await;
+                self.enforce_retention(&replicas, now_ms, &mut dropping).await;
             }
             self.shipper.trim_logs(&replicas);
             self.vnodes.maintain_witnesses(&pinning).await;
@@ -123,7 +123,12 @@ impl MaintenanceService {
 
     /// Enforces KEEP and TTL. Each vgroup leader expires its own rows and child tables, and the mnode leader drops the
     /// expired tables that are in the catalog.
-    async fn enforce_retention(&self, replicas: &[Arc<Replica>], now_ms: i64) {
+    async fn enforce_retention(
+        &self,
+        replicas: &[Arc<Replica>],
+        now_ms: i64,
+        dropping: &mut BTreeMap<VgroupId, tokio::task::JoinHandle<()>>,
+    ) {
         let catalog = self.context.catalog();
         for replica in replicas {
             log_failure(
@@ -131,28 +136,18 @@ impl MaintenanceService {
                 replica.id(),
                 self.retention.delete_expired_rows(replica, now_ms).await,
             );
-            let is_sink = catalog.vgroups.get(&replica.id()).is_some_and(|own| catalog.inbound(own.database).is_some());
-            let (mut stop, retention, replica) =
-                (self.context.stop.subscribe(), Arc::clone(&self.retention), Arc::clone(replica));
-            let drop_children = async move {
-                log_failure(
-                    "drop expired child tables",
-                    replica.id(),
-                    retention.drop_expired_children(&replica, now_ms).await,
-                );
-            };
-            if is_sink {
-                // This waits for the partner cluster, so it must not block flushes.
+        }
+        // This can take long, and waits for a partner cluster, so it must not block flushes.
+        dropping.retain(|_, task| !task.is_finished());
+        for replica in replicas {
+            let (context, retention, replica) =
+                (Arc::clone(&self.context), Arc::clone(&self.retention), Arc::clone(replica));
+            dropping.entry(replica.id()).or_insert_with(|| {
                 spawn_task(async move {
-                    tokio::select! {
-                        biased;
-                        _ = stop.wait_for(|stop| *stop) => {}
-                        () = drop_children => {}
-                    }
-                });
-            } else {
-                drop_children.await;
-            }
+                    let dropped = context.unless_stopping(retention.drop_expired_children(&replica, now_ms)).await;
+                    log_failure("drop expired child tables", replica.id(), dropped.unwrap_or(Ok(())));
+                })
+            });
         }
         for &database in catalog.presets.databases.keys() {
             if self.context.mnode.leading_term().is_some()

@@ -64,7 +64,7 @@ pub(crate) struct Replica {
     splitting: parking_lot::Mutex<Option<(u64, Instant)>>,
 }
 
-/// What a leader needs to know of its dnode and the catalog to propose a write.
+/// The limits from the dnode and the catalog that a leader applies to a write.
 #[derive(Default)]
 pub(crate) struct WriteRules<'a> {
     /// The oldest timestamp that KEEP retains for each relation. A DELETE leaves older rows out of its count.

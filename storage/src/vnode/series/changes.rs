@@ -20,7 +20,7 @@ use crate::vnode::meta::put_or_delete;
 /// converting the vnode of an earlier release.
 const EXTRA_TABLES_MAX: usize = 32 * PART_MAX;
 
-/// What one flush writes of the tables.
+/// The changes to tables that one flush writes.
 pub(crate) struct SeriesChanges {
     key: NameKey,
     /// The records of single tables. `None` deletes one.

@@ -24,7 +24,7 @@ const NO_SID: u32 = u32::MAX;
 
 type NameHash = [u32; 3];
 
-/// What stays in memory of every table.
+/// The ids of a table, which always stay in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SeriesId {
     pub(crate) sid: u32,

@@ -16,7 +16,7 @@ use crate::vnode::read::tag_index::TagIndex;
 /// and always admitted.
 const ADMISSION_INTERVAL: u64 = 8;
 
-/// What is cached of one part. A part that changes gets a new cache, which frees the old one.
+/// The cached data of one part. A part that changes gets a new cache, which frees the old one.
 #[derive(Default)]
 pub(super) struct PartCache {
     columns: Entries<ArrayRef>,
