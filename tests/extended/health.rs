@@ -71,8 +71,11 @@ async fn clients_and_leaders_leave_a_dnode_whose_disk_hangs() {
     run(&client, "CREATE TABLE t (ts TIMESTAMP, v INT)").await;
 
     std::fs::write(switch(leader), "").unwrap();
-    // A change of the catalog is synced on every dnode.
-    other.simple_query("CREATE USER u PASS 'password1'").await.ok();
+    // A change of the catalog is synced on every dnode. It may time out if the stalled one leads the mnodes.
+    wait_until("the catalog changes", async || {
+        other.simple_query("ALTER USER root SET timezone = 'UTC'").await.is_ok()
+    })
+    .await;
     wait_for_page(&cluster.servers[0], "/health", 503, "stalled").await;
     assert_eq!(http_get(&cluster.servers[0], "/live").unwrap().0, 200);
     wait_for_alerts(&other, "stalled", 1).await;
