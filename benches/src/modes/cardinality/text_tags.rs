@@ -13,6 +13,8 @@ const SCHEMA: &str = "CREATE STABLE requests (ts timestamp, v int) TAGS (id varc
     CREATE STABLE probes (ts timestamp, v int) TAGS (id int)";
 /// Writes to enough tables to reach every vgroup.
 const PROBE: &str = "INSERT INTO probes (tbname, ts, v, id) SELECT 'p' || g, now(), 1, g FROM generate_series(1, 32) g";
+const RUNNING_OPERATIONS: &str = "SELECT count(*) FROM information_schema.ins_transactions";
+
 const BATCH_SERIES: usize = 5000;
 
 /// Runs the steps with the largest number of series, and prints a row for each.
@@ -75,9 +77,14 @@ impl Steps {
     /// Runs statements while a second connection writes to another super table.
     async fn measure(&self, name: &str, statements: impl IntoIterator<Item = String>) -> Vec<String> {
         let (start, elapsed) = (Instant::now(), std::sync::OnceLock::new());
+        let is_split = name.starts_with("SPLIT");
         let work = async {
             for sql in statements {
                 self.subject.run(&sql).await;
+            }
+            // SPLIT VGROUP only starts the split.
+            while is_split && self.subject.query_number(RUNNING_OPERATIONS).await as u64 > 0 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
             *elapsed.get_or_init(|| start.elapsed())
         };
