@@ -156,7 +156,8 @@ pub(crate) async fn run_with_task(
     let planning = planner_settings(&config, &budget, queries)?;
     let mut planner = Planner::new(Arc::clone(&plane), &planning).map_err(|error| other(error.to_string()))?;
     workers::connect(&mut planner, &node, &network);
-    let registry = Arc::new(SessionRegistry::new(config.pg_connections_max, config.pg_connections_reserve, config.slow_ms));
+    let registry =
+        Arc::new(SessionRegistry::new(config.pg_connections_max, config.pg_connections_reserve, config.slow_ms));
     let engine = Engine::new(plane, planner, wire::derive_verifier, engine_settings(&config, data_mode, &registry));
     let (phase, watching) = watch::channel(ServerPhase::Serving);
     let audit = AuditLog::start(&config, &node).map_err(|fault| other(format!("audit log: {fault}")))?;

@@ -44,7 +44,9 @@ impl Applicant {
 /// The numbers of open connections.
 #[derive(Default)]
 pub(super) struct ConnectionCounts {
-    total_max: usize, reserve: usize, total: usize,
+    total_max: usize,
+    reserve: usize,
+    total: usize,
     superusers: usize,
     extra: usize,
     by_user: HashMap<String, usize>,
@@ -52,7 +54,8 @@ pub(super) struct ConnectionCounts {
 }
 
 impl ConnectionCounts {
-    pub(super) fn new(total_max: usize, reserve: usize) -> Self { Self { total_max, reserve, ..Self::default() }
+    pub(super) fn new(total_max: usize, reserve: usize) -> Self {
+        Self { total_max, reserve, ..Self::default() }
     }
 
     /// Counts a new connection, or fails with 53300. `open_files` says whether enough file descriptors are left.
@@ -68,7 +71,7 @@ impl ConnectionCounts {
             fail!(TooManyConnections, "too many connections for database \"{}\"", new.database);
         }
         let reserve = if own < self.reserve.div_ceil(RESERVE_DIVISOR) { self.reserve } else { 0 };
-let room = match self.total < self.total_max.saturating_add(reserve) {
+        let room = match self.total < self.total_max.saturating_add(reserve) {
             true => open_files,
             false => Err(error!(TooManyConnections, "sorry, too many clients already")
                 .with_hint("Close connections, or raise pg_connections_max.")),
