@@ -374,10 +374,14 @@ impl Session {
         Ok(())
     }
 
-    /// Handles a FATAL error from the server. If the server is shutting down, the session fails over. Otherwise, as
+    /// Handles a FATAL error from the server. If the server stops or stalls, the session fails over. Otherwise, as
     /// after `pg_terminate_backend`, the error is forwarded and the session ends.
     async fn handle_fatal(&mut self, message: &Message) -> Result<(), SessionEnd> {
         let error = message.error();
+        if error.fields().message.starts_with(crate::wire::STALLED_MESSAGE) {
+            self.handle_server_loss("the server has stalled");
+            return Ok(());
+        }
         // pg_terminate_backend sends the same error as a stopping server, but that one has closed its port before.
         if let (Some(server), SqlState::AdminShutdown | SqlState::CannotConnectNow) = (&self.server, error.state())
             && server.host().address.probe(server.host().timeout).await.is_err()

@@ -34,6 +34,9 @@ impl EngineBackend {
     }
 }
 
+/// The start of the FATAL error by which the proxy tells a stalled dnode from `pg_terminate_backend`.
+pub(crate) const STALLED_MESSAGE: &str = "terminating connection because the server has stalled";
+
 impl Backend for EngineBackend {
     type Session = Session;
 
@@ -44,7 +47,7 @@ impl Backend for EngineBackend {
     fn session_error(&self, user: &str) -> Option<model::Error> {
         match self.stall_error() {
             // Not 57P03, which would promise that a running write has had no effect.
-            Some(stall) => Some(model::error!(AdminShutdown, "terminating connection because {stall}")),
+            Some(stall) => Some(model::error!(AdminShutdown, "{STALLED_MESSAGE}: {stall}")),
             None => match self.user(user) {
                 Some(known) => known.check_enabled().err(),
                 None => Some(model::error!(InvalidAuthorizationSpecification, "role \"{user}\" does not exist")),

@@ -53,7 +53,7 @@ use throttle::LoginThrottle;
 
 pub(crate) use auth::derive_verifier;
 pub(crate) use encryption::Encryption;
-pub(crate) use engine::EngineBackend;
+pub(crate) use engine::{EngineBackend, STALLED_MESSAGE};
 pub(crate) use guard::ServerPhase;
 pub(crate) use not_ready::reject_during_startup;
 
