@@ -16,6 +16,7 @@ const PROBE: &str = "INSERT INTO probes (tbname, ts, v, id) SELECT 'p' || g, now
 const RUNNING_OPERATIONS: &str = "SELECT count(*) FROM information_schema.ins_transactions";
 
 const BATCH_SERIES: usize = 5000;
+const GENERATIONS: usize = 10;
 
 /// Runs the steps with the largest number of series, and prints a row for each.
 pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
@@ -23,15 +24,9 @@ pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
     let mut server = MarigraphServer::start(arguments, &arguments.database_options()).await;
     let (mut steps, mut rows) = (Steps::connect(&server).await, Vec::new());
     steps.subject.run(&format!("{SCHEMA}; {PROBE}")).await;
-    let batches = (0..series).step_by(BATCH_SERIES).map(|first| insert(first + 1, series.min(first + BATCH_SERIES)));
-    rows.push(steps.measure("create the series", batches.chain([format!("FLUSH DATABASE {DATABASE}")])).await);
+    rows.push(steps.measure("create the series", create_series(0, series)).await);
 
-    server.server.stop().await;
-    let start = Instant::now();
-    server.restart().await;
-    steps = Steps::connect(&server).await;
-    steps.subject.run(PROBE).await;
-    rows.push(steps.format_row("restart", start.elapsed(), None));
+    rows.push(steps.restart("restart", &mut server).await);
 
     let lookup = |number| format!("SELECT last(v) FROM requests WHERE pod = 'pod-{number}'");
     let vgroup = format!("SELECT min(vgroup_id) FROM information_schema.ins_vgroups WHERE db_name = '{DATABASE}'");
@@ -51,8 +46,31 @@ pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
     assert_eq!(tests::sqlstate(steps.subject.client(), &insert(series + 1, series + BATCH_SERIES)).await, "53400");
     rows.push(steps.format_row("refuse 5,000 new series", start.elapsed(), None));
     rows.push(steps.measure("DROP STABLE", ["DROP STABLE requests".to_owned()]).await);
+    rows.extend(measure_generations(arguments, series.div_ceil(GENERATIONS)).await);
     report.line(&format!("{} series with eight text tags.\n", format_count(series as f64)));
     report.table(&["step", "ms", "longest other write, ms", "peak RssAnon, MiB"], &rows);
+}
+
+/// Replaces all series again and again. They are dropped by name, because DROP_EMPTY_TABLES waits for KEEP.
+async fn measure_generations(arguments: &Arguments, series: usize) -> Vec<Vec<String>> {
+    let mut server = MarigraphServer::start(arguments, &arguments.database_options()).await;
+    let (mut steps, mut rows) = (Steps::connect(&server).await, Vec::new());
+    steps.subject.run(&format!("{SCHEMA}; {PROBE}")).await;
+    for generation in 1..=GENERATIONS {
+        let old = tests::column(steps.subject.client(), "SELECT tbname FROM requests").await;
+        let drops = old.chunks(BATCH_SERIES).map(|names| format!("DROP TABLE {}", names.join(", ")));
+        let name = format!("generation {generation} of {} series", format_count(series as f64));
+        let row = steps.measure(&name, drops.chain(create_series(generation * series, series))).await;
+        if generation == 1 || generation == GENERATIONS {
+            rows.extend([row, steps.restart("restart after it", &mut server).await]);
+        }
+    }
+    rows
+}
+
+fn create_series(after: usize, count: usize) -> impl Iterator<Item = String> {
+    let batch = move |done| insert(after + done + 1, after + count.min(done + BATCH_SERIES));
+    (0..count).step_by(BATCH_SERIES).map(batch).chain([format!("FLUSH DATABASE {DATABASE}")])
 }
 
 fn insert(first: usize, last: usize) -> String {
@@ -72,6 +90,15 @@ struct Steps {
 impl Steps {
     async fn connect(server: &MarigraphServer) -> Self {
         Self { memory: MemorySampler::start(server.server.pid()), subject: server.connect("Marigraph", 2).await }
+    }
+
+    async fn restart(&mut self, name: &str, server: &mut MarigraphServer) -> Vec<String> {
+        server.server.stop().await;
+        let start = Instant::now();
+        server.restart().await;
+        *self = Self::connect(server).await;
+        self.subject.run(PROBE).await;
+        self.format_row(name, start.elapsed(), None)
     }
 
     /// Runs statements while a second connection writes to another super table.
