@@ -47,11 +47,26 @@ async fn every_type_survives_a_round_trip() {
         fixture.assert_fails(&format!("marigraph export a.{table} --out {table} --gzip; {import}"), "schema.sql");
         fixture.run(&format!("sql -d b -f {table}/schema.sql; {import}"));
         assert_same_rows(&fixture, columns, table).await;
+        fixture.run(&format!(
+            "rm -r {table}; marigraph export a.{table} --out {table} --format parquet; {import} --format parquet"
+        ));
+        assert_same_rows(&fixture, columns, table).await;
     }
     fixture.run("marigraph export a.one --out - | marigraph import - --into b.one --exact");
     assert_same_rows(&fixture, "*", "one").await;
     fixture.run("marigraph export a.t --out - | marigraph import - --into b.t");
     assert_same_rows(&fixture, "tbname, *", "t").await;
+}
+
+#[tokio::test]
+async fn parquet_file_gives_a_new_table_its_types_and_a_cut_one_is_refused() {
+    let fixture = ImportFixture::start().await;
+    let query = "SELECT 1::smallint AS n, '007' AS code, 1.50::numeric(5, 2) AS price";
+    fixture.run(&format!("marigraph export --query \"{query}\" --out out --format parquet"));
+    let import = "marigraph import out/rows.parquet --format parquet --into d.t --yes";
+    fixture.run(import);
+    fixture.assert_fails(&format!("truncate -s -1 out/rows.parquet; {import}"), "not Parquet, or is incomplete");
+    assert_eq!(fixture.query("SELECT pg_typeof(n), * FROM t").await, ["smallint|1|007|1.50"]);
 }
 
 #[tokio::test]

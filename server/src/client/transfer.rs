@@ -56,6 +56,11 @@ impl TransferServer {
 }
 
 impl TransferSession {
+    /// Prepares a query, to learn the names and types of its columns.
+    pub(crate) async fn describe(&self, query: &str) -> Result<tokio_postgres::Statement> {
+        self.client.prepare(query).await.map_err(convert_error)
+    }
+
     pub(crate) async fn begin_copy(&self, statement: &str) -> Result<CopyWriter> {
         Ok(CopyWriter(Box::pin(self.client.copy_in(statement).await.map_err(convert_error)?)))
     }

@@ -1,10 +1,11 @@
-//! `marigraph export`: writes a table or the result of a query as CSV or line protocol.
+//! `marigraph export`: writes a table or the result of a query as CSV, Parquet or line protocol.
 //!
 //! A time series gets one file for each slice of time. A repeated export replaces only the files whose rows have
 //! changed.
 
 mod lines;
 mod output;
+mod parquet;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -39,7 +40,7 @@ pub(crate) struct ExportArgs {
     /// The table to export.
     #[arg(value_name = "DATABASE.TABLE", required_unless_present = "query")]
     table: Option<String>,
-    /// Export the result of this query as CSV, instead of a table.
+    /// Export the result of this query, instead of a table.
     #[arg(long, value_name = "SQL", conflicts_with_all = ["table", "per"])]
     query: Option<String>,
     /// The directory to write to, or - for standard output.
@@ -65,6 +66,13 @@ fn parse_seconds(text: &str) -> Result<i64, &'static str> {
     seconds
         .filter(|seconds| *seconds > 0)
         .ok_or("expected a number from 1 to 65535 and one of m, h, d or w, such as 7d")
+}
+
+/// Converts the CSV rows that the server sends.
+enum RowFormatter<'a> {
+    Csv,
+    Lines(Box<LineFormatter<'a>>),
+    Parquet(Box<parquet::ParquetFormatter>),
 }
 
 /// An export in progress.
@@ -95,6 +103,9 @@ impl ExportArgs {
         let is_piped = self.out == Path::new("-");
         if series.is_none() && self.format == FileFormat::Lines {
             fail!(WrongObjectType, "only a time series can be exported as line protocol");
+        }
+        if self.gzip && self.format == FileFormat::Parquet {
+            fail!(InvalidParameterValue, "--gzip does not apply to Parquet, which is always compressed");
         }
         if self.per.is_some() && (series.is_none() || is_piped) {
             fail!(InvalidParameterValue, "--per applies only to a time series that is written to a directory");
@@ -237,8 +248,7 @@ impl Export<'_> {
         }
         let (fresh, rows_before) = (path.with_added_extension("new"), self.rows);
         self.copy_rows(condition, OutputFile::create(fresh.clone(), self.args.gzip)?).await?;
-        let (old, new) =
-            (output::hash_lines(&path, self.args.gzip).await?, output::hash_lines(&fresh, self.args.gzip).await?);
+        let (old, new) = (output::hash_lines(&path, self.args).await?, output::hash_lines(&fresh, self.args).await?);
         if new != old && new.len() >= old.len() {
             let mut unmatched = new.iter();
             if !old.iter().all(|line| unmatched.any(|other| other == line)) {
@@ -271,16 +281,27 @@ impl Export<'_> {
         let texts: Vec<String> = texts.map(|column| quote_ident(&column.name)).collect();
         let quoting = if texts.is_empty() { String::new() } else { format!(", FORCE_QUOTE ({})", texts.join(", ")) };
         let statement = format!("COPY ({}{condition}\n) TO STDOUT (FORMAT csv, HEADER{quoting})", self.format_query());
-        let mut formatter =
-            self.table.as_ref().filter(|_| self.args.format == FileFormat::Lines).map(LineFormatter::new);
+        let mut formatter = match (self.args.format, self.table.as_ref()) {
+            (FileFormat::Lines, Some(table)) => RowFormatter::Lines(Box::new(LineFormatter::new(table))),
+            (FileFormat::Parquet, table) => {
+                let query = self.session.describe(&self.format_query()).await?;
+                RowFormatter::Parquet(Box::new(parquet::ParquetFormatter::new(query.columns(), table)?))
+            }
+            _ => RowFormatter::Csv,
+        };
         let mut messages = std::pin::pin!(self.session.copy_out(&statement).await?);
         // The protocol sends the header and each row in a message of its own.
-        let mut block = messages.try_next().await?.filter(|_| formatter.is_none()).map_or_else(Vec::new, Vec::from);
+        let mut block = messages
+            .try_next()
+            .await?
+            .filter(|_| matches!(formatter, RowFormatter::Csv))
+            .map_or_else(Vec::new, Vec::from);
         while let Some(row) = messages.try_next().await? {
             self.rows += 1;
             match &mut formatter {
-                Some(formatter) => formatter.append_line(&row, &mut block)?,
-                None => block.extend_from_slice(&row),
+                RowFormatter::Lines(lines) => lines.append_line(&row, &mut block)?,
+                RowFormatter::Parquet(parquet) => parquet.append_row(&row, &mut block)?,
+                RowFormatter::Csv => block.extend_from_slice(&row),
             }
             if block.len() >= BLOCK_BYTES {
                 file = file.write(std::mem::take(&mut block)).await?;
@@ -289,6 +310,9 @@ impl Export<'_> {
                     break;
                 }
             }
+        }
+        if let RowFormatter::Parquet(parquet) = formatter {
+            block.extend(parquet.finish()?);
         }
         file.write(block).await?.finish()
     }

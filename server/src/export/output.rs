@@ -66,11 +66,14 @@ impl OutputFile {
 }
 
 /// Returns the sorted hashes of the lines of a file.
-pub(super) async fn hash_lines(path: &Path, gzip: bool) -> Result<Vec<u64>> {
-    let file = File::open(path);
+pub(super) async fn hash_lines(path: &Path, args: &super::ExportArgs) -> Result<Vec<u64>> {
+    let (file, format, gzip) = (File::open(path), args.format, args.gzip);
     let digest = move || {
-        let input: Box<dyn io::Read> =
-            if gzip { Box::new(flate2::read::GzDecoder::new(file?)) } else { Box::new(file?) };
+        let input: Box<dyn io::Read> = match format {
+            super::FileFormat::Parquet => Box::new(crate::import::ParquetText::open(file?).map_err(io::Error::other)?),
+            _ if gzip => Box::new(flate2::read::GzDecoder::new(file?)),
+            _ => Box::new(file?),
+        };
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
         let hashes = io::BufReader::new(input).split(b'\n').map(|line| Ok(hasher.hash_one(line?)));
         let mut hashes = hashes.collect::<io::Result<Vec<_>>>()?;

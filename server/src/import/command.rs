@@ -45,7 +45,7 @@ pub(crate) struct ImportArgs {
     /// Create the proposed database and table without asking. This does not settle an ambiguous date or number.
     #[arg(long, short)]
     yes: bool,
-    /// Check CSV files and show the proposal, but write nothing.
+    /// Check CSV or Parquet files and show the proposal, but write nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Skip the lines that an interrupted import has written. Use it only if their rows are still in the table.
@@ -73,11 +73,17 @@ pub(crate) enum FileFormat {
     Csv,
     /// InfluxDB's line protocol.
     Lines,
+    /// Apache Parquet.
+    Parquet,
 }
 
 impl FileFormat {
     pub(crate) fn extension(self) -> &'static str {
-        if self == Self::Csv { ".csv" } else { ".lp" }
+        match self {
+            Self::Csv => ".csv",
+            Self::Lines => ".lp",
+            Self::Parquet => ".parquet",
+        }
     }
 }
 
@@ -85,7 +91,7 @@ impl ImportArgs {
     /// Imports the files, and returns the summary.
     pub(crate) async fn execute(mut self) -> Result<CommandOutput> {
         let summary = match self.format {
-            FileFormat::Csv => self.import_csv().await?,
+            FileFormat::Csv | FileFormat::Parquet => self.import_csv().await?,
             FileFormat::Lines => super::lines::import_lines(&self).await?,
         };
         Ok(CommandOutput { lines: vec![summary], damaged: false })
@@ -96,6 +102,9 @@ impl ImportArgs {
         let table = Destination::look_up(&mut self.server.connect(zone).await?, path).await?;
         self.adapt_to_table(&table)?;
         let files = self.open_files()?;
+        if self.format == FileFormat::Parquet {
+            self.adapt_to_parquet(&files[0])?;
+        }
         let report = self.check_and_ask(&files, &table)?;
         print_report(&files, &report, self.dry_run || table.columns.is_empty());
         let first = &report.plans[0];
@@ -156,6 +165,26 @@ impl ImportArgs {
         Ok(())
     }
 
+    /// Takes the types of a new table from the first file, and rejects the options that describe text.
+    fn adapt_to_parquet(&mut self, first: &InputFile) -> Result<()> {
+        let ImportOptions {
+            time_format: None,
+            decimal: None,
+            delimiter: None,
+            quote: None,
+            encoding: None,
+            skip: None,
+            header: None,
+            ..
+        } = self.options
+        else {
+            fail!(InvalidParameterValue, "options for the notation and layout of CSV do not apply to Parquet");
+        };
+        self.options.types = first.open_parquet().map_err(|error| prefix_error(&first.name, &error))?.types;
+        self.options.exact = true;
+        Ok(())
+    }
+
     /// Returns the path of the table definition, if the input is the directory of an export.
     pub(super) fn find_manifest(&self) -> Option<PathBuf> {
         self.files.iter().map(|path| path.join(SCHEMA_FILE)).find(|path| is_manifest(path))
@@ -175,7 +204,7 @@ impl ImportArgs {
         {
             fail!(InvalidParameterValue, "--errors would overwrite the input file {}", errors.display());
         }
-        paths.into_iter().map(InputFile::open).collect()
+        paths.into_iter().map(|path| InputFile::open(path, self.format == FileFormat::Parquet)).collect()
     }
 
     pub(super) fn load_checkpoint(&self, file: &InputFile, starts_over: bool) -> Result<Checkpoint> {

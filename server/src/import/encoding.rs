@@ -23,7 +23,12 @@ const LEGACY_ENCODINGS: [&str; 7] =
 /// Returns the encoding of the file that starts with `sample`. A byte order mark overrides the `given` name.
 pub(super) fn detect_encoding(sample: &[u8], given: Option<&str>) -> Result<&'static Encoding> {
     if let Some((_, format)) = SIGNATURES.iter().find(|(signature, _)| sample.starts_with(signature)) {
-        return Err(error!(BadCopyFileFormat, "the file is {format}, not CSV").with_hint("Save or unpack it as CSV."));
+        let hint = if sample.starts_with(b"PAR1") {
+            "Use marigraph import --format parquet."
+        } else {
+            "Save or unpack it as CSV."
+        };
+        return Err(error!(BadCopyFileFormat, "the file is {format}, not CSV").with_hint(hint));
     }
     let encoding = match (Encoding::for_bom(sample), given) {
         (Some((encoding, _)), _) => encoding,

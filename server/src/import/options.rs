@@ -55,6 +55,10 @@ pub(crate) struct ImportOptions {
     /// Read CSV as `marigraph export` writes it: detect nothing, and keep spaces and empty rows.
     #[arg(long, conflicts_with_all = ["time_format", "decimal", "delimiter", "encoding", "skip", "header"])]
     pub(crate) exact: bool,
+    /// The types of the columns, if the file states them.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) types: Vec<model::DataType>,
 }
 
 /// The character before the fraction of a number.

@@ -76,8 +76,16 @@ pub(super) fn find_time_column(profile: &Profile, is_available: impl Fn(usize) -
     if let Some(name) = &options.time_column {
         return layout.find_column(name).map(Some);
     }
+    if let Some(index) =
+        options.types.iter().position(|stated| stated.is_timestamp()).filter(|index| is_available(*index))
+    {
+        return Ok(Some(index));
+    }
     let candidates = profile.columns.iter().enumerate().filter(|(index, column)| {
-        is_available(*index) && column.is_mostly(column.times) && 2 * column.times > profile.rows
+        options.types.get(*index).is_none_or(|stated| *stated == DataType::Date)
+            && is_available(*index)
+            && column.is_mostly(column.times)
+            && 2 * column.times > profile.rows
     });
     let ranked = candidates.filter_map(|(index, column)| {
         let has_time_name = layout.names[index].split('_').any(|word| TIME_WORDS.contains(&word));
@@ -94,7 +102,9 @@ pub(super) fn find_time_column(profile: &Profile, is_available: impl Fn(usize) -
 
 fn infer_type(profile: &Profile, index: usize, timestamp: DataType) -> DataType {
     let column = &profile.columns[index];
-    if column.is_mostly(column.numbers) {
+    if let Some(stated) = profile.options.types.get(index) {
+        if stated.is_timestamp() { timestamp } else { *stated }
+    } else if column.is_mostly(column.numbers) {
         let mark = profile.choose_mark(index).ok().flatten().unwrap_or(DecimalMark::Point);
         match column.has_fraction[mark as usize] {
             _ if column.has_numeric_code || profile.has_joined_values(index) => DataType::Text,
@@ -115,7 +125,7 @@ fn is_like_tag(profile: &Profile, index: usize, data_type: DataType) -> bool {
     let column = &profile.columns[index];
     let repeats =
         column.distinct.as_ref().is_some_and(|distinct| (1..=profile.rows / 2).contains(&(distinct.len() as u64)));
-    let is_name = data_type == DataType::Text || (data_type == DataType::BigInt && column.is_identifier);
+    let is_name = data_type == DataType::Text || (data_type.is_integer() && column.is_identifier);
     is_name && repeats && !profile.states.contains(index) && 10 * column.filled >= 9 * profile.rows
 }
 

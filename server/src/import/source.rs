@@ -23,6 +23,7 @@ pub(super) struct InputFile {
     spool: Option<File>,
     /// The size when it was opened. Bytes that are appended later are not read, because they were not checked.
     pub(super) bytes: u64,
+    is_parquet: bool,
 }
 
 /// Reads the unpacked contents of an [`InputFile`], and shows a progress bar.
@@ -56,27 +57,37 @@ fn spool_pipe(pipe: impl Read) -> Result<(File, u64)> {
 
 impl InputFile {
     /// Opens a file, or standard input for `-`.
-    pub(super) fn open(path: PathBuf) -> Result<Self> {
+    pub(super) fn open(path: PathBuf, is_parquet: bool) -> Result<Self> {
         if path == Path::new("-") {
             let (spool, bytes) = spool_pipe(io::stdin().lock())?;
-            return Ok(Self { path, name: "standard input".to_owned(), spool: Some(spool), bytes });
+            return Ok(Self { path, name: "standard input".to_owned(), spool: Some(spool), bytes, is_parquet });
         }
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?, file)));
         let (spool, bytes) = match opened.map_err(|fault| file_error("open", &path, &fault))? {
             (metadata, _) if metadata.is_file() => (None, metadata.len()),
             (_, pipe) => spool_pipe(pipe).map(|(spool, bytes)| (Some(spool), bytes))?,
         };
-        Ok(Self { name: path.display().to_string(), path, spool, bytes })
+        Ok(Self { name: path.display().to_string(), path, spool, bytes, is_parquet })
     }
 
     pub(super) fn is_pipe(&self) -> bool {
         self.spool.is_some()
     }
 
+    fn reopen(&self) -> Result<File> {
+        self.spool.as_ref().map_or_else(|| File::open(&self.path), File::try_clone).map_err(read_error)
+    }
+
+    pub(super) fn open_parquet(&self) -> Result<super::ParquetText> {
+        super::ParquetText::open(self.reopen()?)
+    }
+
     /// Starts reading from the beginning. `activity` labels the progress bar.
     pub(super) fn read_blocks(&self, activity: &str) -> Result<BlockReader> {
-        let mut file =
-            self.spool.as_ref().map_or_else(|| File::open(&self.path), File::try_clone).map_err(read_error)?;
+        if self.is_parquet {
+            return Ok(BlockReader { input: Box::new(self.open_parquet()?), block: Vec::new(), has_ended: false });
+        }
+        let mut file = self.reopen()?;
         file.rewind().map_err(read_error)?;
         let mut magic = [0; 2];
         file.read_at(&mut magic, 0).map_err(read_error)?;
