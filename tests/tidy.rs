@@ -70,6 +70,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
             "changes",
             "replication",
             "backup",
+            "cold",
             "restore",
             "standby",
             "jobs",
@@ -114,8 +115,10 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
 ];
 
 /// Third-party libraries, each with the only crates that may depend on it.
-const LIBRARY_OWNERS: [(&str, &[&str]); 12] = [
+const LIBRARY_OWNERS: [(&str, &[&str]); 14] = [
     ("object_store", &["archive"]),
+    ("rskafka", &["archive"]),
+    ("parquet", &["marigraph"]),
     ("pgwire", &["marigraph"]),
     ("axum", &["marigraph"]),
     ("clap", &["marigraph"]),
@@ -124,7 +127,7 @@ const LIBRARY_OWNERS: [(&str, &[&str]); 12] = [
     ("openraft", &["cluster"]),
     ("datafusion-distributed", &["sql_query"]),
     ("tonic", &["cluster", "sql_query"]),
-    ("tokio-rustls", &["cluster"]),
+    ("tokio-rustls", &["archive", "cluster"]),
     ("rcgen", &["cluster"]),
     ("rocksdb", &["storage"]),
 ];

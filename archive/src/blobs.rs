@@ -84,6 +84,13 @@ impl Throttle {
         self.concurrency * BLOB_BYTES
     }
 
+    /// Waits until `bytes` may be read and held in memory.
+    pub(crate) async fn admit(&self, bytes: u64) -> Option<tokio::sync::SemaphorePermit<'_>> {
+        let slot = self.slots.acquire().await.ok();
+        tokio::time::sleep_until(self.schedule_read(bytes)).await;
+        slot
+    }
+
     /// Reserves `bytes` of the backup's read rate limit, and returns the time until which the caller must wait before
     /// it reads them.
     fn schedule_read(&self, bytes: u64) -> Instant {
@@ -138,7 +145,10 @@ impl Archive {
         if !known.contains(&piece) {
             let (archive, name) = (self.clone(), piece.name.clone());
             let sealed = run_blocking(move || Ok(archive.seal(&name, &content))).await?;
-            self.write_checked(self.objects.put(&piece.name, sealed)).await?;
+            match self.topic().filter(|_| crate::timeline::is_log_object(&piece.name)) {
+                Some(topic) => drop(topic.append(self, &piece.name, &sealed).await?),
+                None => self.write_checked(self.objects.put(&piece.name, sealed)).await?,
+            }
             known.uploaded_bytes.fetch_add(piece.bytes, Ordering::Relaxed);
         }
         Ok(piece)
@@ -160,8 +170,7 @@ impl Archive {
         let put = |range: Range<u64>| async move {
             let (file, failed, offset, bytes) =
                 (Arc::clone(file), local_io_error(path), range.start, range.end - range.start);
-            let _slot = throttle.slots.acquire().await;
-            tokio::time::sleep_until(throttle.schedule_read(bytes)).await;
+            let _slot = throttle.admit(bytes).await;
             let mut content = vec![0; bytes as usize];
             let content =
                 run_blocking(move || file.read_exact_at(&mut content, offset).map(|()| content).map_err(failed));

@@ -133,15 +133,43 @@ impl Archive {
         now_ms: i64,
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
-        if self.is_lease_held(DELETE_LEASE, now_ms).await? {
-            return Err(in_progress_error("another deletion of old backups"));
-        }
-        let mut lease = Lease::start(self, DELETE_LEASE, now_ms);
         let deletion = async {
             let removed = self.acquire_delete_lease(kept, scope, now_ms).await?;
             let plan = self.plan_delete(kept, scope, now_ms, removed).await?;
             self.execute_delete(&plan).await.map(|()| plan.summary())
         };
+        self.run_deletion(deletion, now_ms, cancelled).await
+    }
+
+    /// Deletes the cold runs that no root and no backup needs. Fails with 55006 during a backup or another deletion.
+    pub async fn delete_cold_garbage(&self, now_ms: i64) -> Result<()> {
+        let find = || async {
+            let (backups, _) = self.complete_backups(now_ms).await?;
+            let unneeded = self.find_cold_garbage(&backups, now_ms).await?;
+            self.check_all_read(&backups).await.map(|()| DeletePlan { unneeded, ..DeletePlan::default() })
+        };
+        // The lease keeps backups from starting, so it is taken only if there is work.
+        if self.find_cold_garbage(&[], now_ms).await?.is_empty() || find().await?.unneeded.is_empty() {
+            return Ok(());
+        }
+        let deletion = async {
+            self.write(DELETE_LEASE, &now_ms).await?;
+            self.execute_delete(&find().await?).await
+        };
+        self.run_deletion(deletion, now_ms, std::future::pending()).await
+    }
+
+    /// Runs `deletion`, which must first write the lease. Renews the lease meanwhile, and releases it.
+    async fn run_deletion<T>(
+        &self,
+        deletion: impl Future<Output = Result<T>>,
+        now_ms: i64,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<T> {
+        if self.is_lease_held(DELETE_LEASE, now_ms).await? {
+            return Err(in_progress_error("another deletion of old backups"));
+        }
+        let mut lease = Lease::start(self, DELETE_LEASE, now_ms);
         let outcome = tokio::select! {
             biased;
             () = cancelled => Err(error!(QueryCanceled, "the deletion of old backups was cancelled")
@@ -192,7 +220,7 @@ impl Archive {
     async fn execute_delete(&self, plan: &DeletePlan) -> Result<()> {
         for backup in &plan.unlinked {
             let archive = if backup.encrypted { self.clone() } else { self.unencrypted() };
-            archive.write(&manifest_name(&backup.id), backup).await?;
+            archive.with_newest_format(backup.needs_newest_format()).write(&manifest_name(&backup.id), backup).await?;
         }
         for backup in &plan.expired {
             self.remove(&manifest_name(&backup.id)).await?;
@@ -215,7 +243,7 @@ impl Archive {
         removed: Vec<Manifest>,
     ) -> Result<DeletePlan> {
         let (mut backups, leftovers) = self.complete_backups(now_ms).await?;
-        let pieces = self.list_blobs().await?;
+        let (pieces, cold) = (self.list_blobs().await?, self.list_cold_runs().await?);
         self.check_all_read(&backups).await?;
         let (pinned, expired_pins) = self.list_pins(now_ms).await?;
         let removed_ids: BTreeSet<String> = removed.iter().map(|backup| backup.id.clone()).collect();
@@ -224,13 +252,15 @@ impl Archive {
 
         // For each timeline, the first segment that a retained backup needs, if there is one.
         let mut first_cuts: BTreeMap<u64, Option<u64>> = BTreeMap::new();
-        let mut history: BTreeMap<DatabaseKey, NewerBackups> = BTreeMap::new();
+        let mut history: BTreeMap<(DatabaseKey, Option<BTreeSet<String>>), NewerBackups> = BTreeMap::new();
         let (mut plan, mut staying) = (DeletePlan::default(), Vec::new());
         for backup in backups {
             let (time_ms, mut stays) = (backup.moment.ended_ms, false);
-            for saved in &backup.databases {
-                let newer = history.entry(backup.database_key(saved)).or_default();
-                let required = *newer.exempt.get_or_insert(scope.is_some_and(|scope| !scope.includes(&backup, saved)))
+            for (saved, tables) in backup.contents().collect::<Vec<_>>() {
+                let newer = history.entry((backup.database_key(saved), tables.cloned())).or_default();
+                let required = *newer
+                    .exempt
+                    .get_or_insert(scope.is_some_and(|scope| tables.is_some() || !scope.includes(&backup, saved)))
                     || pinned.contains(&backup.id)
                     || kept.requires(saved, time_ms, newer, now_ms)
                     || self.timeline_extends_past(saved, newer).await?;
@@ -239,7 +269,9 @@ impl Archive {
                     *first = first.iter().copied().chain(required.then_some(link.cut)).min();
                 }
                 // A backup with missing blobs cannot replace an older one.
-                if saved.parts.iter().flat_map(VgroupBackup::blobs).all(|piece| pieces.contains(piece)) {
+                if saved.parts.iter().flat_map(VgroupBackup::blobs).all(|piece| pieces.contains(piece))
+                    && saved.cold_runs.iter().all(|run| self.check_listed(&cold, run).is_ok())
+                {
                     newer.add(saved, time_ms);
                 }
                 stays |= required;
@@ -250,6 +282,7 @@ impl Archive {
 
         plan.unneeded.extend(leftovers.into_iter().chain(expired_pins).map(|name| (name, 0)));
         plan.unneeded.extend(unneeded_blobs(pieces, &staying));
+        plan.unneeded.extend(self.find_cold_garbage(&staying, now_ms).await?);
         for (timeline, first) in &first_cuts {
             // Keep the segment at which a base backup was taken. It may be the last one, from which the archiver
             // continues.

@@ -21,7 +21,10 @@ use ring::{digest, hkdf, hmac};
 use crate::Archive;
 
 const MAGIC: &[u8; 4] = b"MGOB";
-const FORMAT: u16 = 1;
+/// The format of objects that releases must not read, because they would ignore a field: manifests with cold runs or
+/// single tables, and owner records with a Kafka topic. The envelope itself is unchanged.
+const FORMAT: u16 = 2;
+pub(crate) const FORMAT_PLAIN: u16 = 1;
 const HEADER_BYTES: usize = 16;
 const SALT_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
@@ -93,6 +96,11 @@ pub(crate) fn content_hash(key: Option<&EncryptionKey>, content: &[u8]) -> Strin
 }
 
 impl Archive {
+    /// Returns a handle that writes the newest format if it `is_needed`.
+    pub(crate) fn with_newest_format(&self, is_needed: bool) -> Self {
+        Self { format: if is_needed { FORMAT } else { FORMAT_PLAIN }, ..self.clone() }
+    }
+
     /// Returns the id of the key that encrypts new objects, if there is one.
     #[must_use]
     pub fn key_id(&self) -> Option<KeyId> {
@@ -114,7 +122,7 @@ impl Archive {
     /// encrypted if the archive has a key.
     pub(crate) fn seal(&self, name: &str, content: &[u8]) -> Bytes {
         let mut sealed = Vec::with_capacity(self.sealed_bytes(content.len()));
-        sealed.extend([&MAGIC[..], &[0; 4], &FORMAT.to_le_bytes(), &self.key_id().unwrap_or(NO_KEY)].concat());
+        sealed.extend([&MAGIC[..], &[0; 4], &self.format.to_le_bytes(), &self.key_id().unwrap_or(NO_KEY)].concat());
         if let Some(key) = &self.key {
             let salt: [u8; SALT_BYTES] = rand::random();
             sealed.extend_from_slice(&salt);

@@ -25,6 +25,20 @@ pub struct OwnerRecord {
     pub source: u64,
 }
 
+/// An [`OwnerRecord`] as it is stored.
+#[derive(Serialize, Deserialize)]
+struct StoredOwner {
+    #[serde(flatten)]
+    owner: OwnerRecord,
+    /// The URL of the Kafka topic that may hold the newest writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+}
+
+pub(crate) fn parse_owner_number(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.strip_prefix("owner/")?, 16).ok()
+}
+
 fn owner_object_name(number: u64) -> String {
     format!("owner/{number:08x}")
 }
@@ -38,7 +52,7 @@ impl Archive {
     /// corrupted) if a record in the sequence is missing.
     pub async fn list_owners(&self) -> Result<Vec<OwnerRecord>> {
         let names = self.list("owner", "").await?;
-        let numbers = names.iter().filter_map(|(name, _)| u64::from_str_radix(name.strip_prefix("owner/")?, 16).ok());
+        let numbers = names.iter().filter_map(|(name, _)| parse_owner_number(name));
         let mut all = Vec::new();
         for number in 0..numbers.max().map_or(0, |last| last.saturating_add(1)) {
             let owner =
@@ -48,16 +62,39 @@ impl Archive {
         Ok(all)
     }
 
+    /// Returns the number of the newest owner, and the URL of its Kafka topic.
+    pub async fn read_newest_owner(&self) -> Result<(u64, Option<String>)> {
+        let number =
+            self.list("owner", "").await?.iter().filter_map(|(name, _)| parse_owner_number(name)).max().unwrap_or(0);
+        Ok((number, self.read::<StoredOwner>(&owner_object_name(number)).await?.and_then(|stored| stored.topic)))
+    }
+
+    /// Tells the previous owner of a claim through the Kafka topic, if there is one, because it reads only that.
+    pub async fn announce_owner(&self, owner: OwnerRecord) -> Result<()> {
+        let (Some(topic), name) = (self.topic(), owner_object_name(owner.number)) else { return Ok(()) };
+        topic.append(self, &name, &self.encode_json(&name, &owner)).await?;
+        self.copy_topic().await
+    }
+
     /// Returns whether the claim `owner` to the remote WAL is still the latest, so that no other cluster has taken
     /// over.
     pub async fn is_current_owner(&self, owner: OwnerRecord) -> Result<bool> {
-        Ok(self.get(&owner_object_name(owner.number + 1)).await?.is_none())
+        match self.topic() {
+            Some(topic) => Ok(topic.find_newest_owner(self).await? <= owner.number),
+            None => Ok(self.get(&owner_object_name(owner.number + 1)).await?.is_none()),
+        }
     }
 
     /// Claims the remote WAL for a cluster by writing the record `owner`. Safe to retry. Fails with 55006 (object in
     /// use) if another cluster has written a record with the same sequence number first.
     pub async fn claim_ownership(&self, owner: OwnerRecord) -> Result<()> {
-        match self.write_once(&owner_object_name(owner.number), owner).await? {
+        let stored = StoredOwner { owner, topic: self.topic().map(|topic| topic.url().to_owned()) };
+        match self
+            .with_newest_format(self.topic.is_some())
+            .write_once(&owner_object_name(owner.number), stored)
+            .await?
+            .owner
+        {
             first if first == owner => Ok(()),
             first => Err(error!(
                 ObjectInUse,

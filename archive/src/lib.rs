@@ -13,6 +13,9 @@
 //! log/<timeline>/entries/<number>/<hash>  a blob with log entries of that segment
 //! log/<timeline>/idle                     the time until which nothing was written after the last segment
 //! owner/<number>                          the cluster that may acknowledge writes to the remote WAL; never overwritten
+//! topic                                   how far the Kafka topic in front of `log/` is copied
+//! cold/run/<root>/<random>/<number>       an object of a cold run; never overwritten
+//! cold/root/<root>/<number>               the cold runs that one database needs
 //! diverged/<timeline>                     the source has lost entries that this timeline holds
 //! policies/<id>                           the backup schedules and the WAL_ARCHIVE of a cluster with a remote WAL
 //! promoted/<id>                           the standby that has replaced this cluster
@@ -26,10 +29,12 @@
 
 mod blobs;
 mod chunking;
+mod cold;
 mod delete;
 mod envelope;
 mod fencing;
 mod history;
+mod kafka;
 mod lease;
 mod manifest;
 mod marker;
@@ -57,12 +62,15 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 pub use blobs::{BLOB_BYTES, Blob, BlobIndex, Throttle, total_blob_bytes};
 pub use chunking::Chunking;
+pub use cold::{ColdListing, RootRecord};
 pub use delete::{DeleteScope, RetentionPolicy};
 pub use envelope::EncryptionKey;
 pub use fencing::OwnerRecord;
+pub use kafka::WalTopic;
 pub use lease::Lease;
 pub use manifest::{
-    BackupRank, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, RunBackup, VgroupBackup, backup_id,
+    BackupRank, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, RunBackup, TableBackup, VgroupBackup,
+    backup_id,
 };
 pub use objects::{MemoryObjectStore, ObjectStorage};
 pub use read_ahead::ReadAhead;
@@ -87,10 +95,13 @@ pub struct Archive {
     /// Whether the last check found the cluster's marker, the object that shows that the store is mounted and has not
     /// been emptied.
     marker_seen: Arc<AtomicBool>,
+    /// The envelope format of the objects that this handle writes.
+    format: u16,
+    topic: Option<Arc<WalTopic>>,
 }
 
 impl Archive {
-    /// Opens the object store at `s3://bucket/prefix` or `file:///folder`. If the directory `below` is given, a
+    /// Opens the object store at an `s3://`, `gs://`, `az://` or `file://` URL. If the directory `below` is given, a
     /// `file://` URL must point inside it, and an empty `url` means that directory.
     ///
     /// # Errors
@@ -104,7 +115,15 @@ impl Archive {
     /// Creates an archive on top of an object store that is already open.
     #[must_use]
     pub fn with_store(objects: Arc<dyn ObjectStorage>, url: &str, key: Option<Arc<EncryptionKey>>) -> Self {
-        Self { objects, url: url.to_owned(), key, marker: None, marker_seen: Arc::default() }
+        Self {
+            objects,
+            url: url.to_owned(),
+            key,
+            marker: None,
+            marker_seen: Arc::default(),
+            format: envelope::FORMAT_PLAIN,
+            topic: None,
+        }
     }
 
     /// Returns the normalized URL of the object store.
@@ -137,6 +156,9 @@ impl Archive {
     }
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<(String, u64)>> {
+        if timeline::is_log_object(folder) {
+            self.copy_topic().await?;
+        }
         let mut all = self.objects.list(folder, after).await.map_err(self.store_error("list objects in"))?;
         if all.is_empty() {
             self.check_present().await?;
@@ -150,7 +172,17 @@ impl Archive {
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>> {
-        let found = self.objects.get(name).await.map_err(|fault| match fault.kind() {
+        let mut found = self.objects.get(name).await;
+        if matches!(found, Ok(None)) && self.topic.is_some() && timeline::is_log_object(name) {
+            self.copy_topic().await?;
+            found = self.objects.get(name).await;
+        }
+        self.check_found(name, found).await
+    }
+
+    /// Converts the result of reading the object `name`. That it does not exist is believed only of a mounted store.
+    async fn check_found(&self, name: &str, found: std::io::Result<Option<Bytes>>) -> Result<Option<Bytes>> {
+        let found = found.map_err(|fault| match fault.kind() {
             ErrorKind::ResourceBusy if !self.objects.is_file_system() => {
                 error!(ObjectNotInPrerequisiteState, "{}/{name} {FROZEN_OBJECT}", self.url)
                     .with_hint("Thaw the objects with your provider's restore request, and remove the lifecycle rule")

@@ -49,6 +49,18 @@ pub struct Manifest {
     pub users: Option<Vec<User>>,
     /// The number of bytes that this backup added to the object store.
     pub new_bytes: u64,
+    /// The content of a BACKUP TABLE, which has no `databases`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<TableBackup>,
+}
+
+/// The backup of some tables of one database.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TableBackup {
+    /// The tables that the statement has named.
+    pub names: BTreeSet<String>,
+    /// The database without its other tables.
+    pub saved: DatabaseBackup,
 }
 
 /// The moment whose data a backup or archive segment contains. It is a short interval, because collecting the log
@@ -77,6 +89,12 @@ pub struct DatabaseBackup {
     /// Owners, grants and memberships.
     #[serde(default, with = "crate::saved_access", skip_serializing_if = "crate::saved_access::is_empty")]
     pub access: SavedAccess,
+    /// The database's cold storage options.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cold: Option<model::cold::ColdOptions>,
+    /// The cold runs of all its vgroups, which are in the same store.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cold_runs: Vec<model::cold::ColdObjects>,
 }
 
 /// The backup of one vgroup.
@@ -145,6 +163,12 @@ impl RunBackup {
     }
 }
 
+impl From<&model::cold::ColdObjects> for RunBackup {
+    fn from(run: &model::cold::ColdObjects) -> Self {
+        Self { pieces: Vec::new(), origin: None, rows: run.rows, times: Some(run.times) }
+    }
+}
+
 impl VgroupBackup {
     /// Returns all blobs of this vgroup's backup.
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
@@ -163,7 +187,30 @@ impl DatabaseBackup {
 impl Manifest {
     /// Returns all blobs of the backup.
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
-        self.databases.iter().flat_map(|saved| &saved.parts).flat_map(VgroupBackup::blobs)
+        self.contents().flat_map(|(saved, _)| &saved.parts).flat_map(VgroupBackup::blobs)
+    }
+
+    /// Returns the whole databases, and the partial ones with the names of their tables.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = (&DatabaseBackup, Option<&BTreeSet<String>>)> {
+        self.databases
+            .iter()
+            .map(|saved| (saved, None))
+            .chain(self.tables.iter().map(|part| (&part.saved, Some(&part.names))))
+    }
+
+    /// Returns all cold runs of the backup.
+    pub fn cold_runs(&self) -> impl Iterator<Item = &model::cold::ColdObjects> {
+        self.databases.iter().flat_map(|saved| &saved.cold_runs)
+    }
+
+    /// Returns the size of all objects that the backup needs.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        crate::total_blob_bytes(self.blobs()) + self.cold_runs().map(model::cold::ColdObjects::bytes).sum::<u64>()
+    }
+
+    pub(crate) fn needs_newest_format(&self) -> bool {
+        !self.tables.is_empty() || self.cold_runs().next().is_some()
     }
 
     /// Returns the timestamp used to sort this backup against the backups of other clusters.
@@ -260,12 +307,16 @@ impl Archive {
         if let Some(piece) = whole.blobs().find(|piece| !known.contains(piece)) {
             fail!(IoError, "blob {}/{} disappeared while the backup was running", self.url, piece.name);
         }
-        let name = manifest_name(&whole.id);
-        match self.write_once(&name, whole.clone()).await {
+        if whole.cold_runs().next().is_some() {
+            let listing = self.list_cold_runs().await?;
+            whole.cold_runs().try_for_each(|run| self.check_listed(&listing, run))?;
+        }
+        let (name, writer) = (manifest_name(&whole.id), self.with_newest_format(whole.needs_newest_format()));
+        match writer.write_once(&name, whole.clone()).await {
             // Without conditional writes the later leader may overwrite the manifest. Both describe a complete backup.
             Err(error) if error.state() == SqlState::FeatureNotSupported => match self.read(&name).await? {
                 Some(first) => Ok(first),
-                None => self.write(&name, &whole).await.map(|()| whole),
+                None => writer.write(&name, &whole).await.map(|()| whole),
             },
             first => first,
         }

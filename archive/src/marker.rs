@@ -92,7 +92,7 @@ impl Archive {
         Ok(written)
     }
 
-    fn check_key(&self) -> Result<()> {
+    pub(crate) fn check_key(&self) -> Result<()> {
         match self.marker.and_then(|mark| mark.key) {
             Some(key) if self.key_id() != Some(key) => Err(self.missing_key_error()),
             _ => Ok(()),

@@ -196,6 +196,12 @@ impl RestorePlan {
         access
     }
 
+    /// Returns the cold storage options that the database had, and the cold runs of the base backup.
+    #[must_use]
+    pub fn cold(&self) -> (Option<&model::cold::ColdOptions>, &[model::cold::ColdObjects]) {
+        (self.last_full_segment().map_or(&self.base.cold, |cut| &cut.cold).as_ref(), &self.base.cold_runs)
+    }
+
     /// Returns the last segment that is newer than the base backup and is replayed in full.
     fn last_full_segment(&self) -> Option<&ArchiveSegment> {
         self.segments.iter().rfind(|cut| self.is_fully_replayed(cut) && cut.moment.ended_ms > self.moment.ended_ms)
@@ -208,6 +214,7 @@ impl RestorePlan {
         let options = self.metadata().database.options;
         let times = self.base.parts.iter().flat_map(|part| &part.runs).filter_map(|run| run.times);
         let base = self.moment.began_ms.saturating_mul(options.precision.ticks_per_second() / 1_000);
+        let times = times.chain(self.base.cold_runs.iter().map(|run| run.times));
         times.map(|times| times.min).fold(base, i64::min).max(options.retention_cutoff(self.reached_ms()))
     }
 

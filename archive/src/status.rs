@@ -9,7 +9,7 @@ use model::recovery::backup::BackupStatus;
 
 use crate::manifest::{DatabaseKey, sort_newest_first};
 use crate::timeline::TimelineEnd;
-use crate::{Archive, DatabaseBackup, ListedBackup, Manifest, total_blob_bytes};
+use crate::{Archive, DatabaseBackup, ListedBackup, Manifest};
 
 /// The point up to which each WAL archive timeline (unbroken sequence of segments) can be restored, by timeline id.
 /// `None` if its last segment cannot be read.
@@ -79,13 +79,15 @@ fn backup_status(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<Data
     let until = |saved: &DatabaseBackup| {
         saved.link.map(|link| ends[&link.timeline].map_or(time_ms, |end| end.time_ms.max(time_ms)))
     };
+    let tables =
+        backup.tables.iter().flat_map(|part| part.names.iter().map(|table| format!("{}.{table}", part.saved.name())));
     let needs_log = |saved: &&DatabaseBackup| saved.link.is_some() || !saved.slice.database.relations.is_empty();
     BackupStatus {
         id: backup.id.clone(),
-        databases: databases().map(name).collect(),
+        databases: databases().map(name).chain(tables).collect(),
         time_ms: Some(time_ms),
         until_ms: databases().filter(needs_log).map(until).min().flatten(),
-        bytes: Some(total_blob_bytes(backup.blobs())),
+        bytes: Some(backup.bytes()),
         new_bytes: Some(backup.new_bytes),
         state: "complete".to_owned(),
         cluster: Some(backup.cluster),

@@ -42,6 +42,8 @@ async fn archive_day(archive: &Archive, name: &str, day: u64) -> Manifest {
         vgroups: vec![],
     };
     let saved = DatabaseBackup {
+        cold: None,
+        cold_runs: Vec::new(),
         slice: DatabaseMetadata { database, vgroups: vec![vgroup()], numbers: IdCounters::default() },
         parts: vec![VgroupBackup { vgroup: VgroupId(2), dnode: DnodeId(1), meta, runs: Vec::new(), log }],
         link: (name == "d").then_some(TimelinePosition { timeline: TIMELINE, cut: day, edited: 0 }),
@@ -51,6 +53,7 @@ async fn archive_day(archive: &Archive, name: &str, day: u64) -> Manifest {
     let (id, version, databases, new_bytes) =
         (backup_id(now_ms, 0), String::new(), vec![saved], known.uploaded_bytes());
     let manifest = Manifest {
+        tables: Vec::new(),
         id,
         version,
         cluster: 1,

@@ -65,6 +65,9 @@ pub struct ArchiveSegment {
     /// versions.
     #[serde(default)]
     pub catalog_index: u64,
+    /// The database's cold storage options.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cold: Option<model::cold::ColdOptions>,
 }
 
 /// The log entries of one vgroup in an archive segment.
@@ -119,6 +122,17 @@ fn segment_object_name(timeline: u64, kind: &str, number: u64) -> String {
     format!("{}/{kind}/{:07x}/{:03x}", folder(timeline), number >> 12, number & 0xfff)
 }
 
+/// Returns whether an object or folder belongs to a timeline.
+pub(crate) fn is_log_object(name: &str) -> bool {
+    name.starts_with("log/")
+}
+
+/// Returns the timeline and the number of the archive segment with this object name.
+pub(crate) fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
+    let (timeline, _) = name.strip_prefix("log/")?.split_once("/cut/")?;
+    u64::from_str_radix(timeline, 16).ok().zip(parse_segment_number(name))
+}
+
 /// Extracts the segment number from the object name of an archive segment or of one of its blobs. `None` for other
 /// names.
 pub(crate) fn parse_segment_number(name: &str) -> Option<u64> {
@@ -147,6 +161,9 @@ impl Archive {
 
     /// Checks that this is the object store to which another dnode wrote the given segment. Fails with 55000 otherwise.
     pub async fn join_timeline(&self, timeline: u64, cut: u64) -> Result<()> {
+        if self.topic().is_some_and(crate::WalTopic::has_seen_store) {
+            return Ok(());
+        }
         self.check_shared_object(&segment_object_name(timeline, "cut", cut)).await
     }
 
@@ -161,7 +178,11 @@ impl Archive {
     /// Writes the archive segment `cut`, unless a segment with its number exists. Returns whichever of the two is now
     /// stored.
     pub async fn create_segment(&self, timeline: u64, cut: ArchiveSegment) -> Result<ArchiveSegment> {
-        self.write_once(&segment_object_name(timeline, "cut", cut.number), cut).await
+        let name = segment_object_name(timeline, "cut", cut.number);
+        match self.topic() {
+            Some(topic) => topic.create_segment(self, timeline, &name, cut).await,
+            None => self.write_once(&name, cut).await,
+        }
     }
 
     /// Reads one segment of a timeline. Fails with XX001 if it is missing.
@@ -218,8 +239,15 @@ impl Archive {
         let (cuts, after) =
             (format!("{}/cut", folder(link.timeline)), segment_object_name(link.timeline, "cut", link.cut));
         let (names, idle) = tokio::try_join!(biased; self.list(&cuts, &after), self.read_idle_note(link.timeline))?;
-        let numbers = names.iter().filter_map(|(name, _)| parse_segment_number(name)).chain(idle.map(|(cut, _)| cut));
-        Ok(link.cut + 1..=numbers.fold(link.cut, u64::max))
+        let numbers: Vec<u64> = names.iter().filter_map(|(name, _)| parse_segment_number(name)).collect();
+        let gap =
+            (link.cut + 1..).zip(&numbers).find(|(expected, found)| expected != *found).map(|(missing, _)| missing);
+        if let Some(missing) = gap
+            && self.is_being_copied(link.timeline, missing).await?
+        {
+            return Ok(link.cut + 1..=missing - 1);
+        }
+        Ok(link.cut + 1..=numbers.into_iter().chain(idle.map(|(cut, _)| cut)).fold(link.cut, u64::max))
     }
 
     /// Returns the numbers of the segments that a restore replays on top of a base backup. `link` is that backup's

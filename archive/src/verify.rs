@@ -23,7 +23,7 @@ impl Archive {
     pub async fn verify(&self, backups: &[&Manifest], read: bool, progress: impl Fn(u64, u64)) -> Result<Vec<String>> {
         let (mut needed, mut links, mut wrong) =
             (RequiredBlobs::new(), BTreeMap::<u64, (TimelinePosition, &str)>::new(), Vec::new());
-        for (id, saved) in backups.iter().flat_map(|of| of.databases.iter().map(|saved| (&of.id, saved))) {
+        for (id, saved) in backups.iter().flat_map(|of| of.contents().map(|(saved, _)| (&of.id, saved))) {
             for part in &saved.parts {
                 let of = format!("vgroup {} of \"{}\" in backup {id}", part.vgroup.0, saved.name());
                 require_blobs(&mut needed, &part.meta, &format!("the tables of {of}"));
@@ -76,7 +76,23 @@ impl Archive {
             done += piece.bytes;
             progress(done, all);
         }
-        Ok(wrong)
+        self.verify_cold_runs(backups, read, &mut wrong).await.map(|()| wrong)
+    }
+
+    async fn verify_cold_runs(&self, backups: &[&Manifest], read: bool, wrong: &mut Vec<String>) -> Result<()> {
+        let databases = backups.iter().flat_map(|backup| &backup.databases);
+        let runs: BTreeMap<_, _> =
+            databases.flat_map(|saved| saved.cold_runs.iter().map(move |run| (run.id, (saved, run)))).collect();
+        let listing = self.list_cold_runs().await?;
+        for (saved, run) in runs.into_values() {
+            let rows = crate::RunBackup::from(run).describe(saved.slice.database.options.precision);
+            record_damage(
+                self.verify_cold_run(&listing, run, read).await,
+                &format!("{rows} of \"{}\"", saved.name()),
+                wrong,
+            )?;
+        }
+        Ok(())
     }
 }
 

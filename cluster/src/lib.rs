@@ -10,6 +10,7 @@ pub mod catalog;
 mod changes;
 mod clock;
 mod codec;
+mod cold;
 mod context;
 mod handoff;
 mod hlc;

@@ -89,6 +89,14 @@ pub struct Settings {
     pub backup_key_file: PathBuf,
     /// An alert is raised if the newest backup of a database is older than this many seconds. 0 disables the alert.
     pub backup_age_max_s: u64,
+    /// The disk space for cached pages of cold runs, in bytes.
+    pub cold_cache_bytes: u64,
+    /// The seconds for which a cold run is kept after the last replica has stopped using it.
+    pub cold_delete_delay_s: u32,
+    /// Distinguishes a data directory on a disk snapshot from its original.
+    pub cold_copy_label: String,
+    /// Whether `recover_from` gives up the writes that are only in the remote WAL's Kafka topic.
+    pub recover_without_kafka: bool,
     /// The maximum amount of log that is retained for lagging WAL archives, in bytes.
     pub archive_log_bytes: u64,
     /// The maximum number of deletes and drops that one vgroup keeps in memory for a stalled replication link.
@@ -155,6 +163,10 @@ impl Default for Settings {
             backup_bytes_per_second: 64 << 20,
             backup_key_file: PathBuf::new(),
             backup_age_max_s: 0,
+            cold_cache_bytes: 0,
+            cold_delete_delay_s: 86_400,
+            cold_copy_label: String::new(),
+            recover_without_kafka: false,
             archive_log_bytes: 4 << 30,
             replica_deletes_max: 1_000_000,
             remote_base_s: 600,

@@ -158,6 +158,17 @@ impl MemoryBudget {
     }
 }
 
+const COLD_CACHE_BYTES_MIN: u64 = 4 << 20;
+
+/// Returns `cold_cache_bytes` for the disk on which the data directory is, or will be created.
+fn size_cold_cache(config: &Config) -> u64 {
+    let disk = std::path::absolute(&config.data_dir)
+        .ok()
+        .and_then(|path| path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()));
+    let bytes = disk.map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    config.cold_cache_bytes.to_bytes(bytes, bytes / 10).max(COLD_CACHE_BYTES_MIN)
+}
+
 impl Config {
     /// Returns the settings of the dnode, including its shares of the memory budget.
     pub(crate) fn dnode_settings(&self, budget: &MemoryBudget) -> Settings {
@@ -185,6 +196,10 @@ impl Config {
             backup_bytes_per_second: self.backup_bytes_per_second,
             backup_key_file: PathBuf::from(&self.backup_key_file),
             backup_age_max_s: self.backup_age_max,
+            cold_cache_bytes: size_cold_cache(self),
+            cold_delete_delay_s: self.cold_delete_delay,
+            cold_copy_label: self.cold_copy_label.clone(),
+            recover_without_kafka: self.recover_without_kafka == 1,
             archive_log_bytes: self.archive_log_bytes,
             replica_deletes_max: self.replica_deletes_max,
             remote_base_s: self.remote_base_interval,

@@ -259,6 +259,14 @@ settings! {
     backup_key_file: String = String::new();
     /// The age in seconds of a database's newest backup above which an alert is raised. 0 disables the alert.
     backup_age_max: u64 = Settings::default().backup_age_max_s;
+    /// The disk space for cached pages of cold storage, at least 4 MiB. "auto" is 10% of the disk.
+    cold_cache_bytes: Size = Size::Auto;
+    /// The seconds for which objects in cold storage are kept after the last replica has stopped using them.
+    cold_delete_delay: u32 = Settings::default().cold_delete_delay_s;
+    /// Any new text, for a server that runs on a disk snapshot of another. It then protects its cold data separately.
+    cold_copy_label: String = String::new();
+    /// 1 lets `recover_from` proceed without the remote WAL's Kafka topic, and gives up the writes that only it had.
+    recover_without_kafka: u32 = 0;
     /// The maximum bytes of WAL that a dnode retains while the object storage of a WAL archive is unreachable. Above
     /// the limit the archive gets a gap, which point-in-time recovery cannot cover.
     archive_log_bytes: u64 = Settings::default().archive_log_bytes;
@@ -400,6 +408,7 @@ impl Config {
         );
         wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
         wrong(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
+        wrong(matches!(self.recover_without_kafka, 0 | 1), "recover_without_kafka must be 0 or 1");
         wrong(matches!(self.audit_required, 0 | 1), "audit_required must be 0 or 1");
         wrong(self.audit_required == 0 || self.audit != "off", "audit must not be off when audit_required = 1");
         for (name, switch) in [
@@ -598,97 +607,4 @@ fn edit_distance(from: &str, to: &str) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn flags(pairs: &[(&str, &str)]) -> Vec<(String, String, String)> {
-        pairs.iter().map(|(key, text)| (format!("--set {key}"), (*key).to_owned(), (*text).to_owned())).collect()
-    }
-
-    #[test]
-    fn a_later_layer_wins() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("m.toml");
-        std::fs::write(&file, "flush_rows = 1\ncache_bytes = 1_000\nlog = 'info'\n").unwrap();
-        let environment = BTreeMap::from([
-            ("MARIGRAPH_FLUSH_ROWS".to_owned(), "2".to_owned()),
-            ("MARIGRAPH_LOG".to_owned(), "debug".to_owned()),
-            ("HOME".to_owned(), "/".to_owned()),
-        ]);
-        let layers = ConfigLayers { file: Some(file), environment, flags: flags(&[("flush_rows", "3")]) };
-        let (config, _) = load(&layers).unwrap();
-        assert_eq!((config.flush_rows, config.cache_bytes, config.log.as_str()), (3, Size::Bytes(1000), "debug"));
-        assert_eq!(config.pg_listen, Config::default().pg_listen);
-    }
-
-    #[test]
-    fn all_problems_are_reported_with_origin() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("m.toml");
-        std::fs::write(&file, "flush_row = 1\n[pg]\nx = 1\n").unwrap();
-        let environment = BTreeMap::from([("MARIGRAPH_NOSUCH_THING".to_owned(), "2".to_owned())]);
-        let layers = ConfigLayers {
-            file: Some(file.clone()),
-            environment,
-            flags: flags(&[("pg_listen", "nowhere"), ("election_max_ms", "1")]),
-        };
-        let problems = load(&layers).unwrap_err();
-        assert_eq!(
-            problems,
-            [
-                format!("{}: pg must be a string or an integer", file.display()),
-                format!("{}: unknown setting \"flush_row\", did you mean flush_rows?", file.display()),
-                "environment variable MARIGRAPH_NOSUCH_THING: unknown setting \"nosuch_thing\"; `marigraph \
-                     config` lists all settings"
-                    .to_owned(),
-                "--set pg_listen: pg_listen: \"nowhere\" is not an address with a port, such as 127.0.0.1:5433"
-                    .to_owned(),
-                "election_max_ms must be greater than election_min_ms".to_owned(),
-            ]
-        );
-    }
-
-    #[test]
-    fn kubernetes_service_variables_are_ignored() {
-        let links = [
-            ("MARIGRAPH_HTTP_SERVICE_PORT", "6041"),
-            ("MARIGRAPH_PORT", "tcp://10.0.0.7:5433"),
-            ("MARIGRAPH_PORT_5433_TCP", "tcp://10.0.0.7:5433"),
-            ("MARIGRAPH_PORT_5433_TCP_ADDR", "10.0.0.7"),
-            ("MARIGRAPH_SERVICE_HOST", "10.0.0.7"),
-            ("MARIGRAPH_SERVICE_PORT_PG", "5433"),
-        ];
-        let of = |(name, text): &(&str, &str)| ((*name).to_owned(), (*text).to_owned());
-        let (config, warnings) =
-            load(&ConfigLayers { environment: links.iter().map(of).collect(), ..ConfigLayers::default() }).unwrap();
-        assert_eq!((config, warnings.len()), (Config::default(), 1));
-        assert!(links.iter().all(|(name, _)| warnings[0].contains(name)), "{warnings:?}");
-        // Kubernetes does not set this value, so it is the user's mistake and must be reported.
-        let environment = BTreeMap::from([of(&("MARIGRAPH_PORT", "5433"))]);
-        assert!(load(&ConfigLayers { environment, ..ConfigLayers::default() }).is_err());
-    }
-
-    #[test]
-    fn non_loopback_rpc_requires_tls_and_join_token() {
-        let told =
-            |pairs: &[(&str, &str)]| load(&ConfigLayers { flags: flags(pairs), ..ConfigLayers::default() }).map(|_| ());
-        let open = ("rpc_listen", "10.0.0.1:6030");
-        let (tls, token) = (("rpc_tls_dir", "tls"), ("join_token", "t"));
-        assert_eq!(told(&[open, tls, token]), Ok(()));
-        for short in [&[open][..], &[open, tls], &[open, token]] {
-            let problems = told(short).unwrap_err();
-            assert!(problems.len() == 1 && problems[0].contains("unless rpc_tls_dir"), "{problems:?}");
-        }
-        let everywhere = told(&[("rpc_listen", "0.0.0.0:6030"), tls, token]).unwrap_err();
-        assert!(everywhere.len() == 1 && everywhere[0].starts_with("endpoint must be set"), "{everywhere:?}");
-    }
-
-    #[test]
-    fn printed_config_round_trips() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("m.toml");
-        let config = Config { flush_rows: 77, data_dir: PathBuf::from("/a \"b\""), ..Config::default() };
-        std::fs::write(&file, config.to_toml()).unwrap();
-        assert_eq!(load(&ConfigLayers { file: Some(file), ..ConfigLayers::default() }).unwrap().0, config);
-    }
-}
+mod tests;

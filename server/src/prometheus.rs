@@ -62,7 +62,11 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 29] = [
+const COUNTERS: [(&str, &str); 33] = [
+    ("marigraph_cold_read_requests_total", "Requests for pages of cold storage."),
+    ("marigraph_cold_read_bytes_total", "Bytes requested from cold storage."),
+    ("marigraph_cold_cache_hits_total", "Pages of cold storage that were read from the cache on disk."),
+    ("marigraph_cold_uploaded_bytes_total", "Bytes written to cold storage."),
     ("marigraph_distributed_queries_total", "Queries that this dnode has run in stages."),
     (
         "marigraph_distributed_fallbacks_total",
@@ -104,7 +108,8 @@ const COUNTERS: [(&str, &str); 29] = [
 ];
 
 /// The names and descriptions of the gauges.
-const GAUGES: [(&str, &str); 17] = [
+const GAUGES: [(&str, &str); 18] = [
+    ("marigraph_cold_cache_bytes", "Disk space used by cached pages of cold storage."),
     ("marigraph_pg_connections", "Open connections of PostgreSQL clients."),
     ("marigraph_streams_unhealthy", "Streams and consumer groups of this dnode that need attention."),
     ("marigraph_stream_lag_seconds", "The longest that a due change has waited for a stream of this dnode."),

@@ -41,6 +41,9 @@ pub enum Halt {
     /// The write-ahead log was closed, or this replica's Raft group was removed from the log.
     #[error("the log is closed")]
     Closed,
+    /// Cold storage could not be read or written. This fails one query or upload, and never stops a replica.
+    #[error("{0}")]
+    Cold(model::Error),
 }
 
 impl Halt {
@@ -78,6 +81,7 @@ impl From<Halt> for io::Error {
             Halt::Disk { error, .. } => error.kind(),
             Halt::Corrupt { .. } | Halt::Newer { .. } => io::ErrorKind::InvalidData,
             Halt::Closed => io::ErrorKind::BrokenPipe,
+            Halt::Cold(_) => io::ErrorKind::Other,
         };
         Self::new(kind, halt)
     }

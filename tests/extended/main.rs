@@ -7,6 +7,7 @@ mod arbitrator;
 mod backup;
 mod backup_schedules;
 mod clients;
+mod cold_storage;
 mod column_types;
 mod dashboard_plans;
 mod disk_space;

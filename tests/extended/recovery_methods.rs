@@ -3,12 +3,12 @@
 //!
 //! `STORE_URL` selects an empty S3 prefix instead of a folder. `STEP` runs only the step with that index.
 
-use tests::Server;
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::pair::wait_caught_up;
 use tests::fixtures::recovery::{SETUP, STEPS, Step};
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::{now, run, run_each, wait_for_row};
+use tests::{Options, Server};
 
 #[derive(Clone, Copy, Debug)]
 enum Method {
@@ -67,7 +67,7 @@ impl Drill<'_> {
     /// Runs a step, kills the primary as soon as the method promises to have it, and returns the replacement.
     async fn run(&self, mut primary: Server, step: &Step) -> Server {
         let (second, client, url) = (self.protect(&primary).await, primary.connect("d").await, &self.url);
-        run_each(&client, step.changes).await;
+        run_each(&client, &step.changes.replace("$store", url)).await;
         let recovery = match self.method {
             Method::Restart | Method::RemoteWal => String::new(),
             Method::SyncPair => "TAKE OVER FORCE; DROP REPLICA ALL FORCE".to_owned(),
@@ -88,7 +88,7 @@ impl Drill<'_> {
         primary.kill();
         let replacement = match (second, self.method) {
             (Some(second), _) => second,
-            (_, Method::Restart) => self.site.start("first", &[]).await,
+            (_, Method::Restart) => self.site.start("first", &[&self.site.write_key()]).await,
             (_, Method::RemoteWal) => self.start_replacement(Some(&format!("recover_from={url}"))).await,
             _ => self.start_replacement(None).await,
         };
@@ -153,10 +153,12 @@ async fn sync_pair() {
 
 #[tokio::test]
 async fn failover() {
-    let mut cluster = Cluster::start(3).await;
+    let site = Site::new();
+    let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
+    let mut cluster = Cluster::start_with(3, |_| options.clone()).await;
     create_database(&cluster.servers[0], 3).await;
     for (at, step) in STEPS.iter().enumerate() {
-        run_each(&cluster.servers[at % 3].connect("d").await, step.changes).await;
+        run_each(&cluster.servers[at % 3].connect("d").await, &step.changes.replace("$store", &site.url())).await;
         cluster.servers[at % 3].kill();
         verify(&cluster.servers[(at + 1) % 3], &STEPS[..=at]).await;
         cluster.servers[at % 3] = cluster.start_dnode(at % 3).await;

@@ -82,12 +82,8 @@ impl S3Store {
             Some(Some("http")) => client_options = client_options.with_config(ClientConfigKey::AllowHttp, "true"),
             Some(_) => return Err(wrong("AWS_ENDPOINT must start with https:// or http://".to_owned())),
         }
-        let retry = RetryConfig {
-            max_retries: RETRIES as usize,
-            retry_timeout: Duration::from_secs(10),
-            ..RetryConfig::default()
-        };
-        let builder = builder.with_bucket_name(bucket).with_retry(retry).with_client_options(client_options.clone());
+        let builder =
+            builder.with_bucket_name(bucket).with_retry(retry_config()).with_client_options(client_options.clone());
         let s3 = builder.clone().build().map_err(|fault| wrong(fault.to_string()))?;
         let store = PrefixStore::new(s3.clone(), prefix.clone());
         Ok(Self {
@@ -195,6 +191,25 @@ impl S3Store {
     }
 }
 
+pub(super) fn retry_config() -> RetryConfig {
+    RetryConfig { max_retries: RETRIES as usize, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() }
+}
+
+/// Reads an object or a range of it, from the store of any provider.
+pub(super) async fn read_object(
+    store: &dyn ObjectStore,
+    name: &str,
+    range: Option<std::ops::Range<u64>>,
+) -> io::Result<Option<Bytes>> {
+    let (path, options) = (name.into(), object_store::GetOptions::new().with_range(range));
+    match hedge(|| store.get_opts(&path, options.clone())).await {
+        // Any other 404 is about the bucket, or comes from a proxy.
+        Err(error @ Error::NotFound { .. }) if response_contains(&error, &["NoSuchKey", "BlobNotFound"]) => Ok(None),
+        Err(error) if response_contains(&error, &["InvalidRange"]) => Ok(Some(Bytes::new())),
+        found => found.map_err(to_io_error)?.bytes().await.map(Some).map_err(to_io_error),
+    }
+}
+
 /// Sends a request, repeats it once if it is slow, and returns the first response. One lost request would otherwise cost
 /// the whole timeout.
 async fn hedge<F: Future>(send: impl Fn() -> F) -> F::Output {
@@ -249,9 +264,9 @@ fn response_contains(error: &Error, words: &[&str]) -> bool {
 /// The ways in which S3 servers say that their disks are full or a bucket has reached its quota.
 const FULL_CODES: [&str; 3] = ["507 Insufficient Storage", "XMinioStorageFull", "QuotaExceeded"];
 
-fn to_io_error(error: Error) -> io::Error {
+pub(super) fn to_io_error(error: Error) -> io::Error {
     let kind = match error {
-        _ if response_contains(&error, &[FROZEN_CODE]) => ErrorKind::ResourceBusy,
+        _ if response_contains(&error, &[FROZEN_CODE, "BlobArchived"]) => ErrorKind::ResourceBusy,
         _ if response_contains(&error, &FULL_CODES) => ErrorKind::StorageFull,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
@@ -280,12 +295,11 @@ impl ObjectStorage for S3Store {
     }
 
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
-        let path = name.into();
-        match hedge(|| self.store.get(&path)).await {
-            // Any other 404 is about the bucket, or comes from a proxy.
-            Err(error @ Error::NotFound { .. }) if response_contains(&error, &["NoSuchKey"]) => Ok(None),
-            found => found.map_err(to_io_error)?.bytes().await.map(Some).map_err(to_io_error),
-        }
+        read_object(&self.store, name, None).await
+    }
+
+    async fn get_range(&self, name: &str, range: std::ops::Range<u64>) -> io::Result<Option<Bytes>> {
+        read_object(&self.store, name, Some(range)).await
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {

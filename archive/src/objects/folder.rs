@@ -99,6 +99,15 @@ impl ObjectStorage for FolderStore {
         self.run(name, |_, path| ignore_not_found(fs::read(path).map(Bytes::from))).await
     }
 
+    async fn get_range(&self, name: &str, range: std::ops::Range<u64>) -> io::Result<Option<Bytes>> {
+        self.run(name, move |_, path| {
+            let Some(file) = ignore_not_found(File::open(path))? else { return Ok(None) };
+            let mut content = vec![0; range.end.min(file.metadata()?.len()).saturating_sub(range.start) as usize];
+            std::os::unix::fs::FileExt::read_exact_at(&file, &mut content, range.start).map(|()| Some(content.into()))
+        })
+        .await
+    }
+
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         let (after, mut found) = (after.to_owned(), Vec::new());
         self.run(folder, move |root, path| list_files(root, path, &after, &mut found).map(|()| found)).await

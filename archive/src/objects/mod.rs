@@ -1,6 +1,7 @@
-//! The interface to an object store, implemented for a folder, an S3 bucket and memory.
+//! The interface to an object store, implemented for a folder, S3, Google Cloud Storage, Azure and memory.
 
 mod bucket;
+mod cloud;
 mod folder;
 mod url;
 
@@ -28,6 +29,14 @@ pub trait ObjectStorage: Send + Sync {
 
     /// Returns the content of an object, or `None` if it does not exist.
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>>;
+
+    /// Returns a range of an object, as far as the object reaches, or `None` if it does not exist.
+    async fn get_range(&self, name: &str, range: std::ops::Range<u64>) -> io::Result<Option<Bytes>> {
+        Ok(self
+            .get(name)
+            .await?
+            .map(|all| all.slice(all.len().min(range.start as usize)..all.len().min(range.end as usize))))
+    }
 
     /// Returns the names and sizes of the objects under `folder` whose names sort after `after`, in any order.
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>>;

@@ -17,21 +17,32 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
     if url.len() > URL_BYTES_MAX {
         return Err(error!(ProgramLimitExceeded, "object store URL is longer than {URL_BYTES_MAX} bytes"));
     }
-    let Some(rest) = url.strip_prefix("s3://").map(|rest| rest.trim_end_matches('/')) else {
+    let Some((scheme @ ("s3" | "gs" | "az"), rest)) = url.split_once("://") else {
         let folder: PathBuf = parse_folder_url(url, below)?.components().collect();
         return Ok((format!("file://{}", folder.display()), Arc::new(FolderStore::new(folder))));
     };
+    let rest = rest.trim_end_matches('/');
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let named = !bucket.is_empty() && bucket.chars().all(|of| of.is_ascii_alphanumeric() || "-._".contains(of));
     if !named || prefix.contains('?') {
         // Do not quote the URL, because it may contain a secret.
-        return Err(error!(InvalidParameterValue, "invalid S3 URL: expected s3://bucket/prefix").with_hint(
+        return Err(error!(
+            InvalidParameterValue,
+            "invalid {} URL: expected {scheme}://bucket/prefix",
+            scheme.to_uppercase()
+        )
+        .with_hint(
             "Set the endpoint and credentials in environment variables such as AWS_ENDPOINT and AWS_ACCESS_KEY_ID",
         ));
     }
     let environment =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    Ok((format!("s3://{rest}"), Arc::new(S3Store::new(bucket, prefix, environment)?)))
+    let store: Arc<dyn ObjectStorage> = match scheme {
+        "gs" => Arc::new(super::cloud::CloudStore::google(bucket, prefix, &environment.collect())?),
+        "az" => Arc::new(super::cloud::CloudStore::azure(bucket, prefix, &environment.collect())?),
+        _ => Arc::new(S3Store::new(bucket, prefix, environment)?),
+    };
+    Ok((format!("{scheme}://{rest}"), store))
 }
 
 /// Returns the folder of a `file://` URL. The text after the scheme is the literal path, without percent-decoding.
@@ -49,7 +60,7 @@ fn parse_folder_url(url: &str, below: Option<&Path>) -> Result<PathBuf> {
     }
     let Some(path) = url.strip_prefix("file://") else {
         return Err(error!(FeatureNotSupported, "unsupported object store URL \"{url}\"")
-            .with_hint("Use file:///folder or s3://bucket/prefix"));
+            .with_hint("Use file:///folder, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix"));
     };
     let path = Path::new(path);
     let plain = path.components().all(|part| !matches!(part, Component::ParentDir | Component::CurDir));
@@ -84,7 +95,7 @@ mod tests {
             ("file:///srv/b/../c", below, "22023"),
             ("file://srv/b", below, "22023"),
             ("", None, "0A000"),
-            ("gs://bucket/b", below, "0A000"),
+            ("ftp://bucket/b", below, "0A000"),
             ("s3://key:secret@bucket/b", below, "22023"),
             ("s3://", below, "22023"),
             ("file:///srv/b", Some(Path::new("")), "55000"),

@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{
-    Archive, ArchiveSegment, BackupRank, DatabaseBackup, ListedBackup, Manifest, VgroupBackup, total_blob_bytes,
-};
+use archive::{Archive, ArchiveSegment, BackupRank, DatabaseBackup, ListedBackup, Manifest, VgroupBackup};
 use futures::future::try_join_all;
 use model::catalog::Database;
 use model::recovery::{Backup, DatabaseMetadata, RecoveryChange, TimelinePosition};
@@ -48,6 +46,20 @@ pub(crate) fn resolve_databases<'a>(catalog: &'a Catalog, named: &[DatabaseId]) 
     }
 }
 
+/// Returns the manifest entry of a database with only its definitions.
+pub(super) fn describe_definitions(catalog: &Catalog, database: Database, with_users: bool) -> DatabaseBackup {
+    let vgroups = database.vgroups.iter().map(|vgroup| catalog.vgroups[vgroup].clone()).collect();
+    DatabaseBackup {
+        presets: catalog.presets.for_backup(database.id, with_users),
+        access: catalog.access.for_backup(database.id),
+        slice: DatabaseMetadata { numbers: catalog.id_counters(&database), database, vgroups },
+        parts: Vec::new(),
+        link: None,
+        cold: None,
+        cold_runs: Vec::new(),
+    }
+}
+
 impl BackupService {
     /// Runs the backup that the catalog records under the id `transaction`. Retries transient failures, and records the
     /// outcome in the catalog.
@@ -63,13 +75,26 @@ impl BackupService {
         let made = tokio::select! {
             biased;
             made = self.progress.while_transaction_open(transaction, self.progress.retry_transient(transaction, || director.try_backup())) => made,
-            never = director.keep_lease_alive() => never,
+            never = self.keep_lease_alive(&director.archive, &backup.id) => never,
         };
         director.archive.abandon_backup(&backup.id).await;
         match made {
             // If this is not recorded, the job restarts and finds the finished manifest.
-            Ok(manifest) => drop(self.router.apply_recovery_change(completion_change(transaction, &manifest)).await),
+            Ok(manifest) => drop(
+                self.router
+                    .apply_recovery_change(completion_change(transaction, &manifest, director.archive.url()))
+                    .await,
+            ),
             Err(error) => self.progress.fail_job(transaction, error).await,
+        }
+    }
+
+    /// Renews the lease of a running backup.
+    pub(super) async fn keep_lease_alive(&self, archive: &Archive, backup: &str) -> ! {
+        loop {
+            tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
+            // Ignore errors. If a delete removes blobs in the meantime, completing the backup fails.
+            let _ = archive.begin_backup(backup, self.context.wall_clock_ms()).await;
         }
     }
 
@@ -91,11 +116,22 @@ impl BackupService {
     }
 }
 
-fn completion_change(transaction: u64, manifest: &Manifest) -> RecoveryChange {
-    let Manifest { id, new_bytes, .. } = manifest;
-    let mut notes =
-        vec![format!("backup {id}: {} bytes, of which {new_bytes} were new", total_blob_bytes(manifest.blobs()))];
-    tracing::info!("{}", notes[0]);
+/// Logs and returns the notice of a finished backup.
+pub(super) fn report_size(manifest: &Manifest) -> String {
+    let note = format!("backup {}: {} bytes, of which {} were new", manifest.id, manifest.bytes(), manifest.new_bytes);
+    tracing::info!("{note}");
+    note
+}
+
+fn completion_change(transaction: u64, manifest: &Manifest, url: &str) -> RecoveryChange {
+    let mut notes = vec![report_size(manifest)];
+    for saved in manifest.databases.iter().filter(|saved| !saved.cold_runs.is_empty()) {
+        let note = format!(
+            "this store is the cold storage of database \"{}\", so the backup is no second copy of its old rows",
+            saved.name()
+        );
+        notes.extend(saved.cold.as_ref().filter(|cold| cold.url == url).map(|_| note));
+    }
     if manifest.whole && manifest.users.is_none() {
         notes.push("the backup does not include users: set backup_key_file, or use WITH (USERS = 'plain')".to_owned());
     }
@@ -104,14 +140,6 @@ fn completion_change(transaction: u64, manifest: &Manifest) -> RecoveryChange {
 }
 
 impl BackupCoordinator<'_> {
-    async fn keep_lease_alive(&self) -> ! {
-        loop {
-            tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
-            // Ignore errors. If a delete removes blobs in the meantime, completing the backup fails.
-            let _ = self.archive.begin_backup(&self.backup.id, self.service.context.wall_clock_ms()).await;
-        }
-    }
-
     async fn try_backup(&self) -> Result<Manifest> {
         let Self { service, backup, .. } = self;
         let archive = service.stores.open_writable_store(&backup.options.url).await?;
@@ -211,17 +239,9 @@ impl BackupCoordinator<'_> {
             _ => fail!(SerializationFailure, "the database's WAL archive started over while the backup was running"),
         };
         let database = resolve_databases(after, &[id])?[0];
-        let vgroups = database.vgroups.iter().map(|vgroup| after.vgroups[vgroup].clone()).collect();
-        let slice =
-            DatabaseMetadata { database: Database::clone(database), vgroups, numbers: after.id_counters(database) };
-        super::check_definition_size(&slice)?;
-        Ok(DatabaseBackup {
-            slice,
-            parts: Vec::new(),
-            link,
-            presets: after.presets.for_backup(id, self.includes_users()),
-            access: after.access.for_backup(id),
-        })
+        let saved = describe_definitions(after, Database::clone(database), self.includes_users());
+        super::check_definition_size(&saved.slice)?;
+        Ok(DatabaseBackup { link, cold: after.cold.databases.get(&id).cloned(), ..saved })
     }
 
     /// Returns whether a restore can replay the stored WAL archive on top of the backup `saved`.
@@ -262,15 +282,24 @@ impl BackupCoordinator<'_> {
         mut databases: Vec<DatabaseBackup>,
         reports: Vec<TaskResponse>,
     ) -> Result<Manifest> {
-        let (mut parts, mut new_bytes) = (BTreeMap::new(), 0);
+        let (mut parts, mut cold_runs, mut new_bytes) = (BTreeMap::new(), Vec::new(), 0);
         for report in reports {
-            let TaskResponse::Uploaded(some, bytes) = report else { return Err(unexpected_report(&report)) };
+            let (some, bytes, cold) = match report {
+                TaskResponse::Uploaded(some, bytes) => (some, bytes, Vec::new()),
+                TaskResponse::UploadedWithCold(some, bytes, cold) => (some, bytes, cold),
+                other => return Err(unexpected_report(&other)),
+            };
+            cold_runs.extend(cold);
             parts.extend(some.into_iter().map(|part| (part.vgroup, part)));
             new_bytes += bytes;
         }
         for saved in &mut databases {
             let own = saved.slice.vgroups.iter().map(|vgroup| parts.remove(&vgroup.id)).collect::<Option<_>>();
             saved.parts = own.ok_or_else(|| Error::internal("a vgroup was not uploaded"))?;
+            // The halves of a split vgroup share runs.
+            let own = cold_runs.iter().filter(|(vgroup, _)| saved.slice.database.vgroups.contains(vgroup));
+            saved.cold_runs =
+                own.map(|(_, run)| (run.id, run.clone())).collect::<BTreeMap<_, _>>().into_values().collect();
         }
         let (catalog, encrypted) = (&fixed.catalog, self.archive.is_encrypted());
         Ok(Manifest {
@@ -286,6 +315,7 @@ impl BackupCoordinator<'_> {
             databases,
             users: self.includes_users().then(|| catalog.users.values().cloned().collect()),
             new_bytes,
+            tables: Vec::new(),
         })
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod coordinator;
 pub(crate) mod progress;
 mod rename;
 pub(crate) mod schedule;
+mod tables;
 mod upload;
 
 use std::collections::BTreeMap;

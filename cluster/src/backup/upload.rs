@@ -77,9 +77,12 @@ impl BackupService {
         let (tally, throttle, mut parts) =
             (self.progress.job_progress(attempt.transaction), &self.stores.throttle, Vec::new());
         before.extend(tally.uploaded.lock().iter().cloned());
-        let stored = before.into_iter().filter(|run| run.pieces.iter().all(|piece| known.contains(piece)));
-        let mut stored: BTreeMap<String, Vec<Blob>> =
-            stored.filter_map(|run| Some((run.origin?, run.pieces))).collect();
+        let mut stored = find_stored_runs(before, &known);
+        let cold: Vec<_> = pending
+            .iter()
+            .flat_map(|(vgroup, export, ..)| export.cold.iter().map(|run| (*vgroup, run.clone())))
+            .collect();
+        let cold_bytes = self.copy_cold_runs(&archive, &cold, backup.options.full).await?;
         for (vgroup, export, log, _folder) in pending {
             let mut runs = Vec::with_capacity(export.runs.len());
             for ExportedRun { file, rows, times } in export.runs {
@@ -100,6 +103,49 @@ impl BackupService {
                 archive.put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &tally.done_bytes).await?;
             parts.push(VgroupBackup { vgroup, dnode: self.context.dnode(), meta, runs, log });
         }
-        Ok(TaskResponse::Uploaded(parts, known.uploaded_bytes()))
+        let (bytes, cold) = (
+            known.uploaded_bytes() + cold_bytes,
+            Vec::from_iter(cold.into_iter().map(|(vgroup, run)| (vgroup, run.objects))),
+        );
+        Ok(if cold.is_empty() {
+            TaskResponse::Uploaded(parts, bytes)
+        } else {
+            TaskResponse::UploadedWithCold(parts, bytes, cold)
+        })
     }
+
+    /// Copies the cold runs that are in other stores than `archive`. Returns the bytes that it has uploaded.
+    async fn copy_cold_runs(
+        &self,
+        archive: &archive::Archive,
+        runs: &[(VgroupId, model::cold::ColdRun)],
+        is_full: bool,
+    ) -> Result<u64> {
+        let foreign: BTreeMap<_, _> = runs
+            .iter()
+            .filter(|(_, run)| run.location.url != archive.url())
+            .map(|(_, run)| (run.objects.id, run))
+            .collect();
+        let known = if is_full || foreign.is_empty() { Default::default() } else { archive.list_cold_runs().await? };
+        let mut bytes = 0;
+        for run in foreign.into_values() {
+            if archive.is_encrypted() && !run.location.is_encrypted {
+                return Err(error!(
+                    ObjectNotInPrerequisiteState,
+                    "the backup must be encrypted, but some rows in cold storage are not yet"
+                )
+                .with_hint("OFFLOAD DATABASE encrypts them"));
+            }
+            bytes += archive
+                .copy_cold_run(&self.stores.open_store(&run.location.url)?, &run.objects, &known, &self.stores.throttle)
+                .await?;
+        }
+        Ok(bytes)
+    }
+}
+
+/// Returns the blobs of those files of earlier backups that are still whole, by the origin of the file.
+pub(super) fn find_stored_runs(before: Vec<RunBackup>, known: &BlobIndex) -> BTreeMap<String, Vec<Blob>> {
+    let stored = before.into_iter().filter(|run| run.pieces.iter().all(|piece| known.contains(piece)));
+    stored.filter_map(|run| Some((run.origin?, run.pieces))).collect()
 }

@@ -30,14 +30,16 @@ impl JobRunner {
                 return archive.probe(self.context.world.randomness.id()).await.map(|()| Reply::Done);
             }
             BackupCommand::NewStore(url) => return self.stores.write_store_marker(&url).await.map(|_| Reply::Done),
-            BackupCommand::ProbeRemote(url) => {
+            BackupCommand::ProbeRemote(url, topic) => {
+                self.remote_wal.probe_topic(&url, topic.as_deref()).await?;
                 return self.remote_wal.probe_remote_wal(&url).await.map(|_| Reply::Done);
             }
-            BackupCommand::Remote { database, url, linger_ms } => {
-                self.remote_wal.set_remote_wal(database, url, linger_ms).await
+            BackupCommand::Remote { database, url, topic, linger_ms } => {
+                self.remote_wal.set_remote_wal(database, url, topic, linger_ms).await
             }
             BackupCommand::BackUp { databases, options } => self.backups.execute_backup(databases, options).await,
             BackupCommand::Restore(order) => self.with_protection_notices(self.restores.execute_restore(order)).await,
+            BackupCommand::BackUpTables(names, options) => Box::pin(self.backups.back_up_tables(names, options)).await,
             BackupCommand::Rename(wanted) => self.backups.rename_database(wanted).await,
             BackupCommand::Schedule(change) => self.backups.define_schedule(change).await,
             BackupCommand::Archive { database, url, interval_s } => {

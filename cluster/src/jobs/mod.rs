@@ -9,6 +9,7 @@
 //! | backup schedule | starts the backups | as for a backup |
 //! | standby | follows the source's WAL archive | replay the archived entries |
 //! | replication link | merges the schemas | pull changes from the source |
+//! | cold storage | collects garbage | upload and download cold runs |
 //! | remote WAL | as for a WAL archive | as for a WAL archive |
 //!
 //! Start reading at [`JobRunner::run`].
@@ -61,6 +62,14 @@ enum RecoveryJob {
     Replication(ReplicationJob),
     /// Saves the backup schedules and the cluster's WAL_ARCHIVE beside the remote WALs.
     SavePolicies,
+    Offload(model::VgroupId),
+    /// Collects the garbage of a root. The job starts anew when the root is retired.
+    CollectGarbage {
+        root: u64,
+        is_retired: bool,
+    },
+    /// Copies the Kafka topic in front of this database's store.
+    CopyTopic(DatabaseId),
 }
 
 /// Starts this dnode's background jobs for backups, restores, WAL archives, the standby and replication. Also
@@ -69,6 +78,7 @@ pub(crate) struct JobRunner {
     /// Set once the dnode has started. Tasks from other dnodes are rejected until then.
     pub(crate) started: AtomicBool,
     pub(crate) standby: Arc<StandbyFollower>,
+    pub(crate) cold: Arc<crate::cold::ColdService>,
     pub(crate) restores: Arc<RestoreService>,
     pub(crate) backups: Arc<BackupService>,
     pub(crate) progress: Arc<ProgressTracker>,
@@ -107,6 +117,7 @@ impl JobRunner {
             }
             self.progress.forget_ended(&catalog);
             self.backups.forget_ended(&catalog);
+            self.stores.forget_topics(&catalog);
             self.archiver.forget_ended(&catalog);
             self.remote_wal.forget_ended(&catalog);
             tokio::select! {
@@ -135,12 +146,33 @@ impl JobRunner {
             (checks_stores || catalog.stores.unusable.contains_key(&self.context.dnode()))
                 .then_some(RecoveryJob::CheckStores),
         );
+        if catalog.successors.is_empty() {
+            jobs.extend(self.cold.offloader.list_vgroups(catalog).into_iter().map(RecoveryJob::Offload));
+            let first_user = |url: &str| catalog.recovery.archives.iter().find(|(_, archive)| archive.url == *url);
+            jobs.extend(
+                catalog
+                    .wal_topics
+                    .keys()
+                    .map(String::as_str)
+                    .filter_map(first_user)
+                    .map(|(id, _)| RecoveryJob::CopyTopic(*id)),
+            );
+        }
         if self.context.mnode.is_leader() {
             jobs.extend(backups(catalog).map(|(id, _)| RecoveryJob::Backup(id)));
             jobs.extend(restores(catalog).map(|(id, _)| RecoveryJob::RestoreDeadline(id)));
             // A restore prefers the cluster with the newest backup, which must not be a replaced one.
             if catalog.successors.is_empty() {
                 jobs.extend((!catalog.remote_wals.is_empty()).then_some(RecoveryJob::SavePolicies));
+                let roots = catalog
+                    .cold
+                    .roots
+                    .iter()
+                    .filter(|(_, root)| !crate::catalog::recovery::cold::is_being_restored(catalog, root.database));
+                jobs.extend(roots.map(|(&root, _)| RecoveryJob::CollectGarbage {
+                    root,
+                    is_retired: crate::cold::is_retired(catalog, root),
+                }));
                 jobs.extend(catalog.backup_schedules.values().map(|schedule| RecoveryJob::Schedule(schedule.id)));
             }
             jobs.extend((!catalog.recovery.archives.is_empty()).then_some(RecoveryJob::WatchSuccessors));
@@ -164,6 +196,9 @@ impl JobRunner {
             RecoveryJob::RestoreDeadline(transaction) => self.restores.enforce_deadline(transaction).await,
             RecoveryJob::Schedule(id) => self.backups.run_schedule(id).await,
             RecoveryJob::SavePolicies => self.stores.keep_policies_saved().await,
+            RecoveryJob::Offload(vgroup) => self.cold.offloader.run(vgroup).await,
+            RecoveryJob::CollectGarbage { root, .. } => self.cold.collector.run(root).await,
+            RecoveryJob::CopyTopic(database) => self.remote_wal.keep_topic_copied(database).await,
             RecoveryJob::Standby => self.standby.run_standby().await,
             RecoveryJob::Replication(job) => self.replication.run_replication_job(job).await,
         }

@@ -64,6 +64,10 @@ impl TaskHandler for JobRunner {
                 RecoveryTask::CatchUp => {
                     Ok(if self.standby.advance_standby().await? { TaskResponse::Done } else { TaskResponse::Behind })
                 }
+                RecoveryTask::Cold(task) => Box::pin(self.cold.perform(task)).await,
+                RecoveryTask::UploadTables(vgroup, upload) => {
+                    Box::pin(self.backups.upload_tables(vgroup, upload)).await
+                }
                 RecoveryTask::Progress => Ok(TaskResponse::Progress(self.progress.local_progress())),
                 RecoveryTask::ExportChanges(vgroup, pull) => {
                     self.source.export_page(vgroup, *pull).await.map(TaskResponse::Given)

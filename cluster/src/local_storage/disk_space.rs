@@ -23,7 +23,15 @@ impl LocalStorage {
     pub(crate) async fn monitor_space(self: Arc<Self>) {
         while self.space.free_bytes().is_some() && self.context.sleep_unless_stopping(CHECK_INTERVAL).await {
             let (space, unwritten) = (Arc::clone(&self.space), self.env.memtables().used_bytes());
-            if !run_blocking(move || space.refresh(unwritten)).await.unwrap_or(false) {
+            let cache = Arc::clone(self.env.cold());
+            let refresh = move || {
+                let has_changed = space.refresh(unwritten);
+                if let Some((cache, free_bytes)) = cache.get().zip(space.free_bytes()) {
+                    cache.adapt_to_free_space(free_bytes, space.is_full());
+                }
+                has_changed
+            };
+            if !run_blocking(refresh).await.unwrap_or(false) {
                 continue;
             }
             if self.space.is_full() {

@@ -11,11 +11,19 @@ use std::time::UNIX_EPOCH;
 ///
 /// The fingerprint is the lock file's inode number and creation time. A copy of the file has a different one.
 fn missing_fingerprint(directory: &Path) -> Option<String> {
-    let path = directory.join("lock");
-    let metadata = std::fs::metadata(&path).ok()?;
+    read_fingerprint(directory)
+        .filter(|text| std::fs::read_to_string(directory.join("lock")).ok().as_ref() != Some(text))
+}
+
+/// Returns a hash that differs between the copies of a data directory. Those on disk snapshots need another `label`.
+pub(super) fn identify_copy(directory: &Path, label: &str) -> [u8; 4] {
+    crc32c::crc32c((read_fingerprint(directory).unwrap_or_default() + label).as_bytes()).to_le_bytes()
+}
+
+fn read_fingerprint(directory: &Path) -> Option<String> {
+    let metadata = std::fs::metadata(directory.join("lock")).ok()?;
     let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-    let text = format!("{:020} {:030}\n", metadata.ino(), created.as_nanos());
-    Some(text).filter(|text| std::fs::read_to_string(&path).ok().as_ref() != Some(text))
+    Some(format!("{:020} {:030}\n", metadata.ino(), created.as_nanos()))
 }
 
 /// Returns whether the data directory is a copy of the one that the dnode last ran on. Also returns `true` if it last

@@ -204,6 +204,7 @@ impl Node {
         let flushes = replicas.iter().map(|replica| replica.flush());
         let flushes = tokio::time::timeout_at(deadline, futures::future::join_all(flushes));
         let (clean, ()) = tokio::join!(flushes, self.archiver.write_final_segments(deadline));
+        self.jobs.remote_wal.copy_topics(deadline).await;
         match &clean {
             Ok(flushed) => {
                 for error in flushed.iter().filter_map(|result| result.as_ref().err()) {

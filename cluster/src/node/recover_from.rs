@@ -63,6 +63,7 @@ pub(super) async fn prepare_recovery(
     let archive = stores.open(world, settings, &settings.recover_from).map_err(refused)?;
     read_owners(&archive).await.map_err(refused)?;
     archive.probe(world.randomness.id()).await.map_err(refused)?;
+    open_topic(&archive, settings).await.map_err(refused)?;
     write_durably(marks.as_ref(), RECOVERY_MARKER_FILE, archive.url().as_bytes())
         .map_err(io_context("write to", directory))?;
     Ok(Some(archive.url().to_owned()))
@@ -74,6 +75,19 @@ async fn read_owners(archive: &Archive) -> Result<(OwnerRecord, Vec<OwnerRecord>
     let mut all = archive.list_owners().await?;
     let none = || error!(UndefinedObject, "{} has no remote WAL", archive.url());
     Ok((all.pop().ok_or_else(|| none().with_hint("Use RESTORE CLUSTER for backups and WAL archives"))?, all))
+}
+
+/// Returns a handle that uses the Kafka topic of the remote WAL, if it has one, after copying that to the store.
+async fn open_topic(archive: &Archive, settings: &Settings) -> Result<Archive> {
+    let mut url = archive.read_newest_owner().await?.1;
+    if let Some(topic) = url.take_if(|_| settings.recover_without_kafka) {
+        tracing::warn!("the writes that only {topic} had are lost, and the remote WAL continues without VIA");
+    }
+    let archive = archive.clone().with_topic(url.as_deref().map(archive::WalTopic::new).transpose()?);
+    let hint =
+        "If the topic is lost for good, set recover_without_kafka = 1, which gives up the writes that only it had";
+    archive.copy_topic().await.map_err(|error| error.with_hint(hint))?;
+    Ok(archive)
 }
 
 /// A database to recover from the remote WAL, with its restore plan.
@@ -122,6 +136,7 @@ impl RemoteWalTakeover {
     async fn try_recover_remote_wal(&self, url: &str) -> Result<()> {
         let (archive, cluster) = (self.stores.open_store(url)?, self.context.catalog().cluster_id);
         let (mut owner, earlier) = read_owners(&archive).await?;
+        let archive = open_topic(&archive, &self.context.settings).await?;
         if owner.cluster != cluster {
             // This cluster was an owner before, so its data may be older than what the current owner has acknowledged.
             if earlier.iter().any(|of| of.cluster == cluster) {
@@ -133,11 +148,29 @@ impl RemoteWalTakeover {
         if owner.source == cluster {
             return Ok(());
         }
+        archive.announce_owner(owner).await?;
         let found = fence_timelines(&archive, owner).await?;
         self.recover_users(&found).await?;
-        try_join_all(found.iter().map(|found| self.recover_database(found, url))).await?;
+        try_join_all(found.iter().map(|found| self.recover_database(found, &archive))).await?;
         self.recover_policies(&archive, owner.source).await?;
-        archive.claim_ownership(OwnerRecord { number: owner.number + 1, cluster, source: cluster }).await
+        let owner = self.stores.check_store_owner(&archive).await?;
+        archive.claim_ownership(OwnerRecord { number: owner.number + 1, cluster, source: cluster }).await?;
+        for database in &found {
+            self.close_cold_root(&database.plan).await;
+        }
+        Ok(())
+    }
+
+    /// Releases the cold runs of the predecessor. A failure only leaves garbage.
+    async fn close_cold_root(&self, plan: &RestorePlan) {
+        let (Some(old), _) = plan.cold() else { return };
+        let delay_ms = i64::from(self.context.settings.cold_delete_delay_s) * 1000;
+        let close = async {
+            self.stores.open_store(&old.url)?.close_root(old.root, self.context.wall_clock_ms(), delay_ms).await
+        };
+        if let Err(error) = self.stores.with_timeout(&old.url, close).await {
+            tracing::warn!(%error, "to free the old cluster's cold runs, run: marigraph backup release {} {:016x}", old.url, old.root);
+        }
     }
 
     /// Resumes the backup schedules and the WAL_ARCHIVE of the cluster `source`. A problem with their stores must not
@@ -191,9 +224,9 @@ impl RemoteWalTakeover {
     async fn recover_database(
         &self,
         RecoverableDatabase { name, plan: route, linger_ms }: &RecoverableDatabase,
-        url: &str,
+        archive: &Archive,
     ) -> Result<()> {
-        let catalog = self.router.refresh().await?;
+        let (catalog, url) = (self.router.refresh().await?, archive.url());
         let begun = restores(&catalog).find(|(_, restore)| restore.slice.database.name == *name);
         if let Some((transaction, _)) = begun {
             self.progress.await_job_outcome(transaction).await?;
@@ -209,7 +242,8 @@ impl RemoteWalTakeover {
         let Some(database) = self.context.catalog().database(name).map(|own| own.id) else {
             fail!(InternalError, "database \"{name}\" is missing after its restore");
         };
-        self.remote_wal.set_remote_wal(database, Some(url.to_owned()), Some(*linger_ms)).await?;
+        let topic = archive.topic().map(|topic| topic.url().to_owned());
+        self.remote_wal.set_remote_wal(database, Some(url.to_owned()), topic, Some(*linger_ms)).await?;
         tracing::info!(
             database = name,
             last_cut = format_time_ms(route.reached_ms()),

@@ -12,6 +12,7 @@ use crate::backup::BackupService;
 use crate::backup::progress::ProgressTracker;
 use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
+use crate::cold::{BlockingStore, ColdService, GarbageCollector, Offloader};
 use crate::context::DnodeContext;
 use crate::handoff::LeaderHandoff;
 use crate::jobs::JobRunner;
@@ -207,7 +208,46 @@ fn create_replication(core: &CoreServices) -> Arc<ReplicationService> {
     })
 }
 
+fn create_cold_service(core: &CoreServices) -> Arc<ColdService> {
+    let CoreServices { context, storage, vnodes, router, tasks, stores, .. } = core;
+    let (settings, reader) = (&context.settings, Arc::new(BlockingStore::new(stores)));
+    storage.env.connect_cold_storage(storage::vnode::ColdCacheOptions {
+        directory: settings.data_dir.join("cold-cache"),
+        disk_bytes: settings.cold_cache_bytes,
+        store: reader.clone(),
+    });
+    let offloader = Offloader {
+        turn: Default::default(),
+        failures: Mutex::default(),
+        directory: super::copy_detection::identify_copy(&settings.data_dir, &settings.cold_copy_label),
+        reader,
+        stores: stores.clone(),
+        router: router.clone(),
+        vnodes: vnodes.clone(),
+        storage: storage.clone(),
+        context: context.clone(),
+    };
+    let collector = GarbageCollector {
+        turn: Default::default(),
+        failures: Mutex::default(),
+        stores: stores.clone(),
+        tasks: tasks.clone(),
+        router: router.clone(),
+        context: context.clone(),
+    };
+    Arc::new(ColdService {
+        offloader,
+        collector,
+        progress: core.progress.clone(),
+        stores: stores.clone(),
+        tasks: tasks.clone(),
+        router: router.clone(),
+        context: context.clone(),
+    })
+}
+
 fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>) -> Arc<JobRunner> {
+    let cold = create_cold_service(core);
     let backups = Arc::new(BackupService {
         exports: Mutex::default(),
         context: core.context.clone(),
@@ -221,6 +261,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
     });
     let restores = Arc::new(RestoreService {
         rebuilding: Semaphore::new(1),
+        cold: cold.clone(),
         context: core.context.clone(),
         storage: core.storage.clone(),
         vnodes: core.vnodes.clone(),
@@ -261,6 +302,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
         backups,
         restores,
         standby,
+        cold,
     })
 }
 

@@ -33,6 +33,8 @@ const RECHECK_ROUNDS: u32 = 2;
 /// Opens object stores, verifies that they belong to this cluster, and limits the transfers to them.
 pub(crate) struct ObjectStores {
     cache: StoreCache,
+    /// The Kafka topics in front of stores, by the URL of the store.
+    topics: parking_lot::Mutex<std::collections::BTreeMap<String, Arc<archive::WalTopic>>>,
     pub(crate) throttle: Throttle,
     /// Limits how many blobs of log entries are held in memory for transfers. It is separate from `throttle`, so that a
     /// large backup cannot make a WAL archive lag.
@@ -45,6 +47,7 @@ impl ObjectStores {
     pub(crate) fn new(context: &Arc<DnodeContext>, router: &Arc<Router>, cache: StoreCache) -> Arc<Self> {
         Arc::new(Self {
             cache,
+            topics: Default::default(),
             throttle: Throttle::new(blobs_in_memory(&context.settings), context.settings.backup_bytes_per_second),
             shipping: Semaphore::new(blobs_in_memory(&context.settings)),
             router: Arc::clone(router),
@@ -57,10 +60,42 @@ impl ObjectStores {
     pub(crate) fn open_store(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) =
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
+        let topic =
+            catalog.wal_topics.get(archive.url()).map(|topic| self.open_topic(archive.url(), topic)).transpose()?;
+        let archive = archive.with_topic(topic);
         Ok(match catalog.stores.get(archive.url()) {
             Some(store) => archive.expecting_marker(catalog.cluster_id, store.key),
             None => archive,
         })
+    }
+
+    fn open_topic(&self, store: &str, url: &str) -> Result<Arc<archive::WalTopic>> {
+        let mut topics = self.topics.lock();
+        if topics.get(store).is_none_or(|known| known.url() != url) {
+            topics.insert(store.to_owned(), archive::WalTopic::new(url)?);
+        }
+        Ok(Arc::clone(&topics[store]))
+    }
+
+    /// Closes the Kafka topics that are no longer in use.
+    pub(crate) fn forget_topics(&self, catalog: &Catalog) {
+        self.topics.lock().retain(|store, _| catalog.wal_topics.contains_key(store));
+    }
+
+    /// Returns the messages of the alert `kafka`.
+    pub(crate) fn list_topic_problems(&self) -> Vec<String> {
+        let errors: Vec<Error> = self.topics.lock().values().filter_map(|topic| topic.copy_error()).collect();
+        errors
+            .iter()
+            .map(|error| format!("a remote WAL is not being copied from Kafka to its object store: {error}"))
+            .collect()
+    }
+
+    /// Runs a short request to the store at `url`, and fails with 58030 after [`Self::store_timeout`].
+    pub(crate) async fn with_timeout<T>(&self, url: &str, request: impl Future<Output = Result<T>>) -> Result<T> {
+        timeout(self.store_timeout(), request)
+            .await
+            .map_err(|_| error!(IoError, "object store {url} is not responding"))?
     }
 
     /// Opens an object store for writing. On first use, writes the marker object by which the cluster later recognizes
@@ -122,9 +157,7 @@ impl ObjectStores {
         loop {
             let (catalog, mut failure) = (self.context.catalog(), None);
             for url in stores_in_use(&catalog) {
-                let checked =
-                    timeout(self.store_timeout(), async { self.open_store(url)?.check_writable().await }).await;
-                let checked = checked.unwrap_or_else(|_| Err(error!(IoError, "object store {url} is not responding")));
+                let checked = self.with_timeout(url, async { self.open_store(url)?.check_writable().await }).await;
                 failure = failure.or(checked.err().map(|error| error.to_string()));
             }
             let rounds = if failure.is_some() { RECHECK_ROUNDS } else { CHECK_ROUNDS };
@@ -194,12 +227,13 @@ pub(crate) fn is_same_failure(one: &str, other: &str) -> bool {
     one.split(' ').filter(is_text).eq(other.split(' ').filter(is_text))
 }
 
-/// Returns the URLs of the object stores that WAL archives or backup schedules write to. Omits stores in which the
+/// Returns the URLs of the object stores of WAL archives, backup schedules and cold runs. Omits stores in which the
 /// cluster has not yet written its marker object.
 pub(crate) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
     let archives = catalog.recovery.archives.values().map(|own| own.url.as_str());
     let schedules = catalog.backup_schedules.values().map(|own| own.options.url.as_str());
-    archives.chain(schedules).filter(|url| catalog.stores.get(url).is_some()).collect()
+    let cold = catalog.cold.roots.values().map(|root| root.url.as_str());
+    archives.chain(schedules).chain(cold).filter(|url| catalog.stores.get(url).is_some()).collect()
 }
 
 /// Returns the 55006 error which reports that another cluster has taken over the remote WAL.

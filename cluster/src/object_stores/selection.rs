@@ -1,6 +1,7 @@
 //! Chooses the base backups for a RESTORE, and points out other backups in the object store that the user may have
 //! meant.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use archive::{Archive, BackupCriteria, DatabaseBackup, ListedBackup, Manifest, choose_base_backups, format_time_ms};
@@ -48,6 +49,52 @@ pub(crate) fn select_base_backups<'a>(
         found,
         BackupCriteria { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms },
     )
+}
+
+/// Returns the backups that may have the table of a RESTORE TABLE, the newest first. Manifests list no child tables, and
+/// the table may have been dropped, so the caller tries one after the other. The list is not empty.
+pub(crate) async fn list_table_sources<'a>(
+    (archive, found): (&Archive, &'a [ListedBackup]),
+    order: &RestoreCommand,
+    own_cluster: u64,
+) -> Result<Vec<BaseBackup<'a>>> {
+    let rank = |manifest: &Manifest, time_ms| Reverse((manifest.cluster == own_cluster, time_ms));
+    let mut sources = find_table_backups(found, order);
+    sources.sort_by_key(|(manifest, _)| rank(manifest, manifest.order_ms));
+    match select_base_backups(found, order, own_cluster).map(|bases| bases[0]) {
+        Err(error) if sources.is_empty() || error.state() != model::SqlState::UndefinedObject => return Err(error),
+        Err(_) => {}
+        Ok(whole) if sources.is_empty() || order.time_ms.is_some() => return Ok(vec![whole]),
+        Ok((manifest, saved)) => {
+            let until_ms = archive.restorable_until(manifest, saved).await.unwrap_or(manifest.moment.ended_ms);
+            let own = rank(manifest, until_ms.max(manifest.order_ms));
+            sources.insert(sources.partition_point(|(other, _)| rank(other, other.order_ms) < own), (manifest, saved));
+        }
+    }
+    // Another cluster's table is no substitute.
+    let cluster = sources[0].0.cluster;
+    sources.retain(|(manifest, _)| manifest.cluster == cluster);
+    Ok(sources)
+}
+
+/// Returns the last BACKUP TABLE of each set of tables that includes the requested table or a possible parent of it.
+fn find_table_backups<'a>(found: &'a [ListedBackup], order: &RestoreCommand) -> Vec<BaseBackup<'a>> {
+    let Some(((database, _), table)) = order.database.as_ref().zip(order.table.as_ref()) else { return Vec::new() };
+    let manifests = found.iter().filter_map(ListedBackup::complete).filter(|manifest| {
+        order.backup.as_ref().is_none_or(|id| manifest.id == *id)
+            && order.cluster.is_none_or(|cluster| manifest.cluster == cluster)
+            && order.time_ms.is_none_or(|time_ms| manifest.moment.ended_ms <= time_ms)
+    });
+    let may_hold = |part: &archive::TableBackup| {
+        let relations = &part.saved.slice.database.relations;
+        let is_super = |name| relations.get(name).is_some_and(|relation| !relation.tags.is_empty());
+        part.names.contains(&table.name) || (!relations.contains_key(&table.name) && part.names.iter().any(is_super))
+    };
+    let parts = manifests.flat_map(|manifest| manifest.tables.iter().map(move |part| (manifest, part)));
+    let mut parts: Vec<_> = parts.filter(|(_, part)| part.saved.name() == database && may_hold(part)).collect();
+    parts.sort_by_key(|(manifest, _)| manifest.order_ms);
+    let keyed = parts.into_iter().map(|(manifest, part)| ((manifest.cluster, &part.names), (manifest, &part.saved)));
+    keyed.collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 fn list_clusters(clusters: &BTreeSet<u64>) -> String {

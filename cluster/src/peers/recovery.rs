@@ -1,6 +1,8 @@
 //! The messages that dnodes exchange for backups, WAL archives, standbys and replication between clusters. Every task
 //! is safe to retry.
 
+use std::collections::BTreeMap;
+
 use archive::{Blob, RunBackup, VgroupBackup};
 use model::command::{Position, ReaderAck};
 use model::recovery::backup::BackupProgress;
@@ -74,6 +76,47 @@ pub enum RecoveryTask {
     AdvanceClock(VgroupId, u64),
     /// Asks a dnode to respond once the sink of this link has acknowledged the catalog with this index.
     AwaitDefinitions(u64, u64),
+    /// A task of cold storage.
+    Cold(ColdTask),
+    /// Asks the leader of a vgroup to upload some tables for BACKUP TABLE.
+    UploadTables(VgroupId, TableUpload),
+}
+
+/// One vgroup's part of BACKUP TABLE.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TableUpload {
+    /// The id of the backup.
+    pub backup: String,
+    /// Its store and options.
+    pub options: model::recovery::backup::BackupOptions,
+    /// The tables of each relation.
+    pub tables: BTreeMap<model::Suid, model::write::Tables>,
+    /// The files that earlier backups have stored.
+    pub before: Vec<RunBackup>,
+}
+
+/// A task of cold storage.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ColdTask {
+    /// Asks the leader of a vgroup to offload all that is old enough, or else to compact the cold runs in a time range.
+    Offload(VgroupId, Option<model::TimeRange>),
+    /// Asks a replica to delete and download files as its log says up to this index.
+    UpdateFiles(VgroupId, u64),
+    /// Asks a dnode for a [`ColdReport`]. For a garbage collection, its replicas must first apply these indexes.
+    Report(DatabaseId, Option<BTreeMap<VgroupId, u64>>),
+    /// Asks the leader of the mnode group to collect garbage now.
+    Collect(DatabaseId),
+}
+
+/// One dnode's use of a database's cold storage.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ColdReport {
+    /// The fingerprint of its data directory.
+    pub directory: [u8; 4],
+    /// Its open replicas.
+    pub replicas: BTreeMap<VgroupId, storage::vnode::ColdUsage>,
+    /// The error of its last transfer or collection.
+    pub failure: Option<String>,
 }
 
 /// A request from a replicating cluster for the next batch (page) of changes from one vgroup of its source.
@@ -165,6 +208,10 @@ pub enum TaskResponse {
         /// The vgroup's logical clock: the version that its last log entry was given.
         clock: u64,
     },
+    /// The response to [`ColdTask::Report`].
+    Cold(ColdReport),
+    /// Like [`Self::Uploaded`], if some of the vgroups have cold runs.
+    UploadedWithCold(Vec<VgroupBackup>, u64, Vec<(VgroupId, model::cold::ColdObjects)>),
 }
 
 /// The state of a vgroup's log, as its leader reports it for archiving.

@@ -123,11 +123,16 @@ impl DataPlane for Plane {
             self.context.check_running()?;
             match command {
                 Command::Flush(database) => self.maintenance.maintain_database(database, Maintenance::Flush).await,
-                Command::Compact { database, range } => self.maintenance.compact_database(database, range).await,
+                Command::Compact { database, range } => {
+                    self.maintenance.compact_database(database, range).await?;
+                    Box::pin(self.jobs.cold.offload(database, Some(range))).await.map(|_| Reply::Done)
+                }
+                Command::Cold(command) => Box::pin(self.jobs.cold.execute(command)).await,
                 Command::KillCompact(id) => self.maintenance.kill_compaction(id).await,
                 Command::Trim(database) => {
                     self.retention.drop_expired_relations(database).await?;
-                    self.maintenance.maintain_database(database, Maintenance::Trim).await
+                    self.maintenance.maintain_database(database, Maintenance::Trim).await?;
+                    Box::pin(self.jobs.cold.trim(database)).await
                 }
                 Command::BalanceLeaders(database) => self.membership.balance_leaders(database).await,
                 Command::Status => Ok(Reply::Status(self.status.cluster_status().await)),

@@ -230,6 +230,13 @@ impl PreparedRestore {
         } else if !order.follow && order.options.keep_minutes.is_none() {
             check_keep(route, now_ms)?;
         }
+        if crate::cold::attaches_store(route, &order.options) {
+            self.notes.push(format!(
+                "{}{} is now the cold storage of database \"{name}\", and holds the only copy of its old rows",
+                model::recovery::backup::WARNING_PREFIX,
+                order.options.url
+            ));
+        }
         let newer = route.users().map(|all| (route.reached_ms(), all.clone(), route.presets().users));
         self.users = self.users.take().into_iter().chain(newer).max_by_key(|(time_ms, ..)| *time_ms);
         let mut slice = route.metadata();
@@ -248,6 +255,7 @@ impl PreparedRestore {
 pub(crate) struct RestoreService {
     /// Allows only one vnode to be restored at a time.
     pub(crate) rebuilding: Semaphore,
+    pub(crate) cold: Arc<crate::cold::ColdService>,
     pub(crate) progress: Arc<ProgressTracker>,
     pub(crate) links: Arc<LinkManager>,
     pub(crate) changes: Arc<ChangeExecutor>,
@@ -267,23 +275,36 @@ impl RestoreService {
         let archive = self.stores.open_store(&order.options.url)?;
         archive.url().clone_into(&mut order.options.url);
         let found = archive.list_backups(Vec::new()).await?;
-        let bases = selection::select_base_backups(&found, &order, self.context.catalog().cluster_id)?;
+        let catalog = self.context.catalog();
+        if order.options.downloads_cold {
+            crate::catalog::recovery::cold::check_level(&catalog, "cold storage")?;
+        }
+        let bases = match order.table {
+            Some(_) => selection::list_table_sources((&archive, &found), &order, catalog.cluster_id).await?,
+            None => selection::select_base_backups(&found, &order, catalog.cluster_id)?,
+        };
         let mut pins = Vec::new();
         for id in bases.iter().map(|(manifest, _)| manifest.id.clone()).collect::<BTreeSet<_>>() {
             pins.push(self.stores.pin_backup(&archive, &id).await);
         }
-        let (manifest, base) = bases[0];
+        let cluster = bases[0].0.cluster;
         let notes = async {
             let Some(((_, into), table)) = order.database.as_ref().zip(order.table.as_deref()) else {
                 let plan = PreparedRestore::new(self, (&archive, &found), bases, &order).await?;
-                return self.run_prepared_restore(plan, &order, manifest.cluster).await;
+                return self.run_prepared_restore(plan, &order, cluster).await;
             };
-            let route = self.plan_restore(&archive, manifest, base, &order).await?;
-            let mut notes = vec![describe_origin(base.name(), manifest, &route)];
-            notes.extend(check_plan_end(&route, base, &order)?);
-            notes.extend(selection::same_name_notices(&archive, &found, (manifest, base)).await);
-            notes.extend(Box::pin(restore_table(self, (archive.clone(), route), &order, (into, table))).await?);
-            Ok(notes)
+            let mut result = Ok(Vec::new());
+            for (manifest, base) in bases {
+                let route = self.plan_restore(&archive, manifest, base, &order).await?;
+                let mut notes = vec![describe_origin(base.name(), manifest, &route)];
+                notes.extend(check_plan_end(&route, base, &order)?);
+                notes.extend(selection::same_name_notices(&archive, &found, (manifest, base)).await);
+                match Box::pin(restore_table(self, (archive.clone(), route), &order, (into, table))).await {
+                    Err(error) if error.state() == model::SqlState::UndefinedTable => result = result.and(Err(error)),
+                    restored => return Ok([notes, restored?].concat()),
+                }
+            }
+            result
         };
         let notes = notes.await;
         join_all(pins.into_iter().map(Lease::release)).await;

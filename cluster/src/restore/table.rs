@@ -31,6 +31,7 @@ use super::{RestoreService, access};
 use crate::catalog::check_table_name;
 use crate::replication::links::LinkManager;
 use crate::routing::Router;
+use crate::vgroup::cold_access::ColdWorker;
 use crate::vnodes::files::run_disk_io;
 
 /// The name prefix of a super table while it is being restored.
@@ -65,6 +66,7 @@ pub(super) async fn restore_table(
         database,
         access,
         notes: Vec::new(),
+        worker: ColdWorker::default(),
         undo: None,
     };
     let copied = copy.run(&builder).await;
@@ -72,6 +74,8 @@ pub(super) async fn restore_table(
         (Ok(()), _) => Ok(std::mem::take(&mut copy.notes)),
         (Err(error), None) => Err(error),
         (Err(error), Some(undo)) => Err(match undo.await {
+            // The caller takes 42P01 to mean that the backup lacks the table.
+            Ok(()) if error.state() == model::SqlState::UndefinedTable => error!(SerializationFailure, "{error}"),
             Ok(()) => error,
             Err(kept) => error.with_hint(format!("Drop the incomplete table, which could not be removed: {kept}")),
         }),
@@ -112,8 +116,8 @@ async fn write_changes(links: &LinkManager, database: DatabaseId, changes: Vec<C
 }
 
 /// Reads the next batch of a scan on a blocking thread.
-async fn next_batch(mut batches: Batches) -> Result<Option<(RecordBatch, Batches)>> {
-    run_disk_io(move || Ok(batches.next().transpose()?.map(|batch| (batch, batches)))).await
+async fn next_batch(worker: &ColdWorker, mut batches: Batches) -> Result<Option<(RecordBatch, Batches)>> {
+    worker.run(move || Ok(batches.next().transpose()?.map(|batch| (batch, batches)))).await
 }
 
 /// The mapping from a relation in the backup to the relation that receives its rows.
@@ -141,6 +145,7 @@ struct TableRestorer<'a> {
     /// The owners and grants in the backup.
     access: Arc<DatabaseAccess>,
     notes: Vec<String>,
+    worker: ColdWorker,
     /// A future that drops the tables created so far.
     undo: Option<BoxFuture<'static, Result<()>>>,
 }
@@ -299,7 +304,7 @@ impl TableRestorer<'_> {
         self.undo = Some(Box::pin(async move { changes.define(CatalogChange::DropRelation { suid }).await.map(drop) }));
         let Some(target) = self.service.context.catalog().relation(suid).map(|(_, relation)| Arc::clone(relation))
         else {
-            fail!(UndefinedTable, "table \"{name}\" was dropped during the restore");
+            fail!(SerializationFailure, "table \"{name}\" was dropped during the restore");
         };
         self.restore_privileges(source, &target).await?;
         let counters = Counter::load_all(&self.slice.numbers.serials);
@@ -413,7 +418,7 @@ impl TableRestorer<'_> {
             TagsRequest { relation, precision, tags: Vec::new(), series: mapping.series.clone(), bare: false };
         let scanned = Arc::clone(vnode);
         let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Tags(request))).await?;
-        while let Some((batch, rest)) = next_batch(batches).await? {
+        while let Some((batch, rest)) = next_batch(&self.worker, batches).await? {
             batches = rest;
             let names: Vec<String> = batch.column(1).as_string::<i32>().iter().flatten().map(str::to_owned).collect();
             let describe = |child: SeriesInfo| {
@@ -492,7 +497,7 @@ impl TableRestorer<'_> {
         let scanned = Arc::clone(vnode);
         let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Rows(request))).await?;
         let (mut changes, mut bytes, mut count, mut expired) = (Vec::new(), 0, 0, 0);
-        while let Some((batch, rest)) = next_batch(batches).await? {
+        while let Some((batch, rest)) = next_batch(&self.worker, batches).await? {
             batches = rest;
             if batch.num_rows() == 0 {
                 continue;

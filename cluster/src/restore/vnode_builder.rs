@@ -23,6 +23,7 @@ use storage::wal::Position;
 use super::RestoreService;
 use crate::backup::progress::JobProgress;
 use crate::catalog::recovery::restores;
+use crate::vgroup::cold_access::ColdWorker;
 use crate::vnodes::files::{INITIAL_POSITION, run_disk_io};
 use crate::vnodes::replica_config::vnode_options;
 use crate::vnodes::scratch::ScratchDir;
@@ -51,6 +52,7 @@ impl RestoreService {
         let archive = self.stores.open_store(&restore.options.url)?;
         let mut pin = Some(self.stores.pin_backup(&archive, &restore.point.backup).await);
         let route = self.progress.retry_transient(transaction, || archive.load_plan(&restore.point)).await?;
+        self.progress.retry_transient(transaction, || self.cold.attach(restore, &route)).await?;
         let builder = VnodeRestorer {
             service: self,
             restore,
@@ -121,16 +123,42 @@ impl VnodeRestorer<'_> {
         let (part, legs) = self.plan.replay_ranges(vgroup.hash_begin)?;
         let mut damaged = Vec::new();
         let draft = self.download_base_backup(vgroup.id, part, legs[0].vgroup, &mut damaged).await?;
+        self.attach_cold_runs(&draft.vnode, &mut damaged).await?;
         let mut draft = self.replay_log(draft, &legs, &mut damaged).await?;
         // The last split may have happened after the last entry.
         if let Some(last) = legs.last().map(|leg| leg.vgroup.clone()) {
             draft = run_disk_io(move || draft.apply_split(&last)).await?;
+        }
+        while draft.vnode.has_recalled_runs() {
+            let vnode = Arc::clone(&draft.vnode);
+            ColdWorker::default().run(move || vnode.download_cold_run()).await?;
         }
         if !damaged.is_empty() {
             let restore = Arc::clone(self.restore);
             draft = run_disk_io(move || draft.delete_torn_rows(&restore).map(|()| draft)).await?;
         }
         Ok((draft, damaged))
+    }
+
+    /// Points a restored vnode's cold runs to the store of the backup, after checking that they are there.
+    async fn attach_cold_runs(&self, vnode: &Vnode, damaged: &mut Vec<String>) -> Result<()> {
+        let runs: Vec<_> = vnode.cold_usage(None).runs.into_values().flatten().collect();
+        let listing = if runs.is_empty() { Default::default() } else { self.archive.list_cold_runs().await? };
+        for run in &runs {
+            if let Err(error) = self.archive.check_listed(&listing, run) {
+                self.skip_damaged(
+                    error,
+                    archive::RunBackup::from(run).describe(self.restore.slice.database.options.precision),
+                    damaged,
+                )?;
+            }
+        }
+        let edited = vnode.edit_cold_runs(|run| {
+            self.archive.url().clone_into(&mut run.location.url);
+            run.is_recalled |= self.restore.options.downloads_cold;
+            self.archive.check_listed(&listing, &run.objects).is_ok()
+        });
+        edited.map_err(crate::vgroup::halt_to_error)
     }
 
     /// Handles an error from reading a backup. If it is corruption and the restore has `DAMAGED = 'skip'`, adds a
@@ -265,7 +293,7 @@ impl RestoringVnode {
                     self.source.0
                 )));
             }
-            match entry {
+            match entry.filter(|entry| !entry.is_cold()) {
                 None => self.vnode.apply_blank(position)?,
                 Some(entry)
                     if !entry.is_bookkeeping() && time_ms.is_some_and(|time_ms| entry.stamp.millis() > time_ms) =>

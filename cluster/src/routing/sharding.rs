@@ -86,7 +86,7 @@ fn step_to_change(step: BatchStep) -> Result<Change> {
             keys,
         },
         Operation::Watch(operation) => Change::Watch(operation),
-        Operation::ReaderAck(_) | Operation::SourcePosition(_) | Operation::Replication(_) => {
+        Operation::ReaderAck(_) | Operation::Cold(_) | Operation::SourcePosition(_) | Operation::Replication(_) => {
             fail!(InternalError, "unexpected operation in a client write: {operation:?}")
         }
     })

@@ -21,7 +21,12 @@ use crate::wal_archive::log_shipping::decode_log_blob;
 /// `vgroup` and log `index`, so that replay can resume from there. `entry` is `None` for Raft's internal entries, and
 /// the result then has only the added operation.
 fn to_standby_entry(entry: Option<Entry>, vgroup: VgroupId, index: u64, database: DatabaseId) -> Entry {
-    let mut entry = entry.unwrap_or(Entry { stamp: Stamp::default(), database, epoch: 0, operations: Vec::new() });
+    let mut entry = entry.filter(|entry| !entry.is_cold()).unwrap_or(Entry {
+        stamp: Stamp::default(),
+        database,
+        epoch: 0,
+        operations: Vec::new(),
+    });
     entry.operations.retain(|operation| !operation.is_bookmark());
     let arrived = SourcePosition { source: LogConsumer::Standby, vgroup, index, part: 0, hlc: entry.stamp.hlc };
     entry.operations.push(Operation::SourcePosition(arrived));

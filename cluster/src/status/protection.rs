@@ -117,6 +117,10 @@ impl StatusReporter {
         ];
         all.into_iter()
             .chain([("restore", self.restores.stalled_restores(catalog))])
+            .chain([
+                ("cold", self.restores.cold.list_problems()),
+                ("kafka", self.restores.stores.list_topic_problems()),
+            ])
             .chain([("schedule", schedule::schedule_failures(catalog))])
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))

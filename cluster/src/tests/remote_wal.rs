@@ -97,7 +97,7 @@ async fn start(world: &World, settings: &Settings) -> Arc<Node> {
 }
 
 fn remote_wal_command(database: DatabaseId, url: &str) -> BackupCommand {
-    BackupCommand::Remote { database, url: Some(url.to_owned()), linger_ms: Some(0) }
+    BackupCommand::Remote { database, url: Some(url.to_owned()), topic: None, linger_ms: Some(0) }
 }
 
 /// Creates a database with a remote WAL and WAL_LEVEL 1, which never syncs locally.

@@ -237,7 +237,11 @@ fn step_bytes(step: &BatchStep) -> usize {
         Operation::DropTables { names, .. } => names.iter().map(|name| name.len() + 8).sum(),
         Operation::DeleteKeys { keys, .. } => keys.len() * 12,
         Operation::DropRelation { .. } | Operation::SetTags { .. } | Operation::DeleteRange { .. } => 64,
-        Operation::ReaderAck(_) | Operation::SourcePosition(_) | Operation::Replication(_) | Operation::Watch(_) => 64,
+        Operation::ReaderAck(_)
+        | Operation::SourcePosition(_)
+        | Operation::Replication(_)
+        | Operation::Cold(_)
+        | Operation::Watch(_) => 64,
     }
 }
 

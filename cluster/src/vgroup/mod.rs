@@ -5,6 +5,7 @@
 //! vnode and lets a snapshot replace it. [`pending_deletes`] keeps an UPDATE from recreating rows that are being
 //! deleted. [`witness`] is the state machine of a replica that only votes. [`lock_table`] has the leader's locks.
 
+pub(crate) mod cold_access;
 pub(crate) mod entry_batch;
 pub(crate) mod lock_table;
 mod machine;

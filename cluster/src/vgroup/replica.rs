@@ -350,6 +350,24 @@ impl Replica {
         }
     }
 
+    /// Proposes a change of the vgroup's cold runs, and waits until it is applied.
+    pub(crate) async fn propose_cold(
+        &self,
+        vgroup: &Vgroup,
+        operation: model::cold::ColdOp,
+        deadline: Instant,
+    ) -> model::Result<()> {
+        let operation = Operation::Cold(operation);
+        let proposed =
+            self.propose_internal(vgroup.database, vgroup.epoch, &[Item::Other(&operation)], 0, deadline).await;
+        match into_applied(proposed.map_err(|lost| self.leader_change_error(&lost))?.1)? {
+            ApplyOutcome::Done(_) => Ok(()),
+            ApplyOutcome::Rejected(_) => {
+                Err(model::error!(CannotConnectNow, "vgroup {} was split or has changed its leader", vgroup.id.0))
+            }
+        }
+    }
+
     /// Proposes an internal entry, which no client has requested, and waits until it is applied.
     async fn propose_internal(
         &self,

@@ -157,6 +157,7 @@ fn resolve_step(
         | Operation::ReaderAck(_)
         | Operation::SourcePosition(_)
         | Operation::Watch(_)
+        | Operation::Cold(_)
         | Operation::Replication(_)) => other.clone(),
     }))
 }
@@ -215,6 +216,7 @@ pub(crate) fn halt_to_error(halt: Halt) -> model::Error {
         Halt::Disk { .. } => model::error!(IoError, "{halt}")
             .with_hint("See the server log, and restart the server once the disk works again"),
         Halt::Corrupt { .. } | Halt::Newer { .. } => model::error!(DataCorrupted, "{halt}"),
+        Halt::Cold(error) => error.clone(),
         Halt::Closed => model::error!(CannotConnectNow, "the vnode is closed"),
     }
 }

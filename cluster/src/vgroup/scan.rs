@@ -45,6 +45,9 @@ pub(super) async fn start_scan(vnode: Arc<Vnode>, request: ScanRequest) -> Resul
     if let Some(batches) = vnode.try_quick_scan(&request) {
         return Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))));
     }
+    if vnode.may_read_cold(&request) {
+        return start_cold_scan(vnode, request).await;
+    }
     if *CORES > 1
         && let Some(parts) = vnode.divide_scan(&request, *CORES)
     {
@@ -56,6 +59,33 @@ pub(super) async fn start_scan(vnode: Arc<Vnode>, request: ScanRequest) -> Resul
     let opened = run_blocking(move || read_batches(vnode.scan(request)?, FIRST_TASK)).await;
     let scan = PrefetchingScan::new(opened.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))??);
     Ok(Box::pin(stream::try_unfold(scan, |mut scan| async { Ok(scan.next_batch().await?.map(|batch| (batch, scan))) })))
+}
+
+/// Starts a scan whose time range includes cold runs. It first tries without the store, because it must not queue
+/// behind hanging scans if recent or cached rows answer it.
+async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest) -> Result<RowStream, ReplicaError> {
+    let start = move || read_batches(vnode.scan(request)?, FIRST_TASK);
+    let worker = super::cold_access::ColdWorker::default();
+    let (access, attempt) = (Arc::clone(&worker.0), start.clone());
+    let attempted = run_blocking(move || access.run_offline(attempt)).await;
+    let first = match attempted.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))? {
+        Err(Halt::Cold(_)) => None,
+        output => Some(output?),
+    };
+    // The wait is part of the stream, because the router gives up on a replica that is slow to start one.
+    let restart = first.is_none().then_some(start);
+    Ok(Box::pin(stream::try_unfold(
+        (worker, first.unwrap_or_default(), restart),
+        |(worker, mut output, mut restart)| async {
+            if let Some(start) = restart.take() {
+                output = worker.run(start).await?;
+            }
+            if let Some(rest) = output.rest.take_if(|_| output.batches.is_empty()) {
+                output = worker.run(|| read_batches(rest, SCAN_TASK)).await?;
+            }
+            Ok(output.batches.pop_front().map(|batch| (batch, (worker, output, restart))))
+        },
+    )))
 }
 
 /// The output of one blocking task.

@@ -263,6 +263,7 @@ pub(super) fn metadata_segment(archive: &Archive, catalog: &Catalog, database: D
         linger_ms: catalog.remote_wals.get(&database).copied(),
         interval_s: own.interval_s,
         catalog_index: catalog.index,
+        cold: catalog.cold.databases.get(&database).cloned(),
         ..ArchiveSegment::default()
     }
 }
@@ -278,6 +279,7 @@ pub(super) fn has_new_metadata(
     (last.edited, last.interval_s) != (own.edited, own.interval_s)
         || last.linger_ms.as_ref() != catalog.remote_wals.get(&database)
         || catalog.database_by_id(database).is_some_and(|own| last.numbers.serials != catalog.id_counters(own).serials)
+        || last.cold.as_ref() != catalog.cold.databases.get(&database)
         || last.users != archived_users(archive, catalog)
         || last.access != catalog.access.for_backup(database)
         || last.presets != catalog.presets.for_backup(database, archive.is_encrypted())

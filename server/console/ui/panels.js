@@ -29,7 +29,7 @@ const PAGE_ROWS = 25;
  */
 export function renderState(state, label) {
   let tone = "warning";
-  if (/^(ready|archiving|remote|following|running|subscribed)$/.test(state)) tone = "good";
+  if (/^(ready|archiving|remote|following|running|subscribed|idle|offloading)$/.test(state)) tone = "good";
   else if (/^(offline|failing|interrupted|error|gap)$/.test(state)) tone = "bad";
   else if (/^(follower|learner|arb|waiting|cluster)$/.test(state)) tone = "neutral";
   else if (state === "leader") tone = "info";

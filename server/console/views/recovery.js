@@ -2,7 +2,7 @@
 
 import { html } from "../vendor/bundle.js";
 import { buildQueryLink } from "../lib/browser.js";
-import { formatCount, formatSeconds, formatTime } from "../lib/format.js";
+import { formatBytes, formatCount, formatSeconds, formatTime } from "../lib/format.js";
 import { usePolling } from "../lib/hooks.js";
 import { quoteIdentifier } from "../lib/sql.js";
 import { Page, TableCard, renderState } from "../ui/panels.js";
@@ -16,6 +16,7 @@ const REFRESH_SECONDS = 30;
 const STATEMENTS = {
   backups: "SELECT * FROM information_schema.ins_backups ORDER BY db_name",
   archives: "SHOW WAL ARCHIVE",
+  cold: "SHOW COLD STORAGE",
   links: `SELECT r.*, v.lag_seconds, v.behind
 FROM information_schema.ins_replicas r
 LEFT JOIN (
@@ -31,6 +32,17 @@ function renderBackupLink(database) {
 BACKUP DATABASE ${quoteIdentifier(database)} TO '';`;
   return html`<a href=${buildQueryLink(sql, database)}>Back up…</a>`;
 }
+
+/** @type {import("../ui/panels.js").TableColumn} */
+const STORE_COLUMN = {
+  title: "Store",
+  field: "url",
+  kind: "wide",
+  render: (url, row) => html`
+    ${url}
+    <p class="muted">${row.reason}</p>
+  `,
+};
 
 /** @type {Record<string, import("../ui/panels.js").TableColumn[]>} */
 const COLUMNS = {
@@ -55,15 +67,16 @@ const COLUMNS = {
     { title: "From", field: "since" },
     { title: "Until", field: "until" },
     { title: "Lag", field: "lag_seconds", kind: "number", render: formatSeconds },
-    {
-      title: "Store",
-      field: "url",
-      kind: "wide",
-      render: (url, row) => html`
-        ${url}
-        <p class="muted">${row.reason}</p>
-      `,
-    },
+    STORE_COLUMN,
+  ],
+  cold: [
+    { title: "Database", field: "db_name" },
+    { title: "State", field: "state", render: renderState },
+    { title: "On disk", field: "local_bytes", kind: "number", render: formatBytes },
+    { title: "In the store", field: "cold_bytes", kind: "number", render: formatBytes },
+    { title: "Due to move", field: "due_bytes", kind: "number", render: formatBytes },
+    { title: "Garbage", field: "garbage_bytes", kind: "number", render: formatBytes },
+    STORE_COLUMN,
   ],
   links: [
     { title: "Database", field: "db_name" },
@@ -98,7 +111,7 @@ function listLosses({ backups, archives, links }) {
 /** @param {import("../app.js").ViewProps} props */
 export function RecoveryView({ timezone }) {
   const polling = usePolling(STATEMENTS, timezone, REFRESH_SECONDS);
-  const { archives, links } = polling.queries;
+  const { archives, cold, links } = polling.queries;
   const subtitle = "If every dnode and its disk were lost, only the copies outside this cluster would remain.";
   return html`
     <${Page} title="Recovery" subtitle=${subtitle} polling=${polling}>
@@ -119,6 +132,12 @@ export function RecoveryView({ timezone }) {
         query=${links}
         columns=${COLUMNS.links}
         empty="No database is replicated to or from another cluster."
+      />
+      <${TableCard}
+        title="Cold storage"
+        query=${cold}
+        columns=${COLUMNS.cold}
+        empty="All rows are on the dnodes' disks. ALTER DATABASE … COLD_STORAGE 'url' moves old ones to an object store."
       />
     <//>
   `;

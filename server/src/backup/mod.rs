@@ -63,6 +63,14 @@ pub(crate) enum BackupSubcommand {
     },
     /// Restore a table, a database or the whole cluster through a server, optionally to a point in time.
     Restore(RestoreArgs),
+    /// Lets the cold data of a cluster that is gone for good be deleted after a day. Without ROOT, lists the roots.
+    Release {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// The root that protects the cold data of one database.
+        #[arg(value_parser = |text: &str| u64::from_str_radix(text, 16))]
+        root: Option<u64>,
+    },
 }
 
 /// The arguments of `marigraph backup create`.
@@ -124,6 +132,9 @@ pub(crate) struct RestoreArgs {
     /// Skip data that is damaged in the object store, and report what was skipped.
     #[arg(long)]
     skip_damaged: bool,
+    /// Downloads the rows that are in cold storage, instead of using them where they are.
+    #[arg(long, conflicts_with = "table")]
+    download_cold: bool,
     /// Make the cluster a standby that continuously replays the WAL archive. The cluster must be empty.
     #[arg(long, conflicts_with_all = ["database", "time", "id", "skip_damaged"])]
     follow: bool,
@@ -156,6 +167,7 @@ impl BackupSubcommand {
     pub(crate) async fn execute(self) -> Result<CommandOutput> {
         match self {
             Self::Create(create) => create.server.execute_with_progress(&create.statement(), "backup").await,
+            Self::Release { store, root } => store.release(root).await,
             Self::List(store) => store.list().await,
             Self::Ddl(ddl) => ddl.list().await,
             Self::Verify { store, id, read } => store.verify(id.as_deref(), read).await,
@@ -217,6 +229,7 @@ impl RestoreArgs {
             Some(format!(" WITH (DAMAGED = '{}'", if self.skip_damaged { "skip" } else { "fail" })),
             self.id.as_ref().map(|id| format!(", BACKUP = {}", quote_literal(id))),
             self.cluster.as_ref().map(|cluster| format!(", CLUSTER = {}", quote_literal(cluster))),
+            self.download_cold.then(|| ", COLD = 'download'".to_owned()),
             self.replica.map(|replica| format!(", REPLICA = {replica}")),
             self.keep_days.map(|days| format!(", KEEP = {days}")),
         ];

@@ -28,11 +28,30 @@ fn format_megabytes(bytes: Option<u64>) -> String {
 }
 
 impl StoreArgs {
+    fn open_store(&self) -> Result<Archive> {
+        let key = self.key_file.as_deref().map(EncryptionKey::read).transpose()?;
+        Archive::open(&self.url, None, key.map(Arc::new))
+    }
+
+    /// Closes a root of cold storage and deletes the garbage that is due, or lists the roots.
+    pub(super) async fn release(&self, root: Option<u64>) -> Result<CommandOutput> {
+        const DELAY_MS: i64 = 86_400_000;
+        let (archive, now_ms) = (self.open_store()?, SystemClock.now_ms());
+        if let Some(root) = root {
+            archive.close_root(root, now_ms, DELAY_MS).await?;
+            archive.delete_cold_garbage(now_ms).await?;
+        }
+        let describe = |root: &archive::RootRecord| {
+            let state = if root.is_closed { "released" } else { "in use" };
+            format!("{:016x}  {state:<8}  {}  {}", root.id, format_time_ms(root.time_ms), root.owner)
+        };
+        Ok(CommandOutput { lines: archive.read_roots(root).await?.iter().map(describe).collect(), damaged: false })
+    }
+
     /// Opens the object store and lists its backups. A store without backups is an error, because its URL is most
     /// likely wrong.
     pub(super) async fn open(&self) -> Result<(Archive, Vec<ListedBackup>)> {
-        let key = self.key_file.as_deref().map(EncryptionKey::read).transpose()?;
-        let archive = Archive::open(&self.url, None, key.map(Arc::new))?;
+        let archive = self.open_store()?;
         let found = archive.list_backups(Vec::new()).await?;
         if found.is_empty() {
             fail!(UndefinedObject, "there is no backup in {}", archive.url());

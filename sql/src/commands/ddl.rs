@@ -42,6 +42,7 @@ pub(super) async fn create_database(
     check_options(&options)?;
     super::admin::attributes::check_cardinality_options(context, given)?;
     check_leader_zone(context, given).await?;
+    let cold = super::admin::cold::ColdSettings::check(context, given, None).await?;
     check_remote_wal(context, given, &options, None).await?;
     check_archive(context, given, context.plane().catalog().archival.cluster.is_some()).await?;
     let owner = super::admin::grants::owners::choose_database_owner(context, given).await?;
@@ -61,6 +62,7 @@ pub(super) async fn create_database(
         }
         super::admin::attributes::set_database_attributes(context, name, given).await?;
         set_leader_zone(context, name, given).await?;
+        cold.apply(context, name).await?;
         set_archive(context, name, given).await?;
         set_remote_wal(context, name, given).await?;
         await_cluster_archive(context, name, given).await?;
@@ -95,6 +97,7 @@ pub(super) async fn alter_database(
     check_options(&options)?;
     super::admin::attributes::check_cardinality_options(context, given)?;
     check_leader_zone(context, given).await?;
+    let cold = super::admin::cold::ColdSettings::check(context, given, Some(database.id)).await?;
     check_remote_wal(context, given, &options, Some(database.id)).await?;
     check_archive(context, given, context.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
     if !super::admin::remote_wal::sets_only_remote_wal(given) {
@@ -102,6 +105,7 @@ pub(super) async fn alter_database(
     }
     super::admin::attributes::set_database_attributes(context, name, given).await?;
     set_leader_zone(context, name, given).await?;
+    cold.apply(context, name).await?;
     set_archive(context, name, given).await?;
     set_remote_wal(context, name, given).await?;
     Ok("ALTER DATABASE".to_owned())

@@ -16,6 +16,7 @@ pub(crate) mod show;
 pub(crate) mod streams;
 
 use model::catalog::CatalogChange;
+use model::plane::Command;
 use model::recovery::backup::BackupCommand;
 use model::{Result, fail};
 
@@ -83,9 +84,7 @@ pub(crate) async fn run_ddl(context: &mut StatementContext, statement: Statement
         Statement::AlterUser { name, options } => alter_user(context, &name, &options).await,
         Statement::Preset { owner, name, values } => set_default_setting(context, owner, name, values).await,
         Statement::DropUser { name, if_exists } => drop_user(context, &name, if_exists).await,
-        Statement::Flush(name) => {
-            run_database_command(context, &name, model::plane::Command::Flush, "FLUSH DATABASE").await
-        }
+        Statement::Flush(name) => run_database_command(context, &name, Command::Flush, "FLUSH DATABASE").await,
         Statement::Compact { name, start, end } => compact_database(context, &name, start.as_ref(), end.as_ref()).await,
         Statement::BackUp { databases, options, new_store } => back_up(context, &databases, options, new_store).await,
         Statement::BackupSchedule(statement) => define_schedule(context, *statement).await,
@@ -97,22 +96,26 @@ pub(crate) async fn run_ddl(context: &mut StatementContext, statement: Statement
         Statement::Replica(order) => manage_replication(context, *order).await,
         Statement::KillCompact(id) => kill_compact(context, id).await,
         Statement::Cluster(statement) => change_cluster(context, &statement).await,
-        Statement::Trim(name) => {
-            run_database_command(context, &name, model::plane::Command::Trim, "TRIM DATABASE").await
+        Statement::BackUpTables(tables, options, new_store) => {
+            admin::backup::back_up_tables(context, &tables, options, new_store).await
         }
+        Statement::Offload(name) => {
+            let command = |id| Command::Cold(model::cold::ColdCommand::Offload(id));
+            run_database_command(context, &name, command, "OFFLOAD DATABASE").await
+        }
+        Statement::Trim(name) => run_database_command(context, &name, Command::Trim, "TRIM DATABASE").await,
         other => fail!(InternalError, "no handler for statement {other:?}"),
     }
 }
 
 async fn run_database_command(
-    context: &StatementContext,
+    context: &mut StatementContext,
     database: &str,
     command: fn(model::DatabaseId) -> model::plane::Command,
     tag: &str,
 ) -> Result<String> {
     let database = resolve::database(context.plane(), database).await?;
-    context.engine.plane.admin(command(database.id)).await?;
-    Ok(tag.to_owned())
+    admin::backup::send_admin_command(context, command(database.id), tag).await
 }
 
 /// Runs DDL in a transaction block, and sends a NOTICE if ROLLBACK will not undo it.

@@ -59,7 +59,8 @@ fn required_right(statement: &Statement) -> Right<'_> {
 
         S::Cluster(ClusterStatement::Kill(_)) => Right::PerObject,
         S::CreateDnode { .. } | S::CreateMnode { .. } | S::Cluster(_) => Right::Superuser("change the cluster"),
-        S::BackUp { .. } | S::Show(Show::Backups(_) | Show::WalArchive) => Right::Backup,
+        S::Offload(_) => Right::Superuser("manage cold storage"),
+        S::BackUp { .. } | S::BackUpTables(..) | S::Show(Show::Backups(_) | Show::WalArchive) => Right::Backup,
         S::BackupSchedule(_) | S::Restore(..) | S::ArchiveCluster(_) | S::Promote { .. }
         | S::Show(Show::BackupSchedules | Show::ArchivedDdl(_)) => MANAGE_BACKUPS,
         S::Replica(_) | S::VerifyReplica(_) => Right::Superuser("manage replication"),

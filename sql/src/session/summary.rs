@@ -112,7 +112,7 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
         Statement::Flush(_) => (Definition, "FLUSH DATABASE"),
         Statement::Compact { .. } => (Definition, "COMPACT DATABASE"),
         Statement::KillCompact(_) => (Definition, "KILL COMPACT"),
-        Statement::BackUp { .. } => (Definition, "BACKUP"),
+        Statement::BackUp { .. } | Statement::BackUpTables(..) => (Definition, "BACKUP"),
         Statement::VerifyReplica(request) if !request.repair => (Definition, "VERIFY REPLICA"),
         _ => (Definition, command()),
     }
@@ -317,6 +317,7 @@ impl ObjectNames {
             }
             Statement::DropTable { tables, .. }
             | Statement::Truncate { tables, .. }
+            | Statement::BackUpTables(tables, ..)
             | Statement::Index(IndexStatement::Drop(tables, _)) => self.add_tables(tables),
             Statement::CreateView { view: name, .. }
             | Statement::Describe(name)
@@ -358,6 +359,7 @@ impl ObjectNames {
             | Statement::Use(name)
             | Statement::Flush(name)
             | Statement::Trim(name)
+            | Statement::Offload(name)
             | Statement::Show(Show::CreateDatabase(name))
             | Statement::Comment(CommentTarget::Database(name), _)
             | Statement::AlterUser { name, .. }

@@ -350,6 +350,10 @@ pub enum Statement {
     Cluster(ClusterStatement),
     /// TRIM DATABASE, which deletes the named database's expired rows immediately.
     Trim(String),
+    /// OFFLOAD DATABASE, which moves the named database's old rows to cold storage immediately.
+    Offload(String),
+    /// BACKUP TABLE, and whether it has the option NEW_STORE.
+    BackUpTables(Vec<TableName>, model::recovery::backup::BackupOptions, bool),
     /// BACKUP DATABASE, BACKUP CLUSTER.
     BackUp {
         /// The databases to back up. An empty list means the whole cluster.

@@ -102,6 +102,10 @@ pub struct Catalog {
     pub founding_level: u32,
     /// The ids of the clusters that have replaced this one, by the URL of the object store that says so.
     pub successors: BTreeMap<String, u64>,
+    /// The options and roots of cold storage.
+    pub cold: crate::cold::ColdCatalog,
+    /// The URL of the Kafka topic through which the WAL reaches an object store, by the URL of that store.
+    pub wal_topics: BTreeMap<String, String>,
 }
 
 /// The ids to assign to the next objects that are created.

@@ -140,6 +140,8 @@ pub enum Operation {
     Replication(ReplicationOp),
     /// Changes or checks a watcher.
     Watch(crate::watch::WatchOp),
+    /// Moves rows to or from cold storage. It is the only operation of its entry.
+    Cold(crate::cold::ColdOp),
 }
 
 /// Identifies a reader of a vgroup's log, such as a WAL archiver or a standby. If the reader copies entries into
@@ -198,6 +200,12 @@ impl Operation {
 }
 
 impl Entry {
+    /// Returns whether the entry only changes where rows are stored.
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        matches!(self.operations[..], [Operation::Cold(_)])
+    }
+
     /// Returns whether the entry only records how far a log has been read or copied. Such an entry has `epoch` 0. It
     /// changes neither the data nor the logical clock of a vnode.
     #[must_use]

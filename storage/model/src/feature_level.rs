@@ -116,6 +116,8 @@ levels! {
     ATTRIBUTES "0.4.0",
     /// Vnode metadata format 6, with pages of series, and the request for a dnode's free series.
     SERIES_PAGES "0.4.0",
+    /// Cold storage, with log entry format 8 and vnode metadata format 7. Also BACKUP TABLE and Kafka for a remote WAL.
+    COLD_STORAGE "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -8,6 +8,7 @@ pub mod access;
 pub mod aggregate;
 pub mod cardinality;
 pub mod catalog;
+pub mod cold;
 pub mod command;
 pub mod connection;
 pub mod error;

@@ -142,6 +142,8 @@ pub enum Command {
     KillCompact(u64),
     /// TRIM DATABASE: deletes data that is older than the retention period (KEEP).
     Trim(DatabaseId),
+    /// A statement about cold storage.
+    Cold(crate::cold::ColdCommand),
     /// BALANCE VGROUP LEADER: spreads the leaders of all vgroups, or of one database's vgroups, over their replica
     /// hosts.
     BalanceLeaders(Option<DatabaseId>),
@@ -198,6 +200,8 @@ pub enum Reply {
     Versions(Vec<DnodeVersion>),
     /// The reply to [`Command::Redundancy`].
     Redundancy(crate::redundancy::Redundancy),
+    /// The reply to [`crate::cold::ColdCommand::Status`].
+    Cold(Vec<crate::cold::ColdStatus>),
     /// The reply to [`Command::Alerts`]: the problems that the queried dnode sees.
     Alerts(Vec<Alert>),
     /// The reply to [`Command::Connections`], for the reachable dnodes.

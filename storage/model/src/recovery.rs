@@ -451,6 +451,10 @@ pub enum RecoveryChange {
     DatabaseAccess(DatabaseId, Arc<DatabaseAccess>),
     /// Like [`Self::Users`], with their cluster-wide rights. Those are saved even if the accounts are not.
     UsersWithAccess(Option<Vec<User>>, ClusterAccess, i64),
+    /// Changes the options or roots of cold storage.
+    Cold(crate::cold::ColdChange),
+    /// Sends the WAL for the store at the first URL through the Kafka topic at the second, while the store is in use.
+    WalTopic(String, String),
 }
 
 /// An event that the WAL archiver reports to the catalog.

@@ -36,6 +36,7 @@ pub(super) enum HeadOperation<C> {
     SourcePosition(SourcePosition),
     Replication(ReplicationOp),
     Watch(model::watch::WatchOp),
+    Cold(model::cold::ColdOp),
 }
 
 /// Describes a batch of written rows (a [`Chunk`](model::command::Chunk)) in the header of a log entry. The row data
@@ -209,6 +210,7 @@ impl<C> HeadOperation<C> {
             Operation::SourcePosition(arrived) => Self::SourcePosition(arrived),
             Operation::Replication(pair) => Self::Replication(pair),
             Operation::Watch(operation) => Self::Watch(operation),
+            Operation::Cold(operation) => Self::Cold(operation),
         })
     }
 
@@ -230,6 +232,7 @@ impl<C> HeadOperation<C> {
             Self::SourcePosition(arrived) => Operation::SourcePosition(arrived),
             Self::Replication(pair) => Operation::Replication(pair),
             Self::Watch(operation) => Operation::Watch(operation),
+            Self::Cold(operation) => Operation::Cold(operation),
         })
     }
 }

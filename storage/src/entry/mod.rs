@@ -31,8 +31,10 @@ use crate::Corrupt;
 use buffers::{BufferReader, BufferWriter};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format version of log entries. It is written only for entries that need it: those with `Watch`.
-const FORMAT: u8 = 7;
+/// The newest format version of log entries. It is written only for entries that need it: those with `Cold`.
+const FORMAT: u8 = 8;
+/// The format version for the operation `Watch`.
+const FORMAT_WATCHED: u8 = 7;
 /// The format version for the replication operations `ApplyChecked`, `RaiseFloor` and `AcceptClockLead`.
 const FORMAT_CHECKED: u8 = 6;
 /// The format version that a log entry needs for the active-active replication operations `Begin`, `End`, `Confirm` and
@@ -75,7 +77,8 @@ impl<'a> Item<'a> {
                 | ReplicationOp::Apply(_),
             )) => FORMAT_PAIRED,
             Self::Other(Operation::Replication(_)) => FORMAT_CHECKED,
-            Self::Other(Operation::Watch(_)) => FORMAT,
+            Self::Other(Operation::Watch(_)) => FORMAT_WATCHED,
+            Self::Other(Operation::Cold(_)) => FORMAT,
             Self::Other(operation) if operation.is_bookmark() => FORMAT_BOOKMARKED,
             _ => FORMAT_PLAIN,
         }

@@ -23,7 +23,7 @@ pub(crate) fn run<T>(reads: usize, work: impl FnOnce() -> T) -> T {
 }
 
 /// Counts one read, and returns whether it is limited to the cache.
-pub(super) fn count_read() -> Result<bool, Halt> {
+pub(crate) fn count_read() -> Result<bool, Halt> {
     let Some(left) = READS_LEFT.get() else { return Ok(false) };
     READS_LEFT.set(Some(left.checked_sub(1).ok_or_else(would_block)?));
     Ok(true)

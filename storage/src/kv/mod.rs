@@ -128,6 +128,8 @@ pub enum StoredValue<'a> {
     Shared(Arc<[u8]>),
     /// A value borrowed from a read-ahead buffer, into which several values were copied from the store at once.
     Copied(&'a [u8]),
+    /// A part of a page from cold storage.
+    Cold(bytes::Bytes),
 }
 
 impl Deref for StoredValue<'_> {
@@ -138,6 +140,7 @@ impl Deref for StoredValue<'_> {
             Self::Pinned(value) => value,
             Self::Shared(value) => value,
             Self::Copied(value) => value,
+            Self::Cold(value) => value,
         }
     }
 }

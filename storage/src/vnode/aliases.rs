@@ -34,9 +34,9 @@ impl Aliases {
         let mut renamed = BTreeMap::new();
         for run in runs {
             let before = self.0.range(run + 1..).next();
-            let stored = |old: &Suid| before.map_or(Some(*old), |(_, stored)| stored.get(old).copied());
-            let all = || suids.iter().filter_map(|(old, new)| Some((*new, stored(old)?))).collect();
-            renamed.entry(before.map_or(next, |(end, _)| *end)).or_insert_with(|| Arc::new(all()));
+            renamed
+                .entry(before.map_or(next, |(end, _)| *end))
+                .or_insert_with(|| compose(before.map(|(_, stored)| stored), suids));
         }
         Self(renamed)
     }
@@ -46,4 +46,10 @@ impl Aliases {
     pub(crate) fn min_next_run(&self) -> u32 {
         self.0.keys().next_back().copied().unwrap_or(0)
     }
+}
+
+/// Returns the map of a run after a restore that changes ids as `suids` says (old to new), given its map `before`.
+pub(crate) fn compose(before: Option<&SuidMap>, suids: &BTreeMap<Suid, Suid>) -> SuidMap {
+    let stored = |old: &Suid| before.map_or(Some(*old), |stored| stored.get(old).copied());
+    Arc::new(suids.iter().filter_map(|(old, new)| Some((*new, stored(old)?))).collect())
 }

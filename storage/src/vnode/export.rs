@@ -21,7 +21,6 @@ use crate::wal::Position;
 const IMPORT_BATCH_BYTES: u64 = 4 << 20;
 
 /// The files that hold the exported state of a vnode.
-#[derive(Clone, Debug)]
 pub struct Export {
     /// The last log entry included in the export.
     pub position: Option<Position>,
@@ -29,6 +28,10 @@ pub struct Export {
     pub meta: PathBuf,
     /// The exported runs: the sorted data files that hold the rows.
     pub runs: Vec<ExportedRun>,
+    /// The cold runs that the metadata refers to.
+    pub cold: Vec<model::cold::ColdRun>,
+    /// Keeps them from garbage collection.
+    _pinned: Vec<Arc<Run>>,
 }
 
 /// One exported run (a sorted file of rows), with its row count and time range.
@@ -85,7 +88,9 @@ impl Vnode {
         }
         let meta = dir.join("meta");
         write_meta(&*self.store, &meta)?;
-        Ok(Export { position: self.durable(), meta, runs })
+        let pinned = self.inner.read().cold.needed().cloned().collect();
+        let cold = meta::read_cold_runs(&*self.store, &self.display_name())?;
+        Ok(Export { position: self.durable(), meta, runs, cold, _pinned: pinned })
     }
 
     /// Creates a vnode in the new directory `dir` from exported files. The run files are moved, not copied. Blocks.
@@ -126,7 +131,7 @@ impl Vnode {
 }
 
 /// Writes all metadata to the file `path` as keys and values, each preceded by its four-byte length.
-fn write_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
+pub(super) fn write_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
     let disk = || Halt::disk_at(format!("write {}", path.display()));
     let mut file = BufWriter::new(File::create(path).map_err(disk())?);
     store.visit_meta(&mut |key, value| {

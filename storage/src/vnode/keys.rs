@@ -8,6 +8,7 @@
 //!   G relation with dropped tables (suid)   K inherited runs   L bookmarks   N aliases
 //!   T tombstones (suid)   R outcome (writer, seq)   W low watermark of a writer (writer)
 //!   V history of a table (name)   Y active-active replication state
+//!   B open upload to cold storage   C cold run (id)
 //! ```
 //!
 //! Signed numbers have their sign bit flipped. A block is keyed by its last row, so that one seek finds the first block
@@ -154,6 +155,11 @@ fn be32(bytes: &[u8]) -> Option<u32> {
 pub(crate) fn parse_run(key: &[u8]) -> Option<(i32, u32)> {
     let bucket = be32(key)? ^ (1 << 31);
     Some((bucket as i32, be32(key.get(4..)?)?))
+}
+
+/// Extracts the kind from a data key.
+pub(crate) fn parse_kind(key: &[u8]) -> Option<u8> {
+    key.get(PREFIX_BYTES - 1).copied()
 }
 
 /// Extracts the block id from the key of a block header or a chunk.

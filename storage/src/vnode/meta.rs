@@ -24,9 +24,10 @@ use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
 use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format version of vnode metadata. It is written only for vnodes with pages of series (record types `H`,
-/// `I`, `J` and `Z`).
-const FORMAT: u32 = 6;
+/// The newest format version of vnode metadata. It is written only for vnodes with cold runs (record types `B` and `C`).
+const FORMAT: u32 = 7;
+/// The metadata format version of vnodes with pages of series (record types `H`, `I`, `J` and `Z`).
+const FORMAT_PAGED: u32 = 6;
 
 /// The metadata format version of vnodes with watchers (record type `X`).
 const FORMAT_WATCHED: u32 = 5;
@@ -113,6 +114,7 @@ pub(crate) struct Changes {
     histories: Vec<(Arc<str>, Option<History>)>,
     /// The watchers, if they have changed.
     watchers: Option<Watchers>,
+    cold: Option<super::cold::ColdChanges>,
     /// The format version to write if an optional record has changed.
     format: u32,
     counters: Counters,
@@ -133,7 +135,13 @@ pub(crate) fn take_changes(state: &mut State, paging_threshold: Option<usize>) -
         pairing: (dirty.pairing, state.pairing.clone()),
         histories: state.histories.take_changes(),
         watchers: state.watchers.take_changes(),
-        format: choose_format(state.pairing.is_some(), !state.watchers.is_empty(), state.series.is_paged),
+        cold: state.cold.take_changes(),
+        format: choose_format(
+            state.pairing.is_some(),
+            !state.watchers.is_empty(),
+            state.series.is_paged,
+            !state.cold.is_empty(),
+        ),
         counters: counters(state),
     }
 }
@@ -163,7 +171,10 @@ impl Changes {
         }
         put_retries(&mut batch, self.retries);
         let (changed, pairing) = self.pairing;
-        if changed || self.bookmarks.is_some() || self.watchers.is_some() || !pages.is_empty() {
+        if let Some(cold) = &self.cold {
+            cold.encode(&mut batch);
+        }
+        if changed || self.cold.is_some() || self.bookmarks.is_some() || self.watchers.is_some() || !pages.is_empty() {
             put_identity(&mut batch, options, self.format);
         }
         if let Some(watchers) = &self.watchers {
@@ -190,9 +201,10 @@ pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, format
 }
 
 /// Returns the lowest format version that holds bookmarks and these records.
-const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool) -> u32 {
+const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool, is_cold: bool) -> u32 {
     match (is_paired, is_watched) {
-        _ if is_paged => FORMAT,
+        _ if is_cold => FORMAT,
+        _ if is_paged => FORMAT_PAGED,
         (_, true) => FORMAT_WATCHED,
         (true, false) => FORMAT_PAIRED,
         (false, false) => FORMAT_BOOKMARKED,
@@ -202,7 +214,7 @@ const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool) -> u32
 /// Returns the lowest format version that holds bookmarks and the records in `store`.
 pub(crate) fn find_format(store: &dyn BlockStore) -> Result<u32, Halt> {
     let has = |key: &[u8]| store.get_meta(key).map(|value| value.is_some());
-    Ok(choose_format(has(b"Y")?, has(b"X")?, has(b"H")?))
+    Ok(choose_format(has(b"Y")?, has(b"X")?, has(b"H")?, has(b"B")?))
 }
 
 /// Sets a metadata key, or deletes it if `value` is `None`.
@@ -223,6 +235,23 @@ fn put_retries(batch: &mut MetaBatch, changes: RetryChanges) {
     for (writer, floor) in changes.watermarks {
         put_or_delete(batch, b'W', &writer.to_be_bytes(), floor.as_ref());
     }
+}
+
+/// Writes the applied position and the counters of `state`.
+pub(super) fn put_counters(batch: &mut MetaBatch, state: &State) {
+    put_or_delete(batch, b'A', &[], Some(&counters(state)));
+}
+
+/// Reads the cold runs of the flushed state.
+pub(super) fn read_cold_runs(store: &dyn BlockStore, place: &str) -> Result<Vec<model::cold::ColdRun>, Halt> {
+    let mut runs = Vec::new();
+    store.visit_meta(&mut |key, value| {
+        if key.starts_with(b"C") {
+            runs.push(decode(place, key, value)?);
+        }
+        Ok(key.first() <= Some(&b'C'))
+    })?;
+    Ok(runs)
 }
 
 fn counters(state: &State) -> Counters {
@@ -325,7 +354,8 @@ pub(crate) fn split_batch(
                 put_or_delete(&mut batch, b'L', &[], Some(&bookmarks));
                 format = format.max(FORMAT_BOOKMARKED);
             }
-            Some(b'H') => format = FORMAT,
+            Some(b'B') => format = FORMAT,
+            Some(b'H') => format = format.max(FORMAT_PAGED),
             Some(b'I') => {
                 if let Some(identities) = store.get_meta(&identities_key(key))? {
                     let mut info: PageInfo = decode(place, key, value)?;
@@ -402,6 +432,11 @@ fn remap_suids(
                     moved.put(keys::meta(*letter, &new.0.to_be_bytes()), value.to_vec());
                 }
             }
+            Some((b'C', id)) => {
+                let run: model::cold::ColdRun = decode(place, key, value)?;
+                let stored_suids = Some(super::aliases::compose(run.stored_suids.as_ref(), suids));
+                put_or_delete(batch, b'C', id, Some(&model::cold::ColdRun { stored_suids, ..run }));
+            }
             Some((b'X', _)) => {
                 let watchers: Watchers = decode(place, key, value)?;
                 put_or_delete(batch, b'X', &[], Some(&watchers.remap(suids)).filter(|all| !all.is_empty()));
@@ -469,6 +504,11 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
             let series: Series = decode(place, key, value)?;
             state.next_sid = state.next_sid.max(series.sid + 1);
             state.series.load_table(series);
+        }
+        b'B' => state.cold.upload = decode(place, key, value)?,
+        b'C' => {
+            let run: Arc<model::cold::ColdRun> = decode(place, key, value)?;
+            state.cold.runs.insert(run.objects.id, run);
         }
         b'H' => state.series.load_key(decode(place, key, value)?),
         b'D' => {

@@ -8,6 +8,7 @@
 
 mod aliases;
 mod bookmarks;
+mod cold;
 mod export;
 mod inspect;
 mod keys;
@@ -21,6 +22,7 @@ mod series;
 mod snapshot;
 mod split;
 mod state;
+mod table_export;
 mod tombstones;
 mod values;
 mod watchers;
@@ -67,12 +69,14 @@ pub(crate) use crate::vnode::write::memtable::{as_type, if_any_set};
 use crate::vnode::write::retry::RetryLookup;
 use crate::wal::Position;
 pub use bookmarks::Bookmarks;
+pub use cold::{ColdAccess, ColdCache, ColdCacheOptions, ColdPolicy, ColdStep, ColdStore, ColdUsage, UploadPlan};
 pub use export::{Export, ExportedRun, IdRemap};
 pub use inspect::{inspect, inspect_runs};
 pub use options::{ColumnOptions, EnvOptions, StorageEnv, VnodeOptions};
 pub use pair::{Cursor, ExportedPage, PullRequest, ReplicationState, VnodeLink};
 use parking_lot::{Condvar, Mutex, RwLock};
 pub use snapshot::{REPLACED, exists};
+pub use table_export::TableExport;
 use tokio::sync::watch;
 
 /// The identifiers of a table.
@@ -144,8 +148,9 @@ struct Inner {
     frozen: Option<Arc<Memtable>>,
     /// The sids of each relation's tables whose drop will become durable with the flush in progress.
     frozen_drops: BTreeMap<Suid, Vec<u32>>,
-    /// The runs of each bucket, from oldest to newest.
+    /// The local runs of each bucket, from oldest to newest.
     runs: BTreeMap<i32, Vec<Arc<Run>>>,
+    cold: cold::OpenColdRuns,
     /// Caches, for each relation, the index that finds its run files by time. It is cleared whenever `runs` changes.
     run_indexes: Mutex<HashMap<Suid, Arc<RunIndex>>>,
     /// The runs that a compaction replaced, but that a scan may still be reading.
@@ -244,6 +249,9 @@ impl Vnode {
     /// If this replica cannot continue, including after an earlier failure in the background.
     pub fn apply(&self, position: Position, entry: &Entry) -> Result<ApplyOutcome, Halt> {
         self.wait_while_stalled()?;
+        if let [Operation::Cold(operation)] = &entry.operations[..] {
+            return self.halt_on_error(self.apply_cold(position, entry, operation));
+        }
         let (verdict, changed_tables) = {
             let inner = self.inner.read();
             if inner.state.applied.is_some_and(|applied| position.index <= applied.index) {
@@ -553,6 +561,7 @@ impl Inner {
             frozen: None,
             frozen_drops: BTreeMap::new(),
             runs: BTreeMap::new(),
+            cold: cold::OpenColdRuns::default(),
             run_indexes: Mutex::default(),
             retired: Vec::new(),
             next_run,
@@ -569,8 +578,23 @@ impl Inner {
         self.run_indexes.get_mut().clear();
     }
 
+    /// Returns the cold runs, and then the local ones.
+    fn all_runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.cold.buckets.values().chain(self.runs.values()).flatten()
+    }
+
+    /// Returns the cold runs of a bucket, and then its local ones.
+    fn bucket_runs(&self, bucket: i32) -> impl Iterator<Item = &Arc<Run>> {
+        self.cold.buckets.get(&bucket).into_iter().chain(self.runs.get(&bucket)).flatten()
+    }
+
+    /// Returns a relation's rows in the memtables, oldest first.
+    fn unflushed_chunks(&self, suid: Suid) -> Vec<Arc<write::memtable::MemChunk>> {
+        self.frozen.iter().flat_map(|frozen| frozen.chunks(suid)).chain(self.active.chunks(suid)).cloned().collect()
+    }
+
     fn run_index(&self, suid: Suid) -> Arc<RunIndex> {
-        let build = || Arc::new(RunIndex::new(suid, self.runs.values().flatten()));
+        let build = || Arc::new(RunIndex::new(suid, self.all_runs()));
         Arc::clone(self.run_indexes.lock().entry(suid).or_insert_with(build))
     }
 
@@ -592,20 +616,19 @@ impl Inner {
     /// runs that it does not read, and all versions above `horizon`, which may still arrive. `merged` lists the runs
     /// that it does read, and is empty for a flush.
     fn version_gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> VersionGaps {
-        let runs = self.runs.get(&bucket).into_iter().flatten();
-        let others = runs.filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));
+        let others = self.bucket_runs(bucket).filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));
         VersionGaps::above(horizon).with_ranges(others.map(|run| (run.header.version_min, run.header.version_max)))
     }
 
-    /// Drops the tombstones that no longer affect any run and that replication no longer needs.
+    /// Drops the tombstones that no longer affect any run and that neither replication nor an upload needs.
     fn drop_obsolete_tombstones(&mut self) {
-        let horizon = self.durable_horizon;
+        let horizon = self.durable_horizon.min(self.state.cold.upload.map_or(u64::MAX, |upload| upload.horizon));
         let spent: Vec<(Suid, tombstones::Tombstones)> = self
             .state
             .all_tombstones()
             .filter_map(|(suid, tombstones)| {
                 let runs: Vec<&Arc<Run>> =
-                    self.runs.values().flatten().chain(&self.retired).filter(|run| run.has_relation(suid)).collect();
+                    self.all_runs().chain(&self.retired).filter(|run| run.has_relation(suid)).collect();
                 let mut rest = (**tombstones).clone();
                 rest.retain(|_, range, at| at > horizon || runs.iter().any(|run| run.needs_tombstone(range, at)));
                 (rest.len() < tombstones.len()).then_some((suid, rest))

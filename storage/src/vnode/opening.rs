@@ -72,7 +72,8 @@ impl StoreContents {
     fn check_last_flush(&self, place: &str) -> Result<(), Halt> {
         let is_there =
             |(bucket, number): &&(i32, u32)| self.runs.iter().any(|run| run.bucket == *bucket && run.number >= *number);
-        match self.state.flushed.iter().find(|run| !is_there(run)) {
+        let is_cold = |bucket: i32| self.state.cold.runs.values().any(|run| run.bucket == bucket);
+        match self.state.flushed.iter().find(|run| !is_there(run) && !is_cold(run.0)) {
             Some((bucket, number)) => {
                 Err(Halt::corrupt(format!("{place}: run {number} of bucket {bucket} is missing")))
             }
@@ -136,6 +137,7 @@ impl Vnode {
         {
             let mut inner = vnode.inner.write();
             runs.into_iter().for_each(|run| inner.add_run(run));
+            vnode.open_cold_runs(&mut inner)?;
             vnode.update_run_counts(&inner);
         }
         Ok(vnode)

@@ -172,6 +172,7 @@ pub struct StorageEnv {
     series: Arc<SeriesMemory>,
     /// The free space tracker of the disk. If it is unset, space is unlimited.
     space: OnceLock<Arc<DiskSpace>>,
+    cold: Arc<OnceLock<super::ColdCache>>,
 }
 
 /// The backend of the block stores: RocksDB, or memory for tests.
@@ -237,6 +238,7 @@ impl StorageEnv {
             memtables: MemtableBudget::new(options.memtable_bytes_max),
             series: SeriesMemory::new(options.series_bytes),
             space: OnceLock::new(),
+            cold: Arc::default(),
         }))
     }
 
@@ -258,6 +260,7 @@ impl StorageEnv {
             memtables: MemtableBudget::new(1 << 30),
             series: SeriesMemory::new(1 << 30),
             space: OnceLock::new(),
+            cold: Arc::default(),
         })
     }
 
@@ -306,6 +309,23 @@ impl StorageEnv {
     /// Sets the free space tracker of the disk that holds the vnodes. Call it once, before the first vnode is opened.
     pub fn set_disk_space(&self, space: Arc<DiskSpace>) {
         let _ = self.space.set(space);
+    }
+
+    /// Gives the vnodes access to cold storage. Only the first call has an effect.
+    pub fn connect_cold_storage(&self, options: super::ColdCacheOptions) {
+        self.cold.get_or_init(|| super::ColdCache::open(options, &self.headers));
+    }
+
+    /// Returns the cache of cold pages, which is set once there is access to cold storage.
+    #[must_use]
+    pub fn cold(&self) -> &Arc<OnceLock<super::ColdCache>> {
+        &self.cold
+    }
+
+    /// Returns whether `bytes` more would leave an eighth of the free space.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        !self.is_disk_full()
+            && self.space.get().and_then(|space| space.free_bytes()).is_none_or(|free| bytes <= free - free / 8)
     }
 
     /// Returns whether the disk is too full to accept more rows.

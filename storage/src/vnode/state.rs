@@ -34,6 +34,7 @@ pub(crate) struct State {
     /// Runs numbered below this come from the vnode that this one was split from.
     pub(crate) inherited: u32,
     pub(crate) aliases: Aliases,
+    pub(crate) cold: crate::vnode::cold::ColdState,
     pub(crate) bookmarks: Bookmarks,
     pub(crate) pairing: Option<ReplicationState>,
     pub(crate) histories: Histories,
@@ -100,6 +101,13 @@ impl State {
     /// Returns the relations that have tables, in ascending order.
     pub(crate) fn relations(&self) -> Vec<Suid> {
         self.series.count_tables().map(|(suid, _)| suid).collect()
+    }
+
+    /// Returns the bucket of a plain table, or `None` for a time series.
+    pub(crate) fn plain_bucket(&self, suid: Suid) -> Option<i32> {
+        self.row_ids.get(&suid)?;
+        let series = self.relation(suid).sids().first().and_then(|sid| self.series.resident(*sid));
+        Some(series.map_or(super::keys::PLAIN_BUCKET, |series| super::keys::plain_bucket_of(&series.name, series.sid)))
     }
 
     /// Returns the number of tables.

@@ -47,8 +47,10 @@ class MonitoringTest(ConsoleTest):
         create_sample_data()
         folder = os.environ["BACKUP_DIR"]
         execute(f"BACKUP DATABASE lab TO ''; ALTER DATABASE coast WAL_ARCHIVE 'file://{folder}' ARCHIVE_INTERVAL 1")
+        execute(f"ALTER DATABASE lab COLD_STORAGE 'file://{folder}'")
         wait_for_value("SHOW WAL ARCHIVE", "archiving")
         self.log_in("#recovery")
+        expect(self.find_region("Cold storage").get_by_role("row", name="lab")).to_contain_text("idle")
         losses = self.find_region("What would be lost now")
         expect(losses.get_by_role("row", name="coast")).to_contain_text(re.compile("The last .*WAL archive"))
         expect(losses.get_by_role("row", name="lab")).to_contain_text(re.compile("The last .*last backup"))
@@ -56,4 +58,4 @@ class MonitoringTest(ConsoleTest):
         self.save_screenshots("recovery")
         losses.get_by_role("row", name="postgres").get_by_role("link").click()
         expect(self.editor).to_contain_text("BACKUP DATABASE postgres TO '';")
-        execute("ALTER DATABASE coast WAL_ARCHIVE ''")
+        execute("ALTER DATABASE coast WAL_ARCHIVE ''; ALTER DATABASE lab COLD_STORAGE ''")

@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::http::metric;
+use tests::fixtures::site::Site;
 use tests::grammar::{self, Query, dashboards, schema};
 use tests::postgres::Postgres;
 use tests::{Options, Server};
@@ -110,14 +111,19 @@ fn list_ordinary_statements(is_postgres: bool) -> [Vec<String>; 2] {
     halves
 }
 
-async fn load_databases(server: &Server, dataset: Dataset) {
+/// With the URL of a cold store, every half goes there, except for the last one of `mixed`.
+async fn load_databases(server: &Server, dataset: Dataset, cold_store: Option<&str>) {
     let mut client = server.connect("postgres").await;
     for (name, options, flushes) in DATABASES {
         let mut statements =
             vec![format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 {options}"), format!("USE {name}")];
+        statements.extend(cold_store.map(|url| format!("ALTER DATABASE {name} COLD_STORAGE '{url}' COLD_AFTER 0")));
         for (half, is_flushed) in dataset(false).into_iter().zip(flushes) {
             statements.extend(half);
             statements.extend(is_flushed.then(|| format!("FLUSH DATABASE {name}")));
+            statements.extend(
+                cold_store.filter(|_| is_flushed || name != "mixed").map(|_| format!("OFFLOAD DATABASE {name}")),
+            );
         }
         for sql in statements {
             client = with_setup(client, &sql).await;
@@ -174,6 +180,26 @@ async fn tiny_batches_and_early_spills() {
 }
 
 #[tokio::test]
+async fn cold_rows_and_a_tiny_cache() {
+    let Range { start, end } = read_seeds(300);
+    check_cold_queries(list_ordinary_statements, start..start.midpoint(end), grammar::generate).await;
+    check_cold_queries(dashboards::list_statements, start.midpoint(end)..end, dashboards::generate).await;
+}
+
+async fn check_cold_queries(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
+    let site = Site::new();
+    // The rows would fit into the smallest cache, so a failpoint evicts them.
+    let options = with_partitions(2).set("cold_cache_bytes=4MiB").env("FAILPOINTS", "cold.evict_page=20%return");
+    let options = options.set(&format!("backup_dir={}", site.path("store").display()));
+    let server = Server::start(&site.path("data"), &options).await;
+    load_databases(&server, dataset, Some(&site.url())).await;
+    check_server(&server, "optimizer = on", dataset, seeds, generate).await;
+    let requests = metric(&server, "marigraph_cold_read_requests_total");
+    println!("{requests} requests went to cold storage");
+    assert!(requests > 0.0);
+}
+
+#[tokio::test]
 async fn many_partitions() {
     for count in [16, 64] {
         check_queries(&with_partitions(count).set("query_batch_rows=4"), read_seeds(50), grammar::generate).await;
@@ -200,6 +226,7 @@ async fn stages_on_three_dnodes() {
 async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let cluster = Cluster::start_with(3, |_| with_partitions(2).set("query_batch_rows=200")).await;
     let (coordinator, count) = (&cluster.servers[1], seeds.end - seeds.start);
+    load_databases(coordinator, dataset, None).await;
     check_server(coordinator, "distributed_rows_min = 0", dataset, seeds, generate).await;
     for text in ["a query runs again without stages", "panicked"] {
         assert_eq!(cluster.search_logs(text), [""; 0]);
@@ -216,14 +243,14 @@ async fn check_queries(options: &Options, seeds: Range<u64>, generate: fn(u64) -
 async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), options).await;
+    load_databases(&server, dataset, None).await;
     check_server(&server, "optimizer = on", dataset, seeds, generate).await;
 }
 
-/// Loads a dataset, and checks queries in sessions with the `tested` setting.
+/// Checks queries on a loaded dataset, in sessions with the `tested` setting.
 async fn check_server(server: &Server, tested: &str, dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let oracle = std::env::var("ORACLE").unwrap_or_default();
     assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
-    load_databases(server, dataset).await;
     let postgres = if oracle == "optimizer" { None } else { Some(start_postgres(dataset).await) };
     let (seeds, report) = (RefCell::new(seeds), RefCell::new(Report::default()));
     let connect = async |setting: &str| {

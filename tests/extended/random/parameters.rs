@@ -42,7 +42,7 @@ async fn untyped_parameters() {
         Server::start(folder.path(), &with_partitions(2)).await,
         start_postgres(super::list_ordinary_statements).await,
     );
-    load_databases(&server, super::list_ordinary_statements).await;
+    load_databases(&server, super::list_ordinary_statements, None).await;
     let mut clients = [RawClient::connect(server.port, "mixed"), RawClient::connect(postgres.port, "postgres")];
     for client in &mut clients {
         client.query("CREATE TABLE w (LIKE x); INSERT INTO w SELECT * FROM x");

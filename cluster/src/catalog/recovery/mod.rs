@@ -4,6 +4,7 @@
 pub(crate) mod access;
 pub(crate) mod archival;
 mod archive;
+pub(crate) mod cold;
 pub(crate) mod erasures;
 pub(crate) mod remote_wal;
 pub(crate) mod rename;
@@ -43,18 +44,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
             restore::record_built_replica(catalog, *transaction, *replica, damaged)
         }
         RecoveryChange::Failed(transaction, dnode, why) => {
-            let error = Error::from(why.clone());
-            // Raise an alert, because no client waits for a base backup, and the client of another job may have
-            // disconnected.
-            if finish_job(catalog, *transaction, Err(error.clone())) == CatalogOutcome::Done {
-                moves::record_alert(
-                    catalog,
-                    *dnode,
-                    "failed",
-                    format!("backup or restore transaction {transaction} failed: {error}"),
-                    stamp_ms,
-                );
-            }
+            fail_job(catalog, *transaction, *dnode, why.clone().into(), stamp_ms)
         }
         RecoveryChange::Users(users, time_ms) => import_users(catalog, users, *time_ms),
         RecoveryChange::Archive { database, url, interval_s, timeline } => {
@@ -87,6 +77,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         RecoveryChange::UserPresets(users) => catalog.presets.users.extend(users.clone()),
         RecoveryChange::Remote { database, linger_ms } => remote_wal::configure(catalog, *database, *linger_ms)?,
         RecoveryChange::Archival(change) => archival::apply(catalog, change, stamp_ms)?,
+        RecoveryChange::Cold(change) => cold::apply(catalog, change, stamp_ms),
+        RecoveryChange::WalTopic(url, topic) => drop(catalog.wal_topics.insert(url.clone(), topic.clone())),
         RecoveryChange::MarkStore(store) => stores::record_marker(catalog, store),
         RecoveryChange::Rename(wanted, base) => return rename::apply(catalog, wanted, base, stamp_ms),
         RecoveryChange::Schedule(change) => return schedule::apply(catalog, change, stamp_ms),
@@ -101,12 +93,22 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
     Ok(CatalogOutcome::Done)
 }
 
+/// Also raises an alert, because no client waits for a base backup, and the client of another job may have disconnected.
+fn fail_job(catalog: &mut Catalog, transaction: u64, dnode: model::DnodeId, error: Error, stamp_ms: i64) {
+    let text = format!("backup or restore transaction {transaction} failed: {error}");
+    if finish_job(catalog, transaction, Err(error)) == CatalogOutcome::Done {
+        moves::record_alert(catalog, dnode, "failed", text, stamp_ms);
+    }
+}
+
 /// Runs after every catalog change, with `old` as the previous catalog. Completes finished restores, starts archiving
 /// new databases, and queues schema changes for the WAL archives.
 pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     restore::finish_restores(catalog);
     archival::archive_new_databases(old, catalog, stamp_ms);
     erasures::prune(catalog);
+    cold::prune(catalog);
+    catalog.wal_topics.retain(|url, _| catalog.recovery.archives.values().any(|archive| archive.url == *url));
     archive::record_schema_changes(old, catalog, stamp_ms);
     stores::record_abandoned(old, catalog);
 }

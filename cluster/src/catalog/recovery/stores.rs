@@ -9,12 +9,15 @@ use model::{Catalog, feature_level};
 const STORES_MAX: usize = 256;
 
 /// Records that this cluster has written its marker object to an object store, so that an unmounted or emptied store
-/// can be detected later. At [`STORES_MAX`] stores, forgets the oldest that no WAL archive uses.
+/// can be detected later. At [`STORES_MAX`] stores, forgets the oldest that is not in use.
 pub(super) fn record_marker(catalog: &mut Catalog, store: &MarkedStore) {
     let (stores, archives) = (&mut catalog.stores, &catalog.recovery.archives);
     stores.abandoned.remove(&store.url);
     stores.marked.retain(|known| known.url != store.url);
-    let is_unused = |known: &MarkedStore| archives.values().all(|archive| archive.url != known.url);
+    let is_unused = |known: &MarkedStore| {
+        archives.values().all(|archive| archive.url != known.url)
+            && catalog.cold.roots.values().all(|root| root.url != known.url)
+    };
     if stores.marked.len() >= STORES_MAX
         && let Some(oldest) = stores.marked.iter().position(is_unused)
     {

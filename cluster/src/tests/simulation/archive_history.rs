@@ -256,7 +256,7 @@ impl ArchiveHistory<'_> {
         let (owner, database) = (self.owner, self.sites.database(self.owner, DATABASE)?);
         let (url, linger_ms) = (Some(URL.to_owned()), Some(self.sites.rng.random_range(0..150)));
         self.run_backup_command(match self.has_remote_wal {
-            true => BackupCommand::Remote { database, url, linger_ms },
+            true => BackupCommand::Remote { database, url, topic: None, linger_ms },
             false => BackupCommand::Archive { database, url, interval_s: Some(2) },
         })?;
         self.sites.run_until("the archive has a base", |sites| has_base_backup(sites, owner, database))

@@ -7,7 +7,7 @@
 //!     make simulate SEEDS=0..2000 MINUTES=15      # many histories of every kind, with a time limit
 //!
 //! The simulation runs the production code: log store, Raft groups, catalog, controller, mover, vnodes and data plane.
-//! Only the [`crate::World`] is replaced. There are three [`Kind`]s of histories. Each injects faults, records every
+//! Only the [`crate::World`] is replaced. There are five [`Kind`]s of histories. Each injects faults, records every
 //! write in a ledger, and then checks invariants. To show that the checks work, [`rules`] can disable individual safety
 //! rules. Start reading at [`run::run`].
 //!
@@ -17,6 +17,7 @@
 //! (they survive too), gRPC, and threads (each dnode has one, so nothing within it runs in parallel).
 
 mod archive_history;
+mod cold_history;
 mod counts;
 mod dnode;
 mod driver;
@@ -79,21 +80,23 @@ enum Kind {
     Store,
     /// A stream with rival runners, in one cluster or on both sites of a pair.
     Stream,
+    /// A cluster with cold storage.
+    Cold,
 }
 
 impl Kind {
-    const ALL: [Self; 4] = [Self::Cluster, Self::Pair, Self::Store, Self::Stream];
+    const ALL: [Self; 5] = [Self::Cluster, Self::Pair, Self::Store, Self::Stream, Self::Cold];
 
     /// Returns the name that `make simulate KIND=…` uses.
     fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        if self == Self::Cold { "cold_store".to_owned() } else { format!("{self:?}").to_lowercase() }
     }
 
     /// Returns the seeds that `make test-all` adds to [`CORE_SEEDS`].
     fn extended_seeds(self) -> Range<u64> {
         CORE_SEEDS.end..match self {
             Self::Cluster => 20,
-            Self::Pair | Self::Store | Self::Stream => 8,
+            Self::Pair | Self::Store | Self::Stream | Self::Cold => 8,
         }
     }
 
@@ -103,6 +106,7 @@ impl Kind {
             Self::Pair => sites::run(seed, directory, pair_history::run_history),
             Self::Store => sites::run(seed, directory, archive_history::run_history),
             Self::Stream => sites::run(seed, directory, stream_history::run_history),
+            Self::Cold => sites::run(seed, directory, cold_history::run_history),
         }
     }
 }
@@ -279,6 +283,11 @@ fn nothing_is_lost_in_a_store() {
 #[test]
 fn nothing_is_lost_in_a_stream() {
     simulate_all(Kind::Stream);
+}
+
+#[test]
+fn nothing_is_lost_in_a_cold_store() {
+    simulate_all(Kind::Cold);
 }
 
 /// `make test` leaves modules with this name to `make test-all`.

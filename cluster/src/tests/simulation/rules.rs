@@ -47,12 +47,16 @@ pub(crate) enum SafetyRule {
     /// With a remote WAL, a write is acknowledged only when the object store has it
     /// (`wal_archive/remote/commit_wait.rs`).
     RemoteWritesAwaitTheStore,
+    /// `Begin` precedes an upload to cold storage, so that replicas keep the tombstones of concurrent deletes.
+    UploadsAreAnnounced,
+    /// Cold runs are deleted only if every replica has said that it does not need them.
+    CollectorAsksEveryReplica,
 }
 
 impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 16] = [
+    pub(super) const ALL: [(Self, Kind, u64); 18] = [
         (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreGated, Kind::Cluster, 2),
         (Self::DirectoriesAreSynced, Kind::Cluster, 2),
@@ -69,6 +73,8 @@ impl SafetyRule {
         (Self::StandbysSurviveSplits, Kind::Cluster, 4),
         (Self::SyncWritesAwaitTheSink, Kind::Pair, 0),
         (Self::RemoteWritesAwaitTheStore, Kind::Store, 0),
+        (Self::UploadsAreAnnounced, Kind::Cold, 0),
+        (Self::CollectorAsksEveryReplica, Kind::Cold, 0),
     ];
 
     /// Returns whether the history of a seed has the features needed to detect a violation of this rule.

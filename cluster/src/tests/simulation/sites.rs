@@ -175,6 +175,7 @@ impl Sites {
                 recover_from: if at == site.first { recover_from.to_owned() } else { String::new() },
                 clock_proven_s: CLOCK_PROVEN_S,
                 leader_wait_ms: 4_000,
+                cold_delete_delay_s: 0,
                 ..super::run::settings(&self.directory, number)
             };
             // Different clusters use the same log ids, so the history's ledger must not compare their entries.

@@ -13,7 +13,8 @@ use super::system;
 /// An in-memory object store with injected latency and failures.
 #[derive(Default)]
 pub(super) struct SimulatedStore {
-    objects: MemoryObjectStore,
+    objects: std::sync::Arc<MemoryObjectStore>,
+    cold_writes: AtomicU64,
     flaky: AtomicBool,
     /// All requests fail with 503 until this time.
     outage_until_ms: AtomicU64,
@@ -21,6 +22,23 @@ pub(super) struct SimulatedStore {
 }
 
 impl SimulatedStore {
+    pub(super) fn open_without_faults(&self, url: &str) -> archive::Archive {
+        archive::Archive::with_store(self.objects.clone(), url, None)
+    }
+
+    pub(super) fn count_cold_writes(&self) -> u64 {
+        self.cold_writes.load(Ordering::Relaxed)
+    }
+
+    /// Serves a request for one object. Those for cold runs can fail but take no time, because they block their dnode.
+    async fn serve_object<T>(&self, name: &str, request: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        if !name.starts_with("cold/run/") {
+            return self.serve(request).await;
+        }
+        self.check_available()?;
+        request.await
+    }
+
     /// Enables or disables random failures of individual requests.
     pub(super) fn set_flaky(&self, moody: bool) {
         self.flaky.store(moody, Ordering::Relaxed);
@@ -48,6 +66,10 @@ impl SimulatedStore {
         if self.once_in(4) {
             tokio::time::sleep(Duration::from_millis(if self.once_in(50) { 2_000 } else { 20 })).await;
         }
+        self.check_available()
+    }
+
+    fn check_available(&self) -> io::Result<()> {
         let away = system::now_ms() < self.outage_until_ms.load(Ordering::Relaxed);
         if away || self.once_in(200) { Err(io::Error::other("503")) } else { Ok(()) }
     }
@@ -62,7 +84,8 @@ impl SimulatedStore {
 #[async_trait]
 impl ObjectStorage for SimulatedStore {
     async fn put(&self, name: &str, bytes: Bytes) -> io::Result<()> {
-        self.serve(self.objects.put(name, bytes)).await
+        self.cold_writes.fetch_add(name.starts_with("cold/run/").into(), Ordering::Relaxed);
+        self.serve_object(name, self.objects.put(name, bytes)).await
     }
 
     async fn create(&self, name: &str, bytes: Bytes) -> io::Result<bool> {
@@ -76,7 +99,7 @@ impl ObjectStorage for SimulatedStore {
     }
 
     async fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
-        self.serve(self.objects.get(name)).await
+        self.serve_object(name, self.objects.get(name)).await
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {

@@ -47,13 +47,17 @@ impl RemoteWal {
         &self,
         database: DatabaseId,
         url: Option<String>,
+        topic: Option<String>,
         linger_ms: Option<u32>,
     ) -> Result<Vec<String>> {
         let before = self.router.refresh().await?.remote_wals.get(&database).copied();
         match (url.as_deref(), before) {
             (Some(""), None) => return Ok(Vec::new()),
             (Some(""), Some(_)) => return self.disable_remote_wal(database).await,
-            (Some(url), _) => self.prepare_remote_wal(database, url).await?,
+            (Some(url), _) => {
+                self.prepare_remote_wal(database, url).await?;
+                self.set_topic(url, topic.as_deref()).await?;
+            }
             (None, None) => fail!(ObjectNotInPrerequisiteState, "the remote WAL was turned off by another statement"),
             (None, Some(_)) => {}
         }

@@ -6,6 +6,7 @@
 mod commands;
 mod commit_wait;
 mod group_commit;
+mod topic;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

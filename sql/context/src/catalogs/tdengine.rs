@@ -55,6 +55,7 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
         "ins_replica_vgroups" => replicas::add_vgroup_rows(context, rows).await?,
         "ins_versions" => monitoring::versions(context, rows).await?,
         "ins_health" => monitoring::add_health(context, rows).await?,
+        "ins_cold_storage" => monitoring::add_cold_storage(context, rows).await?,
         "ins_redundancy" => monitoring::add_redundancy(context, rows).await?,
         "ins_configs" => variables(context, rows),
         "ins_dnode_variables" => dnode_variables(context, rows),

@@ -6,10 +6,13 @@ use model::access::BACKUP;
 use model::plane::{Command, Reply};
 use model::recovery::backup::{BackupCommand, BackupOptions, RestoreCommand, ViewRewriter};
 use model::recovery::schedule::ScheduleChange;
+use model::schema::Table;
 use model::{Precision, Result, error};
+use sql_context::access::Need;
 
 use super::compact::parse_time_bound;
 use crate::statement::{StatementContext, resolve};
+use crate::values::Notice;
 use syntax::statement::{BackupSchedule, DatabaseOption, Show, Statement, TimeBound};
 
 /// Returns the WAL_ARCHIVE URL and the ARCHIVE_INTERVAL in seconds from a statement's options. If an option is
@@ -30,10 +33,14 @@ pub(crate) fn check_backup_role(context: &StatementContext, statement: &Statemen
         return refuse("manage backups", "A superuser can grant the role marigraph_backup");
     }
     let url = match statement {
-        Statement::BackUp { options, new_store, .. } if options.plain_users || *new_store => {
+        Statement::BackUp { options, new_store, .. } | Statement::BackUpTables(_, options, new_store)
+            if options.plain_users || *new_store =>
+        {
             return refuse("use the backup options USERS and NEW_STORE", "Run the statement as a superuser");
         }
-        Statement::BackUp { options: BackupOptions { url, .. }, .. } | Statement::Show(Show::Backups(url)) => url,
+        Statement::BackUp { options: BackupOptions { url, .. }, .. }
+        | Statement::BackUpTables(_, BackupOptions { url, .. }, _)
+        | Statement::Show(Show::Backups(url)) => url,
         _ => return Ok(()),
     };
     if !context.engine.settings.backup_urls.iter().any(|allowed| is_within(url, allowed)) {
@@ -57,9 +64,16 @@ pub(crate) async fn send_backup_command(
 }
 
 /// Sends an admin command to the cluster, forwards its notes to the client as notices, and returns `tag`.
-pub(super) async fn send_admin_command(context: &mut StatementContext, command: Command, tag: &str) -> Result<String> {
+pub(crate) async fn send_admin_command(context: &mut StatementContext, command: Command, tag: &str) -> Result<String> {
     if let Reply::Notices(notes) = context.engine.plane.admin(command).await? {
-        notes.into_iter().for_each(|note| context.notice("00000", note));
+        for note in notes {
+            match note.strip_prefix(model::recovery::backup::WARNING_PREFIX) {
+                Some(message) => {
+                    context.notices.push(Notice { severity: "WARNING", code: "01000", message: message.to_owned() })
+                }
+                None => context.notice("00000", note),
+            }
+        }
     }
     Ok(tag.to_owned())
 }
@@ -84,6 +98,36 @@ pub(crate) async fn back_up(
         "BACKUP",
     )
     .await
+}
+
+/// Runs BACKUP TABLE.
+pub(crate) async fn back_up_tables(
+    context: &mut StatementContext,
+    tables: &[syntax::statement::TableName],
+    options: BackupOptions,
+    new_store: bool,
+) -> Result<String> {
+    let mut names = std::collections::BTreeMap::<_, BTreeSet<String>>::new();
+    for table in tables {
+        let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Nothing).await?;
+        names.entry(found.database.id).or_default().insert(match found.object {
+            resolve::TableOrView::Table(Table::Relation(relation)) if relation.is_table() => relation.name.clone(),
+            resolve::TableOrView::Table(Table::Child(child)) if found.database.relations.contains_key(&child.name) => {
+                return Err(error!(DuplicateTable, "\"{}\" also names a table in a schema", child.name)
+                    .with_hint("Back up its super table"));
+            }
+            resolve::TableOrView::Table(Table::Child(child)) => child.name,
+            _ => {
+                return Err(
+                    error!(WrongObjectType, "\"{}\" is not a table", table.name).with_hint("Use BACKUP DATABASE")
+                );
+            }
+        });
+    }
+    if new_store {
+        send_backup_command(context, BackupCommand::NewStore(options.url.clone()), "").await?;
+    }
+    send_backup_command(context, BackupCommand::BackUpTables(names, options), "BACKUP").await
 }
 
 /// Runs RESTORE, to the point in time `time` if one is given.

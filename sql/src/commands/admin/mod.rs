@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod cold;
 pub(crate) mod compact;
 pub(crate) mod default_settings;
 pub(crate) mod grants;

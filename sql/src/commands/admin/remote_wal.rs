@@ -21,10 +21,16 @@ pub(crate) fn remote_wal_options(given: &[DatabaseOption]) -> (Option<String>, O
     })
 }
 
-/// Returns whether an ALTER DATABASE sets nothing but WAL_REMOTE and LINGER. Such a statement must not wait for the
+fn find_topic(given: &[DatabaseOption]) -> Option<String> {
+    given.iter().rev().find_map(|option| if let DatabaseOption::Via(url) = option { Some(url.clone()) } else { None })
+}
+
+/// Returns whether an ALTER DATABASE sets only options of the remote WAL. Such a statement must not wait for the
 /// object store, so that the remote WAL can be disabled while the store is unreachable.
 pub(crate) fn sets_only_remote_wal(given: &[DatabaseOption]) -> bool {
-    given.iter().all(|option| matches!(option, DatabaseOption::WalRemote(_) | DatabaseOption::LingerMs(_)))
+    given.iter().all(|option| {
+        matches!(option, DatabaseOption::WalRemote(_) | DatabaseOption::LingerMs(_) | DatabaseOption::Via(_))
+    })
 }
 
 /// Validates the remote WAL options before anything is changed. `options` are the options that the database will
@@ -43,6 +49,9 @@ pub(crate) async fn check_remote_wal(
             error!(InvalidParameterValue, "LINGER requires a remote WAL").with_hint("Specify WAL_REMOTE 'url' as well")
         );
     }
+    if find_topic(given).is_some() && !(is_remote && url.is_some()) {
+        return Err(error!(InvalidParameterValue, "VIA requires WAL_REMOTE 'url' in the same statement"));
+    }
     if !was_remote && !is_remote {
         return Ok(());
     }
@@ -54,7 +63,9 @@ pub(crate) async fn check_remote_wal(
             .with_hint("A remote WAL also serves as an archive for RESTORE and standbys. WAL_REMOTE '' disables it"));
     }
     match url.filter(|_| is_remote) {
-        Some(url) => send_backup_command(context, BackupCommand::ProbeRemote(url), "").await.map(drop),
+        Some(url) => {
+            send_backup_command(context, BackupCommand::ProbeRemote(url, find_topic(given)), "").await.map(drop)
+        }
         None => Ok(()),
     }
 }
@@ -81,7 +92,8 @@ pub(crate) async fn set_remote_wal(context: &mut StatementContext, name: &str, g
     let (url, linger_ms) = remote_wal_options(given);
     if url.is_some() || linger_ms.is_some() {
         let database = resolve::database(context.plane(), name).await?.id;
-        send_backup_command(context, BackupCommand::Remote { database, url, linger_ms }, "").await?;
+        send_backup_command(context, BackupCommand::Remote { database, url, topic: find_topic(given), linger_ms }, "")
+            .await?;
     }
     Ok(())
 }

@@ -54,12 +54,20 @@ impl StatementContext {
             Some(_) if is_administrative(statement) => Ok(()),
             Some(ReadOnlyReason::Fenced) if matches!(statement, Statement::AlterDatabase { .. }) => Ok(()),
             Some(ReadOnlyReason::Fenced) => Err(self.plane().catalog().fenced_error().unwrap_or(error)),
+            Some(ReadOnlyReason::Standby) if sets_only_cold_storage(statement) => Ok(()),
             Some(ReadOnlyReason::Standby) => {
                 Err(error.with_hint("This cluster is a standby; PROMOTE STANDBY makes it writable"))
             }
             Some(ReadOnlyReason::Leaderless) => Err(self.plane().no_leader_error().unwrap_or(error)),
         }
     }
+}
+
+/// Returns whether a statement only chooses where a database's rows are stored, which a standby decides for itself.
+fn sets_only_cold_storage(statement: &Statement) -> bool {
+    use syntax::statement::DatabaseOption::{ColdAfterMinutes, ColdStorage};
+    let Statement::AlterDatabase { options, .. } = statement else { return false };
+    options.iter().all(|option| matches!(option, ColdStorage(_) | ColdAfterMinutes(_)))
 }
 
 /// Returns the command name if a read-only transaction must reject the statement, or `None` if the statement changes

@@ -34,6 +34,12 @@ pub enum DatabaseOption {
     ArchiveInterval(u32),
     WalRemote(String),
     LingerMs(u32),
+    /// The Kafka topic in front of a remote WAL.
+    Via(String),
+    ColdStorage(String),
+    ColdAfterMinutes(u32),
+    /// TDengine's name for COLD_AFTER, which it also prints for a database without cold storage.
+    KeepLocalMinutes(String, u32),
     Owner(String),
     /// The name of an option that is accepted but has no effect. A NOTICE reports it.
     Ignored(String),
@@ -67,6 +73,7 @@ impl DatabaseOption {
             Self::SingleStable(yes) => options.single_stable = *yes,
             Self::Comment(text) => options.comment = Some(text.clone()),
             Self::LeaderZone(_) | Self::WalArchive(_) | Self::ArchiveInterval(_) | Self::Ignored(_) => {}
+            Self::Via(_) | Self::ColdStorage(_) | Self::ColdAfterMinutes(_) | Self::KeepLocalMinutes(..) => {}
             Self::WalRemote(_) | Self::LingerMs(_) | Self::Owner(_) | Self::Attribute(..) => {}
         }
     }

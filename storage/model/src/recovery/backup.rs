@@ -9,6 +9,9 @@ use super::ddl_log::DdlFilter;
 use super::schedule::ScheduleChange;
 use crate::id::{DatabaseId, Suid};
 
+/// Starts a note that the client receives as a WARNING instead of a NOTICE.
+pub const WARNING_PREFIX: &str = "warning: ";
+
 /// A command about backups, restores, WAL archives or a standby. An empty URL stands for the server's `backup_dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupCommand {
@@ -19,6 +22,8 @@ pub enum BackupCommand {
         /// The destination and the options of the backup.
         options: BackupOptions,
     },
+    /// BACKUP TABLE, with the stored names of the tables in each database.
+    BackUpTables(BTreeMap<DatabaseId, std::collections::BTreeSet<String>>, BackupOptions),
     /// The NEW_STORE option of BACKUP: starts using the object store at this URL as a new one, even if what the cluster
     /// wrote there before is gone.
     NewStore(String),
@@ -57,14 +62,16 @@ pub enum BackupCommand {
     },
     /// Requests the progress of running backups and restores.
     Progress,
-    /// Checks that the object store at this URL can hold a remote WAL.
-    ProbeRemote(String),
+    /// Checks that the object store at this URL, and the Kafka topic if any, can hold a remote WAL.
+    ProbeRemote(String, Option<String>),
     /// Sets WAL_REMOTE and LINGER. An option that is `None` keeps its value.
     Remote {
         /// The database whose remote WAL is configured.
         database: DatabaseId,
         /// The URL of the object store. An empty URL turns the remote WAL off; it does not mean `backup_dir`.
         url: Option<String>,
+        /// The URL of the Kafka topic (VIA).
+        topic: Option<String>,
         /// The LINGER option: the minimum time between two uploads of the remote WAL, in milliseconds.
         linger_ms: Option<u32>,
     },
@@ -143,6 +150,7 @@ pub struct DatabaseRename {
 
 /// The options that apply to every database of a RESTORE.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredRestoreOptions", into = "StoredRestoreOptions")]
 pub struct RestoreOptions {
     /// The URL of the object store.
     pub url: String,
@@ -152,6 +160,25 @@ pub struct RestoreOptions {
     pub keep_minutes: Option<[u32; 3]>,
     /// Whether to skip rows that are damaged in the object store instead of failing.
     pub skip_damaged: bool,
+    /// Whether to download cold runs instead of attaching them.
+    pub downloads_cold: bool,
+}
+
+/// The catalog's form of [`RestoreOptions`]. Both flags share the byte in which releases store `skip_damaged`.
+#[derive(Serialize, Deserialize)]
+struct StoredRestoreOptions(String, Option<u8>, Option<[u32; 3]>, u8);
+
+impl From<RestoreOptions> for StoredRestoreOptions {
+    fn from(options: RestoreOptions) -> Self {
+        let flags = u8::from(options.skip_damaged) | u8::from(options.downloads_cold) << 1;
+        Self(options.url, options.replica, options.keep_minutes, flags)
+    }
+}
+
+impl From<StoredRestoreOptions> for RestoreOptions {
+    fn from(StoredRestoreOptions(url, replica, keep_minutes, flags): StoredRestoreOptions) -> Self {
+        Self { url, replica, keep_minutes, skip_damaged: flags & 1 != 0, downloads_cold: flags & 2 != 0 }
+    }
 }
 
 /// The description of a backup in an object store. An incomplete backup has only an id and a state.

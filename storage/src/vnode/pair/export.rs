@@ -485,7 +485,7 @@ impl Vnode {
         let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);
         let held =
             held.filter(|(_, chunks)| chunks.iter().any(|chunk| matters(chunk.version_max))).map(|(suid, _)| *suid);
-        let runs = inner.runs.values().flatten().filter(|run| matters(run.header.version_max));
+        let runs = inner.all_runs().filter(|run| matters(run.header.version_max));
         let stored = runs.flat_map(|run| run.header.relations.iter().map(|(suid, ..)| *suid));
         held.chain(stored).filter(|suid| *suid >= from).collect()
     }

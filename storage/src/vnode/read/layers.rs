@@ -28,6 +28,12 @@ impl VersionGaps {
         self
     }
 
+    /// Returns whether a version up to `newest` may exist outside the merge's inputs. A cold run can hold that very
+    /// version, merged with older cells.
+    pub(crate) fn has_gap_up_to(&self, newest: u64) -> bool {
+        self.horizon < newest || self.others.iter().any(|(least, _)| *least <= newest)
+    }
+
     /// Returns whether a row version outside the merge's inputs may lie between `older` and `newer`, in which case the
     /// two must not be combined.
     pub(crate) fn has_gap_between(&self, older: u64, newer: u64) -> bool {

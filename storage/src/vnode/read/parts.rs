@@ -55,6 +55,10 @@ impl Vnode {
             return None;
         }
         let (input, vnode) = (self.prepare_scan(rows), self.weak_self.upgrade()?);
+        // Parts would fetch the same pages.
+        if input.view.runs.cold_keys.overlaps(rows.range) {
+            return None;
+        }
         let series_rows = input.view.estimate_stored_rows(rows.range).checked_div(input.view.list.len() as u64)?;
         (series_rows * input.count_series(&input.series) as u64 >= DIVIDED_ROWS_MIN).then(|| ScanParts {
             unread: TimeRange::NONE,

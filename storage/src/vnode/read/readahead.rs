@@ -41,7 +41,7 @@ impl ReadaheadBuffer {
         block: &Block,
         next: impl Iterator<Item = &'a Block>,
     ) -> Result<(), Halt> {
-        if self.disabled || !is_small(block) || self.find(run, block).is_some() {
+        if self.disabled || run.cold().is_some() || !is_small(block) || self.find(run, block).is_some() {
             return Ok(());
         }
         let mut wanted = vec![block.id];

@@ -179,10 +179,12 @@ impl View {
     ) -> Result<(), Halt> {
         let prepared = ScanInput { view: self.clone(), overlay: OverlayData::default(), series: wanted.series.clone() };
         let mut steps = ScanSteps::new(wanted.series.clone(), wanted.range, Order::Any);
-        while let Some(step) = steps.next(&prepared, wanted)? {
-            visit(&step)?;
-        }
-        Ok(())
+        Arc::<crate::vnode::ColdAccess>::default().run(|| {
+            while let Some(step) = steps.next(&prepared, wanted)? {
+                visit(&step)?;
+            }
+            Ok(())
+        })
     }
 
     /// Returns for each of `places` whether that row exists. `places` must be sorted and distinct. Blocks that contain

@@ -48,8 +48,13 @@ impl ScanSteps {
         if self.order == Order::SeriesTime {
             series = self.split_series(prepared, series, range);
         }
+        let is_cold = prepared.view.runs.cold_keys.overlaps(range);
+        if is_cold {
+            self.announce_cold_reads(prepared, wanted, &series, range);
+        }
         if self.order != Order::SeriesTime || prepared.count_series(&series) == 1 {
-            let slices = if self.order == Order::Any { STEP_SLICES } else { 1 };
+            // Cold runs are read one after the other, so that large requests serve consecutive steps.
+            let slices = if self.order == Order::Any && !is_cold { STEP_SLICES } else { 1 };
             let (first, rest) = split_range(prepared, &series, range, slices, self.order == Order::TimeDescending)?;
             self.pending.extend(rest.map(|rest| (series.clone(), rest)));
             range = first;
@@ -59,6 +64,17 @@ impl ScanSteps {
         }
         let (columns, tombstones) = (wanted.columns.clone(), wanted.tombstones.clone());
         Ok(Some(Arc::new(ScanSpec { columns, series, range, tombstones })))
+    }
+
+    /// Tells the prefetching which rows follow, starting with those of `series` in `range`.
+    fn announce_cold_reads(&self, prepared: &ScanInput, wanted: &ScanSpec, series: &SeriesFilter, range: TimeRange) {
+        let (view, unread) = (&prepared.view, self.pending.first().map_or(range, |(_, last)| range.hull(*last)));
+        let rows = (view.suid, if self.order == Order::Any { &wanted.series } else { series }.clone(), unread);
+        let runs = view.runs.slices(unread).iter().flat_map(|slice| view.runs.runs_of(slice));
+        match self.order {
+            Order::TimeDescending => crate::vnode::ColdAccess::expect(runs.rev(), rows, true),
+            order => crate::vnode::ColdAccess::expect(runs, rows, order != Order::Any),
+        }
     }
 
     /// Returns a time range that covers all parts of the scan that have not been started.
@@ -97,6 +113,12 @@ pub(crate) fn split_range(
     descending: bool,
 ) -> Result<(TimeRange, Option<TimeRange>), Halt> {
     let runs = &prepared.view.runs;
+    // A search for the newest rows tries all local ones first, and so works while cold storage is down.
+    if descending && runs.cold_keys.overlaps(range) && runs.cold_keys.max < range.max {
+        let (first, _) =
+            split_range(prepared, series, TimeRange { min: runs.cold_keys.max + 1, ..range }, count, true)?;
+        return Ok((first, Some(TimeRange { max: first.min - 1, ..range })));
+    }
     let mut slices = runs.slices(range).iter();
     while slices.len() > count
         && let Some(slice) = if descending { slices.next_back() } else { slices.next() }

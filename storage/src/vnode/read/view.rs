@@ -52,8 +52,7 @@ impl Vnode {
     /// Takes a snapshot of a relation, and looks up the tables with the given `names` at the same instant.
     pub(crate) fn view_with_tables(&self, suid: Suid, names: &[&str]) -> (View, Vec<Option<SeriesId>>) {
         let inner = self.inner.read();
-        let frozen = inner.frozen.iter().flat_map(|frozen| frozen.chunks(suid));
-        let chunks = frozen.chain(inner.active.chunks(suid)).cloned().collect();
+        let chunks = inner.unflushed_chunks(suid);
 
         let view = View {
             suid,

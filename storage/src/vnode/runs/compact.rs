@@ -11,18 +11,17 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use model::command::Operation;
-use model::{ColumnId, DataType, Suid, TimeRange};
+use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::keys::{bucket_range, is_plain_bucket};
 use crate::vnode::read::layers::VersionGaps;
-use crate::vnode::read::merge::{SeriesMerge, Source};
-use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
+use crate::vnode::read::merge::Source;
 use crate::vnode::runs::compaction::Compaction;
-use crate::vnode::runs::headers::{BlockStream, preload_headers};
+use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::policy::{self, RunSize};
 use crate::vnode::runs::rate_limit::Load;
-use crate::vnode::runs::run::{Block, Run, RunHeader};
+use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::{Inner, Vnode, VnodeOptions};
@@ -58,7 +57,7 @@ struct CompactionChoice {
 struct CompactionJob {
     bucket: i32,
     /// The input runs, which are adjacent in age, oldest first.
-    runs: Vec<Arc<Run>>,
+    input: super::rewrite::MergeInput,
     /// The size of the input runs, excluding the rows that are known to be deleted.
     live_bytes: u64,
     /// The ranges of row versions that may exist outside the input runs. The compaction must not combine two versions
@@ -67,16 +66,14 @@ struct CompactionJob {
     number: u32,
     tier: u8,
     is_final: bool,
-    clock: u64,
     horizon: u64,
     /// The runs of the bucket that earlier compactions replaced, and that may still be on disk.
     retired: Vec<u32>,
-    relations: BTreeMap<Suid, (SeriesFilter, Vec<Arc<Tombstones>>)>,
 }
 
 impl CompactionJob {
     fn bytes(&self) -> u64 {
-        self.runs.iter().map(|run| run.bytes()).sum()
+        self.input.runs.iter().map(|run| run.bytes()).sum()
     }
 }
 
@@ -127,6 +124,11 @@ impl Vnode {
     pub(crate) fn run_compactions(&self, all: bool) -> Result<usize, Halt> {
         let task = if all { CompactionReason::All(TimeRange::ALL, None) } else { CompactionReason::Due };
         self.compact_until_done(task, false)
+    }
+
+    /// Compacts one bucket into one run without deleted rows.
+    pub(crate) fn compact_bucket(&self, bucket: i32) -> Result<usize, Halt> {
+        self.compact_until_done(CompactionReason::All(bucket_range(bucket, self.options.duration_ticks), None), false)
     }
 
     /// Runs the compactions that are due, unless another thread is already compacting this vnode.
@@ -209,6 +211,7 @@ impl Vnode {
         done: &mut BTreeSet<i32>,
         throttle: &Arc<Throttle>,
     ) -> Result<bool, Halt> {
+        self.retire_covered_runs();
         self.halt_on_error(self.remove_retired_runs())?;
         let Some(job) = self.next_compaction(task, done) else { return Ok(false) };
         self.compact_or_halt(&job, throttle).map(|()| true)
@@ -262,21 +265,6 @@ impl Vnode {
         let number = inner.next_run;
         inner.next_run += 1;
         inner.compacting = Some(bucket);
-        let suids: BTreeSet<Suid> =
-            runs.iter().flat_map(|run| run.header.relations.iter().map(|(suid, ..)| *suid)).collect();
-        let relation = |suid: Suid| {
-            let series = if inner.state.has_dropped_tables(suid) {
-                let (live, mut kept) =
-                    (inner.state.relation(suid).sids(), inner.unflushed_drops(suid).collect::<Vec<_>>());
-                kept.extend_from_slice(&live);
-                kept.sort();
-                SeriesFilter::Set(kept.into())
-            } else {
-                SeriesFilter::All
-            };
-            let tombstones = inner.state.tombstones(suid).map(|all| Arc::new(all.up_to_version(inner.durable_clock)));
-            (suid, (series, tombstones.into_iter().collect()))
-        };
         let retired = inner.retired.iter().filter(|run| run.bucket == bucket).map(|run| run.number).collect();
         Some(CompactionJob {
             bucket,
@@ -285,11 +273,9 @@ impl Vnode {
             number,
             tier,
             is_final: last,
-            clock: inner.durable_clock,
             horizon: inner.durable_horizon,
             retired,
-            relations: suids.into_iter().map(relation).collect(),
-            runs,
+            input: inner.select_live_rows(runs),
         })
     }
 
@@ -297,39 +283,13 @@ impl Vnode {
     fn merge_runs(&self, job: &CompactionJob, throttle: &Arc<Throttle>) -> Result<(u64, u64), Halt> {
         fail::fail_point!("merge.start", |_| std::process::abort());
         self.env.check_flush_space(job.live_bytes)?;
-        let position = job.runs.iter().map(|run| run.header.position).max().flatten();
-        let replaces = job.runs.iter().map(|run| run.number).chain(job.retired.iter().copied()).collect();
+        let position = job.input.runs.iter().map(|run| run.header.position).max().flatten();
+        let replaces = job.input.runs.iter().map(|run| run.number).chain(job.retired.iter().copied()).collect();
         let header = RunHeader { is_final: job.is_final, ..RunHeader::new(position, job.horizon, job.tier, replaces) };
         let place = (job.bucket, job.number);
         let mut writer = RunWriter::new(&*self.store, place, &self.options, header, job.gaps.clone());
-        writer.limit_memory(self.budget_usage.budget());
-        for (suid, (series, tombstones)) in &job.relations {
-            let erased = |run: &Arc<Run>| {
-                let header = &run.header;
-                let covers =
-                    |of: &Arc<Tombstones>| of.hides_all((0, u32::MAX), header.key_range, header.version_max, job.clock);
-                tombstones.iter().any(covers)
-            };
-            // Skip a relation whose rows are all deleted, for example by retention, without even reading its headers.
-            if matches!(series, SeriesFilter::Set(sids) if sids.is_empty())
-                || job.runs.iter().filter(|run| run.has_relation(*suid)).all(erased)
-            {
-                continue;
-            }
-            let wanted = Arc::new(ScanSpec {
-                columns: self.columns_of(&job.runs, *suid)?,
-                series: series.clone(),
-                range: TimeRange::ALL,
-                tombstones: tombstones.clone(),
-            });
-            let mut sources: Vec<Box<dyn Source>> = Vec::new();
-            for run in &job.runs {
-                let throttle = Arc::clone(throttle);
-                let pay = move |run: &Run, block: &Block| throttle.acquire(run.bytes_of(block)).map(|()| true);
-                sources.push(Box::new(BlockStream::new(run, *suid, &wanted, i64::MIN, Box::new(pay))));
-            }
-            writer.write_relation(*suid, &wanted.columns, SeriesMerge::new(sources))?;
-        }
+        let throttle = Arc::clone(throttle);
+        self.write_merged(&job.input, &mut writer, move |bytes| throttle.acquire(bytes))?;
         let mut made = (0, 0);
         let run = match writer.finish()? {
             Some((file, header)) => {
@@ -349,14 +309,7 @@ impl Vnode {
     fn replace_runs(&self, job: &CompactionJob, run: Option<Arc<Run>>) {
         let mut inner = self.inner.write();
         let inner = &mut *inner;
-        if let Some(runs) = inner.runs.get_mut(&job.bucket) {
-            runs.retain(|run| !job.runs.iter().any(|old| Arc::ptr_eq(old, run)));
-            if runs.is_empty() {
-                inner.runs.remove(&job.bucket);
-            }
-        }
-        inner.run_indexes.get_mut().clear();
-        inner.retired.extend(job.runs.iter().cloned());
+        inner.retire_runs(job.bucket, &job.input.runs);
         if let Some(run) = run {
             inner.add_run(run);
         }
@@ -364,18 +317,8 @@ impl Vnode {
         self.update_run_counts(inner);
     }
 
-    /// Returns all columns of a relation in `runs`, which are ordered oldest first. If a column has several types, the
-    /// newest is used.
-    fn columns_of(&self, runs: &[Arc<Run>], suid: Suid) -> Result<Vec<ScanColumn>, Halt> {
-        let mut columns: BTreeMap<ColumnId, DataType> = BTreeMap::new();
-        for run in runs {
-            columns.extend(run.columns(suid)?);
-        }
-        Ok(ScanColumn::distinct(columns, self.options.precision))
-    }
-
     /// Removes replaced runs that no scan reads any more.
-    fn remove_retired_runs(&self) -> Result<(), Halt> {
+    pub(crate) fn remove_retired_runs(&self) -> Result<(), Halt> {
         let free: Vec<Arc<Run>> = {
             let mut inner = self.inner.write();
             let (free, rest) =
@@ -399,14 +342,12 @@ impl Vnode {
         let inner = self.inner.read();
         let duration = self.options.duration_ticks;
         let mut last: BTreeMap<Suid, i64> = BTreeMap::new();
-        for (bucket, runs) in inner.runs.iter().filter(|(bucket, _)| !is_plain_bucket(**bucket)) {
-            let end = bucket_range(*bucket, duration).max;
-            if end >= floor {
-                break;
+        for run in inner.all_runs().filter(|run| !is_plain_bucket(run.bucket)) {
+            let end = bucket_range(run.bucket, duration).max;
+            let suids = run.header.relations.iter().map(|(suid, ..)| *suid).take_while(|_| end < floor);
+            for suid in suids.filter(|suid| !inner.is_fully_deleted(run, *suid, u64::MAX)) {
+                last.entry(suid).and_modify(|last| *last = end.max(*last)).or_insert(end);
             }
-            let suids = runs.iter().flat_map(|run| run.header.relations.iter().map(move |(suid, ..)| (run, *suid)));
-            let kept = suids.filter(|(run, suid)| !inner.is_fully_deleted(run, *suid, u64::MAX));
-            last.extend(kept.map(|(_, suid)| (suid, end)));
         }
         last.retain(|suid, _| !inner.state.dropped.contains(suid));
         let delete = |(suid, max)| {
@@ -439,6 +380,15 @@ impl Vnode {
 }
 
 impl Inner {
+    /// Takes local runs out of their bucket. Their files are removed once no scan reads them.
+    pub(in crate::vnode) fn retire_runs(&mut self, bucket: i32, retired: &[Arc<Run>]) {
+        let mut runs = self.runs.remove(&bucket).unwrap_or_default();
+        runs.retain(|run| !retired.iter().any(|old| Arc::ptr_eq(old, run)));
+        self.runs.extend((!runs.is_empty()).then_some((bucket, runs)));
+        self.run_indexes.get_mut().clear();
+        self.retired.extend_from_slice(retired);
+    }
+
     fn run_sizes(runs: &[Arc<Run>]) -> Vec<RunSize> {
         let size =
             |run: &Arc<Run>| RunSize { tier: run.header.level, bytes: run.bytes(), is_final: run.header.is_final };
@@ -448,8 +398,11 @@ impl Inner {
     /// Chooses the next compaction. In order of priority: a run with many deleted rows, a bucket with many runs, a
     /// bucket that keeps many tombstones in memory, and a cold bucket.
     fn pick_due(&self, options: &VnodeOptions) -> Option<CompactionChoice> {
+        // Rows that are being uploaded would stay on disk if they were merged with newer ones.
+        let is_free =
+            |choice: &CompactionChoice| self.state.cold.upload.is_none_or(|upload| upload.bucket != choice.bucket);
         self.pick_by_deleted_bytes()
-            .or_else(|| self.pick_by_tier(options))
+            .or_else(|| self.pick_by_tier(options).filter(is_free))
             .or_else(|| self.pick_by_tombstones())
             .or_else(|| self.pick_cold_bucket(options))
     }
@@ -463,15 +416,27 @@ impl Inner {
         }
         let runs =
             self.runs.iter().flat_map(|(bucket, runs)| runs.iter().enumerate().map(|(at, run)| (*bucket, at, run)));
-        let (bucket, at, run) = runs
-            .filter(|(.., run)| run.bytes() > 0 && self.live_bytes(run) * 4 <= run.bytes() * 3)
-            .min_by_key(|(.., run)| self.live_bytes(run))?;
+        let (bucket, at, run) =
+            runs.filter(|(.., run)| self.is_quarter_dead(run)).min_by_key(|(.., run)| self.live_bytes(run))?;
         Some(CompactionChoice { bucket, range: at..at + 1, tier: run.header.level, is_final: run.header.is_final })
+    }
+
+    pub(in crate::vnode) fn is_quarter_dead(&self, run: &Run) -> bool {
+        run.bytes() > 0 && self.live_bytes(run) * 4 <= run.bytes() * 3
+    }
+
+    /// Returns whether `run` keeps tombstones of a relation in memory that has more than [`TOMBSTONES_MAX`].
+    pub(in crate::vnode) fn retains_many_tombstones(&self, run: &Run) -> bool {
+        let RunHeader { key_range, version_min, deletes_applied, .. } = run.header;
+        let mut crowded =
+            self.state.all_tombstones().filter(|(suid, all)| run.has_relation(*suid) && all.len() > TOMBSTONES_MAX);
+        deletes_applied < self.durable_horizon
+            && crowded.any(|(_, all)| all.may_hide_any((0, u32::MAX), key_range, version_min.max(deletes_applied)))
     }
 
     /// Estimates how many bytes of `run` would survive a compaction. It leaves out each relation that was dropped, or
     /// whose rows in the run are all deleted by one flushed tombstone.
-    fn live_bytes(&self, run: &Run) -> u64 {
+    pub(in crate::vnode) fn live_bytes(&self, run: &Run) -> u64 {
         let header = &run.header;
         let dead = |suid: Suid| {
             let dropped = self.state.dropped.contains(&suid)
@@ -509,16 +474,8 @@ impl Inner {
     /// Chooses a time bucket to compact in order to free tombstones. The bucket must hold rows of a relation that has
     /// more than [`TOMBSTONES_MAX`] tombstones in memory.
     fn pick_by_tombstones(&self) -> Option<CompactionChoice> {
-        let crowded: Vec<Suid> = self
-            .state
-            .all_tombstones()
-            .filter(|(_, tombstones)| tombstones.len() > TOMBSTONES_MAX)
-            .map(|(suid, _)| suid)
-            .collect();
-        let waits = |run: &Arc<Run>| {
-            run.header.deletes_applied < self.durable_horizon && crowded.iter().any(|suid| run.has_relation(*suid))
-        };
-        let bucket = self.runs.iter().find_map(|(bucket, runs)| runs.iter().any(waits).then_some(*bucket))?;
+        self.state.all_tombstones().find(|(_, tombstones)| tombstones.len() > TOMBSTONES_MAX)?;
+        let bucket = self.runs.values().flatten().find(|run| self.retains_many_tombstones(run))?.bucket;
         Some(CompactionChoice { is_final: false, ..self.pick_whole_bucket(bucket) })
     }
 

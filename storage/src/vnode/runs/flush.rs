@@ -16,7 +16,7 @@ use model::Suid;
 
 use crate::halt::Halt;
 use crate::kv::FinishedFile;
-use crate::vnode::keys::{PLAIN_BUCKET, bucket_of, bucket_range, plain_bucket_of};
+use crate::vnode::keys::{bucket_of, bucket_range};
 use crate::vnode::read::merge::{SeriesMerge, SingleSegment, Source};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::headers::preload_headers;
@@ -109,6 +109,7 @@ impl Vnode {
             let mut inner = self.inner.write();
             inner.frozen = None;
             inner.frozen_drops.clear();
+            inner.state.cold.finish_flush();
             pages.iter().for_each(|page| inner.state.series.install_page(page));
             self.series_usage.update(&inner.state.series);
             (inner.durable_clock, inner.durable_horizon) = (frozen.clock, frozen.horizon);
@@ -131,7 +132,7 @@ impl Vnode {
     /// Makes the memtable read-only and starts a new one. Returns `None` if there is nothing to flush.
     fn freeze(&self) -> Option<FrozenMemtable> {
         let mut inner = self.inner.write();
-        if inner.state.applied == self.durable() {
+        if inner.state.applied == self.durable() && !inner.state.cold.is_dirty() {
             return None;
         }
         let memtable = Arc::new(std::mem::take(&mut inner.active));
@@ -143,10 +144,7 @@ impl Vnode {
         let relation = |suid: &Suid| {
             let sids = || state.relation(*suid).sids();
             let relation = FrozenRelation {
-                plain_bucket: state.row_ids.contains_key(suid).then(|| {
-                    let series = sids().first().and_then(|sid| state.series.resident(*sid));
-                    series.map_or(PLAIN_BUCKET, |series| plain_bucket_of(&series.name, series.sid))
-                }),
+                plain_bucket: state.plain_bucket(*suid),
                 series: if state.has_dropped_tables(*suid) { SeriesFilter::Set(sids()) } else { SeriesFilter::All },
                 tombstones: state.tombstones(*suid).into_iter().collect(),
             };

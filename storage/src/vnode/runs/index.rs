@@ -34,6 +34,8 @@ pub(crate) struct RunIndex {
     slices: Vec<TimeSlice>,
     /// The size of the relation on disk in bytes.
     pub(crate) bytes: u64,
+    /// A time range that covers all cold runs.
+    pub(crate) cold_keys: TimeRange,
 }
 
 impl RunIndex {
@@ -58,7 +60,9 @@ impl RunIndex {
         for slice in &slices {
             runs[slice.runs.clone()].sort_by_key(|(age, run)| (run.header.version_max, *age));
         }
-        Self { runs: runs.into_iter().map(|(_, run)| Arc::clone(run)).collect(), slices, bytes }
+        let cold = runs.iter().filter(|(_, run)| run.cold().is_some()).map(|(_, run)| run.header.key_range);
+        let cold_keys = cold.reduce(TimeRange::hull).unwrap_or(TimeRange::NONE);
+        Self { runs: runs.into_iter().map(|(_, run)| Arc::clone(run)).collect(), slices, bytes, cold_keys }
     }
 
     /// Iterates over all indexed run files in time order. Runs that overlap in time are ordered by their newest row

@@ -10,6 +10,7 @@ pub(crate) mod index;
 pub(crate) mod key_index;
 pub(crate) mod policy;
 pub(crate) mod rate_limit;
+pub(crate) mod rewrite;
 pub(crate) mod run;
 pub(crate) mod run_writer;
 pub(crate) mod scheduler;

@@ -13,6 +13,7 @@ use crate::block::Header;
 use crate::halt::Halt;
 use crate::kv::{BlockStore, StoredValue};
 use crate::vnode::aliases::{self, Aliases};
+use crate::vnode::cold::ColdReader;
 use crate::vnode::keys::{self, BlockId};
 use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::header_cache::{CacheId, CacheReservation, HeaderCache};
@@ -119,6 +120,28 @@ impl Block {
     }
 }
 
+/// The place of a run's keys and values.
+enum RunStorage {
+    Local(Arc<dyn BlockStore>),
+    Cold(ColdReader),
+}
+
+impl RunStorage {
+    fn get(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt> {
+        match self {
+            Self::Local(store) => store.get(key),
+            Self::Cold(reader) => reader.get(key),
+        }
+    }
+
+    fn visit(&self, from: &[u8], to: &[u8], visit: &mut crate::kv::Visit<'_>) -> Result<(), Halt> {
+        match self {
+            Self::Local(store) => store.visit(from, to, visit),
+            Self::Cold(reader) => reader.visit_headers(from, to, visit),
+        }
+    }
+}
+
 /// The handle for reading one run: an immutable sorted file with rows of one time bucket.
 pub(crate) struct Run {
     pub(crate) bucket: i32,
@@ -127,7 +150,7 @@ pub(crate) struct Run {
     /// For a run written before a restore, maps each relation's current id to the old id that the run's blocks still
     /// use. The ids in `header` are already translated.
     stored_suids: Option<aliases::SuidMap>,
-    store: Arc<dyn BlockStore>,
+    store: RunStorage,
     pub(crate) cache: Arc<HeaderCache>,
     pub(crate) cache_id: CacheId,
     /// The number of lookups by key that have searched the blocks without an index.
@@ -157,21 +180,46 @@ impl Run {
         place: &str,
     ) -> Arc<Self> {
         let place = format!("{place}: run {number} of bucket {bucket}");
-        let (store, cache_id, cache) = (Arc::clone(store), cache.register_run(), Arc::clone(cache));
-        let (series, columns) = (OnceLock::new(), Mutex::default());
-        Arc::new(Self {
+        Arc::new(Self::with_storage((bucket, number), header, RunStorage::Local(Arc::clone(store)), cache, place))
+    }
+
+    /// Creates the handle of a cold run, without reading its store.
+    pub(crate) fn open_cold(reader: ColdReader, cache: &Arc<HeaderCache>) -> Result<Arc<Self>, Halt> {
+        let cold = Arc::clone(&reader.run);
+        let place = format!("cold run {} in {}", cold.objects.id, cold.location.url);
+        let header = RunHeader::decode(&cold.header, &place)?;
+        let mut run = Self::with_storage((cold.bucket, 0), header, RunStorage::Cold(reader), cache, place);
+        if let Some(stored) = &cold.stored_suids {
+            run.remap_suids(stored);
+        }
+        Ok(Arc::new(run))
+    }
+
+    fn with_storage(
+        (bucket, number): (i32, u32),
+        header: RunHeader,
+        store: RunStorage,
+        cache: &Arc<HeaderCache>,
+        place: String,
+    ) -> Self {
+        Self {
             bucket,
             number,
             header,
             stored_suids: None,
             store,
-            cache,
-            cache_id,
+            cache: Arc::clone(cache),
+            cache_id: cache.register_run(),
             unindexed_lookups: AtomicUsize::new(0),
             place,
-            series,
-            columns,
-        })
+            series: OnceLock::new(),
+            columns: Mutex::default(),
+        }
+    }
+
+    /// Returns the reader of a run that is in cold storage.
+    pub(crate) const fn cold(&self) -> Option<&ColdReader> {
+        if let RunStorage::Cold(reader) = &self.store { Some(reader) } else { None }
     }
 
     /// Opens all run files of a store, reading only their headers. Runs numbered below `inherited` were taken over in a
@@ -234,7 +282,8 @@ impl Run {
 
     /// Deletes the run's file.
     pub(crate) fn remove(&self) -> Result<(), Halt> {
-        self.store.remove(&keys::run_prefix(self.bucket, self.number), &keys::run_end(self.bucket, self.number))
+        let RunStorage::Local(store) = &self.store else { return Ok(()) };
+        store.remove(&keys::run_prefix(self.bucket, self.number), &keys::run_end(self.bucket, self.number))
     }
 
     /// Returns whether the run has rows of a relation.
@@ -250,7 +299,7 @@ impl Run {
     }
 
     /// Returns the id under which the run's blocks store a relation. A restore gives relations new ids.
-    pub(super) fn stored_suid(&self, suid: Suid) -> Option<Suid> {
+    pub(crate) fn stored_suid(&self, suid: Suid) -> Option<Suid> {
         self.stored_suids
             .as_ref()
             .map_or(Some(suid), |stored| stored.get(&suid).copied())

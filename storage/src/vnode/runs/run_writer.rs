@@ -100,6 +100,11 @@ impl<'a> RunWriter<'a> {
         }
     }
 
+    /// Writes to `file` instead of a file of the store.
+    pub(crate) fn with_file(self, file: Box<dyn FileWriter + 'a>) -> Self {
+        Self { file: Some(file), ..self }
+    }
+
     /// Limits each batch of rows that the writer processes to a sixteenth of the memtable budget, for dnodes with
     /// little memory.
     pub(crate) fn limit_memory(&mut self, memtables: &MemtableBudget) {
@@ -172,7 +177,7 @@ impl<'a> RunWriter<'a> {
         high: usize,
     ) -> Result<(), Halt> {
         // If the bucket has no older versions and none can arrive, absent cells are stored as NULL.
-        let settle = !self.gaps.has_gap_between(0, rows.versions[low..high].iter().copied().max().unwrap_or(0));
+        let settle = !self.gaps.has_gap_up_to(rows.versions[low..high].iter().copied().max().unwrap_or(0));
         self.header.layered |= !settle && (low + 1..high).any(|row| rows.is_extra_layer(row));
         let present = columns.iter().zip(&rows.columns).filter_map(|(want, cells)| {
             let absent = cells.absent.as_ref().and_then(|absent| if_any_set(absent.slice(low, high - low)));
@@ -251,7 +256,7 @@ impl<'a> RunWriter<'a> {
 
     /// Finishes the file, and returns it with the run's header. Returns `None` if no row was written.
     pub(crate) fn finish(mut self) -> Result<Option<(FinishedFile, RunHeader)>, Halt> {
-        if self.file.is_none() {
+        if self.headers.is_empty() {
             return Ok(None);
         }
         for (id, header) in std::mem::take(&mut self.headers) {

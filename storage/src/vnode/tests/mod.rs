@@ -3,6 +3,7 @@
 
 mod aggregates;
 mod budget;
+mod cold;
 mod compaction;
 mod concurrency;
 #[cfg(feature = "failpoints")]

@@ -152,6 +152,7 @@ impl Planner<'_> {
             Operation::Write(chunk) => self.write(chunk),
             // Bookmarks are applied separately, even if the rest of the entry is rejected.
             Operation::ReaderAck(_) | Operation::SourcePosition(_) => Ok(()),
+            Operation::Cold(_) => Err(Rejection::Stale),
             Operation::Watch(operation) => {
                 self.state.watchers.check(operation, self.version)?;
                 self.steps.push(Step::Watch(operation.clone()));

@@ -106,6 +106,12 @@ impl DefinitionWriter {
                 Some(linger_ms) => write!(text, " WAL_REMOTE {} LINGER {linger_ms}", quote_literal(&own.url)),
                 None => write!(text, " WAL_ARCHIVE {} ARCHIVE_INTERVAL {}", quote_literal(&own.url), own.interval_s),
             };
+            if let Some(topic) = catalog.remote_wals.get(&database.id).and(catalog.wal_topics.get(&own.url)) {
+                let _ = write!(text, " VIA {}", quote_literal(topic));
+            }
+        }
+        if let Some(cold) = catalog.cold.databases.get(&database.id).filter(|_| shows_urls) {
+            let _ = write!(text, " COLD_STORAGE {} COLD_AFTER {}m", quote_literal(&cold.url), cold.after_minutes);
         }
         definition_batch("Database", "Create Database", &database.name, text)
     }

@@ -1,5 +1,5 @@
 //! Generates the system tables that operators use to watch the cluster: `ins_transactions`, `ins_alerts`,
-//! `ins_health`, `ins_redundancy`, `ins_backups` and `ins_versions`.
+//! `ins_health`, `ins_redundancy`, `ins_cold_storage`, `ins_backups` and `ins_versions`.
 
 use model::Result;
 use model::catalog::moves::{Split, Transaction, TransactionKind};
@@ -185,6 +185,30 @@ pub(crate) async fn add_redundancy(context: &CatalogContext, rows: &mut RowsBuil
             ("replicas_ready", (group.replicas_ready() as i64).into()),
             ("failures_tolerated", group.failures_tolerated().into()),
             ("dnodes_not_ready", lagging.reduce(|list, dnode| format!("{list}, {dnode}")).into()),
+        ]);
+    }
+    Ok(())
+}
+
+/// Adds one row to `ins_cold_storage` for each store of each database. Only superusers see them, because of the URLs.
+pub(crate) async fn add_cold_storage(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
+    if context.catalog.cold.roots.is_empty() || !context.catalog.is_superuser(&context.user) {
+        return Ok(());
+    }
+    let Reply::Cold(stores) = context.plane.admin(Command::Cold(model::cold::ColdCommand::Status)).await? else {
+        return Ok(());
+    };
+    for store in stores {
+        rows.add([
+            ("db_name", store.database.into()),
+            ("url", store.url.into()),
+            ("cold_after_minutes", store.after_minutes.map(i64::from).into()),
+            ("state", store.state.into()),
+            ("reason", store.reason.into()),
+            ("local_bytes", (store.local_bytes as i64).into()),
+            ("cold_bytes", (store.cold_bytes as i64).into()),
+            ("due_bytes", (store.due_bytes as i64).into()),
+            ("garbage_bytes", (store.garbage_bytes as i64).into()),
         ]);
     }
     Ok(())

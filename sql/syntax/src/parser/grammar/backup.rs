@@ -9,10 +9,12 @@ use super::database;
 use crate::parser::cursor::Cursor;
 use crate::statement::{DatabaseOption, Show, ShowArchivedDdl, Statement, TimeBound};
 
-/// Parses `BACKUP { DATABASE d [, …] | CLUSTER } TO 'url' [WITH (…)]`.
+/// Parses `BACKUP { TABLE t [, …] | DATABASE d [, …] | CLUSTER } TO 'url' [WITH (…)]`.
 pub(super) fn back_up(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("BACKUP")?;
-    let (databases, mut options) = databases_and_url(cursor)?;
+    let tables = cursor.eat_any(&["TABLE", "STABLE"]).map(|_| cursor.list(Cursor::table)).transpose()?;
+    let (databases, mut options) =
+        if tables.is_some() { (Vec::new(), destination(cursor)?) } else { databases_and_url(cursor)? };
     let mut new_store = false;
     with_options(cursor, |cursor| {
         if !cursor.eat("NEW_STORE") {
@@ -21,7 +23,11 @@ pub(super) fn back_up(cursor: &mut Cursor<'_>) -> Result<Statement> {
         new_store = !cursor.is_token(&Token::Eq) || two_valued_option(cursor, "NEW_STORE", ["true", "false"])?;
         Ok(())
     })?;
-    Ok(Statement::BackUp { databases, options, new_store })
+    match tables {
+        Some(_) if options.plain_users => Err(error!(InvalidParameterValue, "BACKUP TABLE does not save users")),
+        Some(tables) => Ok(Statement::BackUpTables(tables, options, new_store)),
+        None => Ok(Statement::BackUp { databases, options, new_store }),
+    }
 }
 
 /// Parses `{ DATABASE d [, …] | CLUSTER } TO 'url'`.
@@ -31,8 +37,12 @@ pub(super) fn databases_and_url(cursor: &mut Cursor<'_>) -> Result<(Vec<String>,
         cursor.expect("DATABASE")?;
         databases = cursor.list(Cursor::identifier)?;
     }
+    Ok((databases, destination(cursor)?))
+}
+
+fn destination(cursor: &mut Cursor<'_>) -> Result<BackupOptions> {
     cursor.expect("TO")?;
-    Ok((databases, BackupOptions { url: cursor.string()?, ..BackupOptions::default() }))
+    Ok(BackupOptions { url: cursor.string()?, ..BackupOptions::default() })
 }
 
 /// Parses the backup option FULL or USERS. Any other word is a syntax error with the given hint.
@@ -117,7 +127,7 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
             "FOLLOW can only be used to restore a whole cluster to its latest state"
         )
         .with_hint(
-            "Use RESTORE CLUSTER FROM 'url' FOLLOW. The only options allowed with it are CLUSTER, REPLICA and KEEP",
+            "Use RESTORE CLUSTER FROM 'url' FOLLOW. The only options allowed with it are CLUSTER, COLD, REPLICA and KEEP",
         )
         .at(position));
     }
@@ -140,13 +150,15 @@ fn option(cursor: &mut Cursor<'_>, order: &mut RestoreCommand) -> Result<()> {
         cursor.expect("CHILD_PREFIX").map_err(|error| error.with_hint(hint))?;
         cursor.eat_token(&Token::Eq);
         table.child_prefix = Some(cursor.string()?);
+    } else if cursor.eat("COLD") {
+        order.options.downloads_cold = two_valued_option(cursor, "COLD", ["download", "attach"])?;
     } else {
         match cursor.is_any(&["REPLICA", "KEEP"]).then(|| database::option(cursor, true)).transpose()? {
             Some(DatabaseOption::Replica(replica)) => order.options.replica = Some(replica),
             Some(DatabaseOption::KeepMinutes(keep)) => order.options.keep_minutes = Some(keep),
             _ => {
                 return Err(cursor.unexpected().with_hint(
-                    "Valid options for RESTORE are BACKUP, CLUSTER, DAMAGED, KEEP, PRIVILEGES and REPLICA",
+                    "Valid options for RESTORE are BACKUP, CLUSTER, COLD, DAMAGED, KEEP, PRIVILEGES and REPLICA",
                 ));
             }
         }
@@ -201,7 +213,7 @@ pub(super) fn promote(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 /// Parses what follows SHOW if it is `BACKUPS [FROM 'url']`, `BACKUP SCHEDULES`, `ARCHIVED DDL [FROM 'url'] [DATABASE
-/// d] [SINCE 't']` or `WAL ARCHIVE`. Returns `None` otherwise.
+/// d] [SINCE 't']`, `COLD STORAGE` or `WAL ARCHIVE`. Returns `None` otherwise.
 pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.eat_all(&["BACKUP", "SCHEDULES"]) {
         return Ok(Some(Show::BackupSchedules));
@@ -211,6 +223,9 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         let database = cursor.eat("DATABASE").then(|| cursor.identifier()).transpose()?;
         let (filter, since) = (DdlFilter { url, database, since_ms: None }, time_clause(cursor, "SINCE")?);
         return Ok(Some(Show::ArchivedDdl(Box::new(ShowArchivedDdl { filter, since }))));
+    }
+    if cursor.eat_all(&["COLD", "STORAGE"]) {
+        return Ok(Some(Show::Thing("cold_storage".to_owned())));
     }
     if cursor.eat("BACKUPS") {
         return Ok(Some(Show::Backups(if cursor.eat("FROM") { cursor.string()? } else { String::new() })));

@@ -65,7 +65,30 @@ const NUMBER_OPTIONS: &[NumberOption] = &[
     number("WITH_ARBITRATOR", 0..=1, false, |_| DatabaseOption::Ignored("WITH_ARBITRATOR".into())),
 ];
 
-/// PostgreSQL's options and obsolete TDengine options, which accept any value and have no effect.
+/// The options whose value has its own syntax.
+const OTHER_OPTIONS: &[&str] = &[
+    "PRECISION",
+    "KEEP",
+    "DURATION",
+    "DAYS",
+    "CACHEMODEL",
+    "COMMENT",
+    "LEADER_ZONE",
+    "WAL_ARCHIVE",
+    "ARCHIVE_INTERVAL",
+    "WAL_REMOTE",
+    "VIA",
+    "COLD_STORAGE",
+    "COLD_AFTER",
+    "SS_KEEPLOCAL",
+    "S3_KEEPLOCAL",
+    "MAX_TABLES",
+    "DROP_EMPTY_TABLES",
+    "ENCODING",
+    "CONNECTION",
+];
+
+/// PostgreSQL's options and some of TDengine's, which accept any value and have no effect.
 const IGNORED_OPTIONS: &[&str] = &[
     "TEMPLATE",
     "LOCALE",
@@ -79,6 +102,11 @@ const IGNORED_OPTIONS: &[&str] = &[
     "COLLATION_VERSION",
     "STRATEGY",
     "STRICT",
+    "S3_CHUNKPAGES",
+    "S3_CHUNKSIZE",
+    "S3_COMPACT",
+    "SS_CHUNKPAGES",
+    "SS_COMPACT",
 ];
 
 /// TDengine's options that Marigraph does not support. Each has the values that are accepted nevertheless, because
@@ -86,12 +114,6 @@ const IGNORED_OPTIONS: &[&str] = &[
 const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
     ("DNODES", &[""]),
     ("RETENTIONS", &[]),
-    ("S3_CHUNKPAGES", &["0", "131072", "262144"]),
-    ("S3_KEEPLOCAL", &["0", "365", "365d", "525600m", "5256000m"]),
-    ("S3_COMPACT", &["0", "1"]),
-    ("SS_CHUNKPAGES", &["0", "131072", "262144"]),
-    ("SS_KEEPLOCAL", &["0", "365", "365d", "525600m", "5256000m"]),
-    ("SS_COMPACT", &["0", "1"]),
     ("ENCRYPT_ALGORITHM", &["", "none"]),
     ("COMPACT_INTERVAL", &["0"]),
     ("COMPACT_TIME_RANGE", &["0"]),
@@ -157,7 +179,7 @@ pub(super) fn use_database(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::Use(cursor.identifier()?))
 }
 
-/// Parses FLUSH, COMPACT and TRIM DATABASE. Unsupported clauses are rejected instead of being ignored.
+/// Parses FLUSH, COMPACT, OFFLOAD and TRIM DATABASE. Unsupported clauses are rejected instead of being ignored.
 pub(super) fn maintenance(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let verb = cursor.word_ahead().unwrap_or_default();
     cursor.skip();
@@ -170,6 +192,7 @@ pub(super) fn maintenance(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let name = cursor.identifier()?;
     Ok(match verb.as_str() {
         "FLUSH" => Statement::Flush(name),
+        "OFFLOAD" | "SSMIGRATE" | "S3MIGRATE" => Statement::Offload(name),
         "COMPACT" => {
             let start = time_bound(cursor, "START")?;
             let end = time_bound(cursor, "END")?;
@@ -259,22 +282,7 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         }
         return Ok((option.make)(value));
     }
-    let known = [
-        "PRECISION",
-        "KEEP",
-        "DURATION",
-        "DAYS",
-        "CACHEMODEL",
-        "COMMENT",
-        "LEADER_ZONE",
-        "WAL_ARCHIVE",
-        "ARCHIVE_INTERVAL",
-        "WAL_REMOTE",
-        "MAX_TABLES",
-        "DROP_EMPTY_TABLES",
-    ]
-    .contains(&name.as_str());
-    if !known && !IGNORED_OPTIONS.contains(&name.as_str()) && !matches!(name.as_str(), "ENCODING" | "CONNECTION") {
+    if !OTHER_OPTIONS.contains(&name.as_str()) && !IGNORED_OPTIONS.contains(&name.as_str()) {
         return Err(cursor.unexpected());
     }
     if alter && matches!(name.as_str(), "PRECISION" | "DURATION" | "DAYS") {
@@ -296,6 +304,12 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         "WAL_ARCHIVE" => Ok(DatabaseOption::WalArchive(cursor.string()?)),
         "ARCHIVE_INTERVAL" => Ok(DatabaseOption::ArchiveInterval(integer_in_range(cursor, &name, &(1..=3600))? as u32)),
         "WAL_REMOTE" => Ok(DatabaseOption::WalRemote(cursor.string()?)),
+        "VIA" => Ok(DatabaseOption::Via(cursor.string()?)),
+        "COLD_STORAGE" => Ok(DatabaseOption::ColdStorage(cursor.string()?)),
+        "COLD_AFTER" => minutes(cursor, &name).map(DatabaseOption::ColdAfterMinutes),
+        "SS_KEEPLOCAL" | "S3_KEEPLOCAL" => {
+            minutes(cursor, &name).map(|minutes| DatabaseOption::KeepLocalMinutes(name, minutes))
+        }
         "ENCODING" => encoding(cursor),
         "CONNECTION" | "ALLOW_CONNECTIONS" | "MAX_TABLES" | "DROP_EMPTY_TABLES" => attribute(cursor, &name),
         _ => {

@@ -79,7 +79,7 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "GRANT" | "REVOKE" => grant::grant(cursor),
         "REASSIGN" => grant::reassign_owned(cursor),
         "USE" => database::use_database(cursor),
-        "FLUSH" | "COMPACT" | "TRIM" => database::maintenance(cursor),
+        "FLUSH" | "COMPACT" | "TRIM" | "OFFLOAD" | "SSMIGRATE" | "S3MIGRATE" => database::maintenance(cursor),
         "KILL" if cursor.is(1, "COMPACT") => database::kill(cursor),
         "KILL" if cursor.is(1, "TRANSACTION") => dnode::kill_transaction(cursor),
         "KILL" if cursor.is(1, "QUERY") || cursor.is(1, "CONNECTION") => dnode::kill(cursor),
