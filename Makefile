@@ -26,7 +26,7 @@ RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 
 # A test of a default target is left to the extended suite if its name contains one of these.
 EXTENDED_NAMES = ::extended:: @3 function/generate_series replicas_move_while_rows_are_written_and_a_source_dies
 
-.PHONY: demo lint test-all test-extended console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: demo lint test-kafka bench-cold test-all test-extended console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -73,6 +73,9 @@ test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchem
 	@scripts/setup clients
 	$(CARGO_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
 
+test-kafka: setup-test ## Replaces a server whose WAL is in the topic marigraph-drill of BROKER (host:port), or of a mock broker.
+	$(CARGO_TEST) --workspace --test cli --test extended -- drills::kafka
+
 test-upgrade: setup-test ## Upgrades a cluster under load from OLD, the path of another release's binary.
 	$(if $(OLD),,$(error name the old binary, as in: make test-upgrade OLD=/usr/bin/marigraph))
 	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
@@ -101,14 +104,14 @@ quick: setup          ## Checks formatting and structure, and runs the unit test
 random: setup-test    ## Checks STATEMENTS (100000) random queries from SEED (a new one) on, in each MODE; ORACLE=postgres or optimizer chooses one of the two.
 	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(CARGO_TEST) --workspace --test cli --test extended -- random::$(MODE) --nocapture
 
-# cluster, pair, store or stream; empty means all.
+# cluster, pair, store, cold_store or stream; empty means all.
 KIND    ?=
 SEEDS   ?= 0..2000
 MINUTES ?= 600
 # A single seed does not repay an optimized build.
 SIMULATE = $(CARGO_TEST) -q $(if $(SEED),,--config .cargo/simulate.toml) $(call UNIT_TESTS,cluster) simulation::nothing_is_lost_in_a_$(KIND) -- --nocapture
 
-simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or SEED=n) of one KIND (cluster, pair, store, stream) or all, for up to MINUTES (600).
+simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or SEED=n) of one KIND (cluster, pair, store, cold_store, stream) or all, for up to MINUTES (600).
 	@SEEDS=$(SEEDS) MINUTES=$(MINUTES) $(SIMULATE)
 
 chaos: setup          ## The same with others each time, until MINUTES are over; a failure prints the command that repeats it.
@@ -116,7 +119,7 @@ chaos: setup          ## The same with others each time, until MINUTES are over;
 
 faults:               ## Three dnodes crash, hang and restart under load: reports lost rows, the longest waits and needless elections.
 replicas:             ## What three replicas cost next to one, and what 200 vgroups cost that have nothing to do.
-drill:                ## Plays a disaster of docs/recovery.md through: NAME=backup, faults, time, drop, standby, active, remote, regions or all.
+drill:                ## Plays a disaster of docs/recovery.md through: NAME=backup, faults, time, drop, standby, active, remote, regions, stateless, kafka or all.
 
 faults replicas drill:
 	@scripts/setup test
@@ -153,6 +156,9 @@ bench: bench-build    ## Measures ingest and queries next to PostgreSQL 15 in th
 bench-build:
 	@scripts/setup test
 	$(CARGO) build --release -p marigraph -p benches
+
+bench-cold: bench-build ## Measures cold storage on MinIO, which must be installed, with 30 ms added to each request.
+	target/venv/bin/python3 scripts/bench_cold.py $(ARGS)
 
 RESULTS = target/bench-$(shell date +%F).md
 

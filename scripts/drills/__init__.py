@@ -1,0 +1,1 @@
+"""The disaster recovery drills that `scripts/drill` runs."""
