@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayBuilder, ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray, StringBuilder};
+use arrow::array::{ArrayRef, BinaryArray, Int64Array, RecordBatch, StringArray, StringBuilder};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType as Arrow, Field, Schema, SchemaRef, TimeUnit};
 use model::{DataType, Error, Precision, Result, error};

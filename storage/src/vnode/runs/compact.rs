@@ -16,7 +16,6 @@ use model::{Suid, TimeRange};
 use crate::halt::Halt;
 use crate::vnode::keys::{bucket_range, is_plain_bucket};
 use crate::vnode::read::layers::VersionGaps;
-use crate::vnode::read::merge::Source;
 use crate::vnode::runs::compaction::Compaction;
 use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::policy::{self, RunSize};
