@@ -60,6 +60,7 @@ const DETECTION_SEEDS_MAX: u64 = 200;
 
 /// The real time after which a history is considered hung.
 const HANG_TIMEOUT: Duration = Duration::from_secs(600);
+const HANG_MESSAGE: &str = "it hangs";
 
 /// The environment variables that give a history's process its seed and the rule to break.
 const SEED_VAR: &str = "SIMULATE";
@@ -157,7 +158,7 @@ fn run_in_this_process(kind: Kind, seed: u64) {
     let broken = rules.find(|rule| std::env::var(BROKEN_RULE_VAR) == Ok(format!("{rule:?}")));
     std::thread::spawn(|| {
         std::thread::park_timeout(HANG_TIMEOUT);
-        println!("{VIOLATION_PREFIX}it hangs");
+        println!("{VIOLATION_PREFIX}{HANG_MESSAGE}");
         std::process::abort();
     });
     let report = std::panic::take_hook();
@@ -324,6 +325,7 @@ mod extended {
                 .chain(others)
                 .find_map(violated)
                 .unwrap_or_else(|| panic!("{rule:?}: nobody notices that it is broken"));
+            assert_ne!(violation, HANG_MESSAGE, "{rule:?}: a timeout, as on a busy machine, is no detection");
             let advice = if seed == recorded { "" } else { " (record it in rules.rs)" };
             println!("{rule:?}: seed {seed}{advice}: {violation}");
         };
