@@ -33,6 +33,7 @@ mod notifications;
 mod object_stores;
 mod operations;
 mod parameters;
+mod parquet;
 mod plain_tables;
 mod plan_cache;
 mod portals;
