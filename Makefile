@@ -25,8 +25,16 @@ NEXTEST    = $(DEV_CARGO) nextest run $(FEATURES)
 RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 2>/dev/null),$(NEXTEST),$(CARGO_TEST) --no-fail-fast))
 # A test of a default target is left to the extended suite if its name contains one of these.
 EXTENDED_NAMES = ::extended:: @3 function/generate_series replicas_move_while_rows_are_written_and_a_source_dies
+BEYOND_CORE    = binary(extended) | binary(clients) | binary(modes) $(foreach name,$(EXTENDED_NAMES),| test($(name)))
+# These are too slow for CI, which runs one simulation seed of each kind and the LONG_SAMPLES.
+LONG_NAMES   = ::extended:: @3 random:: drills:: cached_plans_match_fresh_plans all_strategies_return_same_results \
+	compiled_inserts_agree time_functions::milliseconds eight_large_queries large_groups_spill_in_stages \
+	queries_larger_than_memory_spill spilling::process_memory_stays_bounded
+LONG_SAMPLES = select@3 insert@3 windows@3 random::edge_cases drills::standby drills::stateless drills::kafka \
+	every_drill_has_a_test suite_loads_every_form
+LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
-.PHONY: demo lint test-kafka bench-cold test-all test-extended console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## This list.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -50,13 +58,17 @@ test:                 ## Runs the core suite, which needs only psql; ARGS go to 
 	@scripts/setup core
 	$(RUN_TESTS) --workspace $(or $(ARGS),--tests) $(if $(filter --,$(ARGS)),,--) $(addprefix --skip ,$(EXTENDED_NAMES))
 
-test-extended: setup-test ## Runs the tests that `make test` leaves out; needs root, PostgreSQL 15, Python, Java and Chromium.
+test-extended: setup-test ## Runs the rest of CI's tests; needs root, PostgreSQL 15, Python, Java and Chromium.
 	@scripts/setup nextest
-	$(NEXTEST) $(ALL_TARGETS) -E 'binary(extended) | binary(clients) | binary(modes) $(foreach name,$(EXTENDED_NAMES),| test($(name)))'
+	$(NEXTEST) $(ALL_TARGETS) -E '($(BEYOND_CORE)) - ($(LONG_TESTS))'
 	$(CARGO_TEST) --workspace --doc
 
-test-all:             ## Runs the core suite and then the extended suite, even if the first fails.
-	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-extended
+test-long: setup-test ## Runs the tests that are too slow for CI: more seeds, random queries, drills and benchmark modes.
+	@scripts/setup nextest
+	$(NEXTEST) $(ALL_TARGETS) -E '($(BEYOND_CORE)) & ($(LONG_TESTS))'
+
+test-all:             ## Runs the core, extended and long suites, even if one fails.
+	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-extended test-long
 
 # Cargo repeats the warnings of crates that it does not rebuild, so the second build lists all of them.
 lint: setup           ## Runs the lints of CI: formatting, Python, JavaScript, compiler and clippy warnings, and structure.
@@ -134,7 +146,7 @@ package: setup        ## Makes a .deb, a Python wheel and a tar in target/packag
 test-packages:        ## Installs, starts, asks and removes each of them in a clean folder; the .deb takes root and debootstrap.
 	scripts/test-packages
 
-verify: lint          ## Runs the lints and both test suites, as CI does.
+verify: lint          ## Runs the lints and all three test suites.
 	@$(MAKE) --no-print-directory test-all
 
 fix:                  ## Formats, and applies what clippy can fix.
