@@ -306,8 +306,7 @@ async fn lifetimes_expire_automatically_but_spare_restored_data_for_a_day() {
         .expect("saved");
 
     watch.set(7);
-    wait_until("the table is dropped", async || !node.catalog().databases["d"].relations.contains_key("n")).await;
-    assert_eq!(existing_tables(&*plane, database).await, "bc");
+    wait_until("the tables are dropped", async || existing_tables(&*plane, database).await == "bc").await;
 
     let order = RestoreCommand { database: Some(("d".to_owned(), "e".to_owned())), ..RestoreCommand::default() };
     node.jobs.execute_backup_command(BackupCommand::Restore(order)).await.expect("restored");

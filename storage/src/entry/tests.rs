@@ -257,7 +257,11 @@ fn entries_of_the_second_format_are_read() {
 #[test]
 fn newer_entry_format_is_rejected() {
     let mut bytes = encode(&entry(Vec::new())).to_vec();
-    bytes[0] = 8;
+    bytes[0] = FORMAT + 1;
     let error = decode(Bytes::from(bytes)).unwrap_err();
-    assert_eq!(error.to_string(), "log entry has format version 8, but this server supports only versions up to 7");
+    let newer = FORMAT + 1;
+    assert_eq!(
+        error.to_string(),
+        format!("log entry has format version {newer}, but this server supports only versions up to {FORMAT}")
+    );
 }
