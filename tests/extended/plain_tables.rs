@@ -239,9 +239,8 @@ async fn truncate_in_transaction_does_not_claim_to_be_final() {
 }
 
 #[tokio::test]
-async fn composite_key_warns_that_it_is_a_primary_key() {
+async fn composite_key_without_a_timestamp_warns_that_it_is_a_primary_key() {
     let (_folder, server, _client) = start_server().await;
-    let answers =
-        RawClient::connect(server.port, "postgres").query("CREATE TABLE k (ts TIMESTAMP, id INT COMPOSITE KEY)");
+    let answers = RawClient::connect(server.port, "postgres").query("CREATE TABLE k (n INT, id INT COMPOSITE KEY)");
     assert!(answers.iter().any(|answer| answer.contains("the key is that column alone")), "{answers:?}");
 }

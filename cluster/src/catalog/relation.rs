@@ -80,6 +80,10 @@ pub(super) fn check_definition(kind: RelationKind, columns: &[Column], tags: &[C
         if columns.first().map(|column| column.data_type) != Some(DataType::Timestamp) {
             fail!(InvalidTableDefinition, "the first column of a time-series table must be a TIMESTAMP");
         }
+        columns
+            .iter()
+            .filter(|column| column.id == ColumnId::SECOND_KEY)
+            .try_for_each(model::second_key::check_type)?;
         if columns.len() < 2 {
             fail!(InvalidTableDefinition, "a time-series table needs at least one column besides its timestamp");
         }
@@ -119,6 +123,10 @@ fn assign_column_ids(columns: &[Column], first: ColumnId) -> (Vec<Column>, Colum
     let mut next = first;
     let mut numbered = Vec::with_capacity(columns.len());
     for column in columns {
+        if column.id == ColumnId::SECOND_KEY && first == ColumnId::KEY {
+            numbered.push(column.clone());
+            continue;
+        }
         let nullable = column.nullable && next != ColumnId::KEY;
         numbered.push(Column { id: next, nullable, ..column.clone() });
         next = next.next();
@@ -130,8 +138,8 @@ fn assign_column_ids(columns: &[Column], first: ColumnId) -> (Vec<Column>, Colum
 fn resolve_primary_key(kind: RelationKind, columns: &[Column], positions: &[u16]) -> Result<Vec<ColumnId>> {
     if kind != RelationKind::Plain {
         if positions.iter().any(|position| *position != 0) {
-            return Err(error!(FeatureNotSupported, "a time-series table cannot have a composite primary key")
-                .with_hint("Make the second key column a tag, with one child table for each of its values"));
+            return Err(error!(FeatureNotSupported, "a time-series table cannot have this primary key")
+                .with_hint("Its key is the timestamp, or the timestamp and the second column"));
         }
         return Ok(Vec::new());
     }
@@ -293,7 +301,7 @@ fn column_position(what: &str, columns: &[Column], id: ColumnId) -> Result<usize
 fn drop_column(relation: &mut Relation, id: ColumnId) -> Result<()> {
     let at = column_position("column", &relation.columns, id)?;
     let name = &relation.columns[at].name;
-    if id == ColumnId::KEY || relation.primary_key.contains(&id) {
+    if id == ColumnId::KEY || id == ColumnId::SECOND_KEY || relation.primary_key.contains(&id) {
         fail!(
             InvalidTableDefinition,
             "column \"{name}\" is part of the primary key of \"{}\" and cannot be dropped",

@@ -27,6 +27,12 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
         CatalogChange::PutRelations { database, edit } => {
             check_relation_levels(catalog.database_level(*database), edit.relations.iter())
         }
+        CatalogChange::CreateRelation { database, columns, .. }
+            if columns.iter().any(|column| column.id == model::ColumnId::SECOND_KEY)
+                && catalog.database_level(*database) < feature_level::COMPOSITE_KEYS =>
+        {
+            Err(feature_level::upgrade_required("has no composite keys"))
+        }
         CatalogChange::CreateRelation { database, tags, .. } => check_tag_count(catalog, *database, tags.len()),
         CatalogChange::AlterRelation { suid, change: RelationChange::AddTag(_), .. } => catalog
             .relation(*suid)

@@ -133,8 +133,13 @@ impl MaintenanceService {
                 rows = keys.len(),
                 "deleting incomplete rows left by UPDATEs of deleted rows"
             );
-            let operation =
-                Operation::DeleteKeys { suid: relation.suid, sids: vec![Sid(0); keys.len()], keys, counted: 0 };
+            let operation = Operation::DeleteKeys {
+                suid: relation.suid,
+                sids: vec![Sid(0); keys.len()],
+                keys,
+                counted: 0,
+                second_keys: Vec::new(),
+            };
             steps.push(BatchStep::new(operation, vec![relation.series().into()]));
         }
         for steps in split_into_entries(steps, ENTRY_BATCH_BYTES_MAX) {

@@ -108,12 +108,13 @@ fn slice_chunk(chunk: &Chunk, keys: &[i64], rows: std::ops::Range<usize>) -> Chu
 
 /// Splits a chunk of a single row by columns.
 fn split_row(chunk: &Chunk) -> Vec<Chunk> {
-    let (versions, columns): (Vec<_>, Vec<_>) = chunk.columns.iter().cloned().partition(|of| of.id == VERSIONS);
+    let is_shared = |column: &WriteColumn| [VERSIONS, model::ColumnId::SECOND_KEY].contains(&column.id);
+    let (shared, columns): (Vec<_>, Vec<_>) = chunk.columns.iter().cloned().partition(is_shared);
     let (mut parts, mut bytes): (Vec<Chunk>, usize) = (Vec::new(), 0);
     for column in columns {
         let more = column_bytes(&column.values);
         if parts.is_empty() || bytes + more > ROW_BYTES_MAX {
-            parts.push(Chunk { columns: versions.clone(), ..chunk.clone() });
+            parts.push(Chunk { columns: shared.clone(), ..chunk.clone() });
             bytes = 0;
         }
         bytes += more;

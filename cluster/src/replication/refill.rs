@@ -153,7 +153,13 @@ impl<'a> TableResync<'a> {
             // No earlier DROP of this name applies to the page.
             seen: u64::MAX,
             tables: vec![TableState { name: name.clone(), dropped: 0, live: Some(living) }],
-            deletes: vec![Delete { suid, table: Some(name), range, version: mark.version + 1 }],
+            deletes: vec![Delete {
+                suid,
+                table: Some(name),
+                range,
+                second_key: Default::default(),
+                version: mark.version + 1,
+            }],
             plain: vec![suid],
             end: None,
         }

@@ -268,6 +268,10 @@ impl TableRestorer<'_> {
         };
         let first = usize::from(source.is_time_series());
         let columns = self.match_columns((&source, &source.columns[first..]), (&target, &target.columns[first..]))?;
+        let keeps_key = columns.iter().any(|(id, column)| *id == ColumnId::SECOND_KEY && column.id == *id);
+        if !keeps_key && source.second_key().or(target.second_key()).is_some() {
+            fail!(DatatypeMismatch, "\"{}\" has another key than it has in the backup", target.name);
+        }
         let tags = self.match_columns((&source, &source.tags), (&target, &target.tags))?;
         let series = if is_child { Series::Named([name.clone()].into()) } else { Series::All };
         Ok(RestoreMapping { source, target, series, columns, tags, child_prefix: prefix })

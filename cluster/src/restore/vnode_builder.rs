@@ -327,7 +327,7 @@ impl RestoringVnode {
                 stamp: Stamp::default(),
                 database: self.options.database,
                 epoch: self.vnode.epoch(),
-                operations: vec![Operation::DeleteKeys { suid, sids, keys, counted }],
+                operations: vec![Operation::DeleteKeys { suid, sids, keys, counted, second_keys: Vec::new() }],
             };
             let applied = self.vnode.applied().unwrap_or(INITIAL_POSITION);
             self.vnode.apply(Position { index: applied.index + 1, ..applied }, &entry)?;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use model::catalog::{Catalog, Database, Vgroup};
 use model::command::{Chunk, Operation, TableCreation, Target};
 use model::schema::RelationKind;
+use model::second_key::SecondKey;
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, Tables, WriteBatch};
 use model::{Name, Result, Sid, Suid, VgroupId, fail};
 
@@ -79,11 +80,12 @@ fn step_to_change(step: BatchStep) -> Result<Change> {
             let tables = if names.is_empty() { Tables::All } else { Tables::Named(into_strings(names)) };
             Change::DeleteRange { suid, tables, range }
         }
-        Operation::DeleteKeys { suid, sids, keys, .. } => Change::DeleteKeys {
+        Operation::DeleteKeys { suid, sids, keys, second_keys, .. } => Change::DeleteKeys {
             suid,
             ordinals: sids.into_iter().map(|sid| sid.0).collect(),
             names: into_strings(names),
             keys,
+            second_keys,
         },
         Operation::Watch(operation) => Change::Watch(operation),
         Operation::ReaderAck(_) | Operation::Cold(_) | Operation::SourcePosition(_) | Operation::Replication(_) => {
@@ -130,8 +132,8 @@ impl ShardRouter<'_> {
                     }
                 }
             }
-            Change::DeleteKeys { suid, ordinals, names, keys } => {
-                self.route_key_deletes(suid, &ordinals, &names, &keys)?
+            Change::DeleteKeys { suid, ordinals, names, keys, second_keys } => {
+                self.route_key_deletes(suid, &ordinals, &names, &keys, second_keys)?
             }
         }
         Ok(())
@@ -140,6 +142,24 @@ impl ShardRouter<'_> {
     fn vgroup_of(&self, name: &str) -> VgroupId {
         let hash = model::hash::table_hash(name);
         self.hash_ends[self.hash_ends.partition_point(|(end, _)| *end < hash)].1
+    }
+
+    /// Checks that each row of a table with a composite key has its second key. A vnode has no schema, and would merge
+    /// the others.
+    fn check_second_keys(&self, rows: &RowBatch) -> Result<()> {
+        let Some(table) = self.database.relations.get_by_suid(rows.suid) else { return Ok(()) };
+        if let Some(key) = table.second_key()
+            && rows.rows() > 0
+            && !rows.columns.iter().any(|given| given.id == key.id && given.values.null_count() == 0)
+        {
+            fail!(
+                NotNullViolation,
+                "null value in column \"{}\" of relation \"{}\" violates not-null constraint",
+                key.name,
+                table.name
+            );
+        }
+        Ok(())
     }
 
     fn push(&mut self, vgroup: VgroupId, operation: Operation, names: Vec<Name>) {
@@ -207,6 +227,7 @@ impl ShardRouter<'_> {
         if !covered {
             return Err(model::Error::internal("a row batch does not specify a table for every row"));
         }
+        self.check_second_keys(&rows)?;
         let single = self.is_single_series(rows.suid);
         let mut vgroups = Vec::with_capacity(rows.tables.len());
         for table in &rows.tables {
@@ -249,24 +270,33 @@ impl ShardRouter<'_> {
         self.steps_mut(vgroup).push(step);
     }
 
-    fn route_key_deletes(&mut self, suid: Suid, ordinals: &[u32], names: &[String], keys: &[i64]) -> Result<()> {
+    fn route_key_deletes(
+        &mut self,
+        suid: Suid,
+        ordinals: &[u32],
+        names: &[String],
+        keys: &[i64],
+        second_keys: Vec<SecondKey>,
+    ) -> Result<()> {
         if ordinals.len() != keys.len() {
             return Err(model::Error::internal("a delete does not specify a table for every row"));
         }
-        let mut cut: BTreeMap<VgroupId, (Vec<Sid>, Vec<i64>)> = BTreeMap::new();
+        let mut cut: BTreeMap<VgroupId, (Vec<Sid>, Vec<i64>, Vec<SecondKey>)> = BTreeMap::new();
+        let mut second_keys = second_keys.into_iter();
         let vgroups: Vec<VgroupId> = names.iter().map(|name| self.vgroup_of(name)).collect();
         for (ordinal, key) in ordinals.iter().zip(keys) {
             let vgroup = vgroups.get(*ordinal as usize).copied();
             let vgroup =
                 vgroup.ok_or_else(|| model::Error::internal("a delete has a table index that is out of range"))?;
-            let (sids, own) = cut.entry(vgroup).or_default();
+            let (sids, own, own_second_keys) = cut.entry(vgroup).or_default();
             sids.push(Sid(*ordinal));
             own.push(*key);
+            own_second_keys.extend(second_keys.next());
         }
-        for (vgroup, (sids, keys)) in cut {
+        for (vgroup, (sids, keys, second_keys)) in cut {
             self.push(
                 vgroup,
-                Operation::DeleteKeys { suid, sids, keys, counted: 0 },
+                Operation::DeleteKeys { suid, sids, keys, second_keys, counted: 0 },
                 names.iter().map(Name::from).collect(),
             );
         }

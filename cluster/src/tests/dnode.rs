@@ -268,7 +268,7 @@ async fn tables_are_created_and_dropped() {
     let delete = Change::DeleteRange { suid: meters.suid, tables: Tables::Named(vec!["a".to_owned()]), range };
     assert_eq!(write(&*plane, database, delete).await.expect("deleted").deleted, 2);
     let (ordinals, names, keys) = (vec![1, 1], vec!["a".to_owned(), "b".to_owned()], vec![START, START + 5]);
-    let delete = Change::DeleteKeys { suid: meters.suid, ordinals, names, keys };
+    let delete = Change::DeleteKeys { suid: meters.suid, ordinals, names, keys, second_keys: Vec::new() };
     assert_eq!(write(&*plane, database, delete).await.expect("deleted").deleted, 1);
     assert_eq!(read(&*plane, &meters).await.len(), 5);
 

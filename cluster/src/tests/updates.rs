@@ -55,7 +55,7 @@ async fn count(plane: &dyn DataPlane, relation: &Arc<Relation>) -> i64 {
 
 fn delete(relation: &Relation, keys: Vec<i64>) -> Change {
     let (suid, names) = (relation.suid, vec![relation.name.clone()]);
-    Change::DeleteKeys { suid, ordinals: vec![0; keys.len()], names, keys }
+    Change::DeleteKeys { suid, ordinals: vec![0; keys.len()], names, keys, second_keys: Vec::new() }
 }
 
 /// Writes new cells without checking that their rows exist, as leaders of older versions did.

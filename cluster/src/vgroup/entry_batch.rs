@@ -161,11 +161,13 @@ fn split_step(step: BatchStep, bytes_max: usize) -> Vec<BatchStep> {
                 .map(|tables| BatchStep::new(Operation::CreateTables { suid, tables, if_not_exists }, vec![]))
                 .into()
         }
-        Operation::DeleteKeys { suid, mut sids, mut keys, counted } if keys.len() > 1 => {
+        Operation::DeleteKeys { suid, mut sids, mut keys, mut second_keys, counted } if keys.len() > 1 => {
             let middle = keys.len() / 2;
-            let (late_sids, late_keys) = (sids.split_off(middle), keys.split_off(middle));
-            [(sids, keys), (late_sids, late_keys)]
-                .map(|(sids, keys)| BatchStep::new(Operation::DeleteKeys { suid, sids, keys, counted }, names.clone()))
+            let late = (sids.split_off(middle), keys.split_off(middle), second_keys.split_off(second_keys.len() / 2));
+            [(sids, keys, second_keys), late]
+                .map(|(sids, keys, second_keys)| {
+                    BatchStep::new(Operation::DeleteKeys { suid, sids, keys, second_keys, counted }, names.clone())
+                })
                 .into()
         }
         operation => return vec![BatchStep { operation, names, selection: picked }],
@@ -235,7 +237,9 @@ fn step_bytes(step: &BatchStep) -> usize {
         }
         Operation::CreateTables { tables, .. } => tables.iter().map(creation).sum(),
         Operation::DropTables { names, .. } => names.iter().map(|name| name.len() + 8).sum(),
-        Operation::DeleteKeys { keys, .. } => keys.len() * 12,
+        Operation::DeleteKeys { keys, second_keys, .. } => {
+            keys.len() * 12 + second_keys.iter().map(|key| key.bytes()).sum::<usize>()
+        }
         Operation::DropRelation { .. } | Operation::SetTags { .. } | Operation::DeleteRange { .. } => 64,
         Operation::ReaderAck(_)
         | Operation::SourcePosition(_)
@@ -345,7 +349,13 @@ pub(crate) mod tests {
 
     #[test]
     fn entry_batch_round_trips() {
-        let delete = Operation::DeleteKeys { suid: Suid(1), sids: vec![Sid(1)], keys: vec![5], counted: 0 };
+        let delete = Operation::DeleteKeys {
+            suid: Suid(1),
+            sids: vec![Sid(1)],
+            keys: vec![5],
+            counted: 0,
+            second_keys: Vec::new(),
+        };
         let names = vec!["a".into(), "b".into()];
         let steps = vec![step(10, 3), BatchStep::new(delete, names)];
         let stamp = Stamp { hlc: 0, origin: 0, writer: 1 << 70, seq: 9 };

@@ -124,7 +124,13 @@ mod tests {
     use super::*;
 
     fn delete(keys: &[i64]) -> Operation {
-        Operation::DeleteKeys { suid: Suid(7), sids: Vec::new(), keys: keys.to_vec(), counted: 0 }
+        Operation::DeleteKeys {
+            suid: Suid(7),
+            sids: Vec::new(),
+            keys: keys.to_vec(),
+            counted: 0,
+            second_keys: Vec::new(),
+        }
     }
 
     #[test]

@@ -146,10 +146,24 @@ fn resolve_step(
             let found = vnode.resolve_range(*suid, &tables, range.intersect(visible)).map_err(halt_to_error)?;
             Operation::DeleteRange { suid: *suid, sids: found.sids, range: *range, counted: found.counted }
         }
+        Operation::DeleteKeys { suid, sids, keys, second_keys, .. } if !second_keys.is_empty() => {
+            // A query has just found these rows, so they are not searched again to count them.
+            let tables = vnode.find_sids(*suid, &step.names);
+            let resolve =
+                |row: usize| Some((model::Sid(tables[sids[row].0 as usize]?), keys[row], second_keys[row].clone()));
+            let (sids, keys, second_keys): (Vec<_>, _, _) = (0..keys.len()).filter_map(resolve).collect();
+            Operation::DeleteKeys { suid: *suid, counted: sids.len() as u64, sids, keys, second_keys }
+        }
         Operation::DeleteKeys { suid, sids, keys, .. } => {
             let ordinals: Vec<u32> = sids.iter().map(|sid| sid.0).collect();
             let found = vnode.resolve_keys(*suid, &step.names, &ordinals, keys).map_err(halt_to_error)?;
-            Operation::DeleteKeys { suid: *suid, sids: found.sids, keys: found.keys, counted: found.counted }
+            Operation::DeleteKeys {
+                suid: *suid,
+                sids: found.sids,
+                keys: found.keys,
+                counted: found.counted,
+                second_keys: Vec::new(),
+            }
         }
         other @ (Operation::DropTables { .. }
         | Operation::DropRelation { .. }

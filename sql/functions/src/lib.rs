@@ -14,6 +14,7 @@ pub mod grid;
 mod normal_form;
 pub mod pg;
 pub mod portable;
+pub mod row_key;
 pub mod size_limit;
 pub mod streaming;
 pub mod strict;

@@ -291,7 +291,7 @@ impl FakeState {
                 }
             }
             Change::Watch(_) => panic!("this plane has no watchers"),
-            Change::DeleteKeys { suid, ordinals, names, keys } => {
+            Change::DeleteKeys { suid, ordinals, names, keys, .. } => {
                 for (row, key) in keys.iter().enumerate() {
                     let name = &names[ordinals.get(row).map_or(0, |at| *at as usize)];
                     if let Some(series) = self.series.get_mut(&(*suid, name.clone())) {

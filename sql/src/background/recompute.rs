@@ -431,7 +431,13 @@ impl Recomputer {
             }
             if !keys.is_empty() {
                 claim
-                    .write(Change::DeleteKeys { suid, ordinals: (0..keys.len() as u32).collect(), names, keys })
+                    .write(Change::DeleteKeys {
+                        suid,
+                        ordinals: (0..keys.len() as u32).collect(),
+                        names,
+                        keys,
+                        second_keys: Vec::new(),
+                    })
                     .await?;
             }
         }

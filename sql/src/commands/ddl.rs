@@ -2,6 +2,7 @@
 
 pub(crate) mod alter;
 pub(crate) mod column_types;
+mod composite_key;
 pub(crate) mod create_as;
 pub(crate) mod dump;
 mod lifetime;
@@ -160,6 +161,7 @@ pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if
 /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
 pub(super) async fn create_table(context: &mut StatementContext, mut create: CreateTable) -> Result<String> {
     objects::place_table(context, &mut create).await?;
+    composite_key::resolve(context, &mut create)?;
     let has_composite_key = create.constraints.iter().any(|constraint| constraint.is_composite);
     let tag = create_table_in(context, create, None).await?;
     if has_composite_key {
@@ -177,8 +179,8 @@ async fn create_table_in(
 ) -> Result<String> {
     let tag = if create.stable { "CREATE STABLE" } else { "CREATE TABLE" };
     let kind = relation_kind(context, &create)?;
-    reject_composite_key(context, &create)?;
-    let with_default = create.columns.iter().find(|column| column.default.is_some());
+
+    let with_default = create.columns.iter().find(|column| column.default.is_some() && !column.is_serial_key());
     if let (true, Some(column)) = (kind != RelationKind::Plain, with_default) {
         return Err(error!(
             FeatureNotSupported,
@@ -254,18 +256,6 @@ async fn create_relation(
         }
     }
     Ok(defined)
-}
-
-/// Rejects `CREATE TABLE t (ts TIMESTAMP, id INT PRIMARY KEY, …)` in a TDengine dialect, where it means the
-/// unsupported composite key `(ts, id)`. The PostgreSQL dialect accepts it, with `id` alone as the key.
-fn reject_composite_key(context: &StatementContext, create: &CreateTable) -> Result<()> {
-    let composite = create.starts_with_timestamp && create.primary_key == [1] && create.kind.is_none();
-    if composite && context.settings.snapshot().get("dialect") != Some("postgresql") {
-        return Err(error!(FeatureNotSupported, "a composite primary key of a time series is not supported")
-            .with_hint("Make the second key column a tag, so that each of its values gets its own child table")
-            .at(create.table.position));
-    }
-    Ok(())
 }
 
 /// Returns whether CREATE should be skipped because the table exists and IF NOT EXISTS was given. Fails if the

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use model::second_key::{SecondKey, SecondKeys};
 use model::write::{Keys, RowBatch};
 use model::{Name, Suid};
 
@@ -15,7 +16,7 @@ const TABLES_MAX: usize = 1 << 16;
 /// duplicates. The result is meaningless for plain tables, which are keyed by row id.
 #[derive(Default)]
 pub(crate) struct TimeOrderTracker {
-    last: HashMap<(Suid, Name), i64>,
+    last: HashMap<(Suid, Name), (i64, SecondKey)>,
     unordered: bool,
 }
 
@@ -36,8 +37,8 @@ impl TimeOrderTracker {
         if self.unordered || matches!(rows.keys, Keys::Assigned(_)) {
             return;
         }
-        let known = |table: &model::write::TableRef| self.last.get(&(rows.suid, table.name.clone())).copied();
-        let mut last: Vec<Option<i64>> = match self.last.is_empty() {
+        let known = |table: &model::write::TableRef| self.last.get(&(rows.suid, table.name.clone())).cloned();
+        let mut last: Vec<Option<(i64, SecondKey)>> = match self.last.is_empty() {
             true => vec![None; rows.tables.len()],
             false => rows.tables.iter().map(known).collect(),
         };
@@ -56,17 +57,15 @@ impl TimeOrderTracker {
 
 /// Returns whether each row is later than the previous row of its table. `last` holds the last timestamp of each table,
 /// and is updated.
-fn is_ascending(rows: &RowBatch, last: &mut [Option<i64>]) -> bool {
+fn is_ascending(rows: &RowBatch, last: &mut [Option<(i64, SecondKey)>]) -> bool {
     let Keys::Given(keys) = &rows.keys else { return true };
-    match (rows.ordinals.as_slice(), last, keys.as_slice()) {
-        (_, _, []) => true,
-        ([], [last, ..], [first, ..]) => {
-            let later = last.replace(keys[keys.len() - 1]) < Some(*first);
-            later && keys.is_sorted_by(|one, next| one < next)
-        }
-        (ordinals, last, _) => ordinals
-            .iter()
-            .zip(keys)
-            .all(|(table, key)| last.get_mut(*table as usize).is_some_and(|last| last.replace(*key) < Some(*key))),
+    let second_keys = SecondKeys::find(&rows.columns);
+    let mut advance = |row: usize| {
+        let next = Some((keys[row], second_keys.get(row).into_owned()));
+        last.get_mut(rows.table_of(row)).is_some_and(|last| std::mem::replace(last, next) < *last)
+    };
+    if rows.ordinals.is_empty() && keys.len() > 1 && keys.is_sorted_by(|one, next| one < next) {
+        return advance(0) && advance(keys.len() - 1);
     }
+    (0..keys.len()).all(advance)
 }

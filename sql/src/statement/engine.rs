@@ -28,6 +28,7 @@ pub struct Engine {
     /// The engine's start time, in milliseconds since the epoch.
     pub(crate) started_ms: i64,
     pub(crate) sequences: Arc<sequences::SequenceAllocator>,
+    pub(crate) serial_keys: super::serial_keys::SerialKeys,
     /// Locks on the rows of time series that sessions are about to change.
     pub(crate) row_locks: txn::row_locks::LockTable<i64>,
     /// Cached plans for frequently repeated query texts.
@@ -49,6 +50,7 @@ impl Engine {
             settings,
             started_ms: wall_clock_us() / 1000,
             row_locks: Default::default(),
+            serial_keys: Default::default(),
             plans: Default::default(),
             missing_privileges: Arc::default(),
         })

@@ -16,6 +16,7 @@ pub(crate) mod resolve;
 mod role;
 pub(crate) mod row_query;
 pub(crate) mod sequences;
+mod serial_keys;
 pub(crate) mod steps;
 pub(crate) mod stream_checks;
 pub(crate) mod temporary;

@@ -164,7 +164,7 @@ impl AggregateRequest {
     /// | `Sum` of integers | Decimal128 of [`SUM_DIGITS`] digits, NULL if there is no value |
     /// | `Sum` of floats | the sum and its rounding error, both Float64; NULL if there is no value |
     /// | `Min`, `Max` | the column's type, NULL if there is no value |
-    /// | `First`, `Last`, `LastRow` | the row's key as Int64, NULL if there is no row; then the value, of the column's type |
+    /// | `First`, `Last`, `LastRow` | the row's key as Int64, NULL if there is no row; then the value, of the column's type; with a composite key, then the encoded row key |
     ///
     /// # Panics
     ///
@@ -208,6 +208,9 @@ impl AggregateRequest {
                 Function::First | Function::Last | Function::LastRow => {
                     state("key", Arrow::Int64, true);
                     state("value", data_type.arrow(precision), true);
+                    if relation.second_key().is_some() {
+                        state("row_key", Arrow::Binary, true);
+                    }
                 }
             }
         }
@@ -215,7 +218,7 @@ impl AggregateRequest {
     }
 
     /// Returns, for each aggregate, the index in [`AggregateRequest::schema`] of the first column that holds its
-    /// partial result. An aggregate has one or two such columns.
+    /// partial result. An aggregate has up to three such columns.
     ///
     /// # Panics
     ///
@@ -226,7 +229,9 @@ impl AggregateRequest {
         let place = |one: &Aggregate| {
             let place = next;
             next += match one.function {
-                Function::First | Function::Last | Function::LastRow => 2,
+                Function::First | Function::Last | Function::LastRow => {
+                    2 + usize::from(self.rows.relation.second_key().is_some())
+                }
                 Function::Sum if self.data_type(*one).is_float() => 2,
                 _ => 1,
             };

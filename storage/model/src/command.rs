@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{ColumnId, DatabaseId, Sid, Suid, VgroupId};
 use crate::replication::pair::ReplicationOp;
+use crate::second_key::SecondKey;
 use crate::time::TimeRange;
 use crate::types::Value;
 use crate::write::{Effect, Keys, WriteColumn};
@@ -127,6 +128,8 @@ pub enum Operation {
         sids: Vec<Sid>,
         /// For each row to delete, its timestamp, or its row id in a plain table.
         keys: Vec<i64>,
+        /// The second key of each row. If it is empty, all rows with these timestamps are deleted.
+        second_keys: Vec<SecondKey>,
         /// The number of rows to delete that existed when the leader prepared this entry.
         counted: u64,
     },

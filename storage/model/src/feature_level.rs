@@ -118,6 +118,8 @@ levels! {
     SERIES_PAGES "0.4.0",
     /// Cold storage, with log entry format 8 and vnode metadata format 7. Also BACKUP TABLE and Kafka for a remote WAL.
     COLD_STORAGE "0.4.0",
+    /// Composite keys, with log entry format 9, run format 4 and vnode metadata format 8.
+    COMPOSITE_KEYS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

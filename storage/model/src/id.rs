@@ -73,4 +73,7 @@ impl ColumnId {
     /// The id of the column that identifies a row: the timestamp of a time series, or the hidden row id of a plain
     /// table.
     pub const KEY: Self = Self(0);
+
+    /// The id of the second column of a composite key.
+    pub const SECOND_KEY: Self = Self(u16::MAX);
 }

@@ -27,6 +27,7 @@ pub mod redundancy;
 pub mod replication;
 pub mod scan;
 pub mod schema;
+pub mod second_key;
 pub mod statements;
 pub mod stream;
 pub mod time;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::Name;
 use crate::error::Error;
 use crate::id::{ColumnId, DatabaseId, Suid, VgroupId};
+use crate::second_key::SecondKey;
 use crate::time::TimeRange;
 use crate::types::{DataType, Value};
 
@@ -77,6 +78,8 @@ pub enum Change {
         names: Vec<String>,
         /// For each row to delete, its timestamp, or its row id in a plain table.
         keys: Vec<i64>,
+        /// The second key of each row. If it is empty, all rows with these timestamps are deleted.
+        second_keys: Vec<SecondKey>,
     },
     /// Changes or checks a watcher. A fence applies to all later changes of the batch.
     Watch(crate::watch::WatchOp),
@@ -221,7 +224,9 @@ impl WriteBatch {
         let of = |change: &Change| match change {
             Change::Rows(rows) => rows.bytes(),
             Change::CreateTables { tables, .. } => tables.len() * 128,
-            Change::DeleteKeys { keys, .. } => keys.len() * 16,
+            Change::DeleteKeys { keys, second_keys, .. } => {
+                keys.len() * 16 + second_keys.iter().map(SecondKey::bytes).sum::<usize>()
+            }
             _ => 64,
         };
         self.changes.iter().map(of).sum()

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use model::command::{Operation, ReaderAck, SourcePosition, Stamp, TableCreation, Target};
 use model::replication::pair::ReplicationOp;
+use model::second_key::SecondKey;
 use model::time::TimeRange;
 use model::write::Keys;
 use model::{ColumnId, DataType, DatabaseId, Precision, Sid, Suid, Value};
@@ -37,6 +38,28 @@ pub(super) enum HeadOperation<C> {
     Replication(ReplicationOp),
     Watch(model::watch::WatchOp),
     Cold(model::cold::ColdOp),
+    DeleteCompositeKeys { suid: Suid, sids: Vec<Sid>, keys: Vec<i64>, second_keys: Vec<SecondKey>, counted: u64 },
+    CompositeReplication { operation: ReplicationOp, second_keys: Vec<SecondKey> },
+}
+
+/// Returns whether an operation deletes rows by their second keys.
+pub(super) fn deletes_second_keys(operation: &Operation) -> bool {
+    match operation {
+        Operation::DeleteKeys { second_keys, .. } => !second_keys.is_empty(),
+        Operation::Replication(ReplicationOp::Apply(page) | ReplicationOp::ApplyChecked { page, .. }) => {
+            page.deletes.iter().any(|delete| delete.second_key != SecondKey::Absent)
+        }
+        _ => false,
+    }
+}
+
+/// Returns the second key of each replicated delete.
+fn second_keys_mut(operation: &mut ReplicationOp) -> impl Iterator<Item = &mut SecondKey> {
+    let deletes = match operation {
+        ReplicationOp::Apply(page) | ReplicationOp::ApplyChecked { page, .. } => &mut page.deletes[..],
+        _ => &mut [],
+    };
+    deletes.iter_mut().map(|delete| &mut delete.second_key)
 }
 
 /// Describes a batch of written rows (a [`Chunk`](model::command::Chunk)) in the header of a log entry. The row data
@@ -205,7 +228,14 @@ impl<C> HeadOperation<C> {
             Operation::DropRelation { suid } => Self::DropRelation { suid },
             Operation::SetTags { suid, name, values } => Self::SetTags { suid, name, values },
             Operation::DeleteRange { suid, sids, range, counted } => Self::DeleteRange { suid, sids, range, counted },
-            Operation::DeleteKeys { suid, sids, keys, counted } => Self::DeleteKeys { suid, sids, keys, counted },
+            Operation::DeleteKeys { suid, sids, keys, second_keys, counted } if !second_keys.is_empty() => {
+                Self::DeleteCompositeKeys { suid, sids, keys, second_keys, counted }
+            }
+            Operation::DeleteKeys { suid, sids, keys, counted, .. } => Self::DeleteKeys { suid, sids, keys, counted },
+            Operation::Replication(mut pair) if deletes_second_keys(operation) => Self::CompositeReplication {
+                second_keys: second_keys_mut(&mut pair).map(std::mem::take).collect(),
+                operation: pair,
+            },
             Operation::ReaderAck(heard) => Self::ReaderAck(heard),
             Operation::SourcePosition(arrived) => Self::SourcePosition(arrived),
             Operation::Replication(pair) => Self::Replication(pair),
@@ -227,7 +257,20 @@ impl<C> HeadOperation<C> {
             Self::SetTags { suid, name, values } => Operation::SetTags { suid, name, values },
             Self::DeleteRange { suid, sids, range, counted } => Operation::DeleteRange { suid, sids, range, counted },
             Self::DeleteKeys { sids, keys, .. } if sids.len() != keys.len() => return None,
-            Self::DeleteKeys { suid, sids, keys, counted } => Operation::DeleteKeys { suid, sids, keys, counted },
+            Self::DeleteKeys { suid, sids, keys, counted } => {
+                Operation::DeleteKeys { suid, sids, keys, second_keys: Vec::new(), counted }
+            }
+            Self::DeleteCompositeKeys { suid, sids, keys, second_keys, counted } => {
+                let is_valid = sids.len() == keys.len() && second_keys.len() == keys.len();
+                is_valid.then_some(Operation::DeleteKeys { suid, sids, keys, second_keys, counted })?
+            }
+            Self::CompositeReplication { mut operation, second_keys } => {
+                let mut stored = second_keys.into_iter();
+                for second_key in second_keys_mut(&mut operation) {
+                    *second_key = stored.next()?;
+                }
+                Operation::Replication(operation)
+            }
             Self::ReaderAck(heard) => Operation::ReaderAck(heard),
             Self::SourcePosition(arrived) => Operation::SourcePosition(arrived),
             Self::Replication(pair) => Operation::Replication(pair),

@@ -31,8 +31,10 @@ use crate::Corrupt;
 use buffers::{BufferReader, BufferWriter};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format version of log entries. It is written only for entries that need it: those with `Cold`.
-const FORMAT: u8 = 8;
+/// The newest format version of log entries. It is written only for entries that need it: those with second keys.
+const FORMAT: u8 = 9;
+/// The format version for the operation `Cold`.
+const FORMAT_COLD: u8 = 8;
 /// The format version for the operation `Watch`.
 const FORMAT_WATCHED: u8 = 7;
 /// The format version for the replication operations `ApplyChecked`, `RaiseFloor` and `AcceptClockLead`.
@@ -70,6 +72,10 @@ impl<'a> Item<'a> {
     /// Returns the oldest format version that can represent this operation.
     fn format(&self) -> u8 {
         match self {
+            Self::Rows(rows) if rows.chunk.columns.iter().any(|column| column.id == model::ColumnId::SECOND_KEY) => {
+                FORMAT
+            }
+            Self::Other(operation) if head::deletes_second_keys(operation) => FORMAT,
             Self::Other(Operation::Replication(
                 ReplicationOp::Begin { .. }
                 | ReplicationOp::End(_)
@@ -78,7 +84,7 @@ impl<'a> Item<'a> {
             )) => FORMAT_PAIRED,
             Self::Other(Operation::Replication(_)) => FORMAT_CHECKED,
             Self::Other(Operation::Watch(_)) => FORMAT_WATCHED,
-            Self::Other(Operation::Cold(_)) => FORMAT,
+            Self::Other(Operation::Cold(_)) => FORMAT_COLD,
             Self::Other(operation) if operation.is_bookmark() => FORMAT_BOOKMARKED,
             _ => FORMAT_PLAIN,
         }

@@ -31,7 +31,13 @@ fn small_operations() -> Vec<Operation> {
         Operation::SetTags { suid, name: "d1".to_owned(), values: text },
         Operation::DeleteRange { suid, sids: Some(vec![Sid(1), Sid(u32::MAX)]), range, counted: 3 },
         Operation::DeleteRange { suid, sids: None, range, counted: 0 },
-        Operation::DeleteKeys { suid, sids: vec![Sid(1), Sid(2)], keys: vec![i64::MIN, 5], counted: 2 },
+        Operation::DeleteKeys {
+            suid,
+            sids: vec![Sid(1), Sid(2)],
+            keys: vec![i64::MIN, 5],
+            counted: 2,
+            second_keys: Vec::new(),
+        },
     ]
 }
 

@@ -133,8 +133,11 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
     tombstones.sort_unstable_by_key(|(suid, _)| *suid);
     writeln!(out, "tombstones {}", tombstones.iter().map(|(_, of)| of.len()).sum::<usize>())?;
     for (suid, of) in tombstones {
-        for (whose, range, version) in of.list() {
-            let whose = whose.map_or("every series".to_owned(), |sid| format!("s{sid}"));
+        for (whose, range, version, second_key) in of.list() {
+            let mut whose = whose.map_or("every series".to_owned(), |sid| format!("s{sid}"));
+            if second_key != model::second_key::SecondKey::Absent {
+                whose += &format!(" {second_key:?}");
+            }
             writeln!(out, "  {suid} {whose} {}..={} before version {version}", range.min, range.max)?;
         }
     }

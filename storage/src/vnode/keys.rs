@@ -1,14 +1,14 @@
 //! The keys of the data and meta spaces. Numbers are big-endian, so that keys sort as their values do.
 //!
 //! ```text
-//! data = bucket i32 | run u32 | kind u8 | suid u32 | sid u32 | last key i64 | chunk u16
+//! data = bucket i32 | run u32 | kind u8 | suid u32 | sid u32 | last key i64 | [0xffff, part u32] | chunk u16
 //!   kind 0 chunk, 1 block header, 2 run header, 3 series of the run (keys of the last two end after the kind)
 //! meta = letter | rest
 //!   F format   A counters   S series (sid)   D dropped relation (suid)   P row ids of a plain table (suid)
 //!   G relation with dropped tables (suid)   K inherited runs   L bookmarks   N aliases
 //!   T tombstones (suid)   R outcome (writer, seq)   W low watermark of a writer (writer)
 //!   V history of a table (name)   Y active-active replication state
-//!   B open upload to cold storage   C cold run (id)
+//!   B open upload to cold storage   C cold run (id)   U tombstones of composite keys (suid)
 //! ```
 //!
 //! Signed numbers have their sign bit flipped. A block is keyed by its last row, so that one seek finds the first block
@@ -35,12 +35,17 @@ pub(crate) const KIND_SERIES: u8 = 3;
 /// The length of the key prefix that holds bucket, run and kind.
 const PREFIX_BYTES: usize = 9;
 
+/// Precedes a part other than 0, and sorts after the chunk numbers of part 0.
+const PART_MARKER: [u8; 2] = [0xff; 2];
+
 /// Identifies a block within a run by the relation, series and key of its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BlockId {
     pub(crate) suid: Suid,
     pub(crate) sid: u32,
     pub(crate) key: i64,
+    /// The number of earlier blocks that end with the same key, which only a composite key makes possible.
+    pub(crate) part: u32,
 }
 
 impl BlockId {
@@ -49,20 +54,21 @@ impl BlockId {
 
     /// Returns the smallest possible id of a relation's blocks.
     pub(crate) const fn first_of(suid: Suid) -> Self {
-        Self { suid, sid: 0, key: i64::MIN }
+        Self { suid, sid: 0, key: i64::MIN, part: 0 }
     }
 
     /// Returns the largest possible id of a relation's blocks.
     pub(crate) const fn last_of(suid: Suid) -> Self {
-        Self { suid, sid: u32::MAX, key: i64::MAX }
+        Self { suid, sid: u32::MAX, key: i64::MAX, part: u32::MAX }
     }
 
     /// Returns the smallest block id of the same relation that sorts after this one, or `None` if this is the largest
     /// possible.
     pub(crate) fn successor(self) -> Option<Self> {
-        match self.key.checked_add(1) {
-            Some(key) => Some(Self { key, ..self }),
-            None => Some(Self { sid: self.sid.checked_add(1)?, key: i64::MIN, ..self }),
+        match (self.part.checked_add(1), self.key.checked_add(1)) {
+            (Some(part), _) => Some(Self { part, ..self }),
+            (None, Some(key)) => Some(Self { key, part: 0, ..self }),
+            (None, None) => Some(Self { sid: self.sid.checked_add(1)?, ..Self::first_of(self.suid) }),
         }
     }
 }
@@ -132,6 +138,9 @@ fn block_key(bucket: i32, run: u32, kind: u8, block: BlockId) -> Vec<u8> {
     key.extend_from_slice(&block.suid.0.to_be_bytes());
     key.extend_from_slice(&block.sid.to_be_bytes());
     key.extend_from_slice(&((block.key as u64) ^ (1 << 63)).to_be_bytes());
+    if block.part > 0 {
+        key.extend(PART_MARKER.into_iter().chain(block.part.to_be_bytes()));
+    }
     key
 }
 
@@ -166,7 +175,8 @@ pub(crate) fn parse_kind(key: &[u8]) -> Option<u8> {
 pub(crate) fn parse_block(key: &[u8]) -> Option<BlockId> {
     let rest = key.get(PREFIX_BYTES..)?;
     let last = u64::from_be_bytes(rest.get(8..16)?.try_into().ok()?) ^ (1 << 63);
-    Some(BlockId { suid: Suid(be32(rest)?), sid: be32(rest.get(4..)?)?, key: last as i64 })
+    let part = rest[16..].strip_prefix(&PART_MARKER).map_or(Some(0), be32)?;
+    Some(BlockId { suid: Suid(be32(rest)?), sid: be32(rest.get(4..)?)?, key: last as i64, part })
 }
 
 /// Builds a key of the vnode's metadata. `letter` is the record type (such as `S` for a series), and `rest` identifies
@@ -184,7 +194,7 @@ mod tests {
 
     #[test]
     fn keys_sort_as_their_parts_do() {
-        let block = |sid, key| BlockId { suid: Suid(7), sid, key };
+        let block = |sid, key| BlockId { suid: Suid(7), sid, key, part: 0 };
         let keys = [
             chunk_key(PLAIN_BUCKET, 1, block(0, 0), 0),
             chunk_key(-1, 9, block(0, 0), 0),

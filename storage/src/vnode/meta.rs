@@ -24,8 +24,10 @@ use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
 use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format version of vnode metadata. It is written only for vnodes with cold runs (record types `B` and `C`).
-const FORMAT: u32 = 7;
+/// The newest format version of vnode metadata, for vnodes with tombstones of composite keys (record type `U`).
+const FORMAT: u32 = 8;
+/// The metadata format version of vnodes with cold runs (record types `B` and `C`).
+const FORMAT_COLD: u32 = 7;
 /// The metadata format version of vnodes with pages of series (record types `H`, `I`, `J` and `Z`).
 const FORMAT_PAGED: u32 = 6;
 
@@ -141,6 +143,7 @@ pub(crate) fn take_changes(state: &mut State, paging_threshold: Option<usize>) -
             !state.watchers.is_empty(),
             state.series.is_paged,
             !state.cold.is_empty(),
+            state.all_tombstones().any(|(_, tombstones)| !tombstones.composite_keys.is_empty()),
         ),
         counters: counters(state),
     }
@@ -165,6 +168,8 @@ impl Changes {
         }
         for (suid, tombstones) in self.tombstones {
             put_or_delete(&mut batch, b'T', &suid.0.to_be_bytes(), tombstones.as_deref());
+            let composite = tombstones.as_ref().map(|all| &all.composite_keys).filter(|keys| !keys.is_empty());
+            put_or_delete(&mut batch, b'U', &suid.0.to_be_bytes(), composite);
         }
         for (suid, next) in self.row_ids {
             put_or_delete(&mut batch, b'P', &suid.0.to_be_bytes(), next.as_ref());
@@ -174,7 +179,13 @@ impl Changes {
         if let Some(cold) = &self.cold {
             cold.encode(&mut batch);
         }
-        if changed || self.cold.is_some() || self.bookmarks.is_some() || self.watchers.is_some() || !pages.is_empty() {
+        if changed
+            || self.format == FORMAT
+            || self.cold.is_some()
+            || self.bookmarks.is_some()
+            || self.watchers.is_some()
+            || !pages.is_empty()
+        {
             put_identity(&mut batch, options, self.format);
         }
         if let Some(watchers) = &self.watchers {
@@ -201,9 +212,10 @@ pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, format
 }
 
 /// Returns the lowest format version that holds bookmarks and these records.
-const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool, is_cold: bool) -> u32 {
+const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool, is_cold: bool, is_composite: bool) -> u32 {
     match (is_paired, is_watched) {
-        _ if is_cold => FORMAT,
+        _ if is_composite => FORMAT,
+        _ if is_cold => FORMAT_COLD,
         _ if is_paged => FORMAT_PAGED,
         (_, true) => FORMAT_WATCHED,
         (true, false) => FORMAT_PAIRED,
@@ -214,7 +226,8 @@ const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool, is_col
 /// Returns the lowest format version that holds bookmarks and the records in `store`.
 pub(crate) fn find_format(store: &dyn BlockStore) -> Result<u32, Halt> {
     let has = |key: &[u8]| store.get_meta(key).map(|value| value.is_some());
-    Ok(choose_format(has(b"Y")?, has(b"X")?, has(b"H")?, has(b"B")?))
+    let is_composite = store.get_meta(b"F")?.is_some_and(|identity| identity.starts_with(&FORMAT.to_le_bytes()));
+    Ok(choose_format(has(b"Y")?, has(b"X")?, has(b"H")?, has(b"B")?, is_composite))
 }
 
 /// Sets a metadata key, or deletes it if `value` is `None`.
@@ -354,7 +367,8 @@ pub(crate) fn split_batch(
                 put_or_delete(&mut batch, b'L', &[], Some(&bookmarks));
                 format = format.max(FORMAT_BOOKMARKED);
             }
-            Some(b'B') => format = FORMAT,
+            Some(b'B') => format = FORMAT_COLD,
+            Some(b'U') => format = FORMAT,
             Some(b'H') => format = format.max(FORMAT_PAGED),
             Some(b'I') => {
                 if let Some(identities) = store.get_meta(&identities_key(key))? {
@@ -426,7 +440,7 @@ fn remap_suids(
         match key.split_first() {
             Some((b'N', _)) => aliases = decode(place, key, value)?,
             Some((b'D' | b'R' | b'W', _)) => batch.delete(key.to_vec()),
-            Some((letter @ (b'G' | b'P' | b'T'), suid)) => {
+            Some((letter @ (b'G' | b'P' | b'T' | b'U'), suid)) => {
                 batch.delete(key.to_vec());
                 if let Some(new) = suids.get(&Suid(u32::from_be_bytes(fixed_bytes(place, suid)?))) {
                     moved.put(keys::meta(*letter, &new.0.to_be_bytes()), value.to_vec());
@@ -521,9 +535,10 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
         b'P' => {
             state.row_ids.insert(suid()?, decode(place, key, value)?);
         }
-        b'T' => {
-            let tombstones: Tombstones = decode(place, key, value)?;
-            state.load_tombstones(suid()?, tombstones);
+        b'T' => state.load_tombstones(suid()?, decode(place, key, value)?),
+        b'U' => {
+            let keys = decode(place, key, value)?;
+            state.change_tombstones(suid()?, |tombstones| tombstones.composite_keys = keys);
         }
         b'R' => {
             let rest: [u8; 24] = fixed_bytes(place, rest)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::TimeRange;
+use model::second_key::SecondKey;
 use serde::{Deserialize, Serialize};
 
 /// The tombstones of one relation. A tombstone hides the rows whose version is older than its own.
@@ -14,23 +15,30 @@ pub(crate) struct Tombstones {
     series: BTreeMap<u32, Vec<(TimeRange, u64)>>,
     /// Deletes of single rows: maps a row's series id and key to the version of the delete.
     keys: BTreeMap<(u32, i64), u64>,
+    /// The same for rows with a composite key. The metadata has them in a record of their own.
+    #[serde(skip)]
+    pub(super) composite_keys: BTreeMap<(u32, i64), BTreeMap<SecondKey, u64>>,
 }
 
 impl Tombstones {
     /// Returns whether there are no tombstones.
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.series.is_empty() && self.keys.is_empty()
+        self.all.is_empty() && self.series.is_empty() && self.keys.is_empty() && self.composite_keys.is_empty()
     }
 
     /// Returns the number of tombstones.
     pub(crate) fn len(&self) -> usize {
-        self.all.len() + self.series.values().map(Vec::len).sum::<usize>() + self.keys.len()
+        self.all.len()
+            + self.series.values().map(Vec::len).sum::<usize>()
+            + self.keys.len()
+            + self.composite_keys.values().map(BTreeMap::len).sum::<usize>()
     }
 
     /// Returns the number of tombstones that are newer than `version`.
     pub(crate) fn count_above(&self, version: u64) -> usize {
         let ranges = self.all.iter().chain(self.series.values().flatten()).map(|(_, at)| at);
-        ranges.chain(self.keys.values()).filter(|at| **at > version).count()
+        let rows = self.keys.values().chain(self.composite_keys.values().flat_map(BTreeMap::values));
+        ranges.chain(rows).filter(|at| **at > version).count()
     }
 
     /// Adds a tombstone with `version` for the time `range`. It applies to the series `sids`, or to all for `None`. It
@@ -47,17 +55,25 @@ impl Tombstones {
         }
     }
 
-    /// Adds a tombstone for a single row.
-    pub(crate) fn delete_key(&mut self, sid: u32, key: i64, version: u64) {
-        self.keys.entry((sid, key)).and_modify(|at| *at = version.max(*at)).or_insert(version);
+    /// Adds a tombstone for a single row. Without a second key, it hides all rows with this timestamp.
+    pub(crate) fn delete_key(&mut self, sid: u32, key: i64, second_key: SecondKey, version: u64) {
+        let known = match second_key {
+            SecondKey::Absent => self.keys.entry((sid, key)).or_default(),
+            present => self.composite_keys.entry((sid, key)).or_default().entry(present).or_default(),
+        };
+        *known = version.max(*known);
     }
 
     /// Returns whether a tombstone hides this version of a row.
-    pub(crate) fn hides(&self, sid: u32, key: i64, version: u64) -> bool {
+    pub(crate) fn hides(&self, sid: u32, key: i64, second_key: SecondKey<&str>, version: u64) -> bool {
         let hit = |list: &[(TimeRange, u64)]| list.iter().any(|(range, at)| version < *at && range.contains(key));
         hit(&self.all)
             || self.series.get(&sid).is_some_and(|list| hit(list))
             || self.keys.get(&(sid, key)).is_some_and(|at| version < *at)
+            || self
+                .composite_keys
+                .get(&(sid, key))
+                .is_some_and(|rows| rows.get(&second_key.into_owned()) > Some(&version))
     }
 
     /// Returns whether some tombstone may delete any of a set of rows, such as a block. The set is described by its
@@ -70,6 +86,10 @@ impl Tombstones {
                 .keys
                 .range((first, range.min)..=(last, range.max))
                 .any(|((_, key), at)| version < *at && range.contains(*key))
+            || self
+                .composite_keys
+                .range((first, range.min)..=(last, range.max))
+                .any(|((_, key), rows)| range.contains(*key) && rows.values().any(|at| version < *at))
     }
 
     /// Returns whether one tombstone deletes a whole set of rows, such as a block. The set is described by its series
@@ -91,15 +111,27 @@ impl Tombstones {
             !list.is_empty()
         });
         self.keys.retain(|(sid, key), at| keep((*sid, *sid), TimeRange { min: *key, max: *key }, *at));
+        self.composite_keys.retain(|(sid, key), rows| {
+            rows.retain(|_, at| keep((*sid, *sid), TimeRange { min: *key, max: *key }, *at));
+            !rows.is_empty()
+        });
     }
 
-    /// Returns every tombstone as its sid (`None` for all series), its time range, and its version.
-    pub(crate) fn list(&self) -> Vec<(Option<u32>, TimeRange, u64)> {
+    /// Returns every tombstone as its sid (`None` for all series), its time range, its version and its second key.
+    pub(crate) fn list(&self) -> Vec<(Option<u32>, TimeRange, u64, SecondKey<&str>)> {
         let all = self.all.iter().map(|(range, at)| (None, *range, *at));
         let series =
             self.series.iter().flat_map(|(sid, list)| list.iter().map(|(range, at)| (Some(*sid), *range, *at)));
         let keys = self.keys.iter().map(|((sid, key), at)| (Some(*sid), TimeRange { min: *key, max: *key }, *at));
-        all.chain(series).chain(keys).collect()
+        let composite = self.composite_keys.iter().flat_map(|((sid, key), rows)| {
+            rows.iter()
+                .map(|(second_key, at)| (Some(*sid), TimeRange { min: *key, max: *key }, *at, second_key.borrowed()))
+        });
+        all.chain(series)
+            .chain(keys)
+            .map(|(sid, range, at)| (sid, range, at, SecondKey::Absent))
+            .chain(composite)
+            .collect()
     }
 
     /// Returns a copy with only the tombstones whose version is at most `clock`.
@@ -118,10 +150,10 @@ mod tests {
     fn a_delete_hides_older_versions_only() {
         let mut tombstones = Tombstones::default();
         tombstones.delete_range(Some(&[3]), TimeRange { min: 10, max: 20 }, 5, 5);
-        tombstones.delete_key(4, 7, 6);
-        assert!(tombstones.hides(3, 10, 4) && !tombstones.hides(3, 10, 5));
-        assert!(!tombstones.hides(3, 21, 4) && !tombstones.hides(2, 10, 4));
-        assert!(tombstones.hides(4, 7, 5) && !tombstones.hides(4, 8, 5));
+        tombstones.delete_key(4, 7, SecondKey::Absent, 6);
+        assert!(tombstones.hides(3, 10, SecondKey::Absent, 4) && !tombstones.hides(3, 10, SecondKey::Absent, 5));
+        assert!(!tombstones.hides(3, 21, SecondKey::Absent, 4) && !tombstones.hides(2, 10, SecondKey::Absent, 4));
+        assert!(tombstones.hides(4, 7, SecondKey::Absent, 5) && !tombstones.hides(4, 8, SecondKey::Absent, 5));
         assert!(tombstones.may_hide_any((0, 9), TimeRange { min: 20, max: 30 }, 1));
         assert!(!tombstones.may_hide_any((0, 2), TimeRange::ALL, 1));
         assert_eq!(tombstones.up_to_version(5).len(), 1);
@@ -132,6 +164,6 @@ mod tests {
         tombstones.delete_range(None, TimeRange::ALL, 9, 9);
         tombstones.delete_range(None, TimeRange::ALL, 10, 10);
         assert_eq!(tombstones.len(), 3);
-        assert!(tombstones.hides(99, i64::MAX, 9));
+        assert!(tombstones.hides(99, i64::MAX, SecondKey::Absent, 9));
     }
 }

@@ -255,6 +255,9 @@ pub(super) fn map_by_name(own: &Relation, theirs: &Relation) -> Result<RelationM
         }
         (own, theirs) if own != theirs => "it is a different kind of table on the source",
         _ if own.columns[0].name != theirs.columns[0].name => "its first column has a different name on the source",
+        _ if own.second_key().map(|key| &key.name) != theirs.second_key().map(|key| &key.name) => {
+            "its composite key differs from that on the source"
+        }
         _ => return Ok(RelationMapping { local: own.suid, ..RelationMapping::default() }),
     };
     Err(conflict_error(&own.name, why))

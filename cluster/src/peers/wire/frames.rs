@@ -18,6 +18,7 @@ use arrow::ipc::writer::StreamWriter;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::{self, Stream, StreamExt};
 use model::scan::{RowStream, ScanRequest};
+use model::second_key::SecondKey;
 use model::write::{Change, Keys, NewTable, Overlay, RowBatch, TableRef, Tables, WriteColumn};
 use model::{ColumnId, DataType, Error, Result, Suid, TimeRange, Value, VgroupId};
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,7 @@ enum PackedChange {
     SetTags { suid: Suid, name: String, values: Vec<(ColumnId, Value)> },
     DeleteRange { suid: Suid, tables: Tables, range: TimeRange },
     DeleteKeys { suid: Suid, ordinals: Vec<u32>, names: Vec<String>, keys: Vec<i64> },
+    DeleteCompositeKeys(Suid, Vec<u32>, Vec<String>, Vec<i64>, Vec<SecondKey>),
 }
 
 /// The columns of a row batch in serializable form. `headers` has each column's id, its type, and whether its values in
@@ -106,7 +108,12 @@ fn pack_change(change: &Change) -> io::Result<PackedChange> {
         Change::DropRelation { suid } => PackedChange::DropRelation { suid },
         Change::SetTags { suid, name, values } => PackedChange::SetTags { suid, name, values },
         Change::DeleteRange { suid, tables, range } => PackedChange::DeleteRange { suid, tables, range },
-        Change::DeleteKeys { suid, ordinals, names, keys } => PackedChange::DeleteKeys { suid, ordinals, names, keys },
+        Change::DeleteKeys { suid, ordinals, names, keys, second_keys } if !second_keys.is_empty() => {
+            PackedChange::DeleteCompositeKeys(suid, ordinals, names, keys, second_keys)
+        }
+        Change::DeleteKeys { suid, ordinals, names, keys, .. } => {
+            PackedChange::DeleteKeys { suid, ordinals, names, keys }
+        }
     })
 }
 
@@ -123,7 +130,12 @@ fn unpack_change(change: PackedChange) -> io::Result<Change> {
         PackedChange::DropRelation { suid } => Change::DropRelation { suid },
         PackedChange::SetTags { suid, name, values } => Change::SetTags { suid, name, values },
         PackedChange::DeleteRange { suid, tables, range } => Change::DeleteRange { suid, tables, range },
-        PackedChange::DeleteKeys { suid, ordinals, names, keys } => Change::DeleteKeys { suid, ordinals, names, keys },
+        PackedChange::DeleteKeys { suid, ordinals, names, keys } => {
+            Change::DeleteKeys { suid, ordinals, names, keys, second_keys: Vec::new() }
+        }
+        PackedChange::DeleteCompositeKeys(suid, ordinals, names, keys, second_keys) => {
+            Change::DeleteKeys { suid, ordinals, names, keys, second_keys }
+        }
     })
 }
 

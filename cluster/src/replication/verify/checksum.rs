@@ -195,19 +195,26 @@ impl<'a> ChecksumReader<'a> {
 
     async fn scan_rows(&self, probe: &RowProbe) -> Result<ChecksumPage> {
         let (mut checksums, mut bytes, width) = (Checksums::new(), 0, probe.width.max(1));
+        let mut stopped_at: Option<(String, i64)> = None;
         for (vgroup, request) in self.row_scans(self.relation(&probe.relation)?, &probe.tables, probe.range) {
             let mut batches = self.manager.router.scan(vgroup, request).await?;
             while let Some(batch) = batches.try_next().await? {
-                let rows: Vec<((&str, i64), u64)> = row_keys(&batch).zip(hash_rows(&batch, 1)).collect();
+                // The next page starts after a timestamp, which has several rows if the key is composite.
+                let is_in_page =
+                    |row: &(&str, i64)| stopped_at.as_ref().is_none_or(|(table, key)| *row == (table.as_str(), *key));
+                let rows: Vec<_> = row_keys(&batch).take_while(is_in_page).zip(hash_rows(&batch, 1)).collect();
                 let bucket = |key: i64| key.div_euclid(width);
                 for run in rows.chunk_by(|(a, _), (b, _)| a.0 == b.0 && bucket(a.1) == bucket(b.1)) {
                     let ((table, key), _) = run[0];
                     let checksum = checksums.entry((table.to_owned(), bucket(key))).or_default();
                     run.iter().for_each(|(_, hash)| checksum.add(Checksum::from_row_hash(*hash)));
                 }
+                if rows.len() < batch.num_rows() {
+                    return Ok(ChecksumPage { checksums, stopped_at });
+                }
                 bytes += cell_bytes(&batch);
                 if let Some(((table, key), _)) = rows.last().filter(|_| bytes > SCAN_BYTES_MAX) {
-                    return Ok(ChecksumPage { checksums, stopped_at: Some(((*table).to_owned(), *key)) });
+                    stopped_at = Some(((*table).to_owned(), *key));
                 }
                 tokio::task::yield_now().await;
             }
@@ -231,7 +238,8 @@ fn hash_definition(relation: &Relation) -> u64 {
     let hash = |seed: u64, column: &Column| {
         hash_bytes(hash_bytes(seed, column.name.as_bytes()), &crate::codec::encode(&column.data_type))
     };
-    let columns = relation.columns.iter().map(|column| hash(1, column));
+    let columns =
+        relation.columns.iter().map(|column| hash(if column.id == ColumnId::SECOND_KEY { 3 } else { 1 }, column));
     columns.chain(relation.tags.iter().map(|tag| hash(2, tag))).fold(relation.kind as u64, u64::wrapping_add)
 }
 

@@ -220,7 +220,12 @@ impl ReplicaVerifier<'_> {
         match probe {
             ChecksumProbe::Definitions => self.repair_definitions(different).await?,
             ChecksumProbe::Children(shape, _) | ChecksumProbe::Rows(RowProbe { relation: shape, .. }) => {
-                for (party, repair) in self.plan_repairs(shape, different, matches!(probe, ChecksumProbe::Rows(_)))? {
+                let repairs = self.plan_repairs(shape, different, matches!(probe, ChecksumProbe::Rows(_)))?;
+                for (step, (party, repair)) in repairs.into_iter().enumerate() {
+                    if step > 0 {
+                        // Both steps may concern one timestamp, so the first must have arrived.
+                        self.comparison.recheck(probe, different).await?;
+                    }
                     self.comparison.0[party].request::<()>(DatabaseRequest::Repair(shape.clone(), repair)).await?;
                 }
             }
@@ -259,7 +264,14 @@ impl ReplicaVerifier<'_> {
             };
             (party, repair)
         };
-        let steps = [(winner, winning, true), (loser, extra, copies_extra)];
+        let mut steps = [(winner, winning, true), (loser, extra, copies_extra)];
+        if of_rows && relation.second_key().is_some() {
+            // The loser may have extra rows at a timestamp that the winner has too.
+            steps[1].1 = different.keys().filter(|bucket| different[*bucket][loser].is_some()).cloned().collect();
+            if !copies_extra {
+                steps.reverse();
+            }
+        }
         Ok(steps.into_iter().filter(|step| !step.1.is_empty()).map(repair).collect())
     }
 

@@ -71,7 +71,7 @@ impl RepairWrite {
                     );
                 }
                 let (names, ordinals, keys) = index_tables(rows.iter().map(|(table, key)| (table.as_str(), *key)));
-                let changes = vec![Change::DeleteKeys { suid, ordinals, names, keys }];
+                let changes = vec![Change::DeleteKeys { suid, ordinals, names, keys, second_keys: Vec::new() }];
                 contents.manager.router.execute_write(WriteBatch { database, changes }).await?.total().map(drop)
             }
         }

@@ -114,9 +114,13 @@ impl Transaction {
             (LockMode::Shared, true) => return Ok(()),
             (LockMode::Shared, false) => self.put(None, REFERENCE, key),
             (_, true) => self.put(None, KEY, key),
-            (_, false) => {
-                Change::DeleteKeys { suid, ordinals: vec![0; keys.len()], names: vec![BOOK.to_owned()], keys }
-            }
+            (_, false) => Change::DeleteKeys {
+                suid,
+                ordinals: vec![0; keys.len()],
+                names: vec![BOOK.to_owned()],
+                keys,
+                second_keys: Vec::new(),
+            },
         };
         self.commit(vec![change], true).await
     }

@@ -58,6 +58,16 @@ impl SelectionKind {
         matches!(self, Self::AtMax | Self::AtMin)
     }
 
+    /// Returns the argument that chooses the row, unless the timestamp does: the value, or else a composite row key.
+    fn find_compared_argument(self, arguments: &[FieldRef]) -> Option<usize> {
+        let last = arguments.len() - 1;
+        if self.compares_values() {
+            Some(1)
+        } else {
+            (*arguments[last].data_type() == DataType::Binary).then_some(last)
+        }
+    }
+
     const fn argument_count(self) -> usize {
         if matches!(self, Self::First | Self::Last | Self::LastRow) { 2 } else { 3 }
     }
@@ -109,7 +119,7 @@ impl AggregateUDFImpl for SelectionFunction {
 
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let key = args[args.len() - 1].data_type();
-        if !matches!(key, DataType::Timestamp(..) | DataType::Int64) {
+        if !matches!(key, DataType::Timestamp(..) | DataType::Int64 | DataType::Binary) {
             let error =
                 error!(UndefinedFunction, "{} requires a TIMESTAMP column to order rows by, not {key}", self.name());
             return Err(to_datafusion(error));
@@ -125,9 +135,11 @@ impl AggregateUDFImpl for SelectionFunction {
             Arc::new(Field::new(format_state_name(args.name, name), data_type.clone(), true))
         };
         let mut fields = vec![field("key", &DataType::Int64), field("result", args.return_type())];
-        if self.kind.compares_values() {
-            fields.push(field("value", args.input_fields[1].data_type()));
-        }
+        fields.extend(
+            self.kind
+                .find_compared_argument(args.input_fields)
+                .map(|at| field("value", args.input_fields[at].data_type())),
+        );
         Ok(fields)
     }
 
@@ -146,8 +158,9 @@ impl AggregateUDFImpl for SelectionFunction {
 
 impl SelectionFunction {
     fn new_accumulator(&self, args: &AccumulatorArgs) -> SelectionAccumulator {
-        let value = args.expr_fields.get(1).map_or(DataType::Null, |field| field.data_type().clone());
-        SelectionAccumulator::new(self.kind, args.return_type().clone(), value)
+        let compared = self.kind.find_compared_argument(args.expr_fields);
+        let value = compared.map_or(DataType::Null, |at| args.expr_fields[at].data_type().clone());
+        SelectionAccumulator { compared, ..SelectionAccumulator::new(self.kind, args.return_type().clone(), value) }
     }
 }
 
@@ -165,6 +178,8 @@ const EXCESS_BYTES_MAX: usize = 4 << 20;
 /// output, or when the kept arrays use too much memory.
 struct SelectionAccumulator {
     kind: SelectionKind,
+    /// The index of the argument that `values` holds.
+    compared: Option<usize>,
     result: DataType,
     value: DataType,
     keys: Vec<i64>,
@@ -189,13 +204,14 @@ impl std::fmt::Debug for SelectionAccumulator {
 impl SelectionAccumulator {
     fn new(kind: SelectionKind, result: DataType, value: DataType) -> Self {
         let (keys, places, arrays, values) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        Self { kind, result, value, keys, positions: places, arrays, bytes: 0, compacted_bytes: 0, values }
+        let compared = kind.compares_values().then_some(1);
+        Self { kind, compared, result, value, keys, positions: places, arrays, bytes: 0, compacted_bytes: 0, values }
     }
 
     fn resize(&mut self, total: usize) {
         self.keys.resize(total, 0);
         self.positions.resize(total, (NO_ROW, 0));
-        if self.kind.compares_values() {
+        if self.compared.is_some() {
             self.values.resize(total, ScalarValue::Null);
         }
     }
@@ -214,7 +230,7 @@ impl SelectionAccumulator {
         keep: &dyn Fn(usize) -> bool,
     ) -> Result<()> {
         let rows = (0..groups.len()).filter(|row| keys.is_valid(*row) && keep(*row));
-        let used = if self.kind.compares_values() {
+        let used = if self.compared.is_some() {
             self.select_by_value(values, keys, groups, rows)?
         } else {
             let oldest = matches!(self.kind, SelectionKind::First | SelectionKind::AtFirst);
@@ -252,7 +268,7 @@ impl SelectionAccumulator {
         groups: &[usize],
         rows: impl Iterator<Item = usize>,
     ) -> Result<bool> {
-        let greatest = self.kind == SelectionKind::AtMax;
+        let greatest = !matches!(self.kind, SelectionKind::AtMin | SelectionKind::First | SelectionKind::AtFirst);
         let better = |key: i64, known: i64, order: Ordering| {
             order == (if greatest { Ordering::Greater } else { Ordering::Less }) || (order.is_eq() && key < known)
         };
@@ -313,7 +329,7 @@ impl SelectionAccumulator {
     /// function's result, and the compared value (only for `__at_max` and `__at_min`).
     fn emit(&mut self, emit: EmitTo) -> Result<(Int64Array, ArrayRef, Vec<ScalarValue>)> {
         let (keys, places) = (take_emitted(&mut self.keys, emit), take_emitted(&mut self.positions, emit));
-        let values = if self.kind.compares_values() { take_emitted(&mut self.values, emit) } else { Vec::new() };
+        let values = if self.compared.is_some() { take_emitted(&mut self.values, emit) } else { Vec::new() };
         let results = self.values_at(&places)?;
         if self.keys.is_empty() {
             self.arrays.clear();
@@ -339,6 +355,9 @@ fn value_bytes(array: &ArrayRef) -> usize {
 }
 
 fn to_ticks(array: &ArrayRef) -> Result<Int64Array> {
+    if let Some(row_keys) = array.as_binary_opt::<i32>() {
+        return Ok(row_keys.iter().map(|key| model::second_key::decode_time(key?)).collect());
+    }
     Ok(cast(array, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
 }
 
@@ -355,7 +374,7 @@ impl GroupsAccumulator for SelectionAccumulator {
         let keys = to_ticks(&values[values.len() - 1])?;
         let skips = self.kind.skips_null();
         let keep = |row: usize| passes_filter(filter, row) && !(skips && decides.is_null(row));
-        self.select_rows(&values[0], decides, &keys, groups, &keep)
+        self.select_rows(&values[0], &values[self.compared.unwrap_or(0)], &keys, groups, &keep)
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
@@ -372,7 +391,7 @@ impl GroupsAccumulator for SelectionAccumulator {
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
         let (keys, results, values) = self.emit(emit)?;
         let mut state: Vec<ArrayRef> = vec![Arc::new(keys), results];
-        if self.kind.compares_values() {
+        if self.compared.is_some() {
             state.push(self.values_to_array(values)?);
         }
         Ok(state)
@@ -386,9 +405,7 @@ impl GroupsAccumulator for SelectionAccumulator {
             |row: &usize| passes_filter(filter, *row) && !(skips && decides.is_null(*row)) && keys.is_valid(*row);
         let keys: Int64Array = (0..keys.len()).map(|row| keep(&row).then(|| keys.value(row))).collect();
         let mut state: Vec<ArrayRef> = vec![Arc::new(keys), Arc::clone(&values[0])];
-        if self.kind.compares_values() {
-            state.push(Arc::clone(decides));
-        }
+        state.extend(self.compared.map(|at| Arc::clone(&values[at])));
         Ok(state)
     }
 

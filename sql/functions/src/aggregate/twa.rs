@@ -22,6 +22,7 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
+use super::keyed_points::KeyedPoints;
 use super::{SingleGroup, passes_filter, take_emitted};
 use crate::floats;
 use sql_context::error::to_datafusion;
@@ -38,8 +39,8 @@ pub fn all() -> Vec<AggregateUDF> {
 }
 
 /// An aggregate function that collects the points of a time series.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Twa {
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Twa {
     /// The SQL function name. `twa` returns the average. The other functions return the collected points as a flat list
     /// of integers: each timestamp is followed by the bit pattern of its `f64` value.
     name: &'static str,
@@ -47,7 +48,12 @@ struct Twa {
 }
 
 impl Twa {
-    fn new_accumulator(&self) -> PointsAccumulator {
+    /// Returns whether the function ignores the distances between the times.
+    pub(super) fn uses_only_order(&self) -> bool {
+        self.name == "__leastsquares_points"
+    }
+
+    pub(super) fn new_accumulator(&self) -> PointsAccumulator {
         let function = self.name.trim_start_matches('_').trim_end_matches("_points");
         PointsAccumulator { function, returns_points: self.name != "twa", ..PointsAccumulator::default() }
     }
@@ -55,6 +61,11 @@ impl Twa {
 
 fn list_type(data_type: DataType) -> DataType {
     DataType::List(Arc::new(Field::new("item", data_type, true)))
+}
+
+/// Returns whether a composite row key takes the place of the time.
+fn has_row_key(arguments: &[FieldRef]) -> bool {
+    *arguments[1].data_type() == DataType::Binary
 }
 
 impl AggregateUDFImpl for Twa {
@@ -68,7 +79,7 @@ impl AggregateUDFImpl for Twa {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         let PointsAccumulator { function, returns_points: give, .. } = self.new_accumulator();
-        if args[0].is_numeric() && matches!(args[1], DataType::Timestamp(..)) {
+        if args[0].is_numeric() && matches!(args[1], DataType::Timestamp(..) | DataType::Binary) {
             return Ok(if give { list_type(DataType::Int64) } else { DataType::Float64 });
         }
         Err(to_datafusion(error!(UndefinedFunction, "{function} requires a numeric argument and a timestamp column")))
@@ -76,15 +87,19 @@ impl AggregateUDFImpl for Twa {
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let field = |name: &str, of| Arc::new(Field::new(format_state_name(args.name, name), list_type(of), true));
-        Ok(vec![field("keys", DataType::Int64), field("values", DataType::Float64)])
+        let key = if has_row_key(args.input_fields) { DataType::Binary } else { DataType::Int64 };
+        Ok(vec![field("keys", key), field("values", DataType::Float64)])
     }
 
-    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+    fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if has_row_key(args.expr_fields) {
+            return Ok(Box::new(KeyedPoints::new(self.clone())));
+        }
         Ok(Box::new(SingleGroup(self.new_accumulator())))
     }
 
-    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
-        true
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
+        !has_row_key(args.expr_fields)
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
@@ -97,7 +112,7 @@ type Point = (i64, f64);
 
 /// An accumulator that collects the points of each group.
 #[derive(Debug, Default)]
-struct PointsAccumulator {
+pub(super) struct PointsAccumulator {
     /// The name of the function that the user called.
     function: &'static str,
     /// Whether the result is the list of points instead of their average.

@@ -57,9 +57,11 @@ struct DuplicateTimeCheck {
 }
 
 impl DuplicateTimeCheck {
-    fn checked_ticks(&mut self, times: &ArrayRef) -> Result<PrimitiveArray<Int64Type>> {
-        let ticks = to_numbers::<Int64Type>(times)?;
-        if ticks.iter().flatten().any(|tick| self.last.replace(tick) == Some(tick)) {
+    fn checked_ticks(&mut self, arguments: &[ArrayRef]) -> Result<PrimitiveArray<Int64Type>> {
+        let ticks = to_numbers::<Int64Type>(&arguments[0])?;
+        // A text after the other arguments says that a second key orders the rows of each timestamp.
+        let allows_ties = arguments[2..].last().is_some_and(|flag| flag.data_type().is_string());
+        if !allows_ties && ticks.iter().flatten().any(|tick| self.last.replace(tick) == Some(tick)) {
             return Err(to_datafusion(duplicate_timestamp(self.function)));
         }
         Ok(ticks)
@@ -73,7 +75,7 @@ fn row_evaluator<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
 ) -> Box<dyn StreamingEvaluator> {
     let mut clock = DuplicateTimeCheck { function, last: None };
     Box::new(move |arguments: &[ArrayRef]| {
-        let (ticks, values) = (clock.checked_ticks(&arguments[0])?, to_numbers::<I>(&arguments[1])?);
+        let (ticks, values) = (clock.checked_ticks(arguments)?, to_numbers::<I>(&arguments[1])?);
         let mut cells = PrimitiveArray::<O>::builder(values.len());
         for (tick, value) in ticks.values().iter().zip(&values) {
             cells.append_option(value.map_or(Ok(None), |value| step(*tick, value))?);
@@ -173,7 +175,7 @@ fn fill_forward_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluat
     let mut clock = DuplicateTimeCheck { function: "fill_forward", last: None };
     let mut last = new_null_array(first[1].data_type(), 1);
     Ok(Box::new(move |arguments: &[ArrayRef]| {
-        clock.checked_ticks(&arguments[0])?;
+        clock.checked_ticks(arguments)?;
         let (values, mut known) = (concat(&[&last, &arguments[1]])?, 0);
         let rows = UInt32Array::from_iter_values((1..values.len()).map(|row| {
             known = if values.is_valid(row) { row } else { known };

@@ -66,6 +66,8 @@ pub(crate) struct JoinInput {
     pub(crate) input: Arc<dyn ExecutionPlan>,
     pub(crate) keys: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) time: Arc<dyn PhysicalExpr>,
+    /// Orders the rows with equal times, if the input has a composite key.
+    pub(crate) second_key: Option<Arc<dyn PhysicalExpr>>,
     /// Whether the join sorts this input itself.
     pub(crate) needs_sort: bool,
 }
@@ -76,7 +78,7 @@ impl JoinInput {
     }
 
     fn order(&self) -> Option<LexOrdering> {
-        LexOrdering::new(self.keys.iter().chain([&self.time]).map(ascending))
+        LexOrdering::new(self.keys.iter().chain([&self.time]).chain(&self.second_key).map(ascending))
     }
 }
 
@@ -102,7 +104,7 @@ impl NearestExec {
     /// Returns a copy of the join that sorts its inputs itself, replacing the sorts that DataFusion inserted below it.
     pub(crate) fn with_internal_sort(&self) -> Self {
         let sides = self.sides.clone().map(|side| match side.input.downcast_ref::<SortExec>() {
-            Some(sort) if sort.fetch().is_none() => {
+            Some(sort) if sort.fetch().is_none() && side.second_key.is_none() => {
                 JoinInput { input: Arc::clone(sort.input()), needs_sort: true, ..side }
             }
             _ => side,
@@ -168,7 +170,10 @@ impl ExecutionPlan for NearestExec {
         &self,
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        apply_expression_roots(self.sides.iter().flat_map(|side| side.keys.iter().chain([&side.time])), f)
+        apply_expression_roots(
+            self.sides.iter().flat_map(|side| side.keys.iter().chain([&side.time]).chain(&side.second_key)),
+            f,
+        )
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -188,10 +193,11 @@ impl ExecutionPlan for NearestExec {
 
 impl Portable for NearestExec {
     fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
-        for JoinInput { input, keys, time, needs_sort } in &self.sides {
+        for JoinInput { input, keys, time, second_key, needs_sort } in &self.sides {
             to.put_plan(input)?;
             to.put_exprs(keys)?;
             to.put_expr(time)?;
+            to.put_exprs(second_key.as_slice())?;
             to.put(needs_sort)?;
         }
         to.put(&self.match_range)?;
@@ -202,7 +208,8 @@ impl Portable for NearestExec {
         let mut take_side = || -> Result<JoinInput> {
             let input = from.take_plan()?;
             let (keys, time) = (from.take_exprs(&input.schema())?, from.take_expr(&input.schema())?);
-            Ok(JoinInput { input, keys, time, needs_sort: from.take()? })
+            let second_key = from.take_exprs(&input.schema())?.pop();
+            Ok(JoinInput { input, keys, time, second_key, needs_sort: from.take()? })
         };
         let sides = [take_side()?, take_side()?];
         Ok(Arc::new(Self::new(sides, from.take()?, from.take_schema()?)))

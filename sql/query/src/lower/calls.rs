@@ -33,6 +33,9 @@ pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, 
         }
         ("__length", &[text], _) => return Ok(Some(super::results::stored_byte_length(text, scope))),
         // These calls already have their time argument.
+        ("first" | "last" | "last_row" | "twa", &[value, time], _) if scope.second_key(time).is_some() => {
+            return Ok(Some(with_args(function, name, vec![value.clone(), scope.row_key(time)])));
+        }
         ("first" | "last" | "last_row" | "twa", [_, _], _) => return Ok(None),
         _ => {}
     }
@@ -93,7 +96,7 @@ fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, 
             time => time,
         }
     };
-    let by_time = |name| time().map(|key| call(name, vec![args[0].clone(), key]));
+    let by_time = |name| time().map(|key| call(name, vec![args[0].clone(), scope.row_key(&key)]));
     let value = |to| build::cast(args[0].clone(), to);
     Ok(Some(match name {
         "first" | "last" | "last_row" | "twa" => by_time(name)?,
@@ -104,7 +107,8 @@ fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, 
         }
         "std" => of_value("stddev_pop"),
         "irate" => {
-            let errors = call("__irate_points", vec![build::call("__rounding_error", args.to_vec()), time()?]);
+            let errors =
+                call("__irate_points", vec![build::call("__rounding_error", args.to_vec()), scope.row_key(&time()?)]);
             build::call("__irate", vec![by_time("__irate_points")?, errors, call("__at_last", vec![time()?; 3])])
         }
         "leastsquares" => build::call("__leastsquares", [&[by_time("__leastsquares_points")?], &args[1..]].concat()),
@@ -128,8 +132,11 @@ fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, 
         "group_concat" => {
             let mut joined = call("string_agg", vec![build::call("pg_text", vec![args[0].clone()]), args[1].clone()]);
             if let Expr::Function(Function { args: FunctionArguments::List(list), over: None, .. }) = &mut joined {
-                list.clauses
-                    .extend(scope.key().map(|key| FunctionArgumentClause::OrderBy(vec![build::ordered(key, true)])));
+                list.clauses.extend(
+                    scope
+                        .key()
+                        .map(|key| FunctionArgumentClause::OrderBy(vec![build::ordered(scope.row_key(&key), true)])),
+                );
             }
             joined
         }

@@ -294,7 +294,8 @@ impl Lowering<'_> {
             return Ok(());
         };
         let is_grouped = has_group_by(parts.select) || has_aggregates(list, parts);
-        let times = [scope.key().filter(|_| !is_grouped).unwrap_or_else(|| first.clone())];
+        let times =
+            scope.key().filter(|_| !is_grouped).map_or_else(|| vec![first.clone()], |key| scope.key_columns(&key));
         apply_default_order(parts, &partition, &times);
         apply_partition_limits(parts, list, &partition, &PartitionRange::from_windowing(windowing), &times);
         Ok(())

@@ -111,6 +111,8 @@ struct QueryColumn {
     /// Whether the column carries the timestamp key of its row. If this query is a subquery, the outer query's windows
     /// and functions such as FIRST order the rows by this column.
     is_key: bool,
+    /// Whether the column is the second one of a composite key.
+    is_second_key: bool,
     /// Whether the column is a timestamp. If a subquery returns no timestamp key but exactly one such column, the outer
     /// query's windows order the rows by it.
     is_time: bool,
@@ -274,6 +276,7 @@ impl<'a> Lowering<'a> {
                     .map(|n| QueryColumn {
                         name: format!("column{n}"),
                         is_key: false,
+                        is_second_key: false,
                         is_time: false,
                         is_nchar: false,
                         sort_key: None,
@@ -437,7 +440,13 @@ fn apply_column_aliases(mut outs: Vec<QueryColumn>, alias: &mut TableAlias) -> R
 fn derived_item(qualifier: String, outs: &[QueryColumn]) -> FromItem {
     let columns = outs.iter().map(|out| scope::ScopeColumn {
         name: out.name.clone(),
-        role: if out.is_key { scope::ColumnRole::Key } else { scope::ColumnRole::Data },
+        role: if out.is_key {
+            scope::ColumnRole::Key
+        } else if out.is_second_key {
+            scope::ColumnRole::SecondKey
+        } else {
+            scope::ColumnRole::Data
+        },
         is_time: out.is_time,
         is_nchar: out.is_nchar,
         in_star: out.sort_key.is_none_or(|sorted| !sorted.hidden),

@@ -34,6 +34,9 @@ use syntax::parser::markers::{FillMode, WindowClauses};
 
 /// The name of the timestamp column in the subqueries generated for functions such as TOP and DIFF.
 const TIME_COLUMN: &str = "_t";
+
+/// The name of the second key in the subqueries, if the key is composite.
+const SECOND_KEY_COLUMN: &str = "_s";
 /// The name of the column with the random number by which SAMPLE chooses rows.
 const RANDOM_COLUMN: &str = "_r";
 
@@ -127,17 +130,14 @@ impl Lowering<'_> {
             window,
             bounds,
             partition: partition.len(),
+            second_key: scope.second_key(&time),
             skips_first: self.context.tdengine_results,
             newest_first: self.context.tdengine_results && is_descending,
             columns: RefCell::default(),
             failure: RefCell::default(),
         };
-        let (middle, hidden) = rows.build_middle(list, parts, &calls)?;
-        let mut inner = rows.build_inner(parts, partition, time)?;
-        if is_call_of(&first, &["sample"]) {
-            inner.projection.push(build::aliased_item(build::call("random", Vec::new()), RANDOM_COLUMN));
-        }
-        let mut middle = middle;
+        let (mut middle, hidden) = rows.build_middle(list, parts, &calls)?;
+        let inner = rows.build_inner(parts, partition, time, &calls)?;
         middle.from = build::from(build::derived(build::query(inner), &self.unique_name("rows")));
         parts.select.from = build::from(build::derived(build::query(middle), &self.unique_name("rows")));
         for (n, listed) in list.iter_mut().enumerate() {
@@ -190,7 +190,7 @@ fn find_plain_column(exprs: &[&Expr], windowing: &WindowClauses, scope: &Scope) 
     let mut free = exprs.iter().flat_map(|expr| grouped.ungrouped_columns(expr));
     Ok(free.find(|column| {
         let class = scope.resolve(column).map(|(_, column)| column.role);
-        matches!(class, Some(ColumnRole::Key | ColumnRole::Data))
+        matches!(class, Some(ColumnRole::Key | ColumnRole::SecondKey | ColumnRole::Data))
     }))
 }
 
@@ -264,6 +264,7 @@ struct RowQueryBuilder<'a> {
     bounds: Vec<(BinaryOperator, Expr)>,
     /// The number of partition keys.
     partition: usize,
+    second_key: Option<Expr>,
     /// Whether DIFF returns no row for the first row of a partition, as in TDengine.
     skips_first: bool,
     /// Whether the rows are read and returned from the newest to the oldest.
@@ -282,11 +283,15 @@ impl RowQueryBuilder<'_> {
     /// Returns the columns that order the rows within a partition.
     fn time_columns(&self) -> Vec<Expr> {
         let start = self.window.as_ref().map(|_| build::column(WINDOW_START));
-        start.into_iter().chain([build::column(TIME_COLUMN)]).collect()
+        start.into_iter().chain(self.key_columns()).collect()
+    }
+
+    fn key_columns(&self) -> impl Iterator<Item = Expr> {
+        [TIME_COLUMN].into_iter().chain(self.second_key.as_ref().map(|_| SECOND_KEY_COLUMN)).map(build::column)
     }
 
     fn order(&self) -> Vec<OrderByExpr> {
-        vec![build::ordered(build::column(TIME_COLUMN), !self.newest_first)]
+        self.key_columns().map(|column| build::ordered(column, !self.newest_first)).collect()
     }
 
     /// Returns the PARTITION BY keys and the window start. A function such as DIFF or TOP starts afresh for each
@@ -298,14 +303,28 @@ impl RowQueryBuilder<'_> {
 
     /// Builds the innermost subquery, which takes over the FROM and WHERE of `parts`. It returns each row's window
     /// start, partition keys, time and the columns that the query uses.
-    fn build_inner(&self, parts: &mut Clauses<'_>, partition: Vec<Expr>, time: Expr) -> Result<sqlparser::ast::Select> {
+    fn build_inner(
+        &self,
+        parts: &mut Clauses<'_>,
+        partition: Vec<Expr>,
+        time: Expr,
+        calls: &[Expr],
+    ) -> Result<sqlparser::ast::Select> {
         let mut inner = build::empty_select();
+        if let Some(second_key) = &self.second_key {
+            inner.projection.push(build::aliased_item(second_key.clone(), SECOND_KEY_COLUMN));
+            inner.qualify =
+                keep_smallest_keys(calls, [&partition[..], std::slice::from_ref(&time)].concat(), second_key)?;
+        }
         inner.projection.extend(self.window.as_ref().map(|window| build::aliased_item(window.start(), WINDOW_START)));
         let partition = partition.into_iter().enumerate().map(|(n, expr)| build::aliased_item(expr, format!("_p{n}")));
         inner.projection.extend(partition);
         inner.projection.push(build::aliased_item(time, TIME_COLUMN));
         let columns = self.columns.take().into_iter().enumerate();
         inner.projection.extend(columns.map(|(n, column)| build::aliased_item(column, format!("_c{n}"))));
+        if calls.first().is_some_and(|call| is_call_of(call, &["sample"])) {
+            inner.projection.push(build::aliased_item(build::call("random", Vec::new()), RANDOM_COLUMN));
+        }
         inner.from = std::mem::take(&mut parts.select.from);
         inner.selection = parts.select.selection.take();
         Ok(inner)
@@ -422,7 +441,11 @@ impl RowQueryBuilder<'_> {
             )),
             FunctionKind::Selection => Ok(args.swap_remove(0)),
             _ if matches!(name.as_str(), "lag" | "lead") => Ok(by_time(&name, args)),
-            _ => Ok(by_time(&format!("__{name}"), streaming_arguments(&name, args)?)),
+            _ => {
+                let mut arguments = streaming_arguments(&name, args)?;
+                arguments.extend(self.second_key.as_ref().map(|_| build::text("ties")));
+                Ok(by_time(&format!("__{name}"), arguments))
+            }
         }
     }
 
@@ -475,7 +498,7 @@ impl RowQueryBuilder<'_> {
         together.extend((name == "unique").then(|| value.clone()));
         let mut conditions = Vec::from_iter(best.as_ref().map(|_| build::not_null(value)));
         let mut order = Vec::from_iter(best.map(|best| build::ordered(best, name == "bottom")));
-        order.push(build::ordered(build::column(TIME_COLUMN), name != "tail"));
+        order.extend(self.key_columns().map(|column| build::ordered(column, name != "tail")));
         order[0].options.nulls_first = Some(false);
         let rank = build::over("row_number", Vec::new(), together, order);
         conditions
@@ -528,4 +551,22 @@ fn drops_nulls(call: &Expr) -> bool {
         "diff" => args.get(1).is_some_and(|option| integer_in_range(option, 2..=3, &name).is_ok()),
         name => matches!(name, "derivative" | "csum" | "mavg"),
     })
+}
+
+/// Returns the condition that keeps the row with the smallest second key in each group, if the calls need that.
+fn keep_smallest_keys(calls: &[Expr], group: Vec<Expr>, second_key: &Expr) -> Result<Option<Expr>> {
+    let (differences, others): (Vec<_>, Vec<_>) =
+        calls.iter().partition(|call| is_call_of(call, &["diff", "derivative"]));
+    if differences.is_empty() {
+        return Ok(None);
+    }
+    if let Some(other) = others.first() {
+        let error = error!(FeatureNotSupported, "with a composite key, diff and derivative need a query of their own");
+        return Err(at_expr(
+            error.with_detail("They read one row for each timestamp, and this function reads all."),
+            other,
+        ));
+    }
+    let rank = build::over("row_number", Vec::new(), group, vec![build::ordered(second_key.clone(), true)]);
+    Ok(Some(build::binary(rank, BinaryOperator::Eq, build::number(1))))
 }

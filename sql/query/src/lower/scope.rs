@@ -26,6 +26,8 @@ use syntax::build::{self, fold_ident};
 pub(super) enum ColumnRole {
     /// The timestamp key of the row.
     Key,
+    /// The second column of a composite key.
+    SecondKey,
     /// A data column, which is neither the key nor a tag.
     Data,
     /// A tag, which has the same value in all rows of a table.

@@ -33,6 +33,7 @@ pub(super) struct SelectColumn {
     pub(super) name: String,
     /// Whether the column is the timestamp key: the primary timestamp column, which orders a table's rows.
     pub(super) is_key: bool,
+    is_second_key: bool,
     /// Whether the column is a timestamp.
     pub(super) is_time: bool,
     /// Whether the column has type NCHAR.
@@ -445,7 +446,15 @@ pub(super) fn select_column(expr: Expr, alias: Option<String>, scope: &Scope) ->
         matches!(&expr, Expr::Identifier(ident) if pseudo(&fold_ident(ident))) && scope.resolve(&expr).is_none();
     let key = is_pseudo || scope.is_key(&expr);
     let time = key || is_time(&expr, scope);
-    SelectColumn { is_nchar: super::results::is_nchar(&expr, scope), expr, name, is_key: key, is_time: time }
+    let is_second_key = scope.resolve(&expr).is_some_and(|(_, column)| column.role == ColumnRole::SecondKey);
+    SelectColumn {
+        is_nchar: super::results::is_nchar(&expr, scope),
+        expr,
+        name,
+        is_key: key,
+        is_second_key,
+        is_time: time,
+    }
 }
 
 /// Returns whether an expression is certain to be a timestamp: a timestamp column, a value derived from one, or a cast
@@ -509,10 +518,10 @@ fn expand_wildcard(
 pub(super) fn finish_select_list(list: Vec<SelectColumn>, select: &mut Select) -> Vec<QueryColumn> {
     let mut unique = UniqueNames::default();
     let mut outs = Vec::new();
-    for SelectColumn { expr, name, is_key: key, is_time: time, is_nchar: nchar } in list {
+    for SelectColumn { expr, name, is_key: key, is_second_key, is_time: time, is_nchar: nchar } in list {
         let name = unique.allocate(&name);
         select.projection.push(SelectItem::ExprWithAlias { expr, alias: naming::quoted_alias(&name) });
-        outs.push(QueryColumn { name, is_key: key, is_time: time, is_nchar: nchar, sort_key: None });
+        outs.push(QueryColumn { name, is_key: key, is_second_key, is_time: time, is_nchar: nchar, sort_key: None });
     }
     outs
 }

@@ -96,7 +96,14 @@ impl Lowering<'_> {
         // A window query has a time column even if its select list omits it.
         let time = !outs.iter().any(|out| out.is_time)
             && [WINDOW_START, FIRST_TIME].iter().any(|start| *key == build::column(start));
-        outs.push(QueryColumn { name, is_key: false, is_time: time, is_nchar: false, sort_key: sorted });
+        outs.push(QueryColumn {
+            name,
+            is_key: false,
+            is_second_key: false,
+            is_time: time,
+            is_nchar: false,
+            sort_key: sorted,
+        });
         Some(outs.len() - 1)
     }
 }

@@ -40,9 +40,10 @@ use syntax::pgtype::PgType;
 
 /// Returns the arguments of `condition` if it is the placeholder call that marks a join as ASOF or WINDOW. They are the
 /// time expressions of both sides, followed by `from`, `to`, `limit` and `newest` of a [`MatchRange`].
-fn marker_arguments(condition: &Expr) -> Option<&[Expr; 6]> {
+fn marker_arguments(condition: &Expr) -> Option<(&[Expr; 6], &[Expr])> {
     let Expr::ScalarFunction(call) = condition else { return None };
-    call.args.as_slice().try_into().ok().filter(|_| call.name() == ASOF_MARKER)
+    // The second key of the other side may follow.
+    call.args.split_first_chunk().filter(|_| call.name() == ASOF_MARKER)
 }
 
 fn is_asof_join(join: &Join) -> bool {
@@ -138,11 +139,19 @@ impl AsofJoinPlanner {
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let Some(AsofJoinNode(join)) = node.as_any().downcast_ref() else { return Ok(None) };
         let plain = join.join_type == JoinType::Left && join.null_equality == NullEquality::NullEqualsNothing;
-        let marker = join.filter.as_ref().and_then(marker_arguments).filter(|_| plain).ok_or_else(unsupported)?;
+        let (marker, second_key) =
+            join.filter.as_ref().and_then(marker_arguments).filter(|_| plain).ok_or_else(unsupported)?;
         let side = |at: usize| -> Result<JoinInput> {
             let physical = |expr| planner.create_physical_expr(expr, logical[at].schema(), session, context);
             let keys = join.on.iter().map(|(left, right)| physical([left, right][at])).collect::<Result<_>>()?;
-            Ok(JoinInput { input: Arc::clone(&inputs[at]), keys, time: physical(&marker[at])?, needs_sort: false })
+            let second_key = second_key.first().filter(|_| at == 1).map(physical).transpose()?;
+            Ok(JoinInput {
+                input: Arc::clone(&inputs[at]),
+                keys,
+                second_key,
+                time: physical(&marker[at])?,
+                needs_sort: false,
+            })
         };
         let (kept, mut other) = (side(0)?, side(1)?);
         let reach = parse_match_range(marker, &time_type(&kept, &other)?)?;

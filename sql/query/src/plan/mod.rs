@@ -542,7 +542,11 @@ fn parameter_field(n: usize, pg: PgType) -> FieldRef {
 
 fn register_functions(state: &mut datafusion::execution::context::SessionState) -> datafusion::common::Result<()> {
     use datafusion::execution::FunctionRegistry;
-    for function in sql_functions::window::all().into_iter().chain(sql_functions::timeseries::scalar_functions()) {
+    for function in sql_functions::window::all()
+        .into_iter()
+        .chain(sql_functions::timeseries::scalar_functions())
+        .chain(sql_functions::row_key::functions())
+    {
         state.register_udf(Arc::new(function))?;
     }
     for function in sql_functions::aggregate::all() {

@@ -239,6 +239,10 @@ impl RelationTable {
         Self { single_table: Some(name.to_owned()), ..self.clone() }
     }
 
+    pub(crate) fn relation(&self) -> &Relation {
+        &self.relation
+    }
+
     pub(crate) fn suid(&self) -> model::Suid {
         self.relation.suid
     }

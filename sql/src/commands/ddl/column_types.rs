@@ -116,7 +116,7 @@ pub(super) fn send_table_notices(
     create: &CreateTable,
     precision: Precision,
 ) {
-    if kind == RelationKind::Normal {
+    if kind == RelationKind::Normal && create.columns.iter().all(|column| column.id != model::ColumnId::SECOND_KEY) {
         let message = format!(
             "\"{}\" is a time series: a second row at the same time replaces the first; WITH (kind = 'plain') or \
              SET postgres_tables = on makes an ordinary relational table, which keeps both",

@@ -56,7 +56,7 @@ pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertB
     let catalog = context.plane().catalog();
     let Some((database, relation)) = catalog.relation(batch.rows.suid) else { return Ok(batch) };
     let rows = batch.rows.rows();
-    if relation.kind != RelationKind::Plain || matches!(batch.rows.keys, Keys::Given(_)) || rows == 0 {
+    if relation.kind == RelationKind::Plain && matches!(batch.rows.keys, Keys::Given(_)) || rows == 0 {
         return Ok(batch);
     }
     let mut filled = Vec::new();
@@ -134,8 +134,10 @@ pub(super) async fn fill_staged_defaults(
 /// Returns whether the relation is a plain table with a DEFAULT or a generated column.
 fn has_defaults(context: &StatementContext, suid: Suid) -> bool {
     let catalog = context.plane().catalog();
-    let plain = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Plain);
-    plain.is_some_and(|(_, relation)| {
+    catalog.relation(suid).is_some_and(|(_, relation)| {
+        if relation.is_time_series() {
+            return relation.second_key().is_some_and(Column::is_serial_key);
+        }
         relation.generated_columns().count() > 0 || relation.columns.iter().any(|column| column.default.is_some())
     })
 }
@@ -159,6 +161,10 @@ pub(crate) async fn evaluate_default(
     column: &Column,
     rows: usize,
 ) -> Result<ArrayRef> {
+    if column.is_serial_key() {
+        let numbers = context.engine.serial_keys.take(&*context.engine.plane, database.id, relation.suid, rows).await?;
+        return Ok(Arc::new(Int64Array::from(numbers)));
+    }
     let precision = database.options.precision;
     if let Some(sequence) = default_sequence(database, relation, column)? {
         if relation.identity(column.id).is_none() {

@@ -4,6 +4,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use datafusion::execution::memory_pool::MemoryReservation;
+use model::second_key::SecondKeys;
 use model::write::Keys;
 
 use crate::statement::StatementContext;
@@ -13,6 +14,7 @@ use syntax::insert::InsertBatch;
 pub(crate) struct DuplicateCounter {
     hashes: Vec<u64>,
     state: RandomState,
+    has_second_keys: bool,
     /// The memory reserved for `hashes`, or `None` if memory ran out. In that case duplicates are not reported.
     reserved: Option<MemoryReservation>,
 }
@@ -20,7 +22,8 @@ pub(crate) struct DuplicateCounter {
 /// Creates a duplicate counter that starts with the rows of `batches`.
 pub(super) fn duplicate_counter(context: &StatementContext, batches: &[InsertBatch]) -> DuplicateCounter {
     let reserved = Some(context.planner.memory().query_reservation("the check for duplicate timestamps"));
-    let mut replaced = DuplicateCounter { hashes: Vec::new(), state: RandomState::new(), reserved };
+    let mut replaced =
+        DuplicateCounter { hashes: Vec::new(), state: RandomState::new(), has_second_keys: false, reserved };
     replaced.add(batches);
     replaced
 }
@@ -28,14 +31,16 @@ pub(super) fn duplicate_counter(context: &StatementContext, batches: &[InsertBat
 /// Sends a NOTICE if some of a statement's rows were overwritten by its later rows with the same table and
 /// timestamp. Call it after the rows are written.
 pub(super) fn report_duplicates(context: &mut StatementContext, replaced: Option<DuplicateCounter>) {
+    let has_second_keys = replaced.as_ref().is_some_and(|counter| counter.has_second_keys);
+    let key = if has_second_keys { "composite key" } else { "timestamp" };
     let rows = replaced.map_or(0, DuplicateCounter::count);
     if rows > 0 {
         let (rows, were) = if rows == 1 { ("1 row".to_owned(), "was") } else { (format!("{rows} rows"), "were") };
         context.notice(
             "00000",
             format!(
-                "{rows} of this statement {were} replaced by later rows with the same timestamp: a time \
-                     series keeps one row per timestamp; a table created WITH (kind = 'plain') keeps all rows"
+                "{rows} of this statement {were} replaced by later rows with the same {key}: a time \
+                     series keeps one row per {key}; a table created WITH (kind = 'plain') keeps all rows"
             ),
         );
     }
@@ -53,8 +58,14 @@ impl DuplicateCounter {
             }
             let tables: Vec<u64> =
                 rows.tables.iter().map(|table| self.state.hash_one((rows.suid, &table.name))).collect();
+            let second_keys = SecondKeys::find(&rows.columns);
+            self.has_second_keys |= second_keys.is_present();
             let hash = |(row, key): (usize, &i64)| {
-                self.state.hash_one((tables.get(rows.table_of(row)).copied().unwrap_or_default(), *key))
+                self.state.hash_one((
+                    tables.get(rows.table_of(row)).copied().unwrap_or_default(),
+                    *key,
+                    second_keys.get(row),
+                ))
             };
             self.hashes.extend(keys.iter().enumerate().map(hash));
         }

@@ -9,6 +9,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::access::Privileges;
 use model::schema::{Column, Relation};
+use model::second_key::{SecondKey, SecondKeys};
 use model::write::{Change, Keys, RowBatch, WriteBatch};
 use model::{Error, Precision, Result, TimeRange, error};
 use sqlparser::ast::{self, BinaryOperator, Expr, SelectItem};
@@ -125,8 +126,8 @@ async fn add_series_rows(
     let relation = table.relation()?;
     let reserved = context.planner.memory().query_reservation("the rows of RETURNING");
     reserve(&reserved, batches.iter().map(|rows| rows.rows() * LOCATION_BYTES).sum())?;
-    // For each table and timestamp, the batch and the row within it where the query has returned that row.
-    let mut locations: HashMap<&str, HashMap<i64, _>> = HashMap::new();
+    // For each table and key, the batch and the row within it where the query has returned that row.
+    let mut locations: HashMap<&str, HashMap<(i64, SecondKey), _>> = HashMap::new();
     for rows in batches {
         for (name, key) in row_keys(rows) {
             locations.entry(name).or_default().insert(key, None);
@@ -153,8 +154,10 @@ async fn add_series_rows(
     while let Some(batch) = stream.try_next().await? {
         let (keys, names) = (to_ticks(batch.column(0))?, to_strings(batch.column(batch.num_columns() - 1))?);
         let (mut is_new, mut kept) = (vec![false; batch.num_rows()], 0);
+        let second_keys = relation.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(batch.column(1)));
         for (row, name) in names.iter().enumerate() {
-            if let Some(location) = locations.get_mut(name.as_str()).and_then(|table| table.get_mut(&keys.value(row))) {
+            let key = (keys.value(row), second_keys.get(row).into_owned());
+            if let Some(location) = locations.get_mut(name.as_str()).and_then(|table| table.get_mut(&key)) {
                 (*location, is_new[row]) = (Some((found.len(), kept)), true);
                 kept += 1;
             }
@@ -181,7 +184,7 @@ fn list_given_columns(
     precision: Precision,
     returned: &CompiledExpressions,
 ) -> Option<Vec<ArrayRef>> {
-    let keys = Int64Array::from_iter_values(row_keys(rows).map(|(_, key)| key));
+    let keys = Int64Array::from_iter_values(row_keys(rows).map(|(_, (time, _))| time));
     let mut columns = vec![cast(&keys, &relation.columns[0].data_type.arrow(precision)).ok()?];
     for (at, column) in relation.columns.iter().chain(&relation.tags).enumerate().skip(1) {
         columns.push(
@@ -201,16 +204,19 @@ fn list_given_columns(
 }
 
 /// Returns the table name and the timestamp of each row.
-fn row_keys(rows: &RowBatch) -> impl Iterator<Item = (&str, i64)> {
+fn row_keys(rows: &RowBatch) -> impl Iterator<Item = (&str, (i64, SecondKey))> {
+    let second_keys = SecondKeys::find(&rows.columns);
     let keys = if let Keys::Given(keys) = &rows.keys { keys.as_slice() } else { &[] };
-    keys.iter().enumerate().map(|(row, key)| (rows.tables[rows.table_of(row)].name.as_str(), *key))
+    keys.iter().enumerate().map(move |(row, key)| {
+        (rows.tables[rows.table_of(row)].name.as_str(), (*key, second_keys.get(row).into_owned()))
+    })
 }
 
 /// Builds a query for the rows of the tables in `batches`, between their earliest and their latest timestamp.
 fn covering_query(database: &str, relation: &Relation, batches: &[&RowBatch]) -> ast::Select {
     let keys = || batches.iter().flat_map(|rows| row_keys(rows));
     let (names, range): (BTreeSet<_>, _) =
-        (keys().map(|(name, _)| name).collect(), TimeRange::covering(keys().map(|(_, key)| key)));
+        (keys().map(|(name, _)| name).collect(), TimeRange::covering(keys().map(|(_, (time, _))| time)));
     let bound = |operator, key| build::binary(build::column(&relation.columns[0].name), operator, build::number(key));
     let list = names.into_iter().map(build::text).collect();
     let mut select =

@@ -9,6 +9,7 @@ use datafusion::arrow::compute::filter_record_batch;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::lock::LockMode;
+use model::second_key::{SecondKey, SecondKeys};
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{Result, error};
 
@@ -39,7 +40,7 @@ const KEYS_MAX: usize = 10_000_000;
 /// with copies for the log entry and the row locks.
 pub(super) const DELETE_BYTES: usize = 32;
 /// The bytes of memory reserved for each entry of `RowChanges::seen`.
-const SEEN_BYTES: usize = 40;
+const SEEN_BYTES: usize = 64;
 
 /// Runs UPDATE or DELETE. `cell` keeps the plan between the executions of a prepared statement.
 pub(crate) async fn run_modification(
@@ -100,10 +101,12 @@ struct RowChanges<'a> {
     keys: Vec<i64>,
     /// For DELETE, the table of each row, as its number in `tables`.
     ordinals: Vec<u32>,
+    /// The second key of each row to delete, if the key is composite.
+    second_keys: Vec<SecondKey>,
     tables: TableNumbers,
     /// The rows found so far, as table number and key. Used to skip repeats, because the join of `UPDATE … FROM` or
     /// `DELETE … USING` can return a row several times.
-    seen: HashSet<(u32, i64)>,
+    seen: HashSet<(u32, i64, SecondKey)>,
     /// For UPDATE, the new values.
     updated: StagingBuffer,
     returning: Option<Returning<'a>>,
@@ -131,6 +134,7 @@ impl<'a> RowChanges<'a> {
                 .map(|table| RowEditor::new(context, table, assigned_columns(&target.assignments))),
             keys: Vec::new(),
             ordinals: Vec::new(),
+            second_keys: Vec::new(),
             tables: TableNumbers::default(),
             seen: HashSet::new(),
             updated: staging_buffer(context, "UPDATE"),
@@ -160,7 +164,8 @@ impl<'a> RowChanges<'a> {
             return Ok(batch);
         }
         let (tables, keys) = (self.tables.number_rows(self.target, &batch)?, to_ticks(batch.column(0))?);
-        let rows = tables.into_iter().zip(keys.values().iter().copied());
+        let second_keys = read_second_keys(self.target, &batch);
+        let rows = (0..batch.num_rows()).map(|row| (tables[row], keys.value(row), second_keys.get(row).into_owned()));
         let is_first: BooleanArray = rows.map(|row| Some(self.seen.insert(row))).collect();
         self.reserved.try_grow(is_first.true_count() * SEEN_BYTES).map_err(from_datafusion)?;
         filter_record_batch(&batch, &is_first).map_err(model::Error::internal)
@@ -180,6 +185,13 @@ impl<'a> RowChanges<'a> {
         self.reserved.try_grow(batch.num_rows() * DELETE_BYTES).map_err(from_datafusion)?;
         self.keys.extend_from_slice(to_ticks(batch.column(0))?.values());
         self.ordinals.extend(self.tables.number_rows(self.target, batch)?);
+        let (second_keys, known) = (read_second_keys(self.target, batch), self.second_keys.len());
+        if second_keys.is_present() {
+            self.second_keys.extend((0..batch.num_rows()).map(|row| second_keys.get(row).into_owned()));
+            self.reserved
+                .try_grow(self.second_keys[known..].iter().map(SecondKey::bytes).sum())
+                .map_err(from_datafusion)?;
+        }
         check_count(self.keys.len())?;
         self.add_returned_rows(batch, &[])
     }
@@ -190,8 +202,12 @@ impl<'a> RowChanges<'a> {
         let keys = to_ticks(batch.column(0))?.values().to_vec();
         self.keys.extend_from_slice(&keys);
         let values = &batch.columns()[self.target.key_columns()..];
-        let columns = assigned_values(context, assignments, values, table.database.options.precision)?;
+        let mut columns = assigned_values(context, assignments, values, table.database.options.precision)?;
         self.add_returned_rows(batch, &columns)?;
+        if let Some(key) = relation.second_key() {
+            let values = context.coerce_to_column(batch.column(2), key, table.database.options.precision)?;
+            columns.push(WriteColumn { id: key.id, data_type: key.data_type, values, absent: None });
+        }
         let mut tables = TableNumbers::default();
         let ordinals = tables.number_rows(self.target, batch)?;
         let rows = RowBatch {
@@ -236,13 +252,14 @@ impl<'a> RowChanges<'a> {
         if let Some(editor) = self.editor {
             return editor.write(context).await;
         }
-        let Self { target, keys, ordinals, tables, updated, reserved: _reserved, .. } = self;
+        let Self { target, keys, ordinals, second_keys, tables, updated, reserved: _reserved, .. } = self;
         match target.statement.action {
             RowAction::Update(_) => write_staged(context, updated.finish().await?, true).await,
             RowAction::Delete if keys.is_empty() => Ok(0),
             RowAction::Delete => {
                 let rows = keys.len() as u64;
-                let change = Change::DeleteKeys { suid: target.relation.suid, ordinals, names: tables.names, keys };
+                let change =
+                    Change::DeleteKeys { suid: target.relation.suid, ordinals, names: tables.names, keys, second_keys };
                 context.write(WriteBatch { database: target.table.database.id, changes: vec![change] }).await?;
                 Ok(rows)
             }
@@ -282,4 +299,9 @@ pub(super) fn check_count(rows: usize) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Returns the second keys in a batch of the target query.
+fn read_second_keys(target: &TargetQuery<'_>, batch: &RecordBatch) -> SecondKeys {
+    target.relation.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(batch.column(2)))
 }

@@ -70,7 +70,13 @@ impl RowEditor {
                 return write_staged(context, updates.finish().await?, true).await;
             }
             let (rows, names) = (keys.len(), vec![relation.series().to_owned()]);
-            let change = Change::DeleteKeys { suid: relation.suid, ordinals: vec![0; rows], names, keys };
+            let change = Change::DeleteKeys {
+                suid: relation.suid,
+                ordinals: vec![0; rows],
+                names,
+                keys,
+                second_keys: Vec::new(),
+            };
             context.write(WriteBatch { database: database.id, changes: vec![change] }).await?;
             Ok(rows as u64)
         })

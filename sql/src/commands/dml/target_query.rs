@@ -169,7 +169,11 @@ async fn reject_multi_row_value(
 
 /// Returns the names of the columns that identify a row.
 fn key_names(relation: &Relation) -> Vec<&str> {
-    if relation.is_time_series() { vec![&relation.columns[0].name, "tbname"] } else { vec!["_rowid"] }
+    match relation.second_key() {
+        Some(second_key) => vec![&relation.columns[0].name, "tbname", &second_key.name],
+        None if relation.is_time_series() => vec![&relation.columns[0].name, "tbname"],
+        None => vec!["_rowid"],
+    }
 }
 
 /// Builds `SELECT 1` from the statement's table and its FROM or USING tables.
@@ -241,6 +245,9 @@ pub(super) fn assigned_values(
 /// Returns the column that SET refers to. Fails for the timestamp and for tags.
 fn resolve_set_column<'a>(relation: &'a Relation, name: &str) -> Result<&'a Column> {
     let (what, way) = match relation.column(name) {
+        Some(column) if column.id == ColumnId::SECOND_KEY => {
+            ("part of the key", "INSERT … SELECT the rows with their new keys, then DELETE the old ones")
+        }
         Some(column) if column.id != ColumnId::KEY => return Ok(column),
         Some(_) => ("the timestamp", "INSERT … SELECT the rows with their new timestamps, then DELETE the old ones"),
         None if relation.tag(name).is_some() => ("a tag", "Use ALTER TABLE child SET TAG name = value"),

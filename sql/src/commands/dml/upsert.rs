@@ -370,22 +370,32 @@ fn normalize(expr: &Expr) -> String {
 
 /// Accepts only the clause that describes what every INSERT does in a time series.
 fn check_time_series_clause(insert: &Insert, clause: &OnConflict, relation: &Relation) -> Result<()> {
-    let (time, listed) = (&relation.columns[0].name, &insert.targets[0].columns);
+    let unsupported = || {
+        error!(FeatureNotSupported, "this ON CONFLICT clause is not supported for a time series")
+            .with_hint("In a time series, a row with an existing timestamp updates the old row without ON CONFLICT.")
+    };
+    let (key, values) = relation.columns.split_at(1 + usize::from(relation.second_key().is_some()));
+    let listed = &insert.targets[0].columns;
     let is_inserted =
         |name: &&String| listed.as_ref().is_none_or(|listed| listed.iter().any(|column| column.name == **name));
-    let inserted: BTreeSet<_> = relation.columns[1..].iter().map(|column| &column.name).filter(is_inserted).collect();
-    let assigned: BTreeSet<_> = clause.assignments.iter().map(|(name, _)| name).filter(|name| *name != time).collect();
+    let inserted: BTreeSet<_> = values.iter().map(|column| &column.name).filter(is_inserted).collect();
+    let assigned: BTreeSet<_> = clause
+        .assignments
+        .iter()
+        .map(|(name, _)| name)
+        .filter(|name| key.iter().all(|part| part.name != **name))
+        .collect();
     let takes_new_value = |(name, value): &(String, Expr)| matches!(value, Expr::CompoundIdentifier(parts) if parts.iter().map(build::fold_ident).eq([EXCLUDED, name]));
-    let [time_key, table_key] = [time.as_str(), "tbname"].map(|name| normalize(&build::column(name)));
-    let is_on_time = matches!(&clause.target, ConflictTarget::Keys(keys, None)
-        if keys.iter().map(normalize).filter(|key| *key != table_key).eq([time_key]));
-    if is_on_time
+    let ConflictTarget::Keys(target, None) = &clause.target else { return Err(unsupported()) };
+    let target: Vec<_> =
+        target.iter().map(normalize).filter(|part| *part != normalize(&build::column("tbname"))).collect();
+    if target.len() == key.len()
+        && key.iter().all(|part| target.contains(&normalize(&build::column(&part.name))))
         && clause.condition.is_none()
         && inserted == assigned
         && clause.assignments.iter().all(takes_new_value)
     {
         return Ok(());
     }
-    Err(error!(FeatureNotSupported, "this ON CONFLICT clause is not supported for a time series")
-        .with_hint("In a time series, a row with an existing timestamp updates the old row without ON CONFLICT."))
+    Err(unsupported())
 }

@@ -55,7 +55,7 @@ pub(crate) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Change>> {
                 }
                 Keys::Given(_) => folded.push(Change::Rows(rows)),
             },
-            Change::DeleteKeys { suid, mut ordinals, names, mut keys } => {
+            Change::DeleteKeys { suid, mut ordinals, names, mut keys, second_keys } if second_keys.is_empty() => {
                 for key in keys.iter().filter(|key| **key >= UNCOMMITTED_ROW_ID) {
                     own.delete(suid, *key);
                 }
@@ -64,7 +64,7 @@ pub(crate) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Change>> {
                 ordinals.retain(|_| at.next().is_none_or(|stored| *stored));
                 keys.retain(|key| *key < UNCOMMITTED_ROW_ID);
                 if !keys.is_empty() {
-                    folded.push(Change::DeleteKeys { suid, ordinals, names, keys });
+                    folded.push(Change::DeleteKeys { suid, ordinals, names, keys, second_keys });
                 }
             }
             other => folded.push(other),

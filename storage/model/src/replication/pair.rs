@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ColumnId, Suid};
+use crate::second_key::SecondKey;
 use crate::time::TimeRange;
 use crate::types::Value;
 
@@ -239,6 +240,10 @@ pub struct Delete {
     pub table: Option<String>,
     /// The range of keys to delete.
     pub range: TimeRange,
+    /// If present, only the row with this key is deleted. A log entry stores it apart, to keep the format of other
+    /// deletes.
+    #[serde(skip)]
+    pub second_key: SecondKey,
     /// The version (logical timestamp) of the delete. Only rows with a lower version are deleted.
     pub version: u64,
 }

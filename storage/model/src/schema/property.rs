@@ -371,6 +371,7 @@ impl Relation {
         self.properties
             .iter()
             .map(Property::level)
+            .chain(self.second_key().map(|_| feature_level::COMPOSITE_KEYS))
             .chain((self.tags.len() > super::TAGS_MAX).then_some(feature_level::MANY_TAGS))
             .chain(types.filter(|level| *level >= feature_level::COLUMN_TYPES))
             .max()

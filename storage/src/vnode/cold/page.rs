@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! page  = value … | slot … | number of slots u32
-//! slot  = section u16 | suid u32 | sid u32 | last key i64 | end of the value u32
+//! slot  = section u16 | suid u32 | sid u32 | last key i64 | part u32 | end of the value u32
 //! ```
 //!
 //! Numbers are little-endian. Each chunk number is a *section*, and the block headers are another. A page holds values
@@ -15,7 +15,7 @@ use model::cold::{ColdRunId, PageRange};
 
 use crate::vnode::keys::{self, BlockId};
 
-const SLOT_BYTES: usize = 22;
+const SLOT_BYTES: usize = 26;
 
 /// The section of the block headers.
 pub(super) const HEADERS: u16 = u16::MAX - 1;
@@ -79,7 +79,12 @@ impl Page {
         let section = slot.get_u16_le();
         PageKey {
             section,
-            block: BlockId { suid: Suid(slot.get_u32_le()), sid: slot.get_u32_le(), key: slot.get_i64_le() },
+            block: BlockId {
+                suid: Suid(slot.get_u32_le()),
+                sid: slot.get_u32_le(),
+                key: slot.get_i64_le(),
+                part: slot.get_u32_le(),
+            },
         }
     }
 
@@ -123,6 +128,7 @@ impl PageBuilder {
         self.slots.put_u32_le(key.block.suid.0);
         self.slots.put_u32_le(key.block.sid);
         self.slots.put_i64_le(key.block.key);
+        self.slots.put_u32_le(key.block.part);
         self.slots.put_u32_le(self.values.len() as u32);
     }
 

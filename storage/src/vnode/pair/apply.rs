@@ -198,7 +198,9 @@ impl State {
         self.count_delete(suid);
         self.watchers.record_range(suid, sids.as_deref(), range);
         self.change_tombstones(suid, |tombstones| match sids.as_deref() {
-            Some([sid]) if range.min == range.max => tombstones.delete_key(*sid, range.min, version),
+            Some([sid]) if range.min == range.max => {
+                tombstones.delete_key(*sid, range.min, delete.second_key.clone(), version)
+            }
             sids => tombstones.delete_range(sids, range, version, version),
         });
     }
@@ -268,6 +270,10 @@ impl State {
         let versions = row_versions(chunk)?.into_iter().map(|version| version.max(least)).collect();
         let columns = chunk.columns.iter().filter(|column| column.id != VERSIONS).cloned().collect();
         let rows = MemChunk::with_versions(sids, keys.clone(), versions, columns);
-        if tables.contains(&NOBODY) || keys.is_empty() { rows.retain(|sid, _| sid != NOBODY) } else { Some(rows) }
+        if tables.contains(&NOBODY) || keys.is_empty() {
+            rows.retain(|row| rows.sids[row] != NOBODY)
+        } else {
+            Some(rows)
+        }
     }
 }

@@ -12,6 +12,7 @@ use arrow::buffer::BooleanBuffer;
 use model::catalog::Database;
 use model::command::{Chunk, TableCreation, Target};
 use model::replication::pair::{Delete, HashRange, Page, ReplicationPosition, SITE_BITS, Site, TableState, VERSIONS};
+use model::second_key::{SecondKey, SecondKeys};
 use model::write::{Keys, WriteColumn};
 use model::{DataType, Suid, TimeRange};
 use serde::{Deserialize, Serialize};
@@ -91,7 +92,13 @@ enum RoundPhase {
     Rows(Suid, Option<(u32, i64)>),
     Deletes(Option<TombstoneKey>),
     Done,
+    /// Like `Rows` and `Deletes`, after a row with a composite key.
+    CompositeRows(Suid, RowKey),
+    CompositeDeletes(TombstoneKey, SecondKey),
 }
+
+/// The series id, key and second key of a row.
+type RowKey = (u32, i64, SecondKey);
 
 /// The sort key of a tombstone: relation, series, first key, last key and version.
 type TombstoneKey = (Suid, Option<u32>, i64, i64, u64);
@@ -227,8 +234,12 @@ impl Vnode {
                 _ if !first && pairing.written <= after => RoundPhase::Done,
                 RoundPhase::Tables(sid) => filling.export_tables(sid)?,
                 RoundPhase::Histories(age) => filling.export_histories(&age)?,
-                RoundPhase::Rows(suid, place) => filling.export_rows(suid, place)?,
-                RoundPhase::Deletes(place) => filling.export_deletes(place)?,
+                RoundPhase::Rows(suid, place) => {
+                    filling.export_rows(suid, place.map(|(sid, key)| (sid, key, SecondKey::Absent)))?
+                }
+                RoundPhase::CompositeRows(suid, place) => filling.export_rows(suid, Some(place))?,
+                RoundPhase::Deletes(place) => filling.export_deletes(place.map(|place| (place, SecondKey::Absent)))?,
+                RoundPhase::CompositeDeletes(place, key) => filling.export_deletes(Some((place, key.borrowed())))?,
                 RoundPhase::Done => RoundPhase::Done,
             };
         }
@@ -308,10 +319,10 @@ impl PageBuilder<'_> {
         Ok(RoundPhase::Rows(Suid(0), None))
     }
 
-    fn export_rows(&mut self, from: Suid, mut done: Option<(u32, i64)>) -> Result<RoundPhase, Halt> {
+    fn export_rows(&mut self, from: Suid, mut done: Option<RowKey>) -> Result<RoundPhase, Halt> {
         for suid in self.vnode.relations_with_rows(from, |version_max| self.filter.may_pass(version_max)) {
             let mut done = done.take().filter(|_| suid == from);
-            let (mut merge, columns) = self.start_merge(self.vnode.view(suid), done)?;
+            let (mut merge, columns) = self.start_merge(self.vnode.view(suid), done.as_ref())?;
             let width: usize = columns.iter().map(|column| column.arrow.primitive_width().unwrap_or(4)).sum();
             let most = if self.request.include_tables { DESCRIBED_ROWS_MAX } else { BATCH_ROWS_MAX };
             let step = (BATCH_BYTES.min(PAGE_BYTES) / (width + 16)).clamp(1, most);
@@ -320,13 +331,15 @@ impl PageBuilder<'_> {
                 if picks.rows == 0 && !picks.paused {
                     break;
                 }
-                let last = picks.sids().pop().zip(picks.keys().pop());
-                self.add_rows(suid, picks, &columns, done)?;
+                let last = self.add_rows(suid, picks, &columns, done.as_ref())?;
                 // Rows before the cursor do not count as progress, because the next page would have to skip them again.
                 if last > done {
                     done = last;
                     if !self.has_capacity() {
-                        return Ok(RoundPhase::Rows(suid, done));
+                        return Ok(match done {
+                            Some(place) if place.2 != SecondKey::Absent => RoundPhase::CompositeRows(suid, place),
+                            place => RoundPhase::Rows(suid, place.map(|(sid, key, _)| (sid, key))),
+                        });
                     }
                 }
             }
@@ -337,7 +350,7 @@ impl PageBuilder<'_> {
     /// Starts a merge of the rows in `view` that the partner cluster may need. Returns the merge and its columns.
     /// Reading resumes near `done`, the (series id, key) of the last processed row. The merge does not combine row
     /// versions that the partner lacks.
-    fn start_merge(&self, mut view: View, done: Option<(u32, i64)>) -> Result<(SeriesMerge, Vec<ScanColumn>), Halt> {
+    fn start_merge(&self, mut view: View, done: Option<&RowKey>) -> Result<(SeriesMerge, Vec<ScanColumn>), Halt> {
         let sieve = self.filter;
         let mut runs: Vec<_> = view.runs.iter().filter(|run| sieve.may_pass(run.header.version_max)).collect();
         runs.sort_by_key(|run| run.header.version_max);
@@ -350,6 +363,8 @@ impl PageBuilder<'_> {
         let held = view.chunks.iter().flat_map(|chunk| &chunk.columns).map(|of| (of.id, of.data_type));
         let all = stored.into_iter().flatten().chain(held).chain(defined).filter(|(id, _)| *id != VERSIONS);
         let columns = ScanColumn::distinct(all, self.vnode.options.precision);
+        // With a composite key, only the previous timestamp is complete.
+        let done = done.map(|(sid, key, second_key)| (*sid, key - i64::from(*second_key != SecondKey::Absent)));
         let [from_cursor, after_cursor] = [0, 1].map(|skip| {
             let series = done.map_or(SeriesFilter::All, |(sid, _)| {
                 SeriesFilter::Set(view.list.sids().iter().copied().filter(|other| *other >= sid + skip).collect())
@@ -375,22 +390,30 @@ impl PageBuilder<'_> {
         Ok((SeriesMerge::new(sources).with_layers(VersionGaps::above(sieve.after)), columns))
     }
 
+    /// Adds the rows after `done` that the partner needs, and returns the last row that was examined.
     fn add_rows(
         &mut self,
         suid: Suid,
         mut picks: MergedRows,
         columns: &[ScanColumn],
-        done: Option<(u32, i64)>,
-    ) -> Result<(), Halt> {
+        done: Option<&RowKey>,
+    ) -> Result<Option<RowKey>, Halt> {
         let (sids, keys, versions) = (picks.sids(), picks.keys(), picks.versions());
+        let Some(last) = picks.rows.checked_sub(1) else { return Ok(None) };
+        let at = columns.iter().position(|column| column.id == model::ColumnId::SECOND_KEY);
+        let second_keys = at.map_or(SecondKeys::Absent, |at| SecondKeys::new(&picks.column(at, &columns[at]).values));
+        let done = done.map(|(sid, key, second_key)| (*sid, *key, second_key.borrowed()));
         let (mut targets, mut ordinals, mut mask) = (Vec::new(), Vec::new(), vec![false; sids.len()]);
         let (vnode, mut start) = (self.vnode, 0);
         let inner = vnode.inner.read();
         for of_series in sids.chunk_by(|a, b| a == b) {
             let (sid, rows) = (of_series[0], start..start + of_series.len());
             start = rows.end;
-            let mut passing =
-                rows.filter(|row| Some((sid, keys[*row])) > done && self.filter.passes(versions[*row])).peekable();
+            let mut passing = rows
+                .filter(|row| {
+                    Some((sid, keys[*row], second_keys.get(*row))) > done && self.filter.passes(versions[*row])
+                })
+                .peekable();
             // Use the current state rather than the view: rows of a table that was dropped since must not be sent
             // together with that DROP.
             let Some(series) = passing.peek().map_or(Ok(None), |_| self.read_table(&inner.state, sid))? else {
@@ -421,7 +444,7 @@ impl PageBuilder<'_> {
                 columns,
             });
         }
-        Ok(())
+        Ok(Some((sids[last], keys[last], second_keys.get(last).into_owned())))
     }
 
     /// Builds the columns to send to the partner cluster for the rows `picks`, plus a column with their versions. In
@@ -445,7 +468,7 @@ impl PageBuilder<'_> {
     ///
     /// Deletes are sent after all rows. If a row is deleted during the transfer, the row is not sent. The receiver may
     /// have an older version of it, and so still needs the delete.
-    fn export_deletes(&mut self, done: Option<TombstoneKey>) -> Result<RoundPhase, Halt> {
+    fn export_deletes(&mut self, done: Option<(TombstoneKey, SecondKey<&str>)>) -> Result<RoundPhase, Halt> {
         let (vnode, sieve) = (self.vnode, VersionFilter { first: false, ..self.filter });
         let all: Vec<_> = {
             let state = &vnode.inner.read().state;
@@ -453,24 +476,36 @@ impl PageBuilder<'_> {
             state.all_tombstones().filter(|_| any).map(|(suid, tombstones)| (suid, Arc::clone(tombstones))).collect()
         };
         let listed = all.iter().flat_map(|(suid, tombstones)| {
-            tombstones.list().into_iter().map(|(sid, range, version)| (*suid, sid, range.min, range.max, version))
+            tombstones
+                .list()
+                .into_iter()
+                .map(|(sid, range, version, key)| ((*suid, sid, range.min, range.max, version), key))
         });
-        let mut places: Vec<TombstoneKey> =
-            listed.filter(|place| sieve.passes(place.4) && Some(*place) > done).collect();
+        let mut places: Vec<_> = listed.filter(|place| sieve.passes(place.0.4) && Some(*place) > done).collect();
         places.sort_unstable();
         let state = &vnode.inner.read().state;
-        for place @ (suid, sid, min, max, version) in places {
+        for (place @ (suid, sid, min, max, version), second_key) in places {
             let series = sid.map_or(Ok(None), |sid| self.read_table(state, sid))?;
             if sid.is_none() || series.is_some() {
                 if let Some(series) = series.as_ref().filter(|series| self.sids.last() != Some(&series.sid)) {
                     self.add_incarnation(state, series);
                 }
                 let table = series.map(|series| series.name.to_string());
-                self.bytes += 40 + table.as_ref().map_or(0, String::len);
-                self.output.page.deletes.push(Delete { suid, table, range: TimeRange { min, max }, version });
+                let second_key = second_key.into_owned();
+                self.bytes += 8 + second_key.bytes() + table.as_ref().map_or(0, String::len);
+                self.output.page.deletes.push(Delete {
+                    suid,
+                    table,
+                    range: TimeRange { min, max },
+                    second_key,
+                    version,
+                });
             }
             if !self.has_capacity() {
-                return Ok(RoundPhase::Deletes(Some(place)));
+                return Ok(match second_key {
+                    SecondKey::Absent => RoundPhase::Deletes(Some(place)),
+                    present => RoundPhase::CompositeDeletes(place, present.into_owned()),
+                });
             }
         }
         Ok(RoundPhase::Done)

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use model::TimeRange;
 use model::command::Chunk;
+use model::second_key::{SecondKey, SecondKeys};
 use model::write::Keys;
 
 use super::apply::{row_versions, table_names};
@@ -32,11 +33,13 @@ impl Vnode {
         };
         let floor = pairing.inbound.as_ref().map_or(0, |flow| flow.floor);
         let (mut view, tables) = self.view_with_tables(chunk.suid, &table_names(chunk).collect::<Vec<_>>());
+        let second_keys = SecondKeys::find(&chunk.columns);
         let place = |row: usize| {
             let table = tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)].as_ref()?;
-            (versions[row] <= floor).then_some((table.sid, keys[row]))
+            (versions[row] <= floor).then(|| (table.sid, keys[row], second_keys.get(row).into_owned()))
         };
-        let mut own: HashMap<(u32, i64), u64> = (0..keys.len()).filter_map(place).map(|place| (place, 0)).collect();
+        let mut own: HashMap<(u32, i64, SecondKey), u64> =
+            (0..keys.len()).filter_map(place).map(|place| (place, 0)).collect();
         if own.is_empty() {
             return Ok(None);
         }
@@ -61,13 +64,18 @@ impl Vnode {
     }
 }
 
-/// Looks up the local versions of rows. `places` maps (series id, key) to the newest version found so far, and is
+/// Looks up the local versions of rows. `places` maps a row to the newest version found so far, and is
 /// updated from the rows of `source`. Versions above `floor` are ignored.
-fn collect_versions(source: &mut dyn Source, floor: u64, places: &mut HashMap<(u32, i64), u64>) -> Result<(), Halt> {
+fn collect_versions(
+    source: &mut dyn Source,
+    floor: u64,
+    places: &mut HashMap<(u32, i64, SecondKey), u64>,
+) -> Result<(), Halt> {
     while source.bound().is_some() {
         let Some(segment) = source.next()? else { continue };
         for row in (0..segment.rows()).filter(|row| segment.versions.get(*row) <= floor) {
-            places.entry(segment.row_key(row)).and_modify(|own| *own = segment.versions.get(row).max(*own));
+            let place = (segment.sids[row], segment.keys[row], segment.second_keys.get(row).into_owned());
+            places.entry(place).and_modify(|own| *own = segment.versions.get(row).max(*own));
         }
     }
     Ok(())

@@ -181,6 +181,7 @@ fn is_cacheable(request: &AggregateRequest) -> bool {
         && request.windows.is_none()
         && rows.conditions.is_empty()
         && rows.overlay.is_empty()
+        && rows.relation.second_key().is_none()
         && !request.aggregates.is_empty()
         && request.aggregates.iter().all(known)
 }

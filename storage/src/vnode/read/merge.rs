@@ -10,6 +10,7 @@ use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use arrow::buffer::BooleanBuffer;
+use model::second_key::SecondKey;
 
 use crate::halt::Halt;
 use crate::vnode::read::layers::VersionGaps;
@@ -209,6 +210,9 @@ pub(crate) struct SeriesMerge {
     /// A min-heap of the (series id, key) of each input's next row, with the input's index. If that row is not loaded
     /// yet, a lower bound stands in for it.
     heads: BinaryHeap<Reverse<((u32, i64), usize)>>,
+    /// The inputs that are at the current timestamp of a table with a composite key, by their second keys. They are not
+    /// in `heads` meanwhile.
+    ties: BinaryHeap<Reverse<(SecondKey, usize)>>,
     /// The number of reads that returned no rows although their input had more data. When it reaches
     /// [`EMPTY_READS_MAX`], the merge resets it and returns early, so that the scan can be cancelled.
     idle: usize,
@@ -224,6 +228,7 @@ impl SeriesMerge {
         let mut merge = Self {
             cursors: Vec::with_capacity(sources.len()),
             heads: BinaryHeap::new(),
+            ties: BinaryHeap::new(),
             idle: 0,
             bytes_max: BATCH_BYTES,
             gaps: None,
@@ -257,6 +262,10 @@ impl SeriesMerge {
                 picks.paused = true;
                 break;
             }
+            if !self.ties.is_empty() {
+                self.take_tied_rows(rows - picks.rows, &mut versions, &mut picks)?;
+                continue;
+            }
             let Some(Reverse((place, at))) = self.heads.peek().copied() else { break };
             if self.cursors[at].segment.is_none() {
                 self.load_until(place)?;
@@ -266,14 +275,20 @@ impl SeriesMerge {
             self.load_until(place)?;
             let next = self.heads.peek().map(|Reverse((place, _))| *place);
             if next == Some(place) || self.has_next_version(at) {
-                self.take_row(place, at, &mut versions)?;
-                match &self.gaps {
-                    Some(gaps) => picks.push_layers(&mut versions, gaps),
-                    None => picks.push_row(&mut versions),
+                if self.cursors[at].segment.as_ref().is_some_and(|segment| segment.second_keys.is_present()) {
+                    self.heads.push(Reverse((place, at)));
+                    self.collect_ties(place)?;
+                } else {
+                    self.take_row(place, at, &mut versions)?;
+                    self.push_versions(&mut versions, &mut picks);
                 }
-                versions.clear();
             } else {
-                self.take_span(at, next, rows - picks.rows, &mut picks);
+                self.take_span(
+                    at,
+                    next.map(|next| move |segment: &Segment, row| segment.row_key(row) < next),
+                    rows - picks.rows,
+                    &mut picks,
+                );
                 // A single long span can be returned as a slice, without copying.
                 if picks.items.len() == 1 && picks.rows >= SLICE_ROWS_MIN {
                     break;
@@ -281,6 +296,68 @@ impl SeriesMerge {
             }
         }
         Ok(picks)
+    }
+
+    /// Moves the versions of one row to the output.
+    fn push_versions(&self, versions: &mut Vec<RowVersion>, picks: &mut MergedRows) {
+        match &self.gaps {
+            Some(gaps) => picks.push_layers(versions, gaps),
+            None => picks.push_row(versions),
+        }
+        versions.clear();
+    }
+
+    /// Moves every input whose next row is at `place` from `heads` to `ties`.
+    fn collect_ties(&mut self, place: (u32, i64)) -> Result<(), Halt> {
+        loop {
+            self.load_until(place)?;
+            let Some(Reverse((_, at))) = self.heads.peek().copied().filter(|head| head.0.0 == place) else {
+                return Ok(());
+            };
+            self.heads.pop();
+            let (segment, row) = self.current_row(at);
+            self.ties.push(Reverse((segment.second_keys.get(row).into_owned(), at)));
+        }
+    }
+
+    /// Appends the row with the smallest second key in `ties`, or up to `rows` rows if they need no merging.
+    fn take_tied_rows(
+        &mut self,
+        rows: usize,
+        versions: &mut Vec<RowVersion>,
+        picks: &mut MergedRows,
+    ) -> Result<(), Halt> {
+        let Some(Reverse((least, at))) = self.ties.pop() else { return Ok(()) };
+        let (segment, row) = self.current_row(at);
+        let (place, next) = (segment.row_key(row), self.ties.peek().map(|Reverse((key, _))| key.clone()));
+        if next.as_ref() == Some(&least) || self.has_next_version(at) {
+            self.take_versions(at, versions);
+            while let Some(other) = self.ties.peek().filter(|tie| tie.0.0 == least).map(|tie| tie.0.1) {
+                self.ties.pop();
+                self.take_versions(other, versions);
+            }
+            self.push_versions(versions, picks);
+        } else {
+            let is_before = |segment: &Segment, row| {
+                segment.row_key(row) == place
+                    && next.as_ref().is_none_or(|next| segment.second_keys.get(row) < next.borrowed())
+            };
+            self.take_span(at, Some(is_before), rows, picks);
+        }
+        self.collect_ties(place)
+    }
+
+    /// Collects the versions that one cursor has of its current row.
+    fn take_versions(&mut self, at: usize, versions: &mut Vec<RowVersion>) {
+        let (segment, first) = self.current_row(at);
+        let end = (first + 1..segment.rows()).find(|row| !segment.is_same_row(first, *row)).unwrap_or(segment.rows());
+        versions.extend((first..end).map(|row| RowVersion {
+            segment: Arc::clone(&segment),
+            row,
+            source: at,
+            slot: at,
+        }));
+        self.advance(at, end);
     }
 
     /// Loads the next batch of rows from each input that may have a row at or before `place`, a (series id, key) pair.
@@ -326,12 +403,7 @@ impl SeriesMerge {
     fn take_row(&mut self, place: (u32, i64), at: usize, versions: &mut Vec<RowVersion>) -> Result<(), Halt> {
         let mut at = at;
         loop {
-            let (segment, mut row) = self.current_row(at);
-            while row < segment.rows() && segment.row_key(row) == place {
-                versions.push(RowVersion { segment: Arc::clone(&segment), row, source: at, slot: at });
-                row += 1;
-            }
-            self.advance(at, row);
+            self.take_versions(at, versions);
             self.load_until(place)?;
             match self.heads.peek() {
                 Some(Reverse((other, next))) if *other == place => at = *next,
@@ -341,18 +413,21 @@ impl SeriesMerge {
         }
     }
 
-    /// Appends to `picks` up to `rows` consecutive rows of input number `at` that need no merging. It stops before
-    /// `next`, the smallest (series id, key) that any other input has left.
-    fn take_span(&mut self, at: usize, next: Option<(u32, i64)>, rows: usize, picks: &mut MergedRows) {
+    /// Appends to `picks` up to `rows` consecutive rows of input number `at` that need no merging. `is_before` tells
+    /// whether a row precedes those of all other inputs, if there are any.
+    fn take_span(
+        &mut self,
+        at: usize,
+        is_before: Option<impl Fn(&Segment, usize) -> bool>,
+        rows: usize,
+        picks: &mut MergedRows,
+    ) {
         let (segment, start) = self.current_row(at);
         let rows = rows.min((self.bytes_max - picks.bytes).div_ceil(segment.width.max(1)));
         let repeat = segment.repeats.partition_point(|row| (*row as usize) < start);
         let stop = segment.repeats.get(repeat).map_or(segment.rows(), |row| *row as usize);
         let stop = stop.min(start + rows).max(start + 1);
-        let end = match next {
-            None => stop,
-            Some(next) => gallop(start + 1, stop, |row| segment.row_key(row) < next),
-        };
+        let end = is_before.map_or(stop, |is_before| gallop(start + 1, stop, |row| is_before(&segment, row)));
         picks.push_span(at, &segment, start, end - start);
         self.advance(at, end);
     }

@@ -92,11 +92,16 @@ impl<'a> Builder<'a> {
                 };
                 self.out.tombstones.delete_range(sids.as_deref(), *range, version, version);
             }
-            Change::DeleteKeys { suid: of, ordinals, names, keys } if *of == suid => {
+            Change::DeleteKeys { suid: of, ordinals, names, keys, second_keys } if *of == suid => {
                 for (row, key) in keys.iter().enumerate() {
                     let name = names.get(ordinals.get(row).map_or(0, |ordinal| *ordinal as usize));
                     if let Some(sid) = name.and_then(|name| self.sids.get(name.as_str())) {
-                        self.out.tombstones.delete_key(*sid, *key, version);
+                        self.out.tombstones.delete_key(
+                            *sid,
+                            *key,
+                            second_keys.get(row).cloned().unwrap_or_default(),
+                            version,
+                        );
                     }
                 }
             }
@@ -137,7 +142,7 @@ impl<'a> Builder<'a> {
         });
         let strangers = sids.contains(&nobody);
         let chunk = MemChunk::new(sids, keys, version, columns.collect());
-        let chunk = if strangers { chunk.retain(|sid, _| sid != nobody) } else { Some(chunk) };
+        let chunk = if strangers { chunk.retain(|row| chunk.sids[row] != nobody) } else { Some(chunk) };
         self.out.chunks.extend(chunk.map(Arc::new));
     }
 

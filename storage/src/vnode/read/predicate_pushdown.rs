@@ -269,7 +269,7 @@ impl MatchCollector {
             Some(keys) => keys,
             // Any ascending keys within the block's range give its rows the same place in the merge.
             None if self.conditions.ignores_keys && header.is_single_series() => {
-                Keys::Even { first: header.key_min, step: 1, rows: header.rows }
+                Keys::Even { first: header.key_min, step: i64::from(!block.has_second_key()), rows: header.rows }
             }
             None => reading.keys(wanted.range)?,
         };

@@ -75,11 +75,7 @@ impl Vnode {
         ordinals: &[u32],
         keys: &[i64],
     ) -> Result<ResolvedKeys, Halt> {
-        let known: Vec<Option<u32>> = {
-            let inner = self.inner.read();
-            let find = |name: &Name| inner.state.by_name(name).filter(|series| series.suid == suid);
-            names.iter().map(|name| find(name).map(|series| series.sid)).collect()
-        };
+        let known = self.find_sids(suid, names);
         let sid_of = |row: usize| {
             let ordinal = ordinals.get(row).map_or(0, |ordinal| *ordinal as usize);
             known.get(ordinal).copied().flatten()
@@ -92,6 +88,14 @@ impl Vnode {
         let counted = found.iter().filter(|found| **found).count() as u64;
         let (sids, keys) = rows.into_iter().map(|(sid, key)| (Sid(sid), key)).unzip();
         Ok(ResolvedKeys { sids, keys, counted })
+    }
+
+    /// Returns the sid of each name that is a table of the relation.
+    #[must_use]
+    pub fn find_sids(&self, suid: Suid, names: &[Name]) -> Vec<Option<u32>> {
+        let inner = self.inner.read();
+        let find = |name: &Name| inner.state.by_name(name).filter(|series| series.suid == suid);
+        names.iter().map(|name| find(name).map(|series| series.sid)).collect()
     }
 
     /// Returns whether the vnode assigns the row ids of this relation, as it does for a plain table. Such ids are never
@@ -205,7 +209,7 @@ impl View {
             let (sids, keys) = (chunk.sid_range, chunk.key_range);
             for at in index_range(places, (sids.0, keys.min), (sids.1, keys.max)) {
                 let (sid, key) = places[at];
-                let lives = |row: usize| !wanted.hides(sid, key, chunk.versions.get(row));
+                let lives = |row: usize| !wanted.hides(sid, key, chunk.second_keys.get(row), chunk.versions.get(row));
                 found[at] = found[at] || chunk.rows_at(places[at]).any(lives);
             }
         }

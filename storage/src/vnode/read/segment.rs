@@ -8,6 +8,7 @@ use arrow::array::{ArrayRef, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType as Arrow;
 use model::scan::column_bytes;
+use model::second_key::{SecondKey, SecondKeys};
 use model::write::WriteColumn;
 use model::{ColumnId, DataType, Precision, TimeRange};
 
@@ -114,8 +115,8 @@ impl ScanSpec {
     }
 
     /// Returns whether a tombstone hides this version of a row.
-    pub(crate) fn hides(&self, sid: u32, key: i64, version: u64) -> bool {
-        self.tombstones.iter().any(|tombstones| tombstones.hides(sid, key, version))
+    pub(crate) fn hides(&self, sid: u32, key: i64, second_key: SecondKey<&str>, version: u64) -> bool {
+        self.tombstones.iter().any(|tombstones| tombstones.hides(sid, key, second_key, version))
     }
 
     /// Returns whether one tombstone deletes all rows of a block, given the block's series id range, time range and
@@ -138,11 +139,13 @@ pub(crate) struct Cells {
     pub(crate) absent: Option<BooleanBuffer>,
 }
 
-/// Rows in memory, sorted by (sid, key). Versions of the same row are adjacent, oldest first.
+/// Rows in memory, sorted by sid, key and second key. Versions of the same row are adjacent, oldest first.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) sids: Vec<u32>,
     pub(crate) keys: Vec<i64>,
+    /// Absent also if the rows are `filtered`, because no other source shares a timestamp with those.
+    pub(crate) second_keys: SecondKeys,
     pub(crate) versions: Versions,
     /// For each row, the index of its values in the arrays of `columns`. `None` if row `i` is simply at index `i`.
     index: Option<Vec<u32>>,
@@ -170,6 +173,11 @@ impl Segment {
     /// Returns the sid and key of a row.
     pub(crate) fn row_key(&self, row: usize) -> (u32, i64) {
         (self.sids[row], self.keys[row])
+    }
+
+    /// Returns whether two rows are versions of the same row.
+    pub(crate) fn is_same_row(&self, one: usize, other: usize) -> bool {
+        self.row_key(one) == self.row_key(other) && self.second_keys.get(one) == self.second_keys.get(other)
     }
 
     /// Returns the index at which the column arrays hold the values of `row`.
@@ -225,13 +233,15 @@ impl Segment {
                 .map_or(0, |cells| want.arrow.primitive_width().unwrap_or_else(|| average_cell_bytes(&cells.values)))
         };
         let width = columns.iter().zip(&wanted.columns).map(width_of).sum();
-        Some(Self { width, ..Self::from_rows(sids, keys, versions, (!direct).then_some(rows), columns)? })
+        let second_keys = if direct && !few { chunk.second_keys.clone() } else { chunk.second_keys.select(&rows) };
+        Some(Self { width, ..Self::from_rows(sids, keys, second_keys, versions, (!direct).then_some(rows), columns)? })
     }
 
     /// Builds a segment from sorted rows. Returns `None` if there are no rows.
     pub(crate) fn from_rows(
         sids: Vec<u32>,
         keys: Vec<i64>,
+        second_keys: SecondKeys,
         versions: Versions,
         index: Option<Vec<u32>>,
         columns: Vec<Option<Cells>>,
@@ -241,10 +251,10 @@ impl Segment {
         }
         let same = |row: &u32| {
             let row = *row as usize;
-            keys[row] == keys[row + 1] && sids[row] == sids[row + 1]
+            keys[row] == keys[row + 1] && sids[row] == sids[row + 1] && second_keys.get(row) == second_keys.get(row + 1)
         };
         let repeats = (0..keys.len() as u32 - 1).filter(same).collect();
-        Some(Self { index, repeats, filtered: false, ..Self::from_matches(sids, keys, versions, columns) })
+        Some(Self { index, repeats, second_keys, filtered: false, ..Self::from_matches(sids, keys, versions, columns) })
     }
 
     /// Builds a segment from sorted rows that have no other versions and satisfy the scan's conditions.
@@ -256,7 +266,8 @@ impl Segment {
     ) -> Self {
         let complete = columns.iter().all(|column| column.as_ref().is_some_and(|cells| cells.absent.is_none()));
         let width = columns.iter().flatten().map(|cells| average_cell_bytes(&cells.values)).sum();
-        Self { sids, keys, versions, index: None, columns, repeats: Vec::new(), width, complete, filtered: true }
+        let (second_keys, repeats) = Default::default();
+        Self { sids, keys, second_keys, versions, index: None, columns, repeats, width, complete, filtered: true }
     }
 
     /// Decodes the requested rows of a block, fetching its chunks with `read`. Returns `None` if there are no such
@@ -277,11 +288,17 @@ impl Segment {
         let mut span = first.start..last.end;
         let versions_chunk = chunks.get(header.versions_chunk().unwrap_or(KEYS_CHUNK), &mut read)?;
         let mut versions = header.decode_versions(versions_chunk, span.clone()).map_err(&corrupt)?;
+        let mut second_keys = SecondKeys::Absent;
+        if let Some(column) = header.column(ColumnId::SECOND_KEY) {
+            let chunk = chunks.get(column.chunk(), &mut read)?;
+            second_keys = SecondKeys::new(&header.decode_column(column, chunk, span.clone()).map_err(&corrupt)?.0);
+        }
+        let decoded = span.clone();
         if wanted.may_hide_any(bounds, key_range, header.version_min) {
             let sids = header.sids(span.clone());
             let alive = |row: &usize| {
                 let at = row - span.start;
-                !wanted.hides(sids[at], keys.at(*row), versions[at])
+                !wanted.hides(sids[at], keys.at(*row), second_keys.get(at), versions[at])
             };
             ranges = consecutive_ranges(ranges.into_iter().flatten().filter(alive));
             let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
@@ -301,14 +318,19 @@ impl Segment {
         }
         let sids = header.sids(span.clone());
         let keys = keys.slice(span.clone()).into_owned();
+        if second_keys.is_present() && ranges[0] != decoded {
+            let rows = ranges.iter().cloned().flatten().map(|row| (row - decoded.start) as u32);
+            second_keys = second_keys.select(&rows.collect::<Vec<_>>());
+        }
         if ranges.len() == 1 {
-            return Ok(Self::from_rows(sids, keys, Versions::Each(versions), None, columns));
+            return Ok(Self::from_rows(sids, keys, second_keys, Versions::Each(versions), None, columns));
         }
         let index: Vec<u32> = ranges.into_iter().flatten().map(|row| (row - span.start) as u32).collect();
         let pick = |row: &u32| *row as usize;
         Ok(Self::from_rows(
             index.iter().map(|row| sids[pick(row)]).collect(),
             index.iter().map(|row| keys[pick(row)]).collect(),
+            second_keys,
             Versions::Each(index.iter().map(|row| versions[pick(row)]).collect()),
             Some(index),
             columns,
@@ -356,7 +378,7 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
     let touched = wanted.may_hide_any(chunk.sid_range, chunk.key_range, 0);
     let alive = |row: &u32| {
         let at = *row as usize;
-        !touched || !wanted.hides(chunk.sids[at], chunk.keys[at], chunk.versions.get(at))
+        !touched || !wanted.hides(chunk.sids[at], chunk.keys[at], chunk.second_keys.get(at), chunk.versions.get(at))
     };
     let find = |wanted: (u32, i64), after: bool| {
         partition_point(chunk.rows(), |at| if after { place(at) <= wanted } else { place(at) < wanted })

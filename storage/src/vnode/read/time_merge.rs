@@ -1,8 +1,11 @@
 //! Merges blocks and memtable chunks by key across all series, in ascending or descending order. A block is read only
 //! when the merge reaches its first key.
 
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
+
+use model::second_key::SecondKey;
 
 use crate::halt::Halt;
 use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, RowVersion};
@@ -47,7 +50,14 @@ impl Cursor {
     }
 }
 
-/// Merges lazily loaded segments in the order of (key, sid).
+/// A second key, such that the next one in merge order is the greatest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum TieRank {
+    Ascending(Reverse<SecondKey>),
+    Descending(SecondKey),
+}
+
+/// Merges lazily loaded segments in the order of key, sid and second key.
 pub(crate) struct TimeMerge {
     /// A stack of the blocks and memtable chunks that have not been read yet. The last element is needed first.
     unloaded: Vec<LazySegment>,
@@ -56,6 +66,8 @@ pub(crate) struct TimeMerge {
     /// A max-heap with the next row of each open cursor, as (timestamp rank, inverted series id, cursor index). Its top
     /// is the next row to output.
     heads: BinaryHeap<(i64, u32, usize)>,
+    /// The cursors at the current timestamp of a table with a composite key, each with its former entry in `heads`.
+    ties: BinaryHeap<(TieRank, (i64, u32, usize))>,
     descending: bool,
     /// The number of reads without a matching row after which the merge returns early, so that the scan can be
     /// cancelled. 0 means never.
@@ -73,7 +85,7 @@ impl TimeMerge {
     pub(crate) fn new(mut pieces: Vec<LazySegment>, descending: bool) -> Self {
         pieces.sort_by_key(|piece| (rank(piece.key_bound, descending), !piece.first_sid));
         let (cursors, free, heads) = (Vec::new(), Vec::new(), BinaryHeap::new());
-        Self { unloaded: pieces, cursors, free, heads, descending, idle_max: 0, idle: 0 }
+        Self { unloaded: pieces, cursors, free, heads, ties: BinaryHeap::new(), descending, idle_max: 0, idle: 0 }
     }
 
     /// Makes the merge pause after `idle_max` segments without matching rows, so that the scan can be cancelled.
@@ -88,11 +100,27 @@ impl TimeMerge {
         let mut picks = MergedRows::default();
         let mut versions = Vec::new();
         while picks.has_capacity(rows, BATCH_BYTES) {
+            if let Some((next, (key, sid, at))) = self.ties.pop() {
+                self.take_row(at, &mut versions);
+                while let Some(&(_, (.., other))) = self.ties.peek().filter(|tie| tie.0 == next) {
+                    self.ties.pop();
+                    self.take_row(other, &mut versions);
+                }
+                picks.push_row(&mut versions);
+                versions.clear();
+                self.collect_ties(key, sid);
+                continue;
+            }
             if !self.load_due()? {
                 picks.paused = true;
                 break;
             }
             let Some((key, sid, at)) = self.heads.pop() else { break };
+            if self.cursors[at].as_ref().is_some_and(|cursor| cursor.segment.second_keys.is_present()) {
+                self.heads.push((key, sid, at));
+                self.collect_ties(key, sid);
+                continue;
+            }
             self.take_row(at, &mut versions);
             while let Some((other, series, next)) = self.heads.peek().copied() {
                 if (other, series) != (key, sid) {
@@ -105,6 +133,18 @@ impl TimeMerge {
             versions.clear();
         }
         Ok(picks)
+    }
+
+    /// Moves the cursors with this rank from `heads` to `ties`.
+    fn collect_ties(&mut self, key: i64, sid: u32) {
+        while let Some(head) = self.heads.peek().copied().filter(|head| (head.0, head.1) == (key, sid)) {
+            self.heads.pop();
+            let Some(cursor) = &self.cursors[head.2] else { continue };
+            let second_key = cursor.segment.second_keys.get(cursor.row(self.descending)).into_owned();
+            let rank =
+                if self.descending { TieRank::Descending(second_key) } else { TieRank::Ascending(Reverse(second_key)) };
+            self.ties.push((rank, head));
+        }
     }
 
     /// Loads every block or memtable chunk that may hold the next output row. Returns false if it stopped early because
@@ -128,6 +168,9 @@ impl TimeMerge {
             let single = segment.sids.first() == segment.sids.last();
             let order = (!single).then(|| {
                 let mut order: Vec<u32> = (0..segment.rows() as u32).collect();
+                if self.descending && segment.second_keys.is_present() {
+                    order.reverse();
+                }
                 let place = |row: u32| (segment.keys[row as usize], segment.sids[row as usize]);
                 order.sort_by_key(|row| (!rank(place(*row).0, self.descending), place(*row).1));
                 order
@@ -158,10 +201,10 @@ impl TimeMerge {
     fn take_row(&mut self, at: usize, versions: &mut Vec<RowVersion>) {
         let descending = self.descending;
         let Some(cursor) = &mut self.cursors[at] else { return };
-        let place = cursor.segment.row_key(cursor.row(descending));
+        let first = cursor.row(descending);
         while cursor.at < cursor.segment.rows() {
             let row = cursor.row(descending);
-            if cursor.segment.row_key(row) != place {
+            if !cursor.segment.is_same_row(first, row) {
                 break;
             }
             versions.push(RowVersion { segment: Arc::clone(&cursor.segment), row, source: cursor.source, slot: at });

@@ -208,6 +208,8 @@ impl View {
             for (block, alone) in blocks {
                 let (run, wanted, conditions) = (Arc::clone(&run), Arc::clone(wanted), Arc::clone(conditions));
                 let (due, first_sid) = (due(block.keys()), block.sids().0);
+                // Here the blocks of one run meet each other, and with a composite key they can share a timestamp.
+                let alone = alone && !block.has_second_key();
                 let load = Box::new(move || predicate_pushdown::read_block(&run, &block, alone, &wanted, &conditions));
                 pieces.push(LazySegment { key_bound: due, first_sid, source, load });
             }

@@ -254,6 +254,7 @@ impl RunHeader {
             replaces,
             is_final: false,
             layered: false,
+            has_second_keys: false,
         }
     }
 }

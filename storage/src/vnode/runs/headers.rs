@@ -47,8 +47,9 @@ impl HeaderReader {
         // Neighbouring series may share a block, so each range continues where the one before it ended.
         let mut next = Some(BlockId::first_of(suid));
         for (first, last) in sid_ranges(run, &wanted.series)? {
-            let start = BlockId { suid, sid: first, key: wanted.range.min };
-            let end = BlockId { suid, sid: last, key: wanted.range.max };
+            let start = BlockId { suid, sid: first, key: wanted.range.min, part: 0 };
+            let part = if run.header.has_second_keys { u32::MAX } else { 0 };
+            let end = BlockId { suid, sid: last, key: wanted.range.max, part };
             while let Some(from) = next.map(|next| next.max(start)).filter(|from| *from <= end) {
                 let page = self.load_page(run, from..=end, columns)?;
                 next = page.last.successor();
@@ -138,7 +139,8 @@ fn read_page(
     // rows.
     if let Some(block) = page.blocks.first() {
         let (sid, key) = if block.header.is_single_series() { block.first() } else { (block.sids().0 + 1, i64::MIN) };
-        page.first = first.min(BlockId { sid, key, ..first });
+        // With a composite key, earlier blocks may end with the first timestamp of this one.
+        page.first = first.min(BlockId { sid, key, part: if block.has_second_key() { u32::MAX } else { 0 }, ..first });
     }
     Ok(page)
 }
@@ -164,7 +166,7 @@ impl BlockStream {
     /// Creates a stream over the rows of relation `suid` in `run`. It reads only the blocks that `filter` accepts. It
     /// starts at the block that would hold the row (lowest series id in `wanted`, `key`).
     pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<ScanSpec>, key: i64, filter: BlockFilter) -> Self {
-        let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key });
+        let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key, part: 0 });
         Self { run: Arc::clone(run), wanted: Arc::clone(wanted), filter, blocks: VecDeque::new(), next, page_blocks: 2 }
     }
 

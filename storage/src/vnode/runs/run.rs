@@ -46,11 +46,16 @@ pub(crate) struct RunHeader {
     /// header format version 3 implies it.
     #[serde(skip)]
     pub(crate) layered: bool,
+    /// Whether some rows have a composite key. Format version 4 implies it, and has `layered` in the trailing byte.
+    #[serde(skip)]
+    pub(crate) has_second_keys: bool,
 }
 
-/// The newest format version of run headers. It is written only for runs that store several versions of one row, so
-/// that older releases reject them instead of counting each version as a row.
-const FORMAT: u32 = 3;
+/// The newest format version of run headers, for rows with a composite key. Older releases would merge them.
+const FORMAT: u32 = 4;
+
+/// The format version of runs that store several versions of one row. Older releases would count each as a row.
+const FORMAT_LAYERED: u32 = 3;
 
 /// The header format version of ordinary runs, which store each row only once.
 const FORMAT_PLAIN: u32 = 2;
@@ -58,9 +63,14 @@ const FORMAT_PLAIN: u32 = 2;
 impl RunHeader {
     /// Encodes the header in the oldest format version that can represent it.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = if self.layered { FORMAT } else { FORMAT_PLAIN }.to_le_bytes().to_vec();
+        let (format, flags) = match (self.has_second_keys, self.layered) {
+            (true, layered) => (FORMAT, u8::from(layered) << 1),
+            (false, true) => (FORMAT_LAYERED, 0),
+            (false, false) => (FORMAT_PLAIN, 0),
+        };
+        let mut bytes = format.to_le_bytes().to_vec();
         bytes.extend(postcard::to_stdvec(self).expect("a run header is always serializable"));
-        bytes.push(u8::from(self.is_final));
+        bytes.push(flags | u8::from(self.is_final));
         bytes
     }
 
@@ -76,8 +86,11 @@ impl RunHeader {
             postcard::take_from_bytes(rest).map_err(|error| Halt::corrupt(format!("{place}: {error}")))?;
         match (format, rest) {
             (1, []) => Ok(header),
-            (FORMAT_PLAIN | FORMAT, [last @ 0..=1]) => {
-                Ok(Self { is_final: *last == 1, layered: format == FORMAT, ..header })
+            (FORMAT, [flags @ 0..=3]) => {
+                Ok(Self { is_final: flags & 1 != 0, layered: flags & 2 != 0, has_second_keys: true, ..header })
+            }
+            (FORMAT_PLAIN | FORMAT_LAYERED, [last @ 0..=1]) => {
+                Ok(Self { is_final: *last == 1, layered: format == FORMAT_LAYERED, ..header })
             }
             _ => Err(Halt::corrupt(format!("{place}: the last {} bytes are invalid", rest.len()))),
         }
@@ -95,6 +108,11 @@ impl Block {
     /// Returns the smallest and the largest sid in the block.
     pub(crate) fn sids(&self) -> (u32, u32) {
         (self.header.sid_min().0, self.header.sid_max().0)
+    }
+
+    /// Returns whether the rows have a composite key.
+    pub(crate) fn has_second_key(&self) -> bool {
+        self.header.column(ColumnId::SECOND_KEY).is_some()
     }
 
     /// Returns the range of keys in the block.
@@ -377,6 +395,10 @@ impl Run {
         columns: Option<&[ColumnId]>,
         visit: &mut dyn FnMut(Block, usize) -> bool,
     ) -> Result<(), Halt> {
+        // A merge needs the second key, even if the query does not.
+        let with_key = columns.filter(|ids| self.header.has_second_keys && ids.last() != Some(&ColumnId::SECOND_KEY));
+        let with_key = with_key.map(|ids| [ids, &[ColumnId::SECOND_KEY]].concat());
+        let columns = with_key.as_deref().or(columns);
         let [from, mut to] = [ids.start(), ids.end()].map(|id| keys::header_key(self.bucket, self.number, *id));
         to.push(0);
         self.store.visit(&from, &to, &mut |key, value| {
@@ -477,7 +499,7 @@ mod tests {
         old[0] = 1;
         assert_eq!(RunHeader::decode(&old, "x").expect("format 1"), RunHeader { is_final: false, ..header });
         let mut newer = bytes.clone();
-        newer[0] = 4;
+        newer[0] = FORMAT as u8 + 1;
         assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 4, known: 3, .. })));
         for damaged in [&bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
             assert!(matches!(RunHeader::decode(damaged, "x"), Err(Halt::Corrupt { .. })));

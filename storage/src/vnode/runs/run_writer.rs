@@ -7,6 +7,7 @@ use arrow::array::{Array, ArrayRef, BooleanBufferBuilder};
 use arrow::buffer::BooleanBuffer;
 use model::scan::column_bytes;
 use model::schema::Compression;
+use model::second_key::SecondKeys;
 use model::{ColumnId, DataType, Suid, TimeRange};
 
 use crate::block::{self, BlockColumn, BlockInput, Coding};
@@ -62,6 +63,8 @@ struct PendingRows {
     keys: Vec<i64>,
     versions: Vec<u64>,
     columns: Vec<Cells>,
+    /// Set when the rows are divided into blocks.
+    second_keys: SecondKeys,
 }
 
 impl<'a> RunWriter<'a> {
@@ -125,6 +128,7 @@ impl<'a> RunWriter<'a> {
                     keys: picks.keys(),
                     versions: picks.versions(),
                     columns: columns.iter().enumerate().map(|(at, want)| picks.column(at, want)).collect(),
+                    second_keys: SecondKeys::Absent,
                 };
                 step = (self.step_bytes / (more.bytes() / picks.rows).max(1)).clamp(OWN_BLOCK_ROWS_MIN, STEP_ROWS);
                 pending = Some(match pending.take() {
@@ -132,7 +136,11 @@ impl<'a> RunWriter<'a> {
                     None => more,
                 });
             }
-            let Some(rows) = pending.take() else { return Ok(()) };
+            let Some(mut rows) = pending.take() else { return Ok(()) };
+            if let Some(at) = columns.iter().position(|column| column.id == ColumnId::SECOND_KEY) {
+                rows.second_keys = SecondKeys::new(&rows.columns[at].values);
+                self.header.has_second_keys = true;
+            }
             // Do not wait for a full block if the rows are so wide that it would far exceed a step.
             let closed = last || rows.bytes() >= 2 * self.step_bytes;
             let (cuts, end) = split_into_blocks(&rows.sids, self.maxrows, closed);
@@ -199,7 +207,8 @@ impl<'a> RunWriter<'a> {
             columns: present.collect(),
         };
         let encoded = block::encode(&input);
-        let id = BlockId { suid, sid: rows.sids[high - 1], key: rows.keys[high - 1] };
+        let id = BlockId { suid, sid: rows.sids[high - 1], key: rows.keys[high - 1], part: 0 };
+        let id = self.headers.last().and_then(|(last, _)| last.successor()).map_or(id, |free| id.max(free));
         let mut bytes = encoded.header.len();
         for (chunk, value) in encoded.chunks.iter().enumerate() {
             bytes += value.len();
@@ -285,6 +294,7 @@ impl PendingRows {
         (1..self.keys.len()).contains(&row)
             && self.keys[row - 1] == self.keys[row]
             && self.sids[row - 1] == self.sids[row]
+            && self.second_keys.get(row - 1) == self.second_keys.get(row)
     }
 
     /// Returns the first row index, from `row` on, at which a new block can start without separating two versions of
@@ -327,6 +337,7 @@ impl PendingRows {
             keys: self.keys[low..high].to_vec(),
             versions: self.versions[low..high].to_vec(),
             columns: self.columns.iter().map(cut).collect(),
+            second_keys: SecondKeys::Absent,
         }
     }
 }

@@ -36,7 +36,13 @@ fn update(bench: &mut TestVnode, row_ids: Vec<i64>, rows: &[[Cell; 3]]) {
 
 fn delete(bench: &mut TestVnode, row_ids: &[i64]) {
     let found = bench.vnode().resolve_keys(SUID, &["t".into()], &[], row_ids).expect("resolve");
-    bench.apply(vec![Operation::DeleteKeys { suid: SUID, sids: found.sids, keys: found.keys, counted: found.counted }]);
+    bench.apply(vec![Operation::DeleteKeys {
+        suid: SUID,
+        sids: found.sids,
+        keys: found.keys,
+        counted: found.counted,
+        second_keys: Vec::new(),
+    }]);
 }
 
 /// Builds a lookup of the values that `rows` have in the given columns.
@@ -102,6 +108,7 @@ fn random_overlay(rng: &mut StdRng, row_ids: &[i64]) -> Vec<Arc<Change>> {
         ordinals: Vec::new(),
         names: vec!["t".to_owned()],
         keys: row_ids[1..].to_vec(),
+        second_keys: Vec::new(),
     };
     [inserted, updated, deleted].map(Arc::new).into()
 }

@@ -189,7 +189,13 @@ impl TestPair {
                 Some((Some(incarnation.clone()), range)),
             ),
             2 => {
-                let operation = Operation::DeleteKeys { suid, sids: vec![table.sid], keys: vec![min], counted: 0 };
+                let operation = Operation::DeleteKeys {
+                    suid,
+                    sids: vec![table.sid],
+                    keys: vec![min],
+                    counted: 0,
+                    second_keys: Vec::new(),
+                };
                 (operation, Some((Some(incarnation.clone()), TimeRange { min, max: min })))
             }
             3 => (Operation::SetTags { suid, name: name.clone(), values: vec![(TAG, Value::Int(tag))] }, None),

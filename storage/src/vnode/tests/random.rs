@@ -220,8 +220,13 @@ fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {
             let keys: Vec<i64> = rows.iter().map(|(_, key)| *key).collect();
             let resolved = bench.vnode().resolve_keys(Suid(SUID), &names, &ordinals, &keys).expect("resolve");
             let counted = resolved.counted;
-            let operation =
-                Operation::DeleteKeys { suid: Suid(SUID), sids: resolved.sids, keys: resolved.keys, counted };
+            let operation = Operation::DeleteKeys {
+                suid: Suid(SUID),
+                sids: resolved.sids,
+                keys: resolved.keys,
+                counted,
+                second_keys: Vec::new(),
+            };
             bench.apply(vec![operation]);
             let gone = rows.iter().map(|(table, key)| model.delete(Some(*table), TimeRange { min: *key, max: *key }));
             assert_eq!(counted, gone.sum::<u64>(), "rows counted by a delete");

@@ -36,7 +36,13 @@ fn update(bench: &mut TestVnode, keys: &[i64]) {
 fn delete(bench: &mut TestVnode, keys: &[i64]) -> u64 {
     let found = bench.vnode().resolve_keys(Suid(SUID), &[Name::from("t")], &[], keys).expect("resolved");
     let counted = found.counted;
-    bench.apply(vec![Operation::DeleteKeys { suid: Suid(SUID), sids: found.sids, keys: found.keys, counted }]);
+    bench.apply(vec![Operation::DeleteKeys {
+        suid: Suid(SUID),
+        sids: found.sids,
+        keys: found.keys,
+        counted,
+        second_keys: Vec::new(),
+    }]);
     counted
 }
 
@@ -96,11 +102,17 @@ fn uncommitted_deletes_are_indexed_by_row() {
     let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
     insert(&mut bench, 10);
     let (suid, names) = (Suid(SUID), vec!["t".to_owned()]);
-    let held = [Arc::new(Change::DeleteKeys { suid, ordinals: vec![0; 3], names, keys: vec![3, 1, 7] })];
+    let held = [Arc::new(Change::DeleteKeys {
+        suid,
+        ordinals: vec![0; 3],
+        names,
+        keys: vec![3, 1, 7],
+        second_keys: Vec::new(),
+    })];
     let vnode = bench.vnode();
     let table = vnode.inner.read().state.by_name("t").cloned();
     let overlaid = overlay::build(&vnode.view(suid), &held.into_iter().collect(), &[table], &|_| true);
     let mut rows = Tombstones::default();
-    [1, 3, 7].into_iter().for_each(|key| rows.delete_key(0, key, u64::MAX - 1));
+    [1, 3, 7].into_iter().for_each(|key| rows.delete_key(0, key, Default::default(), u64::MAX - 1));
     assert_eq!(overlaid.tombstones, rows);
 }

@@ -154,7 +154,13 @@ impl Runner {
                 let (names, keys): (Vec<Name>, Vec<i64>) = rows.into_iter().unzip();
                 let ordinals: Vec<u32> = (0..names.len() as u32).collect();
                 let resolved = self.bench.vnode().resolve_keys(suid, &names, &ordinals, &keys)?;
-                Operation::DeleteKeys { suid, sids: resolved.sids, keys: resolved.keys, counted: resolved.counted }
+                Operation::DeleteKeys {
+                    suid,
+                    sids: resolved.sids,
+                    keys: resolved.keys,
+                    counted: resolved.counted,
+                    second_keys: Vec::new(),
+                }
             }
             "settag" => {
                 let name = args.next_pos().ok_or("of which table?")?.to_owned();

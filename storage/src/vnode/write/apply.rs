@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use model::command::{ApplyOutcome, Chunk, Entry, Operation, Rejection, TableCreation, Target};
 use model::replication::pair::ReplicationOp;
+use model::second_key::SecondKey;
 use model::types::Value;
 use model::write::{Effect, Keys};
 use model::{ColumnId, Sid, Suid, TimeRange};
@@ -35,7 +36,7 @@ enum Step {
     DropRelation(Suid),
     SetTags { sid: u32, values: Vec<(ColumnId, Value)> },
     DeleteRange { suid: Suid, sids: Option<Vec<u32>>, range: TimeRange },
-    DeleteKeys { suid: Suid, sids: Vec<u32>, keys: Vec<i64> },
+    DeleteKeys { suid: Suid, sids: Vec<u32>, keys: Vec<i64>, second_keys: Vec<SecondKey> },
     Replication(ReplicationOp),
     ApplyPage(IncomingPage, Vec<Chunk>),
     Watch(model::watch::WatchOp),
@@ -182,20 +183,28 @@ impl Planner<'_> {
                     Some(sids) => Some(self.live_sids(*suid, sids)?),
                     None => None,
                 };
-                self.remove_planned_rows(*suid, |sid, key| {
+                self.remove_planned_rows(*suid, |sid, key, _| {
                     range.contains(key) && sids.as_ref().is_none_or(|sids| sids.contains(&sid))
                 });
                 self.effect.deleted += counted;
                 self.steps.push(Step::DeleteRange { suid: *suid, sids, range: *range });
                 Ok(())
             }
-            Operation::DeleteKeys { suid, sids, keys, counted } => {
+            Operation::DeleteKeys { suid, sids, keys, second_keys, counted } => {
                 self.check_not_dropped(*suid)?;
                 let sids = self.live_sids(*suid, sids)?;
-                let gone: BTreeSet<(u32, i64)> = sids.iter().copied().zip(keys.iter().copied()).collect();
-                self.remove_planned_rows(*suid, |sid, key| gone.contains(&(sid, key)));
+                let second_key = |row: usize| second_keys.get(row).map_or(SecondKey::Absent, SecondKey::borrowed);
+                let gone: BTreeSet<_> = (0..keys.len()).map(|row| (sids[row], keys[row], second_key(row))).collect();
+                self.remove_planned_rows(*suid, |sid, key, second_key| {
+                    gone.contains(&(sid, key, if second_keys.is_empty() { SecondKey::Absent } else { second_key }))
+                });
                 self.effect.deleted += counted;
-                self.steps.push(Step::DeleteKeys { suid: *suid, sids, keys: keys.clone() });
+                self.steps.push(Step::DeleteKeys {
+                    suid: *suid,
+                    sids,
+                    keys: keys.clone(),
+                    second_keys: second_keys.clone(),
+                });
                 Ok(())
             }
         }
@@ -288,13 +297,15 @@ impl Planner<'_> {
 
     /// Applies a delete to the rows inserted earlier in the same log entry. It removes those for which `hit(sid, key)`
     /// is true. A tombstone hides only older versions, and these rows have the same version as the delete.
-    fn remove_planned_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64) -> bool) {
+    fn remove_planned_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64, SecondKey<&str>) -> bool) {
+        let is_deleted =
+            |chunk: &MemChunk, row: usize| hit(chunk.sids[row], chunk.keys[row], chunk.second_keys.get(row));
         for step in &mut self.steps {
             if let Step::Rows { suid: of, chunk } = step
                 && *of == suid
-                && (0..chunk.rows()).any(|row| hit(chunk.sids[row], chunk.keys[row]))
+                && (0..chunk.rows()).any(|row| is_deleted(chunk, row))
             {
-                match chunk.retain(|sid, key| !hit(sid, key)) {
+                match chunk.retain(|row| !is_deleted(chunk, row)) {
                     Some(rest) => *chunk = rest,
                     None => *step = Step::RowIds { suid, rows: 0 },
                 }
@@ -407,12 +418,13 @@ impl Inner {
                 state.watchers.record_range(suid, sids.as_deref(), range);
                 state.delete_range(suid, sids.as_deref(), range, version);
             }
-            Step::DeleteKeys { suid, sids, keys } => {
+            Step::DeleteKeys { suid, sids, keys, second_keys } => {
+                let mut second_keys = second_keys.into_iter();
                 state.count_delete(suid);
                 state.watchers.record_deleted_keys(suid, &sids, &keys);
                 state.change_tombstones(suid, |tombstones| {
                     for (sid, key) in sids.iter().zip(&keys) {
-                        tombstones.delete_key(*sid, *key, version);
+                        tombstones.delete_key(*sid, *key, second_keys.next().unwrap_or_default(), version);
                     }
                 });
             }

@@ -10,6 +10,7 @@ use arrow::datatypes::{
     ArrowPrimitiveType, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 use model::scan::column_bytes;
+use model::second_key::SecondKeys;
 use model::write::WriteColumn;
 use model::{ColumnId, Precision, Suid, TimeRange};
 
@@ -36,6 +37,7 @@ pub(crate) struct MemChunk {
     pub(crate) sids: Vec<u32>,
     /// The key of each row.
     pub(crate) keys: Vec<i64>,
+    pub(crate) second_keys: SecondKeys,
     /// The versions of the rows.
     pub(crate) versions: Versions,
     /// The greatest version of any row.
@@ -99,11 +101,13 @@ impl MemChunk {
         let sid_range = sids.iter().fold((u32::MAX, 0), |(low, high), sid| (low.min(*sid), high.max(*sid)));
         let key_range = TimeRange::covering(keys.iter().copied());
         let cells: usize = columns.iter().map(|column| column_bytes(&column.values)).sum();
-        let bytes = cells + keys.len() * 20 + 256;
+        let second_keys = SecondKeys::find(&columns);
+        let bytes = cells + keys.len() * if second_keys.is_present() { 28 } else { 20 } + 256;
         let version_max = versions.iter().copied().max().unwrap_or(0);
         Self {
             sids,
             keys,
+            second_keys,
             versions,
             version_max,
             columns,
@@ -131,15 +135,25 @@ impl MemChunk {
         self.rows() < CHUNK_ROWS_MAX && self.bytes() < CHUNK_BYTES_MAX
     }
 
-    /// Returns the row indices sorted by sid, key and arrival, or `None` if the rows arrived in that order.
+    /// Returns the row indices sorted by sid, key, second key and arrival, or `None` if the rows arrived in that order.
     pub(crate) fn order(&self) -> Option<&[u32]> {
         let sorted = self.order.get_or_init(|| {
             let place = |row: u32| (self.sids[row as usize], self.keys[row as usize]);
             let rows = self.rows() as u32;
-            if (1..rows).all(|row| place(row - 1) <= place(row)) {
+            let second_key = |row: u32| self.second_keys.get(row as usize);
+            let is_composite = self.second_keys.is_present();
+            if (0..rows).is_sorted_by_key(place)
+                && (!is_composite || (0..rows).is_sorted_by_key(|row| (place(row), second_key(row))))
+            {
                 return None;
             }
-            Some(sorted_rows(&self.sids, &self.keys, self.sid_range))
+            let mut order = sorted_rows(&self.sids, &self.keys, self.sid_range);
+            if is_composite {
+                order
+                    .chunk_by_mut(|one, next| place(*one) == place(*next))
+                    .for_each(|tied| tied.sort_by_key(|row| second_key(*row)));
+            }
+            Some(order)
         });
         sorted.as_deref()
     }
@@ -194,10 +208,9 @@ impl MemChunk {
         (self.sids[row], self.keys[row])
     }
 
-    /// Returns a copy with only the rows for which `keep(sid, key)` is true, or `None` if no row is left.
-    pub(crate) fn retain(&self, keep: impl Fn(u32, i64) -> bool) -> Option<Self> {
-        let rows: Vec<u32> =
-            (0..self.rows() as u32).filter(|row| keep(self.sids[*row as usize], self.keys[*row as usize])).collect();
+    /// Returns a copy with only the rows for which `keep(index)` is true, or `None` if no row is left.
+    pub(crate) fn retain(&self, keep: impl Fn(usize) -> bool) -> Option<Self> {
+        let rows: Vec<u32> = (0..self.rows() as u32).filter(|row| keep(*row as usize)).collect();
         if rows.is_empty() {
             return None;
         }

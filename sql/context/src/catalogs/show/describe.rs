@@ -65,7 +65,11 @@ fn name_columns(arrays: Vec<ArrayRef>) -> Result<RecordBatch> {
 }
 
 fn column_note(relation: &Relation, column: &Column) -> &'static str {
-    if relation.primary_key.contains(&column.id) { "PRIMARY KEY" } else { "" }
+    match column.id {
+        model::ColumnId::SECOND_KEY => "COMPOSITE KEY",
+        id if relation.primary_key.contains(&id) => "PRIMARY KEY",
+        _ => "",
+    }
 }
 
 /// Returns the encoding that TDengine shows for a column without an ENCODE clause.

@@ -162,6 +162,7 @@ impl DefinitionWriter {
         let data_type = match column.data_type {
             // FLOAT would make a double in a new plain table.
             DataType::Float if !relation.is_time_series() => "REAL".to_owned(),
+            _ if column.is_serial_key() => "BIGSERIAL".to_owned(),
             other => other.to_string(),
         };
         let mut text = format!("{} {data_type}", self.quote_name(&column.name));
@@ -172,8 +173,8 @@ impl DefinitionWriter {
             }
         }
         if relation.is_time_series() {
-            if column.id != model::ColumnId::KEY && relation.primary_key.contains(&column.id) {
-                text.push_str(" PRIMARY KEY");
+            if column.id == model::ColumnId::SECOND_KEY {
+                return Ok(text + " COMPOSITE KEY");
             }
         } else if !column.nullable && !relation.primary_key.contains(&column.id) {
             text.push_str(" NOT NULL");

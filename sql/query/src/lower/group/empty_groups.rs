@@ -106,7 +106,9 @@ fn is_count(call: &Expr) -> bool {
 /// number. In subqueries of `expr`, only references of the form `table.column` are detected.
 pub(crate) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
     let is_of_row = |expr: &Expr| {
-        scope.resolve(expr).is_some_and(|(_, column)| matches!(column.role, ColumnRole::Key | ColumnRole::Data))
+        scope.resolve(expr).is_some_and(|(_, column)| {
+            matches!(column.role, ColumnRole::Key | ColumnRole::SecondKey | ColumnRole::Data)
+        })
     };
     let elsewhere = visit_expressions(expr, |part| match part {
         Expr::CompoundIdentifier(_) if is_of_row(part) => ControlFlow::Break(()),

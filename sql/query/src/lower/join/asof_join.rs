@@ -80,12 +80,13 @@ impl Lowering<'_> {
         let has_no_rows = self.context.tdengine_results && join.limit == Some(0);
         let matched = if has_no_rows { Some(build::boolean(false)) } else { matched };
         scope.asof_joins.push(AsofJoinInfo { preserved: kept, window_keys: window.then(|| keys.collect()), matched });
-        let marker = build_marker(&join, (own, op, theirs)).map_err(|error| at_expr(error, at))?;
+        let second_key = scope.second_key(&theirs);
+        let marker = build_marker(&join, (own, op, theirs), second_key).map_err(|error| at_expr(error, at))?;
         Ok(conditions.into_iter().fold(marker, |all, one| build::binary(all, BinaryOperator::And, one)))
     }
 }
 
-fn build_marker(join: &TimeJoinClause, (own, op, theirs): SideComparison) -> Result<Expr> {
+fn build_marker(join: &TimeJoinClause, (own, op, theirs): SideComparison, second_key: Option<Expr>) -> Result<Expr> {
     if join.limit > Some(JLIMIT_MAX) {
         fail!(InvalidParameterValue, "JLIMIT must be an integer from 0 to {JLIMIT_MAX}");
     }
@@ -102,7 +103,10 @@ fn build_marker(join: &TimeJoinClause, (own, op, theirs): SideComparison) -> Res
     }
     let limit = join.limit.or(asof.then_some(1)).map_or_else(build::null, |limit| build::number(limit.cast_signed()));
     let newest = asof && matches!(op, BinaryOperator::Gt | BinaryOperator::GtEq);
-    Ok(build::call(ASOF_MARKER, vec![own, theirs, from, to, limit, build::boolean(newest)]))
+    Ok(build::call(
+        ASOF_MARKER,
+        [own, theirs, from, to, limit, build::boolean(newest)].into_iter().chain(second_key).collect(),
+    ))
 }
 
 fn reads_only_side(expr: &Expr, side: &Scope) -> bool {
@@ -184,10 +188,10 @@ pub(crate) fn finish_asof_joins(
             );
         };
         let alone = source.child || source.kind == model::schema::RelationKind::Normal;
-        let identity = item
-            .columns
-            .iter()
-            .filter(|column| column.role == ColumnRole::Key || column.role == ColumnRole::Hidden && !alone);
+        let identity = item.columns.iter().filter(|column| {
+            matches!(column.role, ColumnRole::Key | ColumnRole::SecondKey)
+                || column.role == ColumnRole::Hidden && !alone
+        });
         let identity: Vec<Expr> = identity.map(|column| scope.reference(item, &column.name)).collect();
         parts.has_global_limit = true;
         if returns_rows {

@@ -34,11 +34,17 @@ impl Lowering<'_> {
                 sort_key: None,
             });
         }
+        let second_key = scope.key().and_then(|key| scope.second_key(&key));
         for item in &scope.items {
             for column in &item.columns {
                 let name = flat_name(item, column);
                 rows.projection.push(build::aliased_item(scope.reference(item, &column.name), &name));
-                flat.columns.push(ScopeColumn { name, role: ColumnRole::Data, sort_key: None, ..column.clone() });
+                let role = if second_key == Some(scope.reference(item, &column.name)) {
+                    ColumnRole::SecondKey
+                } else {
+                    ColumnRole::Data
+                };
+                flat.columns.push(ScopeColumn { name, role, sort_key: None, ..column.clone() });
             }
         }
         rows.from = std::mem::take(&mut parts.select.from);

@@ -212,7 +212,11 @@ impl Lowering<'_> {
         self.time_series += usize::from(time_series);
         let column = |(at, of): (usize, &model::schema::Column)| ScopeColumn {
             name: of.name.clone(),
-            role: if at == 0 && time_series { ColumnRole::Key } else { ColumnRole::Data },
+            role: match of.id {
+                model::ColumnId::SECOND_KEY => ColumnRole::SecondKey,
+                _ if at == 0 && time_series => ColumnRole::Key,
+                _ => ColumnRole::Data,
+            },
             is_time: of.data_type.is_timestamp(),
             is_nchar: matches!(of.data_type, model::DataType::NChar(_)),
             in_star: true,

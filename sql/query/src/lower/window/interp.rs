@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 
 use model::{Result, error, fail};
+use sql_functions::row_key::{REVERSED_ROW_KEY, ROW_KEY};
 use sqlparser::ast::{BinaryOperator, Expr};
 
 use super::range::{as_time, build_range_bound};
@@ -82,7 +83,7 @@ impl Lowering<'_> {
             &mut parts,
             build::call("__window_point", point),
             &aggregation.groups,
-            sample_aggregates(&calls, &key)?,
+            sample_aggregates(&calls, &key, scope.second_key(&key).as_ref())?,
             None,
         );
         parts.select.from = build::from(self.wrap_in_fill(windows, spec, fill_values(windowing)));
@@ -133,17 +134,27 @@ fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>, is_listed: bool, sc
 ///
 /// The first half of the list gives the time and value of the first row, for each INTERP call. The second half does so
 /// for the last row.
-fn sample_aggregates(calls: &[Vec<Expr>], key: &Expr) -> Result<Vec<(Expr, String)>> {
+fn sample_aggregates(calls: &[Vec<Expr>], key: &Expr, second_key: Option<&Expr>) -> Result<Vec<(Expr, String)>> {
+    // At both ends, the row with the smallest second key stands for its timestamp.
+    let row_key = |function| {
+        second_key.map_or_else(|| key.clone(), |second| build::call(function, vec![key.clone(), second.clone()]))
+    };
     let (mut firsts, mut lasts) = (Vec::new(), Vec::new());
     for args in calls {
-        let value = |name| build::call(name, vec![args[0].clone(), key.clone()]);
+        let value = |name| {
+            build::call(name, vec![args[0].clone(), row_key(if name == "first" { ROW_KEY } else { REVERSED_ROW_KEY })])
+        };
         let time = |name, of: &Expr| build::call(name, vec![key.clone(), of.clone(), key.clone()]);
         if args.get(1).map_or(Ok(0), |skips| integer_in_range(skips, 0..=1, "the second argument of interp"))? == 1 {
             firsts.extend([time("__at_first", &args[0]), value("first")]);
             lasts.extend([time("__at_last", &args[0]), value("last")]);
         } else {
             let has_value = build::binary(time("__at_first", &args[0]), BinaryOperator::Eq, time("__at_first", key));
-            firsts.extend([time("__at_first", key), build::case(has_value, value("first"), build::null())]);
+            let first = match second_key {
+                Some(_) => build::call("__at_first", vec![args[0].clone(), key.clone(), row_key(ROW_KEY)]),
+                None => build::case(has_value, value("first"), build::null()),
+            };
+            firsts.extend([time("__at_first", key), first]);
             lasts.extend([time("__at_last", key), value("last_row")]);
         }
     }

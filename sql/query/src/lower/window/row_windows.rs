@@ -84,7 +84,7 @@ pub(crate) fn assign_window_numbers(
     };
     // Order rows with equal timestamps by table name, so that the result does not depend on the vgroups.
     let several = item.relation.as_ref().is_some_and(|source| source.kind == RelationKind::Super && !source.child);
-    let order = [key.clone()].into_iter().chain(several.then(|| build::column("tbname")));
+    let order = scope.key_columns(key).into_iter().chain(several.then(|| build::column("tbname")));
     let order = order.map(|by| build::ordered(by, true)).collect();
     let walk = build::over(walk, [vec![key.clone()], arguments].concat(), windowing.partition.clone(), order);
     rows.projection =

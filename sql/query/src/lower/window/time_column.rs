@@ -1,5 +1,6 @@
 //! Chooses the time column by which windows and functions such as FIRST and DIFF order the rows of a FROM clause.
 
+use sql_functions::row_key::ROW_KEY;
 use sqlparser::ast::Expr;
 
 use super::columns_in;
@@ -20,6 +21,23 @@ impl Scope {
 
     fn key_of(&self, item: &FromItem) -> Option<Expr> {
         Some(self.reference(item, &item.key()?.name))
+    }
+
+    /// Returns the column that orders the rows with equal values of `time`, if that is part of a composite key.
+    pub(crate) fn second_key(&self, time: &Expr) -> Option<Expr> {
+        let (item, _) = self.resolve(time).filter(|(_, column)| column.role == ColumnRole::Key)?;
+        let column = item.columns.iter().find(|column| column.role == ColumnRole::SecondKey)?;
+        Some(self.reference(item, &column.name))
+    }
+
+    /// Returns `time`, followed by its second key if it has one.
+    pub(crate) fn key_columns(&self, time: &Expr) -> Vec<Expr> {
+        [time.clone()].into_iter().chain(self.second_key(time)).collect()
+    }
+
+    /// Returns one value that orders rows like [`Self::key_columns`], for aggregates such as `first`.
+    pub(crate) fn row_key(&self, time: &Expr) -> Expr {
+        self.second_key(time).map_or_else(|| time.clone(), |second| build::call(ROW_KEY, vec![time.clone(), second]))
     }
 
     /// Returns whether `expr` can serve as the timestamp key of the rows. The key on the nullable side of an outer join

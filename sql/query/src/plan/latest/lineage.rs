@@ -101,7 +101,8 @@ pub(super) fn list_positions(scan: &TableScan) -> Vec<usize> {
 /// Returns the column, tag or table name behind each output of a scan, if the scan reads the rows of a time series
 /// without a limit.
 pub(super) fn list_outputs(scan: &TableScan) -> Option<Vec<Output>> {
-    let table = table_of(scan).filter(|table| table.reads_all_rows() && scan.fetch.is_none())?;
+    let table = table_of(scan)
+        .filter(|table| table.reads_all_rows() && table.relation().second_key().is_none() && scan.fetch.is_none())?;
     Some(list_positions(scan).into_iter().map(|at| table.outputs()[at]).collect())
 }
 

@@ -257,6 +257,16 @@ impl RequestBuilder<'_> {
         })
     }
 
+    /// Returns the number of states that `first` or `last` has with this key, or `None` unless it is the table's key.
+    fn count_selection_states(&self, key: &Arc<dyn datafusion::physical_expr::PhysicalExpr>) -> Option<usize> {
+        let call = key.downcast_ref::<datafusion::physical_expr::ScalarFunctionExpr>();
+        let parts = call
+            .filter(|call| call.name() == sql_functions::row_key::ROW_KEY)
+            .map_or(std::slice::from_ref(key), |call| call.args());
+        let mut pairs = parts.iter().zip([ColumnId::KEY, ColumnId::SECOND_KEY]);
+        pairs.all(|(part, id)| self.scan_output(part) == Some(Output::Column(id))).then_some(1 + parts.len())
+    }
+
     /// Adds the storage-level aggregates that `function` needs to the request, such as a sum and a count for `avg`.
     /// Returns how to derive each of DataFusion's partial state columns from them, or `None` if the vgroups cannot
     /// compute the function.
@@ -300,16 +310,14 @@ impl RequestBuilder<'_> {
                 }
             }
             "first" | "last" | "last_row" if args.len() == 2 && takes(Function::First) => {
-                if self.scan_output(&args[1]) != Some(Output::Column(ColumnId::KEY)) {
-                    return None;
-                }
+                let states = self.count_selection_states(&args[1])?;
                 let picked = match name {
                     "first" => Function::First,
                     "last" => Function::Last,
                     _ => Function::LastRow,
                 };
                 let at = self.add_aggregate(picked, id);
-                vec![StateSource::Unchanged(at, 0), StateSource::Unchanged(at, 1)]
+                (0..states).map(|state| StateSource::Unchanged(at, state)).collect()
             }
             // The time of the first or last value.
             "__at_first" | "__at_last"

@@ -122,6 +122,12 @@ fn scan_by_table(input: &Arc<dyn ExecutionPlan>, call: &dyn WindowExpr) -> Optio
             .filter(|time| time.output == Output::Column(ColumnId::KEY) && !by.options.descending)?;
     }
     let scan = trace_to_scan(input, call.partition_by().first()?)?.scan;
+    // Further sort keys matter only if a table can have several rows with one timestamp.
+    let is_composite = matches!(scan.requests(), [(_, model::scan::ScanRequest::Rows(rows)), ..] if rows.relation.second_key().is_some());
+    if let Some(by) = call.order_by().get(1).filter(|_| is_composite) {
+        trace_to_scan(input, &by.expr)
+            .filter(|key| key.output == Output::Column(ColumnId::SECOND_KEY) && !by.options.descending)?;
+    }
     let keys =
         call.partition_by().iter().map(|key| Some(trace_to_scan(input, key)?.output)).collect::<Option<Vec<_>>>()?;
     scan.identifies_tables(&keys).then(|| scan.map_requests(|rows| rows.order = Order::SeriesTime))?

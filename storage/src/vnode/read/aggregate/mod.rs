@@ -153,13 +153,20 @@ impl Aggregation {
         let conditions = &request.rows.conditions;
         let filters: Vec<usize> =
             conditions.iter().map(|filter| place(filter.column, request.data_type(of(filter)))).collect();
+        let selects_rows = request.aggregates.iter().any(|one| one.function.selects_row());
+        let second_key =
+            request.rows.relation.second_key().filter(|_| selects_rows).map(|key| place(key.id, key.data_type));
         let text_columns: Vec<usize> = request.text_keys().map(|id| place(id, DataType::Text)).collect();
-        let decoded_columns = places.iter().flatten().chain(&filters).max().map_or(0, |last| last + 1);
+        let decoded_columns =
+            places.iter().flatten().chain(&filters).chain(&second_key).max().map_or(0, |last| last + 1);
         let tombstones = prepared.tombstones();
         let range = request.rows.range;
         let wanted = ScanSpec { columns, series: prepared.series.clone(), range, tombstones };
-        let states: Vec<AggregateStates> =
-            request.aggregates.iter().map(|one| AggregateStates::new(*one, request.data_type(*one))).collect();
+        let states: Vec<AggregateStates> = request
+            .aggregates
+            .iter()
+            .map(|one| AggregateStates::new(*one, request.data_type(*one), second_key.is_some()))
+            .collect();
         let looks_at_keys = states.iter().any(AggregateStates::needs_keys)
             || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
         let mut aggregation = Self {
@@ -608,13 +615,15 @@ impl Aggregation {
         cells: &[ColumnView<'_>],
         mask: Option<&BooleanBuffer>,
     ) {
+        let second_keys = cells.iter().zip(&self.wanted.columns).find(|(_, column)| column.id == ColumnId::SECOND_KEY);
+        let second_keys = second_keys.map(|(cells, column)| (*cells, column.data_type));
         let groups = self.count_groups();
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(groups);
             let cells = self.columns[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);
             let valid = mask.map(|mask| cells.valid().map_or_else(|| mask.clone(), |valid| valid & mask));
             let cells = valid.as_ref().map_or(cells, |valid| cells.with_valid(valid));
-            states.update(&Rows { spans: stretches, keys, cells });
+            states.update(&Rows { spans: stretches, keys, cells, second_keys });
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array};
 use arrow::buffer::BooleanBuffer;
 use model::aggregate::{Aggregate, Function, SUM_DIGITS};
+use model::second_key::SecondKey;
 use model::{ColumnId, DataType, Precision, Value};
 
 use crate::block::{CompensatedSum, Statistics, Sum};
@@ -64,9 +65,33 @@ struct FirstLastRows {
     /// For each group, the timestamp of the first or last row found so far, or `None` if no row was found yet.
     keys: Vec<Option<i64>>,
     cells: GroupValues,
+    /// With a composite key, the encoded key of each group's row, which is empty while it has none.
+    row_keys: Option<Vec<Vec<u8>>>,
 }
 
 impl FirstLastRows {
+    /// Like [`Self::update_key`], but a second key decides between equal timestamps.
+    fn update_row(&mut self, group: usize, function: Function, rows: &Rows<'_>, row: usize) -> bool {
+        let is_better = self.update_key(group, function, rows.keys[row]);
+        let Some((row_keys, (cells, data_type))) = self.row_keys.as_mut().zip(rows.second_keys) else {
+            return is_better;
+        };
+        let second_key = match cells.value(row, data_type) {
+            Value::Int(number) => SecondKey::Integer(number.into()),
+            Value::UInt(number) => SecondKey::Integer(number.into()),
+            Value::Text(text) => SecondKey::Text(text),
+            _ => SecondKey::Absent,
+        };
+        let mut row_key = Vec::new();
+        second_key.borrowed().encode_row_key(rows.keys[row], &mut row_key);
+        let is_better = is_better
+            || if function == Function::First { row_key < row_keys[group] } else { row_key > row_keys[group] };
+        if is_better {
+            row_keys[group] = row_key;
+        }
+        is_better
+    }
+
     /// Makes timestamp `key` the group's chosen one if it is a better match: older for `First`, newer for other
     /// functions. Returns true if it was chosen. The caller must then store the row's value.
     fn update_key(&mut self, group: usize, function: Function, key: i64) -> bool {
@@ -88,6 +113,8 @@ pub(super) struct Rows<'a> {
     pub(super) keys: &'a [i64],
     /// The cells of the aggregate's column.
     pub(super) cells: ColumnView<'a>,
+    /// The values and the type of the second key, if an aggregate needs it.
+    pub(super) second_keys: Option<(ColumnView<'a>, DataType)>,
 }
 
 /// A block header's statistics for one column, for aggregating the whole block into one group without decoding it.
@@ -101,15 +128,17 @@ pub(super) struct BlockSummary<'a> {
 
 impl AggregateStates {
     /// Creates the empty states of an aggregate over a column of `data_type`.
-    pub(super) fn new(Aggregate { function, column }: Aggregate, data_type: DataType) -> Self {
+    pub(super) fn new(Aggregate { function, column }: Aggregate, data_type: DataType, has_second_key: bool) -> Self {
         let state = match function {
             Function::Rows | Function::Count => Accumulators::Count(Vec::new()),
             Function::Sum if data_type.is_float() => Accumulators::FloatSum(Vec::new()),
             Function::Sum => Accumulators::IntSum(Vec::new()),
             Function::Min | Function::Max => Accumulators::Extreme(GroupValues::new(data_type)),
-            Function::First | Function::Last | Function::LastRow => {
-                Accumulators::FirstLast(FirstLastRows { keys: Vec::new(), cells: GroupValues::new(data_type) })
-            }
+            Function::First | Function::Last | Function::LastRow => Accumulators::FirstLast(FirstLastRows {
+                keys: Vec::new(),
+                cells: GroupValues::new(data_type),
+                row_keys: has_second_key.then(Vec::new),
+            }),
         };
         Self { function, column, data_type, state }
     }
@@ -144,6 +173,7 @@ impl AggregateStates {
             Accumulators::FirstLast(picks) => {
                 picks.keys.resize(groups, None);
                 picks.cells.resize(groups);
+                picks.row_keys.iter_mut().for_each(|keys| keys.resize(groups, Vec::new()));
             }
         }
     }
@@ -165,6 +195,7 @@ impl AggregateStates {
     pub(super) fn can_summarize(&self, summary: &BlockSummary<'_>) -> bool {
         let statistics = match (self.function, summary.statistics) {
             (Function::Rows, _) => return true,
+            _ if matches!(&self.state, Accumulators::FirstLast(picks) if picks.row_keys.is_some()) => return false,
             (Function::LastRow, None) => return summary.ends.is_some(),
             (_, None) => return true,
             (_, Some(statistics)) => statistics,
@@ -273,7 +304,12 @@ impl AggregateStates {
             Accumulators::Extreme(best) => vec![best.finish(self.data_type, precision)],
             Accumulators::FirstLast(picks) => {
                 let keys = Int64Array::from(std::mem::take(&mut picks.keys));
-                vec![Arc::new(keys), picks.cells.finish(self.data_type, precision)]
+                let mut states: Vec<ArrayRef> = vec![Arc::new(keys), picks.cells.finish(self.data_type, precision)];
+                if let Some(row_keys) = &mut picks.row_keys {
+                    let row_keys = row_keys.drain(..).map(|key| (!key.is_empty()).then_some(key));
+                    states.push(Arc::new(arrow::array::BinaryArray::from_iter(row_keys)));
+                }
+                states
             }
         }
     }
@@ -472,7 +508,7 @@ fn update_first_last(picks: &mut FirstLastRows, function: Function, data_type: D
             _ => stretch.rows().rev().find(has),
         };
         if let Some(row) = found
-            && picks.update_key(stretch.group as usize, function, rows.keys[row])
+            && picks.update_row(stretch.group as usize, function, rows, row)
         {
             picks.cells.put(stretch.group as usize, rows.cells, row, data_type);
         }
