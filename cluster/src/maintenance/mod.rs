@@ -82,6 +82,9 @@ impl MaintenanceService {
             }
             let replicas = self.vnodes.replicas();
             let pinning: BTreeMap<VgroupId, u64> = self.storage.wal.pinning_groups().into_iter().collect();
+            for vnode in replicas.iter().filter_map(|replica| replica.shard.vnode().ok()) {
+                vnode.expire_snapshots(tokio::time::Instant::now().into_std());
+            }
             self.flush_due_vnodes(&replicas, &pinning, &mut ages).await;
             if crowded {
                 // Writers may be waiting for memtable space, so skip the other work.

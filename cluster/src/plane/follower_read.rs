@@ -100,6 +100,10 @@ impl DataPlane for FollowerReadPlane {
         self.served_by.lock().clone()
     }
 
+    fn new_snapshot_id(&self) -> Option<model::snapshot::SnapshotId> {
+        self.plane.new_snapshot_id()
+    }
+
     fn catalog(&self) -> Arc<Catalog> {
         self.plane.catalog()
     }

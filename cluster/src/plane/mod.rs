@@ -106,6 +106,10 @@ impl DataPlane for Plane {
         Some(Arc::new(FollowerReadPlane::new(self.clone(), staleness)))
     }
 
+    fn new_snapshot_id(&self) -> Option<model::snapshot::SnapshotId> {
+        self.router.new_snapshot_id()
+    }
+
     fn notifications(&self) -> Option<Arc<dyn NotificationBus>> {
         Some(self.notifications.clone())
     }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::StreamExt;
 use futures::future::try_join_all;
 use model::catalog::{Catalog, Database};
 use model::scan::{RowStream, ScanRequest};
 use model::schema::{ChildTable, Relation, Table};
+use model::snapshot::{SnapshotAction, SnapshotId};
 use model::{DatabaseId, Error, Result, SqlState, Suid, Value, VgroupId};
 use tokio::time::Instant;
 
@@ -172,6 +174,25 @@ impl Router {
     pub(crate) async fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> Result<RowStream> {
         self.context.check_running()?;
         self.scan_on_leader(vgroup, request).await
+    }
+
+    /// Returns an unused snapshot id, or `None` until all dnodes are upgraded.
+    pub(crate) fn new_snapshot_id(&self) -> Option<SnapshotId> {
+        let (writer, number) =
+            (self.context.catalog().level >= model::feature_level::SNAPSHOTS).then(|| self.context.next_write_id())?;
+        Some(SnapshotId(writer, number))
+    }
+
+    /// Runs a write of several log entries, so that no snapshot is taken between them.
+    pub(super) async fn exclude_snapshots<T>(&self, vgroup: VgroupId, write: impl Future<Output = T>) -> T {
+        let Some(id) = self.new_snapshot_id() else { return write.await };
+        // If the vgroup has been split or has no leader, the write handles that.
+        let announce =
+            |action| async move { self.scan(vgroup, ScanRequest::Snapshot(id, action)).await.ok()?.next().await };
+        announce(SnapshotAction::BeginCommit).await;
+        let outcome = write.await;
+        announce(SnapshotAction::EndCommit).await;
+        outcome
     }
 }
 

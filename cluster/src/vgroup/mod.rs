@@ -15,6 +15,7 @@ mod resolve;
 mod scan;
 pub(crate) mod series_limits;
 mod shard;
+mod snapshots;
 pub(crate) mod witness;
 
 pub(crate) use machine::VnodeMachine;

@@ -10,6 +10,7 @@ use model::catalog::{Catalog, Vgroup};
 use model::command::{ApplyOutcome, COUNTER_BITS, Operation, ReaderAck, Rejection, Stamp};
 use model::lock::LeaseId;
 use model::scan::{RowStream, ScanRequest};
+use model::snapshot::snapshot_lost;
 use model::{DatabaseId, Suid, VgroupId};
 use storage::Halt;
 use storage::entry::{Item, encode_items};
@@ -52,6 +53,7 @@ pub(crate) struct Replica {
     /// order.
     hlc: Mutex<Hlc>,
     pending_deletes: PendingDeletes,
+    snapshot_gate: Arc<super::snapshots::SnapshotGate>,
     /// The locks of the last term in which this replica granted any.
     locks: parking_lot::Mutex<Option<Arc<LockTable>>>,
     /// The last Raft term in which this replica, as leader, confirmed that it has applied all entries of earlier terms.
@@ -115,6 +117,7 @@ impl Replica {
             uids,
             hlc: order,
             pending_deletes: removals,
+            snapshot_gate: Arc::default(),
             locks: parking_lot::Mutex::default(),
             ready_term,
             epoch,
@@ -528,13 +531,29 @@ impl Replica {
 
     /// Starts a scan that sees all writes acknowledged before the call.
     pub(crate) async fn scan(&self, request: ScanRequest) -> Result<RowStream, ReplicaError> {
-        self.read_barrier().await?;
+        // A snapshot has passed the barrier, and stays valid on a former leader.
+        let is_kept =
+            |id| self.shard.vnode().is_ok_and(|vnode| vnode.snapshots().find(id, Instant::now().into_std()).is_some());
+        if !matches!(request, ScanRequest::AtSnapshot(id, _) | ScanRequest::Snapshot(id, _) if is_kept(id)) {
+            self.read_barrier().await?;
+        }
         self.scan_applied(request).await
     }
 
     /// Starts a scan of this replica's applied state, which may be stale.
     pub(crate) async fn scan_applied(&self, request: ScanRequest) -> Result<RowStream, ReplicaError> {
-        super::scan::start_scan(self.shard.vnode()?, request).await
+        let vnode = self.shard.vnode()?;
+        let (request, point) = match request {
+            ScanRequest::Snapshot(id, action) => {
+                return Ok(Arc::clone(&self.snapshot_gate).serve(Arc::clone(&self.shard), id, action));
+            }
+            ScanRequest::AtSnapshot(id, request) => {
+                let point = vnode.snapshots().find(id, Instant::now().into_std());
+                (*request, point.ok_or_else(|| ReplicaError::Rejected(snapshot_lost(self.id())))?)
+            }
+            request => (request, Default::default()),
+        };
+        super::scan::start_scan(vnode, request, point).await
     }
 
     /// Flushes all applied data to disk.

@@ -8,6 +8,7 @@ use arrow::array::RecordBatch;
 use futures::stream;
 use model::scan::{RowStream, ScanRequest, cell_bytes};
 use storage::Halt;
+use storage::vnode::ReadPoint;
 use storage::vnode::{Batches, ScanParts, Vnode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
@@ -41,30 +42,34 @@ static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallel
 static PART_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * *CORES));
 
 /// Starts a scan of the vnode's present state.
-pub(super) async fn start_scan(vnode: Arc<Vnode>, request: ScanRequest) -> Result<RowStream, ReplicaError> {
-    if let Some(batches) = vnode.try_quick_scan(&request) {
+pub(super) async fn start_scan(
+    vnode: Arc<Vnode>,
+    request: ScanRequest,
+    point: ReadPoint,
+) -> Result<RowStream, ReplicaError> {
+    if let Some(batches) = vnode.try_quick_scan(&request, &point) {
         return Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))));
     }
-    if vnode.may_read_cold(&request) {
-        return start_cold_scan(vnode, request).await;
+    if vnode.may_read_cold(&request, &point) {
+        return start_cold_scan(vnode, request, point).await;
     }
     if *CORES > 1
-        && let Some(parts) = vnode.divide_scan(&request, *CORES)
+        && let Some(parts) = vnode.divide_scan(&request, &point, *CORES)
     {
         let scan = ParallelScan { parts, running: VecDeque::new(), part_rows: PART_ROWS_MIN };
         return Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {
             Ok(scan.next_batch().await?.map(|batch| (batch, scan)))
         })));
     }
-    let opened = run_blocking(move || read_batches(vnode.scan(request)?, FIRST_TASK)).await;
+    let opened = run_blocking(move || read_batches(vnode.scan_at(request, &point)?, FIRST_TASK)).await;
     let scan = PrefetchingScan::new(opened.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))??);
     Ok(Box::pin(stream::try_unfold(scan, |mut scan| async { Ok(scan.next_batch().await?.map(|batch| (batch, scan))) })))
 }
 
 /// Starts a scan whose time range includes cold runs. It first tries without the store, because it must not queue
 /// behind hanging scans if recent or cached rows answer it.
-async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest) -> Result<RowStream, ReplicaError> {
-    let start = move || read_batches(vnode.scan(request)?, FIRST_TASK);
+async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest, point: ReadPoint) -> Result<RowStream, ReplicaError> {
+    let start = move || read_batches(vnode.scan_at(request, &point)?, FIRST_TASK);
     let worker = super::cold_access::ColdWorker::default();
     let (access, attempt) = (Arc::clone(&worker.0), start.clone());
     let attempted = run_blocking(move || access.run_offline(attempt)).await;

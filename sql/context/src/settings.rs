@@ -211,6 +211,12 @@ impl Settings {
         self.value("postgres_tables") == "on"
     }
 
+    /// Returns whether writing transactions get REPEATABLE READ, and FOR UPDATE locks referenced keys.
+    #[must_use]
+    pub fn postgres_isolation(&self) -> bool {
+        self.value("postgres_isolation") == "on"
+    }
+
     /// Returns the settings that control which parts of a query are pushed down to vgroups.
     #[must_use]
     pub fn pushdown(&self) -> Pushdown {

@@ -4,21 +4,11 @@ use std::sync::Arc;
 
 use model::Result;
 
+use crate::statement::txn::isolation::warn_about_isolation;
 use crate::statement::{StatementContext, resolve};
 use crate::values::{Rows, text_columns, text_rows};
 use sql_context::catalogs;
 use syntax::pgtype::OutputColumn;
-
-/// Warns if a setting asks for a stricter isolation level than the server provides.
-pub(crate) fn warn_about_isolation(context: &mut StatementContext, setting: &str, value: &str) {
-    let level = value.to_ascii_uppercase();
-    if matches!(setting, "transaction_isolation" | "default_transaction_isolation")
-        && matches!(level.as_str(), "REPEATABLE READ" | "SERIALIZABLE")
-    {
-        context
-            .warn("01000", &format!("isolation level {level} is not supported, so transactions run as READ COMMITTED"));
-    }
-}
 
 pub(super) async fn use_database(context: &mut StatementContext, name: &str) -> Result<String> {
     if !sql_context::catalogs::is_system_schema(name) {

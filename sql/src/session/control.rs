@@ -10,7 +10,7 @@ use model::{Result, fail};
 use super::Session;
 use crate::commands::completion::after_commit;
 use crate::commands::dml::prepared_insert::flush_pending_rows;
-use crate::commands::settings::warn_about_isolation;
+use crate::statement::txn::isolation::warn_about_isolation;
 use crate::statement::wall_clock_us;
 use crate::values::TransactionStatus;
 use sql_context::locks::Release;
@@ -98,7 +98,7 @@ impl Session {
     /// did not commit, so its SETs and all its cursors are discarded too.
     fn end_transaction(&mut self, kept: bool) {
         self.context.release_transaction_locks();
-        self.context.pending_ddl = None;
+        (self.context.pending_ddl, self.context.snapshot, self.context.planner.snapshot) = (None, None, None);
         self.cursors.end_transaction(kept);
         if !kept {
             self.context.sequences.roll_back_to(0);
@@ -126,11 +126,11 @@ impl Session {
     pub(super) async fn run_transaction_control(&mut self, statement: Statement) -> Result<String> {
         match statement {
             Statement::Begin { modes, start } => {
-                modes.iter().for_each(|(name, value)| warn_about_isolation(&mut self.context, name, value));
                 if !self.context.transaction.begin() {
                     self.context.warn("25001", "there is already a transaction in progress");
                 }
                 self.set_characteristics(&modes)?;
+                modes.iter().for_each(|(name, value)| warn_about_isolation(&mut self.context, name, value));
                 Ok(if start { "START TRANSACTION" } else { "BEGIN" }.to_owned())
             }
             Statement::Commit { chain } => self.commit(chain).await,
@@ -250,7 +250,6 @@ impl Session {
     }
 
     fn set_transaction(&mut self, modes: &TransactionModes, session: bool) -> Result<String> {
-        modes.iter().for_each(|(name, value)| warn_about_isolation(&mut self.context, name, value));
         if session {
             self.context.settings.update(|settings| {
                 modes.iter().try_for_each(|(name, value)| settings.set(&format!("default_{name}"), value, false))
@@ -260,6 +259,7 @@ impl Session {
         } else {
             self.context.warn("25P01", "SET TRANSACTION can only be used in transaction blocks");
         }
+        modes.iter().for_each(|(name, value)| warn_about_isolation(&mut self.context, name, value));
         Ok("SET".to_owned())
     }
 

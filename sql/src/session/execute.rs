@@ -22,6 +22,7 @@ use crate::commands::show::run_show;
 use crate::commands::{run_ddl, run_ddl_in_block, streams};
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::plan_cache::reuse::PreparedStatement;
+use crate::statement::txn::isolation::choose_snapshot;
 use crate::statement::txn::writes::WRITE_ATTEMPTS_MAX;
 use crate::values::{BoundParameters, Outcome, Parameter};
 use sql_query::plan::ExplainOptions;
@@ -242,6 +243,7 @@ impl Session {
             ),
         };
         self.context.locks.take_last_release().await;
+        choose_snapshot(&mut self.context, &prepared.parsed.statement).await?;
         let mut retries = if is_repeatable && !self.context.transaction.is_open() { WRITE_ATTEMPTS_MAX } else { 0 };
         loop {
             let values = if retries > 0 { parameters.clone() } else { std::mem::take(&mut parameters) };

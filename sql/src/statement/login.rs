@@ -86,6 +86,7 @@ impl StatementContext {
             pending_rows: None,
             plans: super::plan_cache::PlanCache::new(&engine.plans),
             pending_ddl: None,
+            snapshot: None,
             sequences: sequences::SessionSequences::new(&engine.sequences),
             temporary: Default::default(),
             objects: Arc::default(),

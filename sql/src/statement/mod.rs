@@ -62,6 +62,8 @@ pub struct StatementContext {
     pub(crate) settings: SharedSettings,
     pub(crate) transaction: txn::transaction::Transaction,
     pub(crate) locks: Arc<SessionLocks>,
+    /// The snapshot of a REPEATABLE READ transaction, from its first statement on.
+    pub(crate) snapshot: Option<Arc<sql_query::plan::TransactionSnapshot>>,
     /// The transaction's changes to unique and foreign keys.
     pub(crate) keys: tokio::sync::Mutex<constraints::KeyTracker>,
     /// The guards under which a large statement has stored its first rows. Its keys cannot be checked again after that,

@@ -120,6 +120,8 @@ levels! {
     COLD_STORAGE "0.4.0",
     /// Composite keys, with log entry format 9, run format 4 and vnode metadata format 8.
     COMPOSITE_KEYS "0.4.0",
+    /// The requests `ScanRequest::Snapshot` and `ScanRequest::AtSnapshot`.
+    SNAPSHOTS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -28,6 +28,7 @@ pub mod replication;
 pub mod scan;
 pub mod schema;
 pub mod second_key;
+pub mod snapshot;
 pub mod statements;
 pub mod stream;
 pub mod time;

@@ -19,6 +19,7 @@ use crate::replication;
 use crate::replication::verification::{Finding, Verification};
 use crate::scan::{RowStream, ScanRequest};
 use crate::schema::Table;
+use crate::snapshot::SnapshotId;
 use crate::time::TimeRange;
 use crate::write::{Outcome, WriteBatch};
 
@@ -98,6 +99,16 @@ pub trait DataPlane: Send + Sync {
     /// plane uses follower reads.
     fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
         BTreeMap::new()
+    }
+
+    /// Returns an unused snapshot id, or `None` if snapshots are not available.
+    fn new_snapshot_id(&self) -> Option<SnapshotId> {
+        None
+    }
+
+    /// Returns the snapshot that the scans of this data plane read.
+    fn snapshot_id(&self) -> Option<SnapshotId> {
+        None
     }
 
     /// Returns the service behind LISTEN and NOTIFY, or `None` if this data plane only serves tables.

@@ -13,6 +13,7 @@ use crate::error::Result;
 use crate::id::{ColumnId, Sid};
 use crate::options::CacheModel;
 use crate::schema::Relation;
+use crate::snapshot::{SnapshotAction, SnapshotId};
 use crate::time::{Precision, TimeRange};
 use crate::types::Value;
 use crate::write::Overlay;
@@ -64,6 +65,10 @@ pub enum ScanRequest {
     /// Like [`Self::Rows`] without a limit, but may omit the rows that satisfy none of the filters. Requires
     /// [`crate::feature_level::ALTERNATIVE_FILTERS`]. Their columns must have text, or allow exact filters.
     AnyOf(RowsRequest, Vec<ColumnFilter>),
+    /// Opens, renews or closes a snapshot. Requires [`crate::feature_level::SNAPSHOTS`].
+    Snapshot(SnapshotId, SnapshotAction),
+    /// Another request, answered from an open snapshot.
+    AtSnapshot(SnapshotId, Box<Self>),
 }
 
 /// An order of rows by one column, in which NaN is greater than every number.

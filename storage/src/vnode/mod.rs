@@ -49,6 +49,7 @@ use crate::vnode::read::last_cache::LastCache;
 use crate::vnode::read::layers::VersionGaps;
 pub use crate::vnode::read::parts::ScanParts;
 pub use crate::vnode::read::resolve::{ResolvedKeys, ResolvedRange};
+pub use crate::vnode::read::snapshots::{ReadPoint, ReadSnapshots};
 pub use crate::vnode::runs::compaction::{Compaction, Progress};
 use crate::vnode::runs::flush::FrozenMemtable;
 use crate::vnode::runs::index::RunIndex;
@@ -136,6 +137,7 @@ pub struct Vnode {
     halted: Mutex<Option<Halt>>,
     durable: watch::Sender<Option<Position>>,
     last_cache: LastCache,
+    snapshots: ReadSnapshots,
     weak_self: Weak<Self>,
 }
 
@@ -416,8 +418,7 @@ impl Vnode {
     ///
     /// If the disk fails or a run is damaged. The iterator ends after its first error.
     pub fn scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
-        self.check_running()?;
-        self.start_scan(request)
+        self.scan_at(request, &ReadPoint::default())
     }
 
     /// Returns the log position and membership that a checkpoint taken now would have.

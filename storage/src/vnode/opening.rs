@@ -131,6 +131,7 @@ impl Vnode {
             halted: Mutex::new(None),
             durable: watch::Sender::new(watermark),
             last_cache: last_cache::LastCache::default(),
+            snapshots: super::ReadSnapshots::new(env.memtables()),
             weak_self: me.clone(),
         });
         let runs = vnode.remove_orphan_runs(runs, watermark)?;

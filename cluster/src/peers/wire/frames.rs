@@ -69,7 +69,10 @@ fn overlay_mut(request: &mut ScanRequest) -> Option<&mut Overlay> {
         ScanRequest::Aggregate(aggregate) => Some(&mut aggregate.rows.overlay),
         ScanRequest::Keyed(keyed) => Some(&mut keyed.rows.overlay),
         ScanRequest::Tags(_) | ScanRequest::Statistics(_) | ScanRequest::Reserved(_) => None,
-        ScanRequest::Watchers(_) | ScanRequest::Taken(_) | ScanRequest::TagLookup(..) => None,
+        ScanRequest::Watchers(_) | ScanRequest::Taken(_) | ScanRequest::TagLookup(..) | ScanRequest::Snapshot(..) => {
+            None
+        }
+        ScanRequest::AtSnapshot(_, request) => overlay_mut(request),
     }
 }
 

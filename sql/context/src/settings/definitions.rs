@@ -50,7 +50,7 @@ settings! {
     "column_names" = "postgresql", Check::OneOf(&["postgresql", "written"]), false, "Names of columns without an alias: postgresql gives `count`, written gives `count(*)`.";
     "DateStyle" = "ISO, MDY", Check::DateStyle, true, "Output format of dates, and the order of day, month and year in date input.";
     "default_transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
-    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. At every level, a statement reads what was committed before it started.";
+    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. REPEATABLE READ needs READ ONLY or `postgres_isolation`.";
     "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions are read-only.";
     "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine", "tdengine3"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together. tdengine3 also sets `results`.";
     "distributed" = "on", Check::Bool, false, "Whether dnodes filter, sort and aggregate the rows of their vgroups, and run stages of large queries. Off is for comparisons: they then \
@@ -92,6 +92,7 @@ settings! {
          leaders.";
     "optimizer" = "on", Check::Bool, false, "Whether queries are optimized. Off is for comparisons: there are then no optional rules, pushdowns, \
          direct plans or cached plans, and queries read whole tables.";
+    "postgres_isolation" = "off", Check::Bool, false, "Whether writing transactions get REPEATABLE READ, which can fail with 40001, and FOR UPDATE blocks new referencing rows.";
     "postgres_tables" = "off", Check::Bool, false, "Whether plain tables follow PostgreSQL where earlier releases differ. Turn on for ORMs and dumps.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate numeric conditions themselves. Turn off to compare.";
@@ -112,7 +113,7 @@ settings! {
     "synchronous_commit" = "on", Check::OneOf(COMMIT), false, "Accepted, without effect: the database's WAL policy decides.";
     "synchronize_seqscans" = "on", Check::Bool, false, "Accepted, without effect.";
     "TimeZone" = "UTC", Check::Zone, true, "Time zone for input without a zone, for output, and for the boundaries of days, months and years.";
-    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. At every level, a statement reads what was committed before it started.";
+    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. REPEATABLE READ needs READ ONLY or `postgres_isolation`.";
     "transaction_read_only" = "off", Check::Bool, false, "Whether this transaction is read-only.";
     "transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
     "use_keys" = "on", Check::Bool, false, "Whether rows are looked up by key, and tables by tag. Turn off to compare.";

@@ -33,6 +33,7 @@ use super::derived_groups::DerivedGroups;
 use super::encoding::{Decoder, Encoder, Portable, refuse};
 use super::join_filter::narrow_request;
 use super::scan::{ScanTargets, VgroupScanExec, estimate_statistics};
+use super::snapshot_plane::SnapshotPlane;
 use super::{rebatch, vgroup_read};
 use sql_context::memory::query_context::check_row_width;
 
@@ -160,7 +161,7 @@ impl VgroupAggregateExec {
         let requests =
             (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
         Some(Self {
-            plane: Arc::clone(&self.plane),
+            plane: Arc::clone(&places.plane),
             table: self.table.clone(),
             requests,
             state_columns: Arc::clone(&self.state_columns),
@@ -285,6 +286,7 @@ impl Portable for VgroupAggregateExec {
         }
         let requests: Vec<_> = self.requests.iter().filter(|(vgroup, _)| to.converter.is_assigned(*vgroup)).collect();
         let DerivedGroups { keys, conditions, valid, scan_schema, sources, window } = self.derived.as_ref();
+        to.put(&self.plane.snapshot_id())?;
         to.put_properties(&self.properties)?;
         to.put_schema(scan_schema)?;
         to.put(&(&self.table, requests, &self.state_columns, valid, sources, window))?;
@@ -292,12 +294,13 @@ impl Portable for VgroupAggregateExec {
     }
 
     fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
+        let snapshot = from.take()?;
         let (all, scan_schema) = (from.take_properties()?, from.take_schema()?);
         let (table, requests, state_columns, valid, sources, window): (_, Vec<_>, _, _, _, _) = from.take()?;
         let (keys, conditions) = (from.take_exprs(&scan_schema)?, from.take_exprs(&scan_schema)?);
         let own = PlanProperties::clone(&all).with_partitioning(Partitioning::UnknownPartitioning(requests.len()));
         let leaf = Self {
-            plane: Arc::clone(from.converter.plane()),
+            plane: SnapshotPlane::attach(from.converter.plane(), snapshot),
             table,
             requests,
             state_columns,

@@ -27,6 +27,7 @@ pub(crate) mod rank;
 pub(crate) mod rebatch;
 pub(crate) mod run_aggregate;
 pub mod scan;
+pub(crate) mod snapshot_plane;
 pub(crate) mod streaming_window;
 pub(crate) mod table_order;
 pub(crate) mod time_bounds;

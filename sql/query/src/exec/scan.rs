@@ -318,6 +318,8 @@ fn derive_ordering(
 
 /// The part of a relation that a scan reads: its tables, time range and column predicates.
 pub(crate) struct ScanTargets {
+    /// The data plane, which may belong to a snapshot of this execution.
+    pub(crate) plane: Arc<dyn DataPlane>,
     /// The vgroups to read, with the tables in each.
     pub(crate) targets: Vec<(VgroupId, Series)>,
     /// The range of timestamps to read.
@@ -388,6 +390,7 @@ impl VgroupScanExec {
         Some(Self {
             dynamic_filters: Vec::new(),
             alternatives: places.alternatives.clone(),
+            plane: Arc::clone(&places.plane),
             bounds: Vec::new(),
             ..self.with_requests(requests)
         })

@@ -111,7 +111,7 @@ impl Planner {
                 .build_physical(planned, values, Strategy::FASTEST)
                 .await
                 .map(|(state, plan)| (state, plan, None))?,
-            Some(worker) => match self.start_stages(worker, planned, &values).await? {
+            Some(worker) => match self.start_stages(worker, planned, &values, &Default::default()).await? {
                 Staging::Declined { state, plan, obstacle, .. } => (state, plan, Some(obstacle)),
                 Staging::Running(mut run) => {
                     while let Some(batch) = run.next_batch().await? {

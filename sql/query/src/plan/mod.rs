@@ -28,6 +28,7 @@ pub mod rules;
 mod runtime;
 mod scans;
 pub(crate) mod semantics;
+mod snapshots;
 pub mod template;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ pub mod types;
 mod views;
 pub(crate) mod workarounds;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -48,12 +50,14 @@ use datafusion::sql::planner::{NullOrdering, ParserOptions, PlannerContext, SqlT
 use futures::StreamExt;
 use model::scan::RowStream;
 use model::{DataPlane, Result, fail};
+use snapshots::QuerySnapshots;
 use sqlparser::ast;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 pub use explain::ExplainOptions;
 pub use planned_query::PlannedQuery;
+pub use snapshots::TransactionSnapshot;
 
 use crate::lower::{LoweredQuery, lower};
 use crate::tables::{LayoutCache, PlanContext, names, system};
@@ -93,6 +97,8 @@ pub struct Planner {
     views: Arc<ViewColumnCache>,
     /// Runs stages, once the planner is connected to other dnodes.
     worker: Option<Arc<Worker>>,
+    /// The snapshot of the session's transaction, while a statement that reads it is running.
+    pub snapshot: Option<Arc<TransactionSnapshot>>,
 }
 
 impl Planner {
@@ -128,6 +134,7 @@ impl Planner {
             threads,
             views: Arc::default(),
             worker: None,
+            snapshot: None,
         })
     }
 
@@ -335,7 +342,7 @@ impl Planner {
     pub async fn execute(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         for _ in 0..SPLIT_RETRIES_MAX {
             match self.start_query(planned, values.clone()).await {
-                // A vgroup has been split and its tables have moved. Refresh the catalog and retry.
+                // A vgroup has been split or has lost the snapshot. Refresh the catalog and retry.
                 Err(error) if error.state() == model::SqlState::SerializationFailure => self.plane.refresh().await?,
                 begun => return begun,
             };
@@ -348,10 +355,32 @@ impl Planner {
     /// During a vgroup split, and if another plan would need less memory, this waits for the first batch. The query can
     /// then be retried after a failure, because the client has not seen any rows yet.
     async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
-        let splitting = self.plane.catalog().pending_vgroups().next().is_some();
+        let mut planned = self.bind_frames(planned, &values).await?.map_or(Cow::Borrowed(planned), Cow::Owned);
+        let snapshots = QuerySnapshots::choose(self, &planned.plan)?;
+        if !snapshots.is_empty() {
+            planned.to_mut().plan = snapshots.bind_plan(planned.plan.clone()).map_err(from_datafusion)?;
+        }
+        let (schema, rows) = self.try_strategies(&planned, values, &snapshots).await?;
+        Ok((schema, snapshots.keep_for(rows)))
+    }
+
+    /// Plans a query again if its window frames depend on parameters.
+    async fn bind_frames(&self, planned: &PlannedQuery, values: &[ScalarValue]) -> Result<Option<PlannedQuery>> {
+        let Some(query) = &planned.unbound_frames else { return Ok(None) };
+        let types: Vec<_> = planned.parameters.iter().copied().map(Some).collect();
+        Box::pin(self.plan_with_values(query, Arc::clone(&planned.context), &types, values)).await.map(Some)
+    }
+
+    async fn try_strategies(
+        &self,
+        planned: &PlannedQuery,
+        values: Vec<ScalarValue>,
+        snapshots: &QuerySnapshots,
+    ) -> Result<(SchemaRef, RowStream)> {
+        let may_restart = snapshots.can_be_replaced() || self.plane.catalog().pending_vgroups().next().is_some();
         let (mut strategy, mut built) = (Strategy::FASTEST, None);
         if let Some(worker) = self.worker_for(&planned.context) {
-            match Box::pin(self.start_stages(worker, planned, &values)).await? {
+            match Box::pin(self.start_stages(worker, planned, &values, snapshots)).await? {
                 Staging::Running(run) => return Ok((run.plan.schema(), run.into_stream())),
                 Staging::Declined { state, plan, strategy: used, .. } => {
                     (strategy, built) = (used, Some((state, plan)))
@@ -365,7 +394,7 @@ impl Planner {
             };
             let (schema, fallback) = (plan.schema(), strategy.fallback(&plan));
             let mut stream = self.run_plan(plan, state.task_ctx())?;
-            if fallback.is_none() && !splitting {
+            if fallback.is_none() && !may_restart {
                 return Ok((schema, stream));
             }
             strategy = match (stream.next().await, fallback) {
@@ -409,16 +438,8 @@ impl Planner {
         strategy: Strategy,
     ) -> Result<(QueryState, Arc<dyn ExecutionPlan>)> {
         let deadline = planned.context.deadline;
-        let replanned;
-        let planned = match &planned.unbound_frames {
-            Some(query) => {
-                let types: Vec<_> = planned.parameters.iter().copied().map(Some).collect();
-                replanned =
-                    Box::pin(self.plan_with_values(query, Arc::clone(&planned.context), &types, &values)).await?;
-                &replanned
-            }
-            _ => planned,
-        };
+        let replanned = self.bind_frames(planned, &values).await?;
+        let planned = replanned.as_ref().unwrap_or(planned);
         if !planned.large {
             return with_deadline(deadline, self.build_physical_inline(planned, values, strategy)).await;
         }

@@ -43,6 +43,7 @@ use super::runtime::inline;
 use super::runtime::query_state::QueryState;
 use super::runtime::shared_states::PlanShape;
 use super::scans::{all_nodes, list_scans, map_tables, number_scans};
+use super::snapshots::QuerySnapshots;
 use super::{PlannedQuery, Planner, parameter_field, planning_error, with_deadline};
 use crate::tables::PlanContext;
 use crate::tables::filter::{ScanPredicate, has_parameter};
@@ -159,10 +160,12 @@ impl PlanTemplate {
         filters: &[Vec<Expr>],
         child: Option<&str>,
         now_us: i64,
+        snapshots: &QuerySnapshots,
     ) -> DataFusionResult<TemplateTargets> {
         let (mut scans, mut narrow) = (Vec::new(), self.scans.len() <= 1);
         for (scan, filters) in self.scans.iter().zip(filters) {
             let other = child.map(|name| scan.table.with_child(name));
+            let other = snapshots.bind_table(other.as_ref().unwrap_or(&scan.table)).or(other);
             let found = other.as_ref().unwrap_or(&scan.table).scan_targets(state, filters, now_us).await?;
             narrow &= found.as_ref().is_some_and(|(_, narrow)| *narrow);
             scans.push(found.map(|(targets, _)| targets));
@@ -320,14 +323,22 @@ impl Planner {
         let values = &relative_time::append_values(values, &template.time_offsets, context.now_us);
         let Some(values) = &append_derived(values, template.derived.as_ref()) else { return Ok(None) };
         let Some(filters) = template.bind_filters(values) else { return Ok(None) };
+        let snapshots = match template.is_simple && self.snapshot.is_none() {
+            true => QuerySnapshots::default(),
+            false => QuerySnapshots::choose(self, &template.plan)?,
+        };
         let making = async {
             if child.is_none() && !template.planned.revalidate_lookups(self.plane.as_ref()).await? {
                 return Ok(None);
             }
-            self.instantiate_template(template, values, &filters, child, context.now_us)
+            match self
+                .instantiate_template(template, values, &filters, child, context.now_us, &snapshots)
                 .await
-                .map(Some)
                 .map_err(planning_error)
+            {
+                Err(error) if error.state() == SqlState::SerializationFailure => Ok(None),
+                instance => instance.map(Some),
+            }
         };
         let Some(PlanInstance { root: plan, tasks, runs_inline }) = with_deadline(context.deadline, making).await?
         else {
@@ -341,12 +352,10 @@ impl Planner {
             return Ok(None);
         }
         let schema = plan.schema();
-        if runs_inline {
-            return Ok(Some((schema, inline::run(&plan, tasks)?)));
-        }
-        let has_fallback = Strategy::FASTEST.fallback(&plan).is_some();
-        let mut stream = self.run_plan(plan, tasks)?;
-        if has_fallback {
+        let may_restart = snapshots.can_be_replaced() || !runs_inline && Strategy::FASTEST.fallback(&plan).is_some();
+        let mut stream =
+            snapshots.keep_for(if runs_inline { inline::run(&plan, tasks)? } else { self.run_plan(plan, tasks)? });
+        if may_restart {
             stream = match stream.next().await {
                 // When planned from scratch, the query can fall back to a plan that needs less memory.
                 Some(Err(error)) if matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) => {
@@ -367,10 +376,11 @@ impl Planner {
         filters: &[Vec<Expr>],
         child: Option<&str>,
         now_us: i64,
+        snapshots: &QuerySnapshots,
     ) -> DataFusionResult<PlanInstance> {
         let (cache, mut targets) = (template.cache.lock().clone(), None);
         if let Some(first) = cache.plans.first() {
-            let targets = targets.insert(template.find_targets(&first.state, filters, child, now_us).await?);
+            let targets = targets.insert(template.find_targets(&first.state, filters, child, now_us, snapshots).await?);
             if let Some(found) = cache.plans.iter().find_map(|plan| plan.instantiate(values, targets).transpose()) {
                 return found;
             }
@@ -378,7 +388,7 @@ impl Planner {
         let context = PlanContext { now_us, ..template.planned.context.as_ref().clone() };
         let mut state = self.states.for_execution(&template.plan, &context, &template.planned.catalogs);
         if targets.is_none() && !cache.disabled {
-            targets = Some(template.find_targets(&state, filters, child, now_us).await?);
+            targets = Some(template.find_targets(&state, filters, child, now_us, snapshots).await?);
         }
         if targets.as_ref().is_some_and(|targets| targets.narrow) {
             state.use_single_partition();
@@ -387,7 +397,7 @@ impl Planner {
         if let Some(name) = child {
             plan = map_tables(plan, |table| table.with_child(name))?;
         }
-        let plan = Box::pin(tune_plan(&mut state, plan)).await?;
+        let plan = Box::pin(tune_plan(&mut state, snapshots.bind_plan(plan)?)).await?;
         let root = state.query_planner().create_physical_plan(&plan, &state).await?;
         let has_room =
             !cache.disabled && cache.plans.len() < CACHED_PLANS_MAX && !is_optimized_away(&root, template.scans.len())?;

@@ -243,6 +243,14 @@ impl RelationTable {
         &self.relation
     }
 
+    pub(crate) fn plane(&self) -> &Arc<dyn DataPlane> {
+        &self.plane
+    }
+
+    pub(crate) fn with_plane(&self, plane: Arc<dyn DataPlane>) -> Self {
+        Self { plane, ..self.clone() }
+    }
+
     pub(crate) fn suid(&self) -> model::Suid {
         self.relation.suid
     }
@@ -310,8 +318,9 @@ impl RelationTable {
         let tables: Option<usize> = targets.iter().map(|(_, series)| series.count()).sum();
         let narrow = tables.is_some_and(|tables| tables <= NARROW_TABLES_MAX);
         let ScanRestrictions { range, bounds, alternatives, conditions, keys, .. } = chosen;
+        let plane = Arc::clone(&self.plane);
         Ok((!targets.is_empty())
-            .then_some((ScanTargets { targets, range, bounds, alternatives, conditions, keys }, narrow)))
+            .then_some((ScanTargets { plane, targets, range, bounds, alternatives, conditions, keys }, narrow)))
     }
 
     /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags

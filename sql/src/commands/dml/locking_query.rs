@@ -14,12 +14,14 @@ use model::lock::{LockMode, WaitPolicy};
 use model::write::UNCOMMITTED_ROW_ID;
 use model::{Error, Result, fail};
 use sqlparser::ast::{self, Expr, LimitClause, LockType, NonBlock, Query, SetExpr, TableFactor, TableWithJoins};
+use syntax::parser::NO_KEY_MARKER;
 
 use super::returning::buffer_rows;
 use super::row_locker::RowLocker;
 use super::target_query::qualifiers;
 use super::upsert::take_rows;
 use crate::statement::StatementContext;
+use crate::statement::constraints::KeyConstraint;
 use crate::statement::internal_queries::{inline_parameters, to_ticks};
 use crate::statement::row_query::{collect_batch, numbered_items};
 use crate::values::{BoundParameters, Rows};
@@ -38,6 +40,8 @@ const STALE_READS_MAX: usize = 3;
 struct LockOptions {
     mode: LockMode,
     nonblock: Option<NonBlock>,
+    /// Whether this is FOR UPDATE, which also blocks new references to the rows.
+    locks_keys: bool,
 }
 
 /// A plain table in FROM whose rows are locked.
@@ -83,6 +87,12 @@ pub(crate) async fn run(
         true => locking.read_unlocked_rows().await?,
         false => locking.read_and_lock(planned).await?,
     };
+    for (locked, ids) in locking.tables.iter().zip(&batch.columns()[columns.len()..]) {
+        if locked.options.locks_keys && context.settings().postgres_isolation() {
+            let ids = to_ticks(ids)?.iter().flatten().collect();
+            Box::pin(KeyConstraint::lock_referenced_keys(context, &locked.table, &ids)).await?;
+        }
+    }
     let batch = batch.project(&Vec::from_iter(0..columns.len())).map_err(Error::internal)?;
     let (schema, stream) = (batch.schema(), futures::stream::iter([Ok(batch)]).boxed());
     locking.reserved.free();
@@ -98,7 +108,8 @@ fn has_ties(query: &Query) -> bool {
 
 fn options_of(clause: &ast::LockClause) -> LockOptions {
     let mode = if clause.lock_type == LockType::Update { LockMode::Exclusive } else { LockMode::Shared };
-    LockOptions { mode, nonblock: clause.nonblock }
+    let spares_keys = clause.of.iter().flat_map(build::fold_name_parts).any(|name| name == NO_KEY_MARKER);
+    LockOptions { mode, nonblock: clause.nonblock, locks_keys: mode == LockMode::Exclusive && !spares_keys }
 }
 
 /// Takes the table locks for a FROM clause, and returns the tables whose rows can be locked one by one.
@@ -108,7 +119,12 @@ async fn lock_from_items(
     clauses: &[ast::LockClause],
 ) -> Result<Vec<LockedTable>> {
     let known: Vec<String> = from.iter().flat_map(qualifiers).collect();
-    let listed: Vec<_> = clauses.iter().map(|clause| clause.of.as_ref().map(build::fold_name_parts)).collect();
+    let list_tables = |clause: &ast::LockClause| {
+        let names: Vec<_> =
+            clause.of.iter().flat_map(build::fold_name_parts).filter(|name| name != NO_KEY_MARKER).collect();
+        (!names.is_empty()).then_some(names)
+    };
+    let listed: Vec<_> = clauses.iter().map(list_tables).collect();
     if let Some(name) = listed.iter().flatten().flatten().find(|name| !known.contains(name)) {
         fail!(UndefinedTable, "relation \"{name}\" in FOR UPDATE clause not found in FROM clause");
     }
@@ -120,7 +136,9 @@ async fn lock_from_items(
             .iter()
             .zip(&listed)
             .filter(|(_, names)| names.as_ref().is_none_or(|names| names.contains(&qualifier)));
-        let Some(options) = applying.map(|(clause, _)| options_of(clause)).max_by_key(|options| options.mode) else {
+        let Some(options) =
+            applying.map(|(clause, _)| options_of(clause)).max_by_key(|options| (options.mode, options.locks_keys))
+        else {
             continue;
         };
         let alone = Box::new(build::query(ast::Select { from, ..build::empty_select() }));

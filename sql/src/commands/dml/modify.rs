@@ -50,7 +50,8 @@ pub(crate) async fn run_modification(
     bound: &BoundParameters<'_>,
     cell: &PlanCell,
 ) -> Result<Outcome> {
-    let empties_table = is_simple_delete(context, statement) && statement.condition.is_none();
+    let empties_table =
+        is_simple_delete(context, statement) && statement.condition.is_none() && context.planner.snapshot.is_none();
     let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
     let mut table = context.lock_by_name(&statement.table.name, mode, true, need).await?;
     context.authorizer().check_modification(statement, &mut table).await?;

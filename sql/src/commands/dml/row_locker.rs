@@ -28,6 +28,8 @@ pub(super) struct RowLocker {
     pub(super) policy: WaitPolicy,
     /// The vnode's clock before the current read.
     read_at: u64,
+    /// Whether `read_at` is the moment of the transaction's snapshot, so that reading again cannot help.
+    has_snapshot: bool,
     reads: usize,
     held: Option<Grant>,
     /// The stored rows that the current read has found.
@@ -50,8 +52,13 @@ impl RowLocker {
                 changed_before.extend(ids);
             }
         }
+        let snapshot_clock = match &context.planner.snapshot {
+            Some(snapshot) => snapshot.read_clock(&table.relation).await?,
+            None => None,
+        };
         Ok(Self {
-            read_at: context.locks.read_clock(&table).await?,
+            read_at: snapshot_clock.unwrap_or(context.locks.read_clock(&table).await?),
+            has_snapshot: snapshot_clock.is_some(),
             table,
             mode: LockMode::Exclusive,
             policy: context.locks.policy(true),
@@ -96,7 +103,9 @@ impl RowLocker {
         ids.sort_unstable();
         ids.dedup();
         let grant = self.lock(context, ids, self.policy).await?;
-        self.read_at = grant.clock;
+        if !self.has_snapshot {
+            self.read_at = grant.clock;
+        }
         Ok(!self.held.insert(grant).is_stale && !is_partial)
     }
 
@@ -104,7 +113,11 @@ impl RowLocker {
     pub(super) async fn lock(&self, context: &StatementContext, ids: Vec<i64>, policy: WaitPolicy) -> Result<Grant> {
         let target = LockTarget::Rows(self.table.relation.suid);
         let lock = Lock { target, mode: self.mode, ids: Arc::new(ids), read_at: self.read_at };
-        context.locks.acquire(&self.table, lock, policy).await
+        let grant = context.locks.acquire(&self.table, lock, policy).await?;
+        if grant.is_stale && self.has_snapshot {
+            model::fail!(SerializationFailure, "could not serialize access due to concurrent update");
+        }
+        Ok(grant)
     }
 
     fn holds(&self, id: i64) -> bool {

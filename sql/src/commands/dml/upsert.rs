@@ -196,6 +196,16 @@ impl<'a> Upsert<'a> {
             // Wait for the transactions that are removing these keys.
             context.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Shared, &existing.hashes).await?;
             let remaining = find_existing(context, arbiter, &existing).await?;
+            if context.planner.snapshot.is_some() {
+                // A conflict with a row that the snapshot lacks is a serialization failure.
+                let (mut locker, mut scan) =
+                    (RowLocker::new(context, self.table.clone()).await?, arbiter.find_rows(context, &remaining).await?);
+                while let Some((rows, _)) = scan.next().await? {
+                    locker.add(&rows, rows.num_columns() - 1)?;
+                }
+                locker.mode = LockMode::Shared;
+                locker.confirm(context).await?;
+            }
             context.locks.release_since(first_lock).await;
             taken.extend(remaining.hashes.iter().map(|hash| (index, *hash)));
         }

@@ -1,5 +1,6 @@
 //! Reads the rows that have given keys from the leader of their vgroup: by lookup if possible, and otherwise by a scan.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{BooleanArray, RecordBatch};
@@ -27,6 +28,58 @@ pub(crate) struct KeyScan<'a> {
 }
 
 impl KeyConstraint {
+    /// Locks the keys by which other rows can reference the rows `ids`.
+    pub(crate) async fn lock_referenced_keys(
+        context: &StatementContext,
+        table: &sql_context::plain_table::PlainTable,
+        ids: &HashSet<i64>,
+    ) -> Result<()> {
+        for key in Self::list(table) {
+            if ids.is_empty() || key.references().next().is_none() {
+                continue;
+            }
+            let (columns, mut hashes) = ([key.input_columns(), vec![ColumnId::KEY]].concat(), Vec::new());
+            let request = RowsRequest {
+                range: TimeRange::covering(ids.iter().copied()),
+                ..key.request_all_rows(&columns, Vec::new())
+            };
+            let (catalog, database) = latest_catalog(context.plane(), &context.plane().catalog(), &table.database);
+            let vgroup = catalog.vgroup_of(&database, table.relation.series()).id;
+            let mut batches = context.plane().scan(vgroup, ScanRequest::Rows(request)).await?;
+            while let Some(batch) = batches.try_next().await? {
+                let rows = key.build_rows(&batch, &columns)?;
+                let found = key.compute(context, &rows).await?.hashes.into_iter().zip(row_ids(&rows));
+                hashes.extend(found.filter_map(|(hash, id)| hash.filter(|_| ids.contains(id))));
+            }
+            hashes.sort_unstable();
+            context.locks.lock_keys(table, key.index.id, LockMode::Exclusive, &hashes).await?;
+        }
+        Ok(())
+    }
+
+    /// Converts a batch with `columns` to whole rows.
+    fn build_rows(&self, batch: &RecordBatch, columns: &[ColumnId]) -> Result<RecordBatch> {
+        self.table.build_rows(batch.num_rows(), &|id| {
+            Some(Arc::clone(batch.column(columns.iter().position(|read| *read == id)?)))
+        })
+    }
+
+    fn request_all_rows(&self, columns: &[ColumnId], overlay: Overlay) -> RowsRequest {
+        RowsRequest {
+            relation: Arc::clone(&self.table.relation),
+            precision: self.table.precision(),
+            output: columns.iter().copied().map(Output::Column).collect(),
+            series: Series::Named(Arc::from([self.table.relation.series().to_owned()])),
+            range: TimeRange::ALL,
+            filters: Vec::new(),
+            conditions: Vec::new(),
+            order: Order::SeriesTime,
+            limit: None,
+            overlay,
+            cachemodel: self.table.database.options.cachemodel,
+        }
+    }
+
     /// Searches for whole rows with one of `keys`, as the transaction sees them.
     pub(crate) async fn find_rows<'a>(
         &'a self,
@@ -82,19 +135,7 @@ impl KeyConstraint {
         columns: &[ColumnId],
         overlay: Overlay,
     ) -> ScanRequest {
-        let rows = RowsRequest {
-            relation: Arc::clone(&self.table.relation),
-            precision: self.table.precision(),
-            output: columns.iter().copied().map(Output::Column).collect(),
-            series: Series::Named(Arc::from([self.table.relation.series().to_owned()])),
-            range: TimeRange::ALL,
-            filters: Vec::new(),
-            conditions: Vec::new(),
-            order: Order::SeriesTime,
-            limit: None,
-            overlay,
-            cachemodel: self.table.database.options.cachemodel,
-        };
+        let rows = self.request_all_rows(columns, overlay);
         if context.settings.snapshot().pushdown().keys
             && context.plane().catalog().level >= feature_level::KEY_LOOKUPS
             && let Some(columns) = self.index.columns()
@@ -120,8 +161,7 @@ impl KeyScan<'_> {
     /// Returns the next matching whole rows with their keys.
     pub(crate) async fn next(&mut self) -> Result<Option<(RecordBatch, RowKeys)>> {
         while let Some(batch) = self.batches.try_next().await? {
-            let find = |id| Some(Arc::clone(batch.column(self.columns.iter().position(|read| *read == id)?)));
-            let rows = self.constraint.table.build_rows(batch.num_rows(), &find)?;
+            let rows = self.constraint.build_rows(&batch, &self.columns)?;
             let keys = self.constraint.compute(self.context, &rows).await?;
             let matches: BooleanArray =
                 keys.hashes.iter().map(|hash| hash.map(|hash| self.keys.contains(hash))).collect();

@@ -148,7 +148,7 @@ pub(crate) const fn replication_tag(order: &ReplicationCommand) -> &'static str 
 
 /// Returns whether a statement counts as accessing data. After such a statement, the transaction's isolation level can
 /// no longer be changed.
-fn accesses_data(statement: &Statement) -> bool {
+pub(super) fn accesses_data(statement: &Statement) -> bool {
     !matches!(
         statement,
         Statement::Empty

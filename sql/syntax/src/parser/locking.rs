@@ -25,6 +25,16 @@ pub(super) fn simplify_locking_clauses(tokens: &mut Vec<TokenWithSpan>) {
             let separators = tokens[end..].iter_mut().skip(2).step_by(2);
             separators.take_while(|next| next.token == Token::Comma).for_each(|comma| comma.token = Token::Period);
         }
+        if clause[1] == "NO" {
+            // FOR NO KEY UPDATE [OF t] becomes FOR UPDATE OF marker[.t].
+            is_kept[start..end].fill(true);
+            tokens.swap(start + 1, end - 1);
+            tokens[start + 2].token = Token::make_keyword("OF");
+            tokens[start + 3].token = Token::make_word(super::NO_KEY_MARKER, Some('"'));
+            if starts_with(&tokens[end..], &["OF"]) {
+                tokens[end].token = Token::Period;
+            }
+        }
     }
     let mut is_kept = is_kept.into_iter();
     tokens.retain(|_| is_kept.next() == Some(true));

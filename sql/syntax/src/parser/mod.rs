@@ -113,3 +113,6 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));
     if rows_are_long { stack::with_large_stack(read) } else { read() }
 }
+
+/// The name that leads the OF list of a FOR UPDATE clause that was written as FOR NO KEY UPDATE.
+pub const NO_KEY_MARKER: &str = "#no key";

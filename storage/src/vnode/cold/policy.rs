@@ -67,13 +67,16 @@ pub struct ColdUsage {
 impl Vnode {
     /// Returns whether a scan may have to wait for cold storage.
     #[must_use]
-    pub fn may_read_cold(&self, request: &ScanRequest) -> bool {
+    pub fn may_read_cold(&self, request: &ScanRequest, point: &crate::vnode::ReadPoint) -> bool {
         let rows = match request {
             ScanRequest::Rows(rows) | ScanRequest::Top(rows, _) | ScanRequest::AnyOf(rows, _) => rows,
             ScanRequest::Aggregate(aggregate) => &aggregate.rows,
             ScanRequest::Taken(taken) => &taken.rows,
             _ => return false,
         };
+        if let Some(view) = point.view(rows.relation.suid) {
+            return view.runs.cold_keys.overlaps(rows.range);
+        }
         let inner = self.inner.read();
         !inner.cold.buckets.is_empty() && inner.run_index(rows.relation.suid).cold_keys.overlaps(rows.range)
     }

@@ -32,7 +32,8 @@ impl Vnode {
             return Ok(None);
         };
         let floor = pairing.inbound.as_ref().map_or(0, |flow| flow.floor);
-        let (mut view, tables) = self.view_with_tables(chunk.suid, &table_names(chunk).collect::<Vec<_>>());
+        let (mut view, tables) =
+            self.view_with_tables(chunk.suid, &table_names(chunk).collect::<Vec<_>>(), &Default::default());
         let second_keys = SecondKeys::find(&chunk.columns);
         let place = |row: usize| {
             let table = tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)].as_ref()?;

@@ -20,6 +20,7 @@ mod row_changes;
 pub(crate) mod scan;
 pub(crate) mod segment;
 pub(crate) mod selection;
+pub(super) mod snapshots;
 pub(crate) mod steps;
 pub(crate) mod tag_index;
 mod tags;

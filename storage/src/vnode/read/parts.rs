@@ -37,7 +37,12 @@ pub struct ScanParts {
 impl Vnode {
     /// Takes a snapshot for a scan in parts on `cores` threads. Returns `None` if [`Vnode::scan`] is better.
     #[must_use]
-    pub fn divide_scan(&self, request: &ScanRequest, cores: usize) -> Option<ScanParts> {
+    pub fn divide_scan(
+        &self,
+        request: &ScanRequest,
+        point: &crate::vnode::ReadPoint,
+        cores: usize,
+    ) -> Option<ScanParts> {
         let (rows, aggregate) = match request {
             ScanRequest::Rows(rows) | ScanRequest::AnyOf(rows, _)
                 if rows.limit.is_none() && rows.order != Order::TimeDescending =>
@@ -54,7 +59,7 @@ impl Vnode {
         if !is_divisible || !rows.overlay.is_empty() || self.check_running().is_err() {
             return None;
         }
-        let (input, vnode) = (self.prepare_scan(rows), self.weak_self.upgrade()?);
+        let (input, vnode) = (self.prepare_scan(rows, point), self.weak_self.upgrade()?);
         // Parts would fetch the same pages.
         if input.view.runs.cold_keys.overlaps(rows.range) {
             return None;

@@ -21,7 +21,7 @@ impl Vnode {
     /// Returns the whole result of a scan, if that takes little work and no read from disk. Otherwise, and after any
     /// error, the caller must use [`Vnode::scan`].
     #[must_use]
-    pub fn try_quick_scan(&self, request: &ScanRequest) -> Option<Vec<RecordBatch>> {
+    pub fn try_quick_scan(&self, request: &ScanRequest, point: &crate::vnode::ReadPoint) -> Option<Vec<RecordBatch>> {
         if !self.is_small_request(request) {
             return None;
         }
@@ -32,7 +32,7 @@ impl Vnode {
         }
         cache_only::run(READS_MAX, || {
             let (mut batches, mut bytes) = (Vec::new(), 0);
-            for batch in self.scan(request).ok()? {
+            for batch in self.scan_at(request, point).ok()? {
                 bytes += batches.last().map_or(0, cell_bytes);
                 batches.push(batch.ok().filter(|_| bytes <= RESULT_BYTES_MAX && batches.len() < READS_MAX)?);
             }
@@ -51,7 +51,10 @@ impl Vnode {
             | ScanRequest::Top(rows, _)
             | ScanRequest::AnyOf(rows, _)
             | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => self.has_few_rows(rows),
-            ScanRequest::Watchers(_) | ScanRequest::Taken(_) => false,
+            ScanRequest::Watchers(_)
+            | ScanRequest::Taken(_)
+            | ScanRequest::Snapshot(..)
+            | ScanRequest::AtSnapshot(..) => false,
             ScanRequest::Reserved(never) => match *never {},
         }
     }

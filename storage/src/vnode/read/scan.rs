@@ -12,6 +12,7 @@ use model::schema::Relation;
 use model::{ColumnId, Precision};
 
 use crate::halt::Halt;
+use crate::vnode::ReadPoint;
 use crate::vnode::read::assemble::per_series;
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::keyed::find_candidates;
@@ -42,34 +43,44 @@ const FIRST_BATCH_ROWS: usize = 1024;
 
 impl Vnode {
     /// Starts the scan for a request. The returned iterator keeps the vnode alive.
-    pub(crate) fn start_scan(&self, request: ScanRequest) -> Result<Batches, Halt> {
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Vnode::scan`].
+    pub fn scan_at(&self, request: ScanRequest, point: &ReadPoint) -> Result<Batches, Halt> {
+        self.check_running()?;
         let batches: Batches = match request {
-            ScanRequest::Rows(request) => Box::new(RowsScan::new(self.prepare_scan(&request), request, None, &[])),
-            ScanRequest::AnyOf(request, alternatives) => {
-                Box::new(RowsScan::new(self.prepare_scan(&request), request, None, &alternatives))
+            ScanRequest::Rows(request) => {
+                Box::new(RowsScan::new(self.prepare_scan(&request, point), request, None, &[]))
             }
-            ScanRequest::Top(request, ranking) => Box::new(TopScan::new(self.prepare_scan(&request), request, ranking)),
-            ScanRequest::Tags(request) => Box::new(self.scan_tags(request, &[])),
-            ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, &filters)),
+            ScanRequest::AnyOf(request, alternatives) => {
+                Box::new(RowsScan::new(self.prepare_scan(&request, point), request, None, &alternatives))
+            }
+            ScanRequest::Top(request, ranking) => {
+                Box::new(TopScan::new(self.prepare_scan(&request, point), request, ranking))
+            }
+            ScanRequest::Tags(request) => Box::new(self.scan_tags(request, point, &[])),
+            ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, point, &filters)),
             ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
-            ScanRequest::Aggregate(request) => self.aggregate(request)?,
-            ScanRequest::Keyed(request) => Box::new(self.scan_keys(request)?),
+            ScanRequest::Aggregate(request) => self.aggregate(request, point)?,
+            ScanRequest::Keyed(request) => Box::new(self.scan_keys(request, point)?),
             ScanRequest::Watchers(query) => Box::new(self.query_watchers(&query)?.into_iter().map(Ok)),
-            ScanRequest::Taken(request) => Box::new(self.scan_taken(request)),
+            ScanRequest::Taken(request) => Box::new(self.scan_taken(request, point)),
+            ScanRequest::Snapshot(..) | ScanRequest::AtSnapshot(..) => unreachable!("the replica resolves snapshots"),
         };
         Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
     }
 
     /// Gathers the inputs of a scan: a snapshot of the relation, the uncommitted changes of the requesting transaction,
     /// and the ids of the series to read.
-    pub(crate) fn prepare_scan(&self, request: &RowsRequest) -> ScanInput {
+    pub(crate) fn prepare_scan(&self, request: &RowsRequest, point: &ReadPoint) -> ScanInput {
         let suid = request.relation.suid;
         let mut names = overlay::names(&request.overlay, suid);
         let of_overlay = names.len();
         if let Series::Named(list) = &request.series {
             names.extend(list.iter().map(String::as_str));
         }
-        let (view, named) = self.view_with_tables(suid, &names);
+        let (view, named) = self.view_with_tables(suid, &names, point);
         let is_ours = |name: &str| self.options.owns(name);
         let overlaid = overlay::build(&view, &request.overlay, &named[..of_overlay], &is_ours);
         let series = match &request.series {
@@ -87,6 +98,15 @@ impl Vnode {
                 let all = known.len() == view.list.len() && overlaid.tables.is_empty();
                 if all { view.all_series() } else { SeriesFilter::Set(known.into()) }
             }
+            // The name of a table that was dropped after the snapshot is gone, but its only series is in the view.
+            Series::Named(list)
+                if point.view(suid).is_some()
+                    && request.relation.tags.is_empty()
+                    && view.list.len() == 1
+                    && **list == [request.relation.series()] =>
+            {
+                SeriesFilter::Set(view.list.sids())
+            }
             Series::Named(list) => {
                 let stored = named[of_overlay..].iter().flatten().filter(|series| series.suid == suid);
                 let held = overlaid.tables.iter().filter(|table| list.iter().any(|name| **name == *table.name));
@@ -100,8 +120,8 @@ impl Vnode {
     }
 
     /// Starts a scan of only those rows that may have one of the requested keys.
-    fn scan_keys(&self, request: KeyedRequest) -> Result<RowsScan, Halt> {
-        let (input, keys) = (self.prepare_scan(&request.rows), KeySet::new(&request));
+    fn scan_keys(&self, request: KeyedRequest, point: &ReadPoint) -> Result<RowsScan, Halt> {
+        let (input, keys) = (self.prepare_scan(&request.rows, point), KeySet::new(&request));
         let candidates = find_candidates(&input, &keys)?;
         tracing::trace!(ranges = candidates.ranges.len(), rows_hashed = candidates.rows_hashed, "searched for keys");
         let mut scan = RowsScan::new(input, request.rows, Some(keys), &[]);
@@ -110,9 +130,9 @@ impl Vnode {
     }
 
     /// Starts a scan of the rows that a round of a consumer group has taken.
-    fn scan_taken(&self, request: model::watch::TakenRowsRequest) -> RowsScan {
+    fn scan_taken(&self, request: model::watch::TakenRowsRequest, point: &ReadPoint) -> RowsScan {
         let taken = self.inner.read().state.watchers.taken(&request.watcher, request.round).unwrap_or_default();
-        let mut input = self.prepare_scan(&request.rows);
+        let mut input = self.prepare_scan(&request.rows, point);
         input.series = SeriesFilter::Set(input.sids().into_iter().filter(|sid| taken.has_table(*sid)).collect());
         let ranges: Vec<_> = merge_ranges(&[&taken], request.rows.range).into_iter().map(|(range, _)| range).collect();
         let mut scan = RowsScan::new(input, request.rows, None, &[]);

@@ -22,6 +22,7 @@ impl Vnode {
     pub(super) fn scan_tags(
         &self,
         request: TagsRequest,
+        point: &crate::vnode::ReadPoint,
         filters: &[TagFilter],
     ) -> impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<> {
         let suid = request.relation.suid;
@@ -29,7 +30,7 @@ impl Vnode {
             Series::Named(names) => names.iter().map(String::as_str).collect(),
             _ => Vec::new(),
         };
-        let (view, named) = self.view_with_tables(suid, &names);
+        let (view, named) = self.view_with_tables(suid, &names, point);
         let select =
             |sids: &[Sid]| view.list.locate(sids).map(|(part, places)| TagsBatch::select(part, places)).collect();
         let pieces: Vec<TagsBatch> = match &request.series {

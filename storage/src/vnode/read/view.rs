@@ -19,6 +19,7 @@ use crate::vnode::runs::run::{Block, Run, RunSource};
 use crate::vnode::series::{SeriesId, SeriesList};
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
+use crate::vnode::{Inner, ReadPoint};
 
 /// A snapshot of one relation's tables, tombstones, memtable chunks and runs.
 #[derive(Clone)]
@@ -46,29 +47,38 @@ pub(crate) struct View {
 impl Vnode {
     /// Takes a snapshot of a relation.
     pub(crate) fn view(&self, suid: Suid) -> View {
-        self.view_with_tables(suid, &[]).0
+        self.inner.read().view(suid)
     }
 
-    /// Takes a snapshot of a relation, and looks up the tables with the given `names` at the same instant.
-    pub(crate) fn view_with_tables(&self, suid: Suid, names: &[&str]) -> (View, Vec<Option<SeriesId>>) {
+    /// Returns the view of a relation at `point`, and the tables that have the given `names` now.
+    pub(crate) fn view_with_tables(
+        &self,
+        suid: Suid,
+        names: &[&str],
+        point: &ReadPoint,
+    ) -> (View, Vec<Option<SeriesId>>) {
         let inner = self.inner.read();
-        let chunks = inner.unflushed_chunks(suid);
+        let view =
+            point.view(suid).map_or_else(|| inner.view(suid), |kept| View { headers: Arc::default(), ..kept.clone() });
+        (view, names.iter().map(|name| inner.state.by_name(name).copied()).collect())
+    }
+}
 
-        let view = View {
+impl Inner {
+    pub(super) fn view(&self, suid: Suid) -> View {
+        View {
             suid,
-            list: inner.state.relation(suid),
-            tombstones: inner.state.tombstones(suid).into_iter().collect(),
-            chunks,
-            runs: inner.run_index(suid),
+            list: self.state.relation(suid),
+            tombstones: self.state.tombstones(suid).into_iter().collect(),
+            chunks: self.unflushed_chunks(suid),
+            runs: self.run_index(suid),
             headers: Arc::default(),
-            next_sid: inner.state.next_sid,
-            clock: inner.state.clock,
-            horizon: inner.state.horizon(),
-            deletes: inner.state.delete_count(suid),
-            has_dropped_tables: inner.state.has_dropped_tables(suid),
-        };
-        let named = names.iter().map(|name| inner.state.by_name(name).copied()).collect();
-        (view, named)
+            next_sid: self.state.next_sid,
+            clock: self.state.clock,
+            horizon: self.state.horizon(),
+            deletes: self.state.delete_count(suid),
+            has_dropped_tables: self.state.has_dropped_tables(suid),
+        }
     }
 }
 

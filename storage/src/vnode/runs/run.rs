@@ -500,7 +500,7 @@ mod tests {
         assert_eq!(RunHeader::decode(&old, "x").expect("format 1"), RunHeader { is_final: false, ..header });
         let mut newer = bytes.clone();
         newer[0] = FORMAT as u8 + 1;
-        assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 4, known: 3, .. })));
+        assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 5, known: 4, .. })));
         for damaged in [&bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
             assert!(matches!(RunHeader::decode(damaged, "x"), Err(Halt::Corrupt { .. })));
         }

@@ -124,7 +124,7 @@ fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
         write(&mut bench, part_rows);
         let request = ScanRequest::Rows(RowsRequest { range, ..select_rows(Some("a"), Order::SeriesTime) });
         let (expected, mut parts) =
-            (bench.scan(request.clone()), bench.vnode().divide_scan(&request, 2).expect("parts"));
+            (bench.scan(request.clone()), bench.vnode().divide_scan(&request, &Default::default(), 2).expect("parts"));
         write(&mut bench, part_rows + 1);
         bench.vnode().flush().expect("flush");
         bench.vnode().run_compactions(true).expect("merge");
@@ -134,9 +134,9 @@ fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
         assert_eq!(rows, expected);
     }
     let all = ScanRequest::Rows(select_rows(None, Order::SeriesTime));
-    assert!(bench.vnode().divide_scan(&all, 1).is_none());
+    assert!(bench.vnode().divide_scan(&all, &Default::default(), 1).is_none());
     for part_rows in [7, 100_000] {
-        let mut parts = bench.vnode().divide_scan(&all, 2).expect("parts");
+        let mut parts = bench.vnode().divide_scan(&all, &Default::default(), 2).expect("parts");
         let batches = std::iter::from_fn(|| parts.next_part(part_rows).expect("a part")).flatten();
         assert_eq!(
             batches.flat_map(|batch| super::lines(&batch.expect("rows"))).collect::<Vec<_>>(),
@@ -144,6 +144,9 @@ fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
         );
     }
     for function in [Function::Last, Function::Sum] {
-        assert!(bench.vnode().divide_scan(&aggregate(Some("a"), &[function], Vec::new()), 2).is_none(), "{function:?}");
+        assert!(
+            bench.vnode().divide_scan(&aggregate(Some("a"), &[function], Vec::new()), &Default::default(), 2).is_none(),
+            "{function:?}"
+        );
     }
 }

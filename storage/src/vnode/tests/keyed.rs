@@ -176,7 +176,8 @@ fn large_table(env: Arc<StorageEnv>, dir: &Path) -> TestVnode {
 fn measure(bench: &TestVnode, column_ids: &[u16], number: usize) -> (usize, i64, usize) {
     let request = lookup(column_ids, &[numbered_row(number)]);
     let candidates =
-        find_candidates(&bench.vnode().prepare_scan(&request.rows), &KeySet::new(&request)).expect("search");
+        find_candidates(&bench.vnode().prepare_scan(&request.rows, &Default::default()), &KeySet::new(&request))
+            .expect("search");
     let proposed = candidates.ranges.iter().map(|range| range.max - range.min + 1).sum();
     (candidates.rows_hashed, proposed, compare_with_scan(bench, &request))
 }

@@ -16,6 +16,8 @@ pub struct MemtableBudget {
     limit: u64,
     /// The part of the limit that series have taken.
     lent: AtomicU64,
+    /// The bytes of flushed rows that snapshots keep in memory.
+    retained: AtomicU64,
     used: AtomicU64,
     flush_requested: Notify,
 }
@@ -23,7 +25,13 @@ pub struct MemtableBudget {
 impl MemtableBudget {
     /// Creates a budget of `limit` bytes.
     pub(crate) fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Self { limit, lent: AtomicU64::new(0), used: AtomicU64::new(0), flush_requested: Notify::new() })
+        Arc::new(Self {
+            limit,
+            lent: AtomicU64::new(0),
+            retained: AtomicU64::new(0),
+            used: AtomicU64::new(0),
+            flush_requested: Notify::new(),
+        })
     }
 
     /// Returns the bytes in all memtables, including those that are being flushed.
@@ -35,7 +43,18 @@ impl MemtableBudget {
     /// Returns the limit for all memtables together, in bytes.
     #[must_use]
     pub fn limit(&self) -> u64 {
-        self.limit - self.lent.load(Ordering::Relaxed)
+        let taken = self.lent.load(Ordering::Relaxed) + self.retained.load(Ordering::Relaxed);
+        self.limit.saturating_sub(taken).max(self.limit / 4)
+    }
+
+    /// Returns how many more bytes snapshots may retain. Memtables keep a quarter of the budget.
+    pub(crate) fn retention_room(&self) -> u64 {
+        self.limit() - self.limit / 4
+    }
+
+    /// Records a change in the bytes that the snapshots of one vnode retain.
+    pub(crate) fn change_retained(&self, before: u64, now: u64) {
+        self.retained.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Makes the limit `bytes` lower than it was configured, but at most by half.

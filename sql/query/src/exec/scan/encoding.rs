@@ -11,6 +11,7 @@ use super::VgroupScanExec;
 use crate::exec::declared::DeclaredExec;
 use crate::exec::encoding::{Decoder, Encoder, Portable, refuse};
 use crate::exec::end_rows::EndRows;
+use crate::exec::snapshot_plane::SnapshotPlane;
 use crate::exec::top_rows::TopRows;
 
 impl Portable for VgroupScanExec {
@@ -31,7 +32,7 @@ impl Portable for VgroupScanExec {
         let assigned = (0..self.requests.len()).filter(|at| to.converter.is_assigned(self.requests[*at].0));
         let requests: Vec<_> = assigned.map(|partition| self.bound_request(partition)).collect();
         to.put_properties(&self.properties)?;
-        to.put(&(&self.table, requests, &self.projection, &self.alternatives))?;
+        to.put(&(&self.table, requests, &self.projection, &self.alternatives, self.plane.snapshot_id()))?;
         to.put(&self.end_rows.as_ref().map(|end_rows| end_rows.end))?;
         to.put_exprs(&self.dynamic_filters)?;
         to.put_list(self.top_rows.as_slice(), |to, top_rows| {
@@ -43,7 +44,7 @@ impl Portable for VgroupScanExec {
     fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
         let properties = from.take_properties()?;
         let schema = properties.equivalence_properties().schema();
-        let (table, requests, projection, alternatives) = from.take()?;
+        let (table, requests, projection, alternatives, snapshot) = from.take()?;
         let scan = Self {
             alternatives,
             end_rows: from.take::<Option<_>>()?.map(|end| EndRows { end, shared_as: None }),
@@ -51,7 +52,13 @@ impl Portable for VgroupScanExec {
             top_rows: from
                 .take_list(|from| Ok(TopRows { ranking: from.take()?, conditions: from.take_exprs(schema)? }))?
                 .pop(),
-            ..Self::new(Arc::clone(from.converter.plane()), table, requests, projection, Arc::clone(schema))
+            ..Self::new(
+                SnapshotPlane::attach(from.converter.plane(), snapshot),
+                table,
+                requests,
+                projection,
+                Arc::clone(schema),
+            )
         };
         Ok(DeclaredExec::wrap(Arc::new(scan), properties))
     }

@@ -78,6 +78,7 @@ impl Planner {
         worker: &Arc<Worker>,
         planned: &PlannedQuery,
         values: &[ScalarValue],
+        snapshots: &super::QuerySnapshots,
     ) -> Result<Staging> {
         let (mut strategy, mut policy, mut failure) = (Strategy::FASTEST, SlotPolicy::Try, None);
         let mut batch_rows = None;
@@ -93,6 +94,7 @@ impl Planner {
                 Ok(staged) => staged,
                 Err(obstacle) => return Ok(Staging::Declined { state, plan, strategy, obstacle }),
             };
+            snapshots.open(placement::list_vgroups(&plan)).await?;
             let session = SessionValues::collect(&planned.catalogs, tasks.session_config());
             failure = None;
             match StagedRun::start(worker, staged, &tasks, session, policy).await {

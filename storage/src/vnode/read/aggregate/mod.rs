@@ -54,8 +54,14 @@ const WIDEN_FACTOR: i64 = 8;
 
 impl Vnode {
     /// Starts an aggregate scan, or answers it from the last-value cache.
-    pub(super) fn aggregate(&self, request: AggregateRequest) -> Result<Batches, Halt> {
-        let prepared = self.prepare_scan(&request.rows);
+    pub(super) fn aggregate(
+        &self,
+        mut request: AggregateRequest,
+        point: &crate::vnode::ReadPoint,
+    ) -> Result<Batches, Halt> {
+        let prepared = self.prepare_scan(&request.rows, point);
+        // The cache may be newer than a snapshot.
+        request.last_cache &= point.view(prepared.view.suid).is_none();
         if let Some(kept) = self.query_last_cache(&prepared, &request)? {
             return Ok(Box::new(std::iter::once(Ok(kept))));
         }

@@ -1,0 +1,58 @@
+//! Gives REPEATABLE READ transactions their snapshot.
+
+use std::sync::Arc;
+
+use model::{Result, feature_level};
+use sql_query::plan::TransactionSnapshot;
+use syntax::statement::Statement;
+
+use super::read_only::accesses_data;
+use crate::statement::StatementContext;
+
+/// Takes the transaction's snapshot at its first statement, and decides whether `statement` reads it.
+pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &Statement) -> Result<()> {
+    context.planner.snapshot = None;
+    if !context.transaction.is_open() || !accesses_data(statement) {
+        return Ok(());
+    }
+    let (plane, settings) = (&context.engine.plane, context.settings.snapshot());
+    if context.snapshot.is_none()
+        && !context.transaction.is_dirty()
+        && is_repeatable(settings.get("transaction_isolation").unwrap_or_default())
+        && (settings.is_read_only() || settings.postgres_isolation())
+        && let Some(id) = plane.new_snapshot_id()
+    {
+        let catalog = if plane.no_leader_error().is_some() { plane.catalog() } else { plane.refresh().await? };
+        context.snapshot =
+            Some(Arc::new(Box::pin(TransactionSnapshot::open(plane, id, catalog, &context.database)).await?));
+    }
+    match statement {
+        // These must see every row.
+        Statement::AlterTable { .. } => context.snapshot.iter().for_each(|snapshot| snapshot.note_own_ddl()),
+        Statement::Index(_) | Statement::Truncate { .. } | Statement::Object(_) | Statement::Stream(_) => {}
+        _ => context.planner.snapshot.clone_from(&context.snapshot),
+    }
+    Ok(())
+}
+
+fn is_repeatable(level: &str) -> bool {
+    ["repeatable read", "serializable"].iter().any(|name| level.eq_ignore_ascii_case(name))
+}
+
+/// Warns if a setting has just requested a stronger isolation level than transactions get.
+pub(crate) fn warn_about_isolation(context: &mut StatementContext, setting: &str, value: &str) {
+    if !matches!(setting, "transaction_isolation" | "default_transaction_isolation") || !is_repeatable(value) {
+        return;
+    }
+    let (level, settings) = (value.to_ascii_uppercase(), context.settings.snapshot());
+    let consequence = if context.plane().catalog().level < feature_level::SNAPSHOTS {
+        "is not supported until all dnodes are upgraded, so transactions run as READ COMMITTED"
+    } else if !settings.is_read_only() && !settings.postgres_isolation() {
+        "is not supported, so transactions run as READ COMMITTED; with READ ONLY or postgres_isolation = on, they run as REPEATABLE READ"
+    } else if level == "SERIALIZABLE" {
+        "is not supported, so transactions run as REPEATABLE READ"
+    } else {
+        return;
+    };
+    context.warn("01000", &format!("isolation level {level} {consequence}"));
+}
