@@ -2,6 +2,7 @@
 
 mod recompute;
 mod regions;
+mod row_windows;
 mod runner;
 mod service;
 mod set_aside;

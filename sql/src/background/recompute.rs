@@ -11,6 +11,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::replication::pair::HashRange;
 use model::schema::{Column, Relation, Table};
+use model::second_key::{SecondKey, SecondKeys};
 use model::stream::{Annotation, Stream, StreamDefinition};
 use model::watch::{StreamClaim, WatchAction};
 use model::write::{Change, Keys, RowBatch, TableRef, Tables, WriteColumn};
@@ -18,6 +19,7 @@ use model::{Error, Name, Result, SqlState, TimeRange, error, fail};
 use sqlparser::ast;
 
 use super::regions::{KeyValue, Region, TableKey};
+use super::row_windows::WindowFinder;
 use crate::background::set_aside::SetAside;
 use crate::commands::streams::border::TargetReader;
 use crate::commands::streams::shape::QueryShape;
@@ -35,7 +37,7 @@ use syntax::build;
 /// A region whose results need more memory than this is split.
 const RESULT_BYTES_MAX: usize = 32 << 20;
 /// The memory for each result and each child table, besides their values.
-const ROW_OVERHEAD_BYTES: usize = 80;
+const ROW_OVERHEAD_BYTES: usize = 144;
 const TABLE_OVERHEAD_BYTES: usize = 400;
 /// After this many splits by time in one round, a key with bad values is set aside for the rest of its region.
 const TIME_SPLITS_MAX: usize = 256;
@@ -55,7 +57,7 @@ pub(crate) struct Recomputer {
 /// Some results, in the target's types.
 struct ResultBatch {
     /// For each row, the number of its table and the start of its window.
-    ids: Vec<(u32, i64)>,
+    ids: Vec<(u32, i64, SecondKey)>,
     values: Vec<ArrayRef>,
     encoded: Rows,
 }
@@ -66,7 +68,7 @@ struct Results {
     tables: Vec<TableRef>,
     table_numbers: HashMap<Name, u32>,
     /// The batch and the row of each result that the target is not known to have.
-    missing: HashMap<(u32, i64), (u32, u32)>,
+    missing: HashMap<(u32, i64, SecondKey), (u32, u32)>,
     /// The range of the starts.
     seen: TimeRange,
     memory: MemoryReservation,
@@ -149,7 +151,11 @@ impl Recomputer {
 
     /// Recomputes one region, in parts if its results do not fit in memory.
     async fn run_region(&self, claim: &StreamClaim, region: Region) -> Result<u64> {
-        let (mut count, mut regions) = (0, vec![region]);
+        let mut count = 0;
+        let mut regions = match WindowFinder::new(&self.context, &self.stream, &self.source, &self.shape) {
+            Some(finder) => Box::pin(finder.widen(&region, self.key.as_ref())).await?,
+            None => vec![region],
+        };
         while let Some(mut region) = regions.pop() {
             region.starts = region.starts.intersect(self.changeable_starts());
             if region.starts.is_empty() {
@@ -173,7 +179,7 @@ impl Recomputer {
             // The query has missed rows if they expired meanwhile, or if the source was dropped.
             self.stream.check_current(&*self.context.engine.plane.refresh().await?)?;
             region.starts = region.starts.intersect(self.changeable_starts());
-            results.missing.retain(|(_, start), _| region.starts.contains(*start));
+            results.missing.retain(|(_, start, _), _| region.starts.contains(*start));
             count += results.missing.len() as u64;
             self.compare_with_target(claim, &region, &mut results).await?;
             for batch in &results.batches {
@@ -307,7 +313,8 @@ impl Recomputer {
     }
 
     async fn compute(&self, region: &Region, results: &mut Results) -> Result<()> {
-        let (mut select, mut times) = (self.shape.select.clone(), self.shape.grid.contained_rows(region.starts));
+        let (mut select, mut times) =
+            (self.shape.select.clone(), region.rows.unwrap_or(self.shape.grid.contained_rows(region.starts)));
         if let Some(seam) = Seam::find(&self.stream.definition.query, self.final_before())
             && self.shape.grid.extent.overlap == 0
         {
@@ -350,6 +357,8 @@ impl Recomputer {
         let (target, shape) = (&self.stream.target, &self.shape);
         let starts = to_ticks(&self.convert(batch.columns(), &shape.columns[..1], &target.columns)?[0])?;
         let tags = self.convert(batch.columns(), &shape.tags, &target.tags)?;
+        let second_keys =
+            target.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(batch.column(shape.columns[1])));
         let encoded_tags = self.tag_encoder.convert_columns(&tags).map_err(Error::internal)?;
         let (mut ids, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (row, start) in starts.iter().enumerate() {
@@ -368,8 +377,8 @@ impl Recomputer {
                     .push(TableRef { name, create: Some(target.tags.iter().map(|tag| tag.id).zip(values).collect()) });
                 bytes += TABLE_OVERHEAD_BYTES + 2 * key.len();
             }
-            let id = (known_tags[key], start);
-            if results.missing.insert(id, (results.batches.len() as u32, ids.len() as u32)).is_some() {
+            let id = (known_tags[key], start, second_keys.get(row).into_owned());
+            if results.missing.insert(id.clone(), (results.batches.len() as u32, ids.len() as u32)).is_some() {
                 fail!(CardinalityViolation, "the query returns several rows with the same time and tags");
             }
             ids.push(id);
@@ -378,7 +387,7 @@ impl Recomputer {
         let selected = take_arrays(batch.columns(), &UInt32Array::from(rows), None).map_err(Error::internal)?;
         let values = self.convert(&selected, &shape.columns[1..], &target.columns[1..])?;
         let encoded = self.value_encoder.convert_columns(&values).map_err(Error::internal)?;
-        results.seen = results.seen.hull(TimeRange::covering(ids.iter().map(|(_, start)| *start)));
+        results.seen = results.seen.hull(TimeRange::covering(ids.iter().map(|(_, start, _)| *start)));
         results
             .memory
             .try_grow(bytes + 2 * encoded.size() + ids.len() * ROW_OVERHEAD_BYTES)
@@ -402,8 +411,14 @@ impl Recomputer {
             let stored = self.value_encoder.convert_columns(&values).map_err(Error::internal)?;
             let (starts, mut emptied, mut names, mut keys) =
                 (to_ticks(batch.column(1))?, BTreeSet::new(), Vec::new(), Vec::new());
+            let stored_keys = target.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(&values[0]));
+            let mut second_keys = Vec::new();
             for (row, name) in to_strings(batch.column(0))?.into_iter().enumerate() {
-                let Some(id) = results.table_numbers.get(name.as_str()).map(|table| (*table, starts.value(row))) else {
+                let Some(id) = results
+                    .table_numbers
+                    .get(name.as_str())
+                    .map(|table| (*table, starts.value(row), stored_keys.get(row).into_owned()))
+                else {
                     emptied.extend(Some(name).filter(|name| region.hashes.contains_table(name)));
                     continue;
                 };
@@ -417,6 +432,7 @@ impl Recomputer {
                     None => {
                         names.push(name);
                         keys.push(id.1);
+                        second_keys.extend(stored_keys.is_present().then_some(id.2));
                     }
                 }
             }
@@ -436,7 +452,7 @@ impl Recomputer {
                         ordinals: (0..keys.len() as u32).collect(),
                         names,
                         keys,
-                        second_keys: Vec::new(),
+                        second_keys,
                     })
                     .await?;
             }
@@ -465,7 +481,7 @@ impl Recomputer {
         let target = &self.stream.target;
         let (mut rows, mut keys, mut ordinals, mut tables, mut numbers) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new(), HashMap::new());
-        for (row, (table, start)) in (0_u32..).zip(&batch.ids).filter(|(_, id)| results.missing.contains_key(id)) {
+        for (row, (table, start, _)) in (0_u32..).zip(&batch.ids).filter(|(_, id)| results.missing.contains_key(id)) {
             rows.push(row);
             keys.push(*start);
             ordinals.push(*numbers.entry(*table).or_insert_with(|| {

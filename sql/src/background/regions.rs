@@ -87,6 +87,8 @@ impl KeyValue {
 pub(crate) struct Region {
     /// The starts of the windows.
     pub(crate) starts: TimeRange,
+    /// The times of the source's rows, if they do not follow from `starts`.
+    pub(crate) rows: Option<TimeRange>,
     /// The values of the [`TableKey`], or `None` for all.
     keys: Option<BTreeSet<KeyValue>>,
     /// The inclusive lower and the exclusive upper bound of the key. They are set if one window has too many results.
@@ -100,6 +102,7 @@ impl Region {
     pub(crate) fn new(starts: TimeRange, key: Option<KeyValue>) -> Self {
         Self {
             starts,
+            rows: None,
             keys: key.map(|key| [key].into()),
             key_bounds: [None, None],
             hashes: model::replication::pair::HashRange::ALL,

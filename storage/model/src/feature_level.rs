@@ -122,6 +122,8 @@ levels! {
     COMPOSITE_KEYS "0.4.0",
     /// The requests `ScanRequest::Snapshot` and `ScanRequest::AtSnapshot`.
     SNAPSHOTS "0.4.0",
+    /// Streams with state, event and session windows, and more than 16 readers of a table.
+    ROW_WINDOW_STREAMS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -11,7 +11,7 @@ use crate::write::WriteColumn;
 use crate::{ColumnId, DataType, Result, error};
 
 /// The maximum length of a text key, in bytes.
-const TEXT_BYTES_MAX: u32 = 1024;
+pub const TEXT_BYTES_MAX: u32 = 1024;
 
 /// The default of a BIGSERIAL key. It is never evaluated here, but gives similar numbers if PostgreSQL restores a dump.
 pub const SERIAL_DEFAULT: &str = "(date_part('epoch', clock_timestamp()) * 2000000)::bigint";

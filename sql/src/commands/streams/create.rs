@@ -58,6 +58,9 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         ..StreamDefinition::default()
     };
     check_definition(&definition, &database, &source, &shape)?;
+    if shape.row_window.is_some() && catalog.database_level(database.id) < model::feature_level::ROW_WINDOW_STREAMS {
+        return Err(model::feature_level::upgrade_required("has no streams with such windows"));
+    }
     if database.relations.get(&table).is_none_or(|target| target.stream().is_none()) {
         topics::check_watcher_limit(&context.engine.plane, &source.database, &source.table).await?;
     }
@@ -74,6 +77,10 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
 
 async fn bind_source(context: &StatementContext, create: &CreateStream) -> Result<BoundSource> {
     let mut source = BoundSource::bind(context, &create.query).await?;
+    let key_names = [source.table.columns[0].name.as_str(), "_rowts", "_c0"];
+    if create.bounded_column.as_deref().is_some_and(|name| !key_names.contains(&name)) {
+        return Err(refuse("_twstart and _twend as the bounds of another column than the first"));
+    }
     if parse_select(&source.query.text)?.projection.iter().any(is_wildcard) {
         if source.query.reads_view {
             return Err(refuse("* of a materialized view"));
@@ -123,7 +130,9 @@ async fn inherit_functions(context: &StatementContext, create: &mut CreateStream
 
 fn choose_trigger(create: &CreateStream, shape: &QueryShape) -> Result<Trigger> {
     match create.trigger {
-        trigger if shape.windowing == Windowing::Interval => Ok(trigger.unwrap_or(Trigger::WindowClose)),
+        trigger if matches!(shape.windowing, Windowing::Interval | Windowing::ByRows) => {
+            Ok(trigger.unwrap_or(Trigger::WindowClose))
+        }
         Some(trigger @ (Trigger::AtOnce | Trigger::Manual)) => Ok(trigger),
         None if create.watermark_ms == 0 => Ok(Trigger::AtOnce),
         _ => fail!(FeatureNotSupported, "WINDOW_CLOSE, MAX_DELAY and WATERMARK need a query with INTERVAL"),
@@ -145,7 +154,9 @@ fn check_definition(
             return Err(refuse("an aggregate without a time window")
                 .with_hint("Use INTERVAL, or group by time_bucket, date_bin or date_trunc of the bare first column."));
         }
-        (Windowing::Interval | Windowing::Buckets, false) => return Err(refuse("a time window without an aggregate")),
+        (Windowing::Interval | Windowing::Buckets | Windowing::ByRows, false) => {
+            return Err(refuse("a time window without an aggregate"));
+        }
         _ => {}
     }
     definition.check_retention(precision)?;

@@ -4,6 +4,7 @@ use datafusion::common::ScalarValue;
 use model::stream::WindowExtent;
 use model::{Precision, Result, TimeRange, error, fail};
 use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
+use syntax::parser::markers::RowWindowClause;
 
 use super::source::refuse;
 use super::zone_rules::Seam;
@@ -27,15 +28,31 @@ pub(crate) struct Grid {
     pub(crate) extent: WindowExtent,
     /// The margin before a window's start that can hold its rows when local times repeat.
     pub(crate) slack: i64,
+    /// For windows that depend on the rows, the time that must pass after a row before it can end one.
+    closing_delay: Option<i64>,
 }
 
 impl Grid {
+    /// Returns the grid of state, event or session windows, which can start at any row.
+    pub(super) fn of_row_windows(window: &RowWindowClause, precision: Precision) -> Result<Self> {
+        let delay = match window {
+            RowWindowClause::Session(_, gap) => gap.ticks(precision).ok_or_else(|| refuse("this gap of SESSION"))?,
+            RowWindowClause::Count(arguments) if arguments[0].to_string() != "1" => {
+                return Err(refuse("a COUNT_WINDOW of several rows")
+                    .with_detail("One late row would shift every later window."));
+            }
+            _ => 0,
+        };
+        Ok(Self { closing_delay: Some(delay), ..Self::of_rows(precision) })
+    }
+
     /// Returns the grid of a query without windows, in which each row stands for itself.
     pub(crate) const fn of_rows(precision: Precision) -> Self {
         Self {
             windows: None,
             extent: WindowExtent { length: 1, step: precision.ms_to_ticks(60_000), overlap: 0 },
             slack: 0,
+            closing_delay: None,
         }
     }
 
@@ -68,7 +85,12 @@ impl Grid {
             Some(step) => length - step,
             None => length,
         };
-        Ok(Self { windows: Some(windows), extent: WindowExtent { length, step, overlap }, slack: 0 })
+        Ok(Self {
+            windows: Some(windows),
+            extent: WindowExtent { length, step, overlap },
+            slack: 0,
+            closing_delay: None,
+        })
     }
 
     /// Returns the grid of a stream whose query has INTERVAL.
@@ -78,6 +100,9 @@ impl Grid {
             syntax::parser::markers::Markers::take(&mut super::source::parse_select(&query.text)?).unwrap_or_default();
         let mut settings = sql_context::settings::Settings::default();
         settings.apply_startup_values(query.settings.iter().map(|(name, value)| (name, value)))?;
+        if let Some(window) = &clauses.row_window {
+            return Self::of_row_windows(window, stream.database.options.precision);
+        }
         let width = clauses.interval.ok_or_else(|| model::Error::internal("the stream has no INTERVAL"))?;
         Self::of_interval(width, &clauses, settings.zone(), stream.database.options.precision)
     }
@@ -128,7 +153,12 @@ impl Grid {
         // Below a day, `date_trunc` only subtracts less than its unit.
         let slack =
             if is_local && (days > 0 || name != "date_trunc") { precision.ms_to_ticks(CLOCK_CHANGE_MS) } else { 0 };
-        Ok(Self { windows, extent: WindowExtent { length: step.saturating_add(slack), step, overlap: 0 }, slack })
+        Ok(Self {
+            windows,
+            extent: WindowExtent { length: step.saturating_add(slack), step, overlap: 0 },
+            slack,
+            closing_delay: None,
+        })
     }
 
     /// Returns a range with the starts of all windows that a recorded change affects.
@@ -216,6 +246,7 @@ impl Grid {
     /// Returns the times whose changes affect only windows that have ended at `tick`.
     pub(crate) fn closed_at(&self, tick: i64) -> Result<TimeRange> {
         let first_open = self.windows.as_ref().and_then(|windows| windows.earliest_start(tick));
+        let first_open = first_open.or(self.closing_delay.map(|delay| tick.saturating_sub(delay)));
         let first_open =
             first_open.ok_or_else(|| error!(FeatureNotSupported, "this trigger needs a query with INTERVAL"))?;
         Ok(TimeRange { min: i64::MIN, max: first_open - 1 })

@@ -5,6 +5,7 @@ use model::schema::{Relation, RelationKind};
 use model::stream::{Annotation, SourceQuery};
 use model::{Precision, Result, TimeRange};
 use sqlparser::ast::{self, Expr, GroupByExpr, SelectItem};
+use syntax::parser::markers::RowWindowClause;
 
 use super::border::format_ticks;
 use super::grid::{Grid, list_arguments};
@@ -24,6 +25,8 @@ const CONSTANT_TAG: &str = "group_id";
 pub(super) enum Windowing {
     Interval,
     Buckets,
+    /// State, event or session windows.
+    ByRows,
     /// Not at all: it filters and copies them.
     None,
 }
@@ -39,6 +42,7 @@ pub(crate) struct QueryShape {
     /// The same for each tag.
     pub(crate) tags: Vec<usize>,
     pub(super) windowing: Windowing,
+    pub(crate) row_window: Option<RowWindowClause>,
     pub(crate) grid: Grid,
     /// The call that computes the start of a bucket.
     bucket: Option<ast::Function>,
@@ -57,10 +61,19 @@ impl QueryShape {
         let mut unmarked = select.clone();
         let clauses = Markers::take(&mut unmarked).unwrap_or_default();
         let GroupByExpr::Expressions(grouped, _) = &unmarked.group_by else { return Err(refuse("GROUP BY ALL")) };
-        let mut keys: Vec<Expr> =
-            clauses.partition.iter().chain(grouped).map(|key| resolve_key(key, &select, source)).collect();
-        let bucket = keys.iter().find_map(|key| as_bucket(key, source)).filter(|_| clauses.interval.is_none());
+        let mut keys: Vec<Expr> = clauses
+            .partition
+            .iter()
+            .chain(grouped)
+            .flat_map(list_keys)
+            .map(|key| resolve_key(key, &select, source))
+            .collect();
+        let bucket = keys.iter().find_map(|key| as_bucket(key, source)).filter(|_| !clauses.has_window());
         let (windowing, start, grid) = match (clauses.interval, bucket.clone()) {
+            _ if let Some(window) = &clauses.row_window => {
+                check_row_windows(window, &keys, query, source)?;
+                (Windowing::ByRows, Expr::Identifier("_wstart".into()), Grid::of_row_windows(window, precision)?)
+            }
             (Some(width), _) => {
                 let grid = Grid::of_interval(width, &clauses, context.settings().zone(), precision)?;
                 (Windowing::Interval, Expr::Identifier("_wstart".into()), grid)
@@ -87,14 +100,16 @@ impl QueryShape {
             tags.push(select.projection.len());
             select.projection.push(build::aliased_item(build::number(0), CONSTANT_TAG));
         }
-        let values = (0..written_columns).filter(|at| *at != start && !tags.contains(at));
-        let mut columns: Vec<usize> = [start].into_iter().chain(values).collect();
+        let second_key = source.second_key().filter(|_| windowing == Windowing::None);
+        let second_key = second_key.map(|key| find_or_append(&mut select, build::column(&key.name)));
+        let values = (0..written_columns).filter(|at| *at != start && !tags.contains(at) && Some(*at) != second_key);
+        let mut columns: Vec<usize> = [start].into_iter().chain(second_key).chain(values).collect();
         if let Some(order) = query.annotation::<String>(Annotation::ColumnOrder) {
             let derived = [columns.clone(), tags.clone()].concat();
             let arranged = order.split(' ').filter_map(|at| derived.get(at.parse::<usize>().ok()?));
             columns.iter_mut().chain(&mut tags).zip(arranged).for_each(|(place, at)| *place = *at);
         }
-        Ok(Self { select, written_columns, columns, tags, windowing, grid, bucket })
+        Ok(Self { select, written_columns, columns, tags, windowing, row_window: clauses.row_window, grid, bucket })
     }
 
     /// Returns the start of the earliest window that contains a time.
@@ -104,6 +119,9 @@ impl QueryShape {
         tick: i64,
         precision: Precision,
     ) -> Result<i64> {
+        if self.row_window.is_some() {
+            return Ok(tick);
+        }
         let Some(mut bucket) = self.bucket.clone() else {
             return Ok(self.grid.closed_at(tick).map_or(tick, |closed| closed.max + 1));
         };
@@ -222,4 +240,36 @@ fn find_or_append(select: &mut ast::Select, wanted: Expr) -> usize {
         select.projection.push(SelectItem::UnnamedExpr(wanted));
         select.projection.len() - 1
     })
+}
+
+/// Returns the keys in one item of GROUP BY, which may be in parentheses.
+fn list_keys(item: &Expr) -> Vec<&Expr> {
+    match item {
+        Expr::Tuple(parts) => parts.iter().flat_map(list_keys).collect(),
+        key => vec![key],
+    }
+}
+
+/// Checks that the windows follow the rows of each table, and that no two of them start at the same time.
+fn check_row_windows(window: &RowWindowClause, keys: &[Expr], query: &SourceQuery, source: &Relation) -> Result<()> {
+    let names: Vec<_> = keys.iter().map(|key| column_name(key).unwrap_or_default()).collect();
+    let is_one_table = source.kind != RelationKind::Super || query.child.is_some();
+    if !(is_one_table || names.iter().any(|name| name == "tbname"))
+        || names.iter().any(|name| name != "tbname" && source.tag(name).is_none())
+    {
+        return Err(refuse("state, event or session windows unless they are partitioned by tbname and tags"));
+    }
+    match window {
+        RowWindowClause::Session(time, _)
+            if column_name(time)
+                .is_some_and(|name| [source.columns[0].name.as_str(), "_rowts", "_c0"].contains(&name.as_str())) =>
+        {
+            Ok(())
+        }
+        RowWindowClause::Session(..) => Err(refuse("sessions of another column than the first")),
+        _ if source.second_key().is_some() => {
+            Err(refuse("state, event or count windows of a table with a composite key"))
+        }
+        _ => Ok(()),
+    }
 }

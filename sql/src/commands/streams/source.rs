@@ -140,17 +140,22 @@ pub(super) async fn plan(context: &StatementContext, select: ast::Select) -> Res
 
 /// Parses a query, and refuses the clauses that cannot be maintained. ORDER BY has no meaning here and is dropped.
 pub(super) fn parse_select(text: &str) -> Result<ast::Select> {
-    let Statement::Query(query) = syntax::parser::parse_statement(text, &Default::default())? else {
+    let Statement::Query(mut query) = syntax::parser::parse_statement(text, &Default::default())? else {
         return Err(refuse("a statement other than a plain SELECT"));
     };
-    let SetExpr::Select(select) = *query.body else { return Err(refuse("UNION, VALUES or a query in parentheses")) };
+    while let ast::Query { body, with: None, limit_clause: None, fetch: None, .. } = &*query
+        && let SetExpr::Query(inner) = &**body
+    {
+        query = inner.clone();
+    }
+    let SetExpr::Select(select) = *query.body else { return Err(refuse("UNION or VALUES")) };
     let clauses = Markers::take(&mut select.clone()).unwrap_or_default();
     let refused = [
         (query.with.is_some(), "WITH"),
         (query.limit_clause.is_some() || query.fetch.is_some() || clauses.slimit.is_some(), "LIMIT, SLIMIT or OFFSET"),
         (select.distinct.is_some() || clauses.tags, "SELECT DISTINCT or SELECT TAGS"),
         (clauses.fill.is_some_and(|fill| fill.mode != FillMode::None), "FILL"),
-        (clauses.row_window.is_some() || clauses.range.is_some(), "a window other than INTERVAL"),
+        (clauses.range.is_some() || clauses.extend > Some(0), "RANGE or EXTEND"),
         (clauses.auto_offset, "the offset AUTO"),
         (matches!(select.group_by, ast::GroupByExpr::All(_)), "GROUP BY ALL"),
     ];

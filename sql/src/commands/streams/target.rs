@@ -54,6 +54,15 @@ impl TargetSchema {
             table.columns.push(column);
             table.next_column = table.next_column.next();
         }
+        if let Some(key) = source.table.second_key().filter(|_| shape.windowing == super::shape::Windowing::None) {
+            // The longest text leaves room for raising the length in the source.
+            let data_type = if key.data_type.is_text() {
+                DataType::Varchar(model::second_key::TEXT_BYTES_MAX)
+            } else {
+                key.data_type
+            };
+            table.columns[1] = Column { id: key.id, data_type, nullable: false, ..table.columns[1].clone() };
+        }
         let rules = type_rules(context, RelationKind::Super);
         table.tags = table.columns.split_off(shape.columns.len());
         for (tag, (name, data_type)) in table.tags.iter_mut().zip(&create.tags) {
@@ -85,13 +94,10 @@ impl TargetSchema {
             let order =
                 [vec![0], arrange(&existing.columns[1..], 1..count), arrange(&existing.tags, count..wanted.len())]
                     .concat();
-            if existing
-                .columns
-                .iter()
-                .chain(&existing.tags)
-                .zip(&order)
-                .all(|(found, at)| is_same(found.data_type, wanted[*at].data_type))
-            {
+            if existing.columns.iter().chain(&existing.tags).zip(&order).all(|(found, at)| {
+                is_same(found.data_type, wanted[*at].data_type)
+                    && (found.id == ColumnId::SECOND_KEY) == (wanted[*at].id == ColumnId::SECOND_KEY)
+            }) {
                 return Ok(order);
             }
         }

@@ -49,8 +49,15 @@ pub(super) fn remove_partition_aliases(query: &str) -> Result<(String, Vec<Strin
     let tokens = lexer::lex(query, ParserOptions::default())?;
     let start = tokens.windows(2).position(|pair| is_word(&pair[0], "PARTITION") && is_word(&pair[1], "BY"));
     let rest = &tokens[start.map_or(tokens.len(), |start| start + 2)..];
-    let end =
-        rest.iter().position(|token| token.token == Token::EOF || is_word(token, "INTERVAL")).unwrap_or(rest.len());
+    let end = rest
+        .iter()
+        .position(|token| {
+            token.token == Token::EOF
+                || ["INTERVAL", "SESSION", "STATE_WINDOW", "EVENT_WINDOW", "COUNT_WINDOW"]
+                    .iter()
+                    .any(|word| is_word(token, word))
+        })
+        .unwrap_or(rest.len());
     let (mut depth, mut edits, mut names) = (0, Vec::new(), Vec::new());
     for key in rest[..end].split(|token| {
         depth += i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);
@@ -72,4 +79,68 @@ pub(super) fn remove_partition_aliases(query: &str) -> Result<(String, Vec<Strin
         names.push(if word.quote_style.is_some() { word.value.clone() } else { cursor::fold_case(&word.value) });
     }
     Ok((apply_edits(query, edits), names))
+}
+
+/// The parts of a stream that precede its query, in the syntax that names the window first.
+pub(super) struct WindowQuery<'a> {
+    pub(super) source: &'a str,
+    pub(super) keys: &'a [String],
+    /// The condition of PRE_FILTER.
+    pub(super) filter: Option<String>,
+    /// Whether `_twend` follows the window, rather than being its last row.
+    pub(super) is_interval: bool,
+}
+
+impl WindowQuery<'_> {
+    /// Converts a query over one window to a query over the source. If it selected the window's rows by `_twstart` and
+    /// `_twend`, also returns the column that it compared with them.
+    pub(super) fn rewrite(&self, text: &str) -> Result<(String, Option<String>)> {
+        let mut tokens = lexer::lex(text, ParserOptions::default())?;
+        tokens.retain(|token| token.token != Token::EOF);
+        let words: Vec<String> = tokens.iter().map(|token| token.token.to_string().to_ascii_lowercase()).collect();
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let start = words.iter().rposition(|word| *word == "where").unwrap_or(words.len());
+        let table = words[..start].iter().rposition(|word| *word == "from").map_or(start, |from| from + 1);
+        let (mut edits, mut bounded, mut rest) = (Vec::new(), None, words.get(start + 1..).unwrap_or_default());
+        if !words.windows(2).any(|pair| pair == ["%%", "trows"]) {
+            let (column, length) = self.match_bounds(&words[table..start].concat(), rest).ok_or_else(|| {
+                let end = if self.is_interval { "<" } else { "<=" };
+                error!(FeatureNotSupported, "in this form of CREATE STREAM, the query must read FROM %%trows")
+                    .with_hint(format!(
+                        "Without PRE_FILTER, it can also read FROM %%tbname WHERE _c0 >= _twstart AND _c0 {end} _twend."
+                    ))
+            })?;
+            edits.push(replace(&tokens[table], &tokens[start + length], "%%trows WHERE true"));
+            (bounded, rest) = (Some(column.trim_matches(['"', '`']).to_owned()), &rest[length..]);
+        }
+        // WHERE would also decide where the windows start and end.
+        if !rest.is_empty() && (!self.is_interval || self.filter.is_some()) {
+            fail!(
+                FeatureNotSupported,
+                "this stream cannot have a WHERE condition: use PRE_FILTER, or FILTER in its aggregates"
+            );
+        }
+        let filter = self.filter.as_ref().map(|condition| format!("\nWHERE {condition}")).unwrap_or_default();
+        Ok((expand_placeholders(&(apply_edits(text, edits) + &filter), Some(self.source), self.keys)?, bounded))
+    }
+
+    /// If `condition` starts by selecting exactly the rows of the window, returns its column and its number of tokens.
+    fn match_bounds<'w>(&self, table: &str, condition: &[&'w str]) -> Option<(&'w str, usize)> {
+        let reads_group = match table {
+            "%%tbname" => self.keys.iter().any(|key| key == "tbname"),
+            name => self.keys.is_empty() && name.eq_ignore_ascii_case(self.source),
+        };
+        let (column, length) = match (condition, self.is_interval) {
+            ([column, ">=", "_twstart", "and", again, "<", "_twend", ..], true)
+            | ([column, ">=", "_twstart", "and", again, "<=", "_twend", ..], false)
+                if column == again =>
+            {
+                (*column, 7)
+            }
+            ([column, "between", "_twstart", "and", "_twend", ..], false) => (*column, 5),
+            _ => return None,
+        };
+        let is_conjunct = matches!(condition.get(length), None | Some(&"and")) && !condition.contains(&"or");
+        (reads_group && is_conjunct && self.filter.is_none()).then_some((column, length))
+    }
 }

@@ -50,6 +50,8 @@ pub struct CreateStream {
     pub ignored_options: Vec<String>,
     /// Whether this is a TSMA on another TSMA. The query's text then lacks its select list, which is that of the other.
     pub is_recursive: bool,
+    /// The column that the query compared with `_twstart` and `_twend`, before that condition was removed.
+    pub bounded_column: Option<String>,
 }
 
 /// An action on an existing stream.

@@ -9,13 +9,15 @@ use super::stream::{duration_ms, format_name, in_parentheses, query_text, stream
 use super::{query, type_names};
 use crate::build;
 use crate::parser::cursor::Cursor;
+use crate::parser::stream_text::WindowQuery;
 use crate::parser::stream_text::{expand_placeholders, remove_partition_aliases};
 use crate::parser::{parse_expression, quote_if_needed};
 use crate::statement::streams::{CreateStream, QueryText};
 
 /// The clauses of TDengine 3.3.7 that are refused by name.
-const UNSUPPORTED_CLAUSES: &[&str] =
-    &["PERIOD", "NOTIFY", "SLIDING", "SESSION", "STATE_WINDOW", "EVENT_WINDOW", "COUNT_WINDOW"];
+const UNSUPPORTED_CLAUSES: &[&str] = &["PERIOD", "NOTIFY", "SLIDING"];
+
+const WINDOW_CLAUSES: &[&str] = &["INTERVAL", "SESSION", "STATE_WINDOW", "EVENT_WINDOW", "COUNT_WINDOW"];
 
 /// Parses what follows CREATE.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<CreateStream> {
@@ -32,7 +34,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<CreateStream> {
         ..CreateStream::default()
     };
     match kind {
-        StreamKind::Stream if cursor.is(0, "INTERVAL") => stream_with_window_first(cursor, &mut create)?,
+        StreamKind::Stream if cursor.is_any(WINDOW_CLAUSES) => stream_with_window_first(cursor, &mut create)?,
         StreamKind::Stream => stream(cursor, &mut create)?,
         StreamKind::Tsma => tsma(cursor, &mut create)?,
         StreamKind::View => materialized_view(cursor, &mut create)?,
@@ -77,10 +79,13 @@ fn stream(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
 
 /// Parses the form of TDengine 3.3.7, and turns it into one ordinary query.
 fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
-    cursor.expect("INTERVAL")?;
-    let mut clauses = format!("INTERVAL({})", text_in_parentheses(cursor)?);
-    if cursor.eat("SLIDING") {
-        clauses = format!("{clauses} SLIDING({})", text_in_parentheses(cursor)?);
+    let window = cursor.eat_any(WINDOW_CLAUSES).ok_or_else(|| cursor.unexpected())?;
+    let mut clauses = match text_in_parentheses(cursor)? {
+        conditions if window == "EVENT_WINDOW" => format!("{window} {conditions}"),
+        arguments => format!("{window}({arguments})"),
+    };
+    while let Some(option) = cursor.eat_any(&["SLIDING", "TRUE_FOR", "EXTEND", "ZEROTH_STATE"]) {
+        clauses = format!("{clauses} {option}({})", text_in_parentheses(cursor)?);
     }
     cursor.expect("FROM")?;
     let (source, mut keys) = (format_name(&cursor.table()?), Vec::new());
@@ -88,17 +93,20 @@ fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) 
         keys = cursor.list(|cursor| Ok(quote_if_needed(&cursor.identifier()?)))?;
         clauses = format!("PARTITION BY {} {clauses}", keys.join(", "));
     }
+    let mut filter = None;
     if cursor.eat_any(&["STREAM_OPTIONS", "OPTIONS"]).is_some() {
-        in_parentheses(cursor, |cursor| stream_options(cursor, create))?;
+        in_parentheses(cursor, |cursor| stream_options(cursor, create, &mut filter))?;
     }
     if let Some(subtable) = target(cursor, create, &keys)? {
         create.affixes = Some(find_affixes(&expand_placeholders(&subtable, None, &keys)?, None)?);
     }
-    create.query.text = format!("{}\n{clauses}", expand_placeholders(&create.query.text, Some(&source), &keys)?);
+    let query = WindowQuery { source: &source, keys: &keys, filter, is_interval: window == "INTERVAL" };
+    let (text, bounded_column) = query.rewrite(&create.query.text)?;
+    (create.query.text, create.bounded_column) = (format!("{text}\n{clauses}"), bounded_column);
     Ok(())
 }
 
-fn stream_options(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
+fn stream_options(cursor: &mut Cursor<'_>, create: &mut CreateStream, filter: &mut Option<String>) -> Result<()> {
     loop {
         let (position, option) = (cursor.position(), cursor.identifier()?.to_ascii_uppercase());
         match option.as_str() {
@@ -109,6 +117,7 @@ fn stream_options(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<
                 create.since =
                     cursor.is_token(&Token::LParen).then(|| in_parentheses(cursor, Cursor::expr)).transpose()?;
             }
+            "PRE_FILTER" => *filter = Some(text_in_parentheses(cursor)?),
             "EXPIRED_TIME" => in_parentheses(cursor, duration_ms).map(|_| create.ignored_options.push(option))?,
             "IGNORE_DISORDER" => create.ignored_options.push(option),
             // Every stream behaves like this.
@@ -215,10 +224,12 @@ fn view_option(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()>
         }
         "materialized_only" if is_known => {
             if has_value && !flag(cursor)? {
-                return Err(cursor
-                    .unsupported("materialized_only = false")
-                    .with_hint("Omit it: a continuous view also updates its newest bucket."));
+                create.ignored_options.push("materialized_only = false".to_owned());
             }
+        }
+        "create_group_indexes" | "finalized" if is_known => {
+            has_value.then(|| flag(cursor)).transpose()?;
+            create.ignored_options.push(option.name);
         }
         _ => {
             return Err(error!(InvalidParameterValue, "unrecognized parameter \"{}\"", format_name(&option))
