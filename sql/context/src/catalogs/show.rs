@@ -73,6 +73,7 @@ pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<St
             let db = quote_literal(&require_database(context, name)?);
             format!("SELECT * FROM information_schema.ins_streams WHERE {db} IN (source_db, target_db)")
         }
+        Show::CreateStream(name) => create_stream_query(context, name)?,
         Show::Indexes(_) => system_table_query("indexes")?,
         Show::VnodesOn(id) => format!("{} ORDER BY vgroup_id", dnode_query(context, "ins_vnodes", *id)?),
         Show::Variables(dnode, like) => variables_query(context, *dnode, like.as_deref())?,
@@ -110,6 +111,19 @@ fn dnode_query(context: &CatalogContext, table: &str, id: i64) -> Result<String>
         return Err(error!(UndefinedObject, "dnode {id} does not exist").with_hint("SHOW DNODES lists the dnodes"));
     }
     Ok(format!("SELECT * FROM information_schema.{table} WHERE dnode_id = {id}"))
+}
+
+/// Returns the query of SHOW CREATE STREAM, which shows only a stream that SHOW STREAMS would list.
+fn create_stream_query(context: &CatalogContext, stream: &TableName) -> Result<String> {
+    let (database, name) = resolve_table_name(context, stream)?;
+    if context.catalog.streams().iter().all(|stream| stream.definition.name != name) {
+        fail!(UndefinedObject, "stream \"{name}\" does not exist");
+    }
+    let [database, name] = [database, name].map(|text| quote_literal(&text));
+    Ok(format!(
+        "SELECT stream_name AS \"Stream\", sql AS \"Create Stream\" FROM information_schema.ins_streams \
+         WHERE stream_name = {name} AND {database} IN (source_db, target_db, 'postgres')"
+    ))
 }
 
 fn variables_query(context: &CatalogContext, dnode: Option<i64>, like: Option<&str>) -> Result<String> {

@@ -31,9 +31,7 @@ use syntax::pgtype::PgType;
 use syntax::statement::streams::{Consume, TextArgument};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The size of a batch, before the topic's WHERE.
-const BATCH_LIMITS: SliceLimits =
-    SliceLimits { due: TimeRange::ALL, rows: 100_000, reads_all_tables: false, is_newest_first: false };
+
 const GROUP_NAME_BYTES_MAX: usize = 192;
 
 /// Returns the parameters and the columns of a CONSUME.
@@ -74,7 +72,7 @@ pub(crate) async fn run(
     let consumer = Consumer::open(context, consume, &group).await?;
     let invalid = || error!(InvalidParameterValue, "AFTER needs a value of the column _batch");
     let after = (!after.is_empty()).then(|| BatchId::parse(&after).ok_or_else(invalid)).transpose()?;
-    consumer.join(context, &group, consume.is_from_earliest, after.is_some()).await?;
+    consumer.join(context, &group, consume, after.is_some()).await?;
     if let Some(batch) = after
         && !consumer.try_send(batch, WatchAction::Confirm(batch.round)).await?
     {
@@ -166,7 +164,7 @@ impl Consumer {
         let deadline_ms = now_ms() + consume.wait_ms;
         let (mut drained, mut shortened) = (Vec::new(), BTreeMap::new());
         loop {
-            let (is_late, mut vgroups) = (now_ms() >= deadline_ms, self.poll().await?);
+            let (is_late, mut vgroups) = (now_ms() >= deadline_ms, self.poll(consume.rows).await?);
             self.check_access()?;
             vgroups.retain(|(hashes, state)| {
                 state.slice.is_some() && state.lease_end_ms <= now_ms() && !drained.contains(hashes)
@@ -213,9 +211,11 @@ impl Consumer {
         &self,
         context: &mut StatementContext,
         name: &str,
-        is_from_earliest: bool,
+        consume: &Consume,
         has_consumed: bool,
     ) -> Result<()> {
+        let (from, precision) = (consume.from.as_deref().map(build::text), self.topic.database.options.precision);
+        let from = super::evaluate_time(context, from.as_ref(), precision).await?;
         let (plane, topic, user) = (&self.group.plane, &self.topic, context.current_user());
         let vgroups = self.group.poll(HashRange::ALL, PollOptions::default()).await?;
         let missing = vgroups.iter().filter(|(_, state)| state.is_none()).count();
@@ -238,9 +238,13 @@ impl Consumer {
             self.group
                 .send(
                     &[HashRange::ALL],
-                    WatchAction::Begin { epoch: 0, window, has_history: is_from_earliest || is_resumed },
+                    WatchAction::Begin { epoch: 0, window, has_history: consume.is_from_earliest || is_resumed },
                 )
                 .await?;
+        }
+        // Until the group is stored, a repeated statement does this again.
+        if let (Some(min), None) = (from, &known) {
+            self.group.send(&[HashRange::ALL], WatchAction::Invalidate(TimeRange { min, ..TimeRange::ALL })).await?;
         }
         if known.is_some_and(|group| !group.is_remote) {
             return Ok(());
@@ -251,8 +255,9 @@ impl Consumer {
     }
 
     /// Returns the group's state in each vgroup.
-    async fn poll(&self) -> Result<Vec<(HashRange, WatcherSummary)>> {
-        let vgroups = self.group.poll(HashRange::ALL, PollOptions { delay: None, slice: Some(BATCH_LIMITS) }).await?;
+    async fn poll(&self, rows: u64) -> Result<Vec<(HashRange, WatcherSummary)>> {
+        let limits = SliceLimits { due: TimeRange::ALL, rows, reads_all_tables: false, is_newest_first: false };
+        let vgroups = self.group.poll(HashRange::ALL, PollOptions { delay: None, slice: Some(limits) }).await?;
         let states = vgroups.into_iter().map(|(vgroup, state)| Some((vgroup.hashes(), state?))).collect::<Option<_>>();
         states.ok_or_else(|| error!(UndefinedObject, "the topic or the consumer group was dropped"))
     }

@@ -58,7 +58,10 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         ..StreamDefinition::default()
     };
     check_definition(&definition, &database, &source, &shape)?;
-    if shape.row_window.is_some() && catalog.database_level(database.id) < model::feature_level::ROW_WINDOW_STREAMS {
+    check_subtable(&create, &database, &source, &shape)?;
+    if (shape.row_window.is_some() || shape.has_derived_bucket)
+        && catalog.database_level(database.id) < model::feature_level::ROW_WINDOW_STREAMS
+    {
         return Err(model::feature_level::upgrade_required("has no streams with such windows"));
     }
     if database.relations.get(&table).is_none_or(|target| target.stream().is_none()) {
@@ -80,6 +83,10 @@ async fn bind_source(context: &StatementContext, create: &CreateStream) -> Resul
     let key_names = [source.table.columns[0].name.as_str(), "_rowts", "_c0"];
     if create.bounded_column.as_deref().is_some_and(|name| !key_names.contains(&name)) {
         return Err(refuse("_twstart and _twend as the bounds of another column than the first"));
+    }
+    let view = source.table.stream().and_then(|stream| source.database.views.get(&stream.name));
+    if source.query.reads_view && view.is_some_and(|view| view.query.contains("CAST(")) {
+        return Err(refuse("a materialized view that stores some of its results as text"));
     }
     if parse_select(&source.query.text)?.projection.iter().any(is_wildcard) {
         if source.query.reads_view {
@@ -159,14 +166,19 @@ fn check_definition(
         }
         _ => {}
     }
-    definition.check_retention(precision)?;
-    if let Some((prefix, suffix)) = &definition.naming.affixes {
-        if !matches!(shape.tags[..], [key] if shape.source_column(key).is_some_and(|name| name == "tbname")) {
-            fail!(FeatureNotSupported, "SUBTABLE needs tbname as the only grouping key");
-        }
-        if prefix.is_empty() && suffix.is_empty() && database.id == source.database.id {
-            fail!(DuplicateTable, "SUBTABLE would give the names of the source's tables");
-        }
+    definition.check_retention(precision)
+}
+
+/// Checks that SUBTABLE gives each group a name of its own.
+fn check_subtable(create: &CreateStream, database: &Database, source: &BoundSource, shape: &QueryShape) -> Result<()> {
+    let Some((prefix, suffix)) = &create.affixes else { return Ok(()) };
+    let key = shape.source_column(shape.tags[0]).unwrap_or_default();
+    let is_text = key == "tbname" || source.table.tag(&key).is_some_and(|tag| tag.data_type.is_plain_text());
+    if shape.tags.len() > 1 || !is_text || create.naming_key.as_ref().is_some_and(|named| *named != key) {
+        fail!(FeatureNotSupported, "SUBTABLE needs tbname or a text tag as the only grouping key");
+    }
+    if prefix.is_empty() && suffix.is_empty() && database.id == source.database.id && key == "tbname" {
+        fail!(DuplicateTable, "SUBTABLE would give the names of the source's tables");
     }
     Ok(())
 }

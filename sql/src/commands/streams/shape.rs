@@ -8,6 +8,7 @@ use sqlparser::ast::{self, Expr, GroupByExpr, SelectItem};
 use syntax::parser::markers::RowWindowClause;
 
 use super::border::format_ticks;
+use super::buckets::{as_bucket, derive_bucket, is_time};
 use super::grid::{Grid, list_arguments};
 use super::source::{column_name, is_wildcard, load_select, refuse};
 use crate::statement::StatementContext;
@@ -46,6 +47,8 @@ pub(crate) struct QueryShape {
     pub(crate) grid: Grid,
     /// The call that computes the start of a bucket.
     bucket: Option<ast::Function>,
+    /// Whether that call was added to the query, whose own key is an ordinary result.
+    pub(super) has_derived_bucket: bool,
 }
 
 impl QueryShape {
@@ -68,6 +71,7 @@ impl QueryShape {
             .flat_map(list_keys)
             .map(|key| resolve_key(key, &select, source))
             .collect();
+        let has_derived_bucket = !clauses.has_window() && add_derived_bucket(&mut select, &mut keys, source);
         let bucket = keys.iter().find_map(|key| as_bucket(key, source)).filter(|_| !clauses.has_window());
         let (windowing, start, grid) = match (clauses.interval, bucket.clone()) {
             _ if let Some(window) = &clauses.row_window => {
@@ -109,7 +113,17 @@ impl QueryShape {
             let arranged = order.split(' ').filter_map(|at| derived.get(at.parse::<usize>().ok()?));
             columns.iter_mut().chain(&mut tags).zip(arranged).for_each(|(place, at)| *place = *at);
         }
-        Ok(Self { select, written_columns, columns, tags, windowing, row_window: clauses.row_window, grid, bucket })
+        Ok(Self {
+            select,
+            written_columns,
+            columns,
+            tags,
+            windowing,
+            row_window: clauses.row_window,
+            grid,
+            bucket,
+            has_derived_bucket,
+        })
     }
 
     /// Returns the start of the earliest window that contains a time.
@@ -221,16 +235,18 @@ fn resolve_key(key: &Expr, select: &ast::Select, source: &Relation) -> Expr {
     item.and_then(item_expr).unwrap_or(key).clone()
 }
 
-/// Returns the call if `key` rounds the source's timestamp down.
-fn as_bucket(key: &Expr, source: &Relation) -> Option<ast::Function> {
-    let mut call = match key {
-        Expr::Nested(inner) => return as_bucket(inner, source),
-        Expr::Function(call) => call.clone(),
-        _ => return None,
-    };
-    let (name, time) = (fold_name_parts(&call.name).pop()?, column_name(list_arguments(&mut call).get(1)?)?);
-    let is_bucket = ["time_bucket", "date_bin", "date_trunc"].contains(&name.as_str());
-    (is_bucket && [source.columns[0].name.as_str(), "_rowts", "_c0"].contains(&time.as_str())).then_some(call)
+/// If no key is a bucket, replaces one that stands for a bucket with it, and groups by both. Returns whether it did.
+fn add_derived_bucket(select: &mut ast::Select, keys: &mut [Expr], source: &Relation) -> bool {
+    if let GroupByExpr::Expressions(grouped, _) = &mut select.group_by
+        && !grouped.is_empty()
+        && keys.iter().all(|key| as_bucket(key, source).is_none())
+        && let Some((call, key)) = keys.iter_mut().find_map(|key| Some((derive_bucket(key, source)?, key)))
+    {
+        *key = Expr::Function(call);
+        grouped.push(key.clone());
+        return true;
+    }
+    false
 }
 
 /// Returns the position of an expression in the select list, to which it is appended if necessary.
@@ -260,12 +276,7 @@ fn check_row_windows(window: &RowWindowClause, keys: &[Expr], query: &SourceQuer
         return Err(refuse("state, event or session windows unless they are partitioned by tbname and tags"));
     }
     match window {
-        RowWindowClause::Session(time, _)
-            if column_name(time)
-                .is_some_and(|name| [source.columns[0].name.as_str(), "_rowts", "_c0"].contains(&name.as_str())) =>
-        {
-            Ok(())
-        }
+        RowWindowClause::Session(time, _) if is_time(time, source) => Ok(()),
         RowWindowClause::Session(..) => Err(refuse("sessions of another column than the first")),
         _ if source.second_key().is_some() => {
             Err(refuse("state, event or count windows of a table with a composite key"))

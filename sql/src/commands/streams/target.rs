@@ -36,20 +36,26 @@ impl TargetSchema {
         if shape.columns.len() < 2 {
             fail!(InvalidTableDefinition, "the query must select a value besides its time and its grouping keys");
         }
-        if !create.tags.is_empty() && create.tags.len() != shape.tags.len() {
-            fail!(InvalidTableDefinition, "TAGS must have one tag for each of the {} grouping keys", shape.tags.len());
-        }
+
         let shown = choose_names(create, source, shape, &planned)?;
-        let mut stored: Vec<String> = Vec::new();
-        for (at, name) in shown.iter().enumerate() {
-            let name = if name == "tbname" { TABLE_NAME_TAG } else { name };
-            let is_taken = at >= shape.written_columns && stored.iter().any(|other| other == name);
-            stored.push(if is_taken { format!("_key{at}") } else { name.to_owned() });
-        }
+        let stored = choose_stored_names(&shown, shape);
+        let mut values: Vec<String> = stored.iter().map(|name| quote_if_needed(name)).collect();
         let mut table = Relation::new(name, RelationKind::Super);
         for at in shape.columns.iter().chain(&shape.tags) {
-            let mut column =
-                Column::new(table.next_column, &stored[*at], choose_type(&planned, *at, shape, &source.table)?);
+            let data_type = match choose_type(&planned, *at, shape, &source.table)? {
+                storable if storable.feature_level().is_none() => storable,
+                _ if create.kind == StreamKind::View && shape.columns[1..].contains(at) => {
+                    let name = sql_context::catalogs::names::format_type(planned.columns[*at].pg_type.oid, Some(-1));
+                    values[*at] = format!("CAST({} AS {name})", values[*at]);
+                    DataType::Text
+                }
+                _ => {
+                    let output = &planned.columns[*at];
+                    return Err(refuse(&format!("column \"{}\" of type {}", output.name, output.pg_type.name))
+                        .with_hint("Cast it to a type that a time series can store, such as timestamptz or text."));
+                }
+            };
+            let mut column = Column::new(table.next_column, &stored[*at], data_type);
             column.nullable = column.id != ColumnId::KEY;
             table.columns.push(column);
             table.next_column = table.next_column.next();
@@ -63,17 +69,14 @@ impl TargetSchema {
             };
             table.columns[1] = Column { id: key.id, data_type, nullable: false, ..table.columns[1].clone() };
         }
-        let rules = type_rules(context, RelationKind::Super);
         table.tags = table.columns.split_off(shape.columns.len());
-        for (tag, (name, data_type)) in table.tags.iter_mut().zip(&create.tags) {
-            *tag =
-                Column::new(tag.id, if name == "tbname" { TABLE_NAME_TAG } else { name }, rules.resolve(*data_type)?);
-        }
-        let items =
-            stored.iter().zip(&shown).take(shape.written_columns).map(|(stored, shown)| match stored == shown {
-                true => quote_if_needed(stored),
-                false => format!("{stored} AS {shown}"),
-            });
+        declare_tags(context, create, &mut table.tags)?;
+        let items = values.into_iter().zip(&shown).take(shape.written_columns).map(|(value, shown)| {
+            match quote_if_needed(shown) {
+                shown if shown == value => value,
+                shown => format!("{value} AS {shown}"),
+            }
+        });
         Ok(Self {
             view: format!("SELECT {} FROM {}", items.collect::<Vec<_>>().join(", "), quote_if_needed(name)),
             table,
@@ -136,6 +139,34 @@ fn choose_names(
     Ok(names)
 }
 
+fn choose_stored_names(shown: &[String], shape: &QueryShape) -> Vec<String> {
+    let mut stored: Vec<String> = Vec::new();
+    for (at, name) in shown.iter().enumerate() {
+        let name = if name == "tbname" { TABLE_NAME_TAG } else { name };
+        let is_taken = at >= shape.written_columns && stored.iter().any(|other| other == name);
+        stored.push(if is_taken { format!("_key{at}") } else { name.to_owned() });
+    }
+    stored
+}
+
+/// Applies the TAGS clause: by position if it has all grouping keys, and otherwise by name.
+fn declare_tags(context: &StatementContext, create: &CreateStream, tags: &mut [Column]) -> Result<()> {
+    for (position, (name, data_type)) in create.tags.iter().enumerate() {
+        let name = if name == "tbname" { TABLE_NAME_TAG } else { name };
+        let found =
+            if create.tags.len() == tags.len() { Some(position) } else { tags.iter().position(|tag| tag.name == name) };
+        let Some(at) = found else {
+            fail!(
+                InvalidTableDefinition,
+                "TAGS must have one tag for each of the {} grouping keys, or use their names",
+                tags.len()
+            );
+        };
+        tags[at] = Column::new(tags[at].id, name, type_rules(context, RelationKind::Super).resolve(*data_type)?);
+    }
+    Ok(())
+}
+
 fn choose_type(planned: &PlannedQuery, at: usize, shape: &QueryShape, source: &Relation) -> Result<DataType> {
     let copied = shape
         .source_column(at)
@@ -148,8 +179,6 @@ fn choose_type(planned: &PlannedQuery, at: usize, shape: &QueryShape, source: &R
     let output = &planned.columns[at];
     match output_column_type(output.pg_type, planned.plan.schema().field(at).data_type())? {
         DataType::TimestampTz(_) => Ok(DataType::Timestamp),
-        other if other.feature_level().is_none() => Ok(other),
-        _ => Err(refuse(&format!("column \"{}\" of type {}", output.name, output.pg_type.name))
-            .with_hint("Cast it to a type that a time series can store, such as timestamptz or text.")),
+        other => Ok(other),
     }
 }

@@ -101,8 +101,9 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         return tables(cursor, kind, database).map(Some);
     }
     if cursor.eat("CREATE") {
-        let what = cursor.eat_any(&["TABLE", "STABLE", "DATABASE", "VIEW"]);
+        let what = cursor.eat_any(&["TABLE", "STABLE", "DATABASE", "VIEW", "STREAM"]);
         return match what {
+            Some("STREAM") => Ok(Some(Show::CreateStream(cursor.table()?))),
             Some("DATABASE") => Ok(Some(Show::CreateDatabase(cursor.identifier()?))),
             Some("VIEW") => Ok(Some(Show::CreateView(cursor.table()?))),
             Some(_) => Ok(Some(Show::CreateTable(cursor.table()?))),

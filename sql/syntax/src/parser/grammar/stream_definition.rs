@@ -73,8 +73,7 @@ fn stream(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
             return Err(error!(FeatureNotSupported, "TAGS must list the keys of PARTITION BY in their order"));
         }
     }
-    create.affixes = subtable.map(|text| find_affixes(&text, aliases.first())).transpose()?;
-    Ok(())
+    subtable.map_or(Ok(()), |text| parse_subtable(create, &text, aliases.first()))
 }
 
 /// Parses the form of TDengine 3.3.7, and turns it into one ordinary query.
@@ -98,7 +97,7 @@ fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) 
         in_parentheses(cursor, |cursor| stream_options(cursor, create, &mut filter))?;
     }
     if let Some(subtable) = target(cursor, create, &keys)? {
-        create.affixes = Some(find_affixes(&expand_placeholders(&subtable, None, &keys)?, None)?);
+        parse_subtable(create, &expand_placeholders(&subtable, None, &keys)?, None)?;
     }
     let query = WindowQuery { source: &source, keys: &keys, filter, is_interval: window == "INTERVAL" };
     let (text, bounded_column) = query.rewrite(&create.query.text)?;
@@ -160,26 +159,26 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
     Ok(subtable)
 }
 
-/// Returns the constant texts that a SUBTABLE expression puts before and after the table name.
-fn find_affixes(text: &str, alias: Option<&String>) -> Result<(String, String)> {
+/// Finds the key in a SUBTABLE expression, and the constant texts before and after it.
+fn parse_subtable(create: &mut CreateStream, text: &str, alias: Option<&String>) -> Result<()> {
     let expression = parse_expression(text)?;
     let (mut parts, mut affixes) = (vec![&expression], vec![String::new()]);
-    let refusal = || error!(FeatureNotSupported, "SUBTABLE must be tbname with a constant prefix or suffix");
+    let refusal = || error!(FeatureNotSupported, "SUBTABLE must be tbname or a tag, with a constant prefix or suffix");
     while let Some(part) = parts.pop() {
         match part {
             Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right } => parts.extend([&**right, &**left]),
             Expr::Function(call) if build::fold_name_parts(&call.name) == ["concat"] => {
                 parts.extend(build::arguments(call).ok_or_else(refusal)?.into_iter().rev());
             }
-            Expr::Identifier(name)
-                if build::fold_ident(name) == "tbname" || Some(&build::fold_ident(name)) == alias =>
-            {
+            Expr::Identifier(name) => {
+                create.naming_key = Some(build::fold_ident(name)).filter(|name| Some(name) != alias);
                 affixes.push(String::new());
             }
             _ => affixes.last_mut().ok_or_else(refusal)?.push_str(build::as_string_literal(part).ok_or_else(refusal)?),
         }
     }
-    <[String; 2]>::try_from(affixes).map(Into::into).map_err(|_| refusal())
+    create.affixes = Some(<[String; 2]>::try_from(affixes).map_err(|_| refusal())?.into());
+    Ok(())
 }
 
 fn tsma(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {

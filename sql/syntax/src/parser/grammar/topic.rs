@@ -11,6 +11,7 @@ use crate::statement::streams::{Consume, StreamStatement, TextArgument};
 const WAIT_MS_MAX: i64 = 60_000;
 const DEFAULT_TIMEOUT_MS: i64 = 30_000;
 const TIMEOUT_MS_MAX: i64 = 3_600_000;
+const BATCH_ROWS_MAX: u64 = 100_000;
 
 /// Parses what follows CREATE TOPIC.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<StreamStatement> {
@@ -50,18 +51,33 @@ pub(super) fn consume(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let topic = cursor.table()?;
     cursor.expect("GROUP")?;
     let (group, after) = (text_argument(cursor)?, TextArgument::Literal(String::new()));
-    let mut consume =
-        Consume { topic, group, after, is_from_earliest: false, wait_ms: 0, timeout_ms: DEFAULT_TIMEOUT_MS };
-    let mut clauses = vec!["AFTER", "FROM", "WAIT", "TIMEOUT"];
+    let mut consume = Consume {
+        topic,
+        group,
+        after,
+        is_from_earliest: false,
+        from: None,
+        rows: BATCH_ROWS_MAX,
+        wait_ms: 0,
+        timeout_ms: DEFAULT_TIMEOUT_MS,
+    };
+    let mut clauses = vec!["AFTER", "FROM", "LIMIT", "WAIT", "TIMEOUT"];
     while let Some(clause) = cursor.eat_any(&clauses) {
         clauses.retain(|other| *other != clause);
         match clause {
             "AFTER" => consume.after = text_argument(cursor)?,
             "FROM" if cursor.eat("EARLIEST") => consume.is_from_earliest = true,
+            "FROM" if matches!(cursor.peek(0).token, Token::SingleQuotedString(_)) => {
+                consume.from = Some(cursor.option_value()?)
+            }
             "FROM" => cursor.expect("LATEST")?,
+            "LIMIT" => consume.rows = cursor.integer()?.try_into().unwrap_or(0),
             "WAIT" => consume.wait_ms = duration_ms(cursor)?,
             _ => consume.timeout_ms = duration_ms(cursor)?,
         }
+    }
+    if !(1..=BATCH_ROWS_MAX).contains(&consume.rows) {
+        fail!(ProgramLimitExceeded, "LIMIT must be between 1 and {BATCH_ROWS_MAX}");
     }
     if consume.wait_ms > WAIT_MS_MAX {
         fail!(ProgramLimitExceeded, "WAIT can be at most 60 seconds");
