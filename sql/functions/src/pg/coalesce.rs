@@ -10,6 +10,9 @@ use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
+use syntax::pgtype::PgType;
+
+use super::scalar::{Cell, RowFunction};
 
 /// DataFusion's `coalesce`, with more lenient checks of the argument types.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
@@ -69,4 +72,15 @@ impl ScalarUDFImpl for Coalesce {
     fn short_circuits(&self) -> bool {
         self.0.short_circuits()
     }
+}
+
+/// Returns `num_nulls` and `num_nonnulls`.
+pub(super) fn null_counters() -> Vec<ScalarUDF> {
+    fn count(args: &[Cell], is_null: bool) -> Cell {
+        Cell::Int(args.iter().filter(|cell| (**cell == Cell::Null) == is_null).count() as i64)
+    }
+    vec![
+        RowFunction::new("num_nulls", "aa*", PgType::INT4, |_, args| Ok(count(args, true))).non_strict().udf(),
+        RowFunction::new("num_nonnulls", "aa*", PgType::INT4, |_, args| Ok(count(args, false))).non_strict().udf(),
+    ]
 }

@@ -182,7 +182,7 @@ fn check_finite(result: f64, given: &[f64]) -> Result<Cell> {
 }
 
 /// Applies `function`, and fails where it is not defined.
-fn apply_in_domain(function: fn(f64) -> f64, argument: &Cell) -> Result<Cell> {
+pub(super) fn apply_in_domain(function: fn(f64) -> f64, argument: &Cell) -> Result<Cell> {
     let argument = float(argument)?;
     match function(argument) {
         _ if argument.is_nan() => Ok(Cell::Float(argument)),

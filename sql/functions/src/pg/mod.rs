@@ -9,11 +9,14 @@ pub mod arrays;
 mod batch_function;
 pub mod casts;
 mod coalesce;
+mod degrees;
 pub mod format;
+mod hashtext;
 mod json;
 mod lag_lead;
 pub(crate) mod math;
 pub mod numeric;
+mod payloads;
 mod percentile;
 mod quoting;
 mod regexp;
@@ -43,6 +46,7 @@ pub use json::{encode_key as jsonb_ordering_key, json_field, jsonb_extreme, orde
 use json::{jsonb, to_json};
 pub use lag_lead::varying_lag_lead;
 pub use math::{NORMALIZE_FLOAT, float_normalizer, float_nullif, number_negation};
+pub use payloads::bytea_substring;
 pub(crate) use regexp::regex_translate::compile_regex;
 pub use regexp::regexp_like_function;
 use regexp::similar;
@@ -91,6 +95,11 @@ fn all() -> Vec<ScalarUDF> {
         percentile::functions(),
         jsonb::functions(),
         to_json::functions(),
+        payloads::functions(),
+        degrees::functions(),
+        time::justify::functions(),
+        coalesce::null_counters(),
+        vec![hashtext::function()],
         vec![similar::function(), any::function(), coalesce::function(), infinity::difference().as_ref().clone()],
     ];
     lists.concat()

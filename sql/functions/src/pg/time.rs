@@ -11,6 +11,7 @@ pub mod datetime_ops;
 pub(crate) mod extract;
 pub(crate) mod infinity;
 pub mod interval_compare;
+pub(super) mod justify;
 pub(crate) mod precision;
 pub mod steps;
 pub mod ticks;

@@ -15,6 +15,7 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
     if let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = data_type {
         return rewrite_array_cast(inner, element);
     }
+    rewrite_bit_cast(inner, data_type);
     if let Some((precision, scale)) = numeric_modifiers(data_type) {
         // Keep the cast, because it determines the type of the parameter.
         if is_placeholder(inner) && precision.is_none() {
@@ -56,6 +57,25 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         }
     };
     Some(call(function, vec![take(inner)]))
+}
+
+/// Rewrites the first cast of `x::bit(n)::integer`, `::bigint` and `::text`. Bit strings exist only between two casts.
+fn rewrite_bit_cast(inner: &mut Expr, target: &DataType) {
+    if let Expr::Nested(inner) = inner {
+        return rewrite_bit_cast(inner, target);
+    }
+    let Expr::Cast { expr, data_type: DataType::Bit(length), .. } = inner else { return };
+    let integer_bits = match target {
+        DataType::Int(_) | DataType::Integer(_) | DataType::Int4(_) => Some(32),
+        DataType::BigInt(_) | DataType::Int8(_) => Some(64),
+        DataType::Text => None,
+        _ => return,
+    };
+    *inner =
+        call("pg_bit", vec![take(expr), syntax::build::number(length.unwrap_or(1).try_into().unwrap_or(i64::MAX))]);
+    if let Some(bits) = integer_bits {
+        *inner = call("pg_bit_integer", vec![take(inner), syntax::build::number(bits)]);
+    }
 }
 
 /// Returns the precision and scale if the type is `numeric` or one of its aliases.

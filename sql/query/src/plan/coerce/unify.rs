@@ -323,7 +323,10 @@ impl Coercer<'_> {
                 return Ok(octet_length().call(args));
             }
             "nullif" => return self.coerce_nullif(&func, args),
-            "encode" => return rebuilt(self.coerce_bytea_argument(args)?),
+            "substr" if args.first().and_then(|value| self.arrow_type(value)) == Some(DataType::Binary) => {
+                return Ok(sql_functions::pg::bytea_substring().call(args));
+            }
+            "encode" | "get_byte" | "get_bit" => return rebuilt(self.coerce_bytea_argument(args)?),
             "to_hex" | "pg_series" => return rebuilt(args.into_iter().map(narrow_literal).collect()),
             name => {
                 self.check_text_arguments(name, &args)?;
