@@ -163,6 +163,11 @@ pub(crate) trait WireSession: Send {
     /// Returns how long the client may be idle before it is disconnected, or `None` for no limit. The timeout depends
     /// on whether a transaction is open.
     fn idle_timeout(&self) -> Option<Duration>;
+
+    /// Returns whether the transaction has lasted longer than `transaction_timeout`.
+    fn has_transaction_expired(&self) -> bool {
+        false
+    }
     /// Returns all parameters that are reported to the client at the start of the session.
     fn reported_parameters(&self) -> Vec<(String, String)>;
     /// Returns the settings that changed since the last call and must be sent to the client in ParameterStatus

@@ -271,6 +271,9 @@ where
             TransactionStatus::Idle => {
                 error!(IdleSessionTimeout, "terminating connection due to idle-session timeout")
             }
+            _ if self.session.has_transaction_expired() => {
+                error!(TransactionTimeout, "terminating connection due to transaction timeout")
+            }
             _ => error!(IdleInTransactionSessionTimeout, "terminating connection due to idle-in-transaction timeout"),
         }
     }

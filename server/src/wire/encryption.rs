@@ -18,6 +18,8 @@ pub(super) const ENCRYPTION_DECLINED: &[u8] = b"N";
 const TLS_ACCEPTED: &[u8] = b"S";
 /// The size of a request for encryption: a length and a code. No startup packet is shorter.
 const REQUEST_BYTES: usize = 8;
+/// The first byte of a TLS handshake. A startup packet is never long enough to begin with it.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The TLS configuration for client connections.
 pub(crate) struct Encryption {
@@ -46,6 +48,15 @@ pub(crate) enum NegotiatedStream {
 /// Responds to a client's requests for encryption, and performs the TLS handshake if requested. It never reads beyond a
 /// request, because the following bytes belong to TLS or to the session.
 pub(crate) async fn negotiate_tls(tls: &ServerTls, mut stream: TcpStream) -> io::Result<NegotiatedStream> {
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 1 && first == [TLS_HANDSHAKE] {
+        let (stream, shown) = tls.accept(stream).await?;
+        // Without ALPN, this may be a redirected client of another protocol.
+        if stream.get_ref().1.alpn_protocol().is_none() {
+            return Err(io::Error::other("a direct TLS connection needs the ALPN protocol \"postgresql\""));
+        }
+        return Ok(NegotiatedStream::Tls(Box::new(stream), shown));
+    }
     loop {
         let mut request = [0; REQUEST_BYTES];
         stream.read_exact(&mut request).await?;

@@ -182,11 +182,17 @@ impl WireSession for Session {
     }
 
     fn statement_timeout(&self) -> Option<Duration> {
-        self.context.settings().statement_timeout()
+        self.context.settings().statement_timeout().into_iter().chain(self.context.transaction_time_left()).min()
     }
 
     fn idle_timeout(&self) -> Option<Duration> {
-        self.context.settings().idle_timeout(self.context.status() != TransactionStatus::Idle)
+        let is_in_block = self.context.status() != TransactionStatus::Idle;
+        let left = self.context.transaction_time_left().filter(|_| is_in_block);
+        self.context.settings().idle_timeout(is_in_block).into_iter().chain(left).min()
+    }
+
+    fn has_transaction_expired(&self) -> bool {
+        self.context.transaction_time_left().is_some_and(|left| left.is_zero())
     }
 
     fn reported_parameters(&self) -> Vec<(String, String)> {

@@ -247,6 +247,12 @@ impl Settings {
             .min()
     }
 
+    /// Returns the longest duration of a transaction, or `None` if there is no limit.
+    #[must_use]
+    pub fn transaction_timeout(&self) -> Option<Duration> {
+        self.derived.transaction_timeout
+    }
+
     /// Returns how stale the data that a query reads may be, or `None` if it must see all acknowledged writes.
     #[must_use]
     pub fn max_staleness(&self) -> Option<Duration> {

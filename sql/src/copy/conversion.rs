@@ -56,7 +56,9 @@ impl CopyRows {
             }
             return Ok(Some(iso.into()));
         }
-        if conversions.decimal_comma && (data_type.is_float() || matches!(data_type, DataType::Decimal(..))) {
+        if conversions.decimal_comma
+            && (data_type.is_float() || matches!(data_type, DataType::Decimal(..) | DataType::WideNumeric))
+        {
             if text.contains('.') {
                 let error =
                     error!(InvalidTextRepresentation, "number \"{}\" has a point, but DECIMAL is ','", excerpt(text));

@@ -130,6 +130,10 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
     };
     let to = column.data_type.arrow(Precision::Milli);
     let text = |text: String| Ok(Some(CellValue::Text(text.into_bytes())));
+    if column.data_type == DataType::WideNumeric && value.data_type().is_numeric() && !value.is_null() {
+        let values = value.to_array().map_err(model::Error::internal)?;
+        return text(assignment_text(&values, column, &Arc::default())?.value(0).to_owned());
+    }
     // For values that are already inexact: quotients, and floats, of which only the reliable digits are kept.
     let rounded = |value: i256, from: i8, to: i8| {
         let value = numeric::rescale_value(value, from.unsigned_abs(), to.unsigned_abs()).and_then(i256::to_i128);
@@ -192,7 +196,7 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
 /// Returns whether Arrow can cast values of type `from` for a column whose type is `data_type`, stored as `to`.
 fn has_direct_cast(from: &Arrow, data_type: DataType, to: &Arrow) -> bool {
     let binary = |of: &Arrow| matches!(of, Arrow::Binary | Arrow::LargeBinary | Arrow::BinaryView);
-    !matches!(data_type, DataType::Array(_) | DataType::Interval(..) | DataType::Time(Some(_)))
+    !matches!(data_type, DataType::Array(_) | DataType::WideNumeric | DataType::Interval(..) | DataType::Time(Some(_)))
         && (from == to
             || (from.is_numeric() && to.is_numeric())
             || (binary(from) && binary(to))
@@ -207,6 +211,7 @@ fn has_assignment_cast(from: &Arrow, to: DataType) -> bool {
             has_assignment_cast(&datafusion::common::utils::base_type(item.data_type()), element.data_type())
         }
         (Arrow::Null, _) | (_, DataType::Char(_)) => true,
+        (from, DataType::WideNumeric) if from.is_numeric() => true,
         (Arrow::Timestamp(..) | Arrow::Date32, model::timestamp_types!() | DataType::Date) => true,
         (Arrow::Timestamp(..) | Arrow::Time32(_) | Arrow::Time64(_), DataType::Time(_)) => true,
         (Arrow::Interval(_) | Arrow::Duration(_) | Arrow::Time32(_) | Arrow::Time64(_), DataType::Interval(..)) => true,
@@ -231,18 +236,18 @@ pub(crate) fn assignment_text(
         // The cast gives `true`, whereas clients receive `t`.
         Arrow::Boolean => datafusion::arrow::compute::cast(values, &Arrow::Utf8).map_err(model::Error::internal),
         // A quotient is already inexact, so it is rounded to fit.
-        from if to == DataType::NUMERIC
+        from if matches!(to, DataType::NUMERIC | DataType::WideNumeric)
             && from.is_decimal()
             && matches!(numeric::display_scale(from), DisplayScale::Quotient(_)) =>
         {
             cast_with_options(
                 values,
-                &to.arrow(Precision::Micro),
+                &to.query_arrow(Precision::Micro),
                 &CastOptions { safe: false, ..CastOptions::default() },
             )
             .map_err(|_| error!(NumericValueOutOfRange, "numeric field overflow"))
         }
-        _ => round_for_column(values, &to.arrow(Precision::Micro)),
+        _ => round_for_column(values, &to.query_arrow(Precision::Micro)),
     };
     let values: ArrayRef = match (values.as_list_opt::<i32>(), column.data_type) {
         (Some(lists), DataType::Array(element)) => {

@@ -175,6 +175,7 @@ impl PgType {
             }
             ColumnType::Char(n) => (Self::BPCHAR, length(n)),
             ColumnType::Json => (Self::JSON, -1),
+            ColumnType::WideNumeric => (Self::NUMERIC, -1),
             ColumnType::Jsonb => (Self::JSONB, -1),
             ColumnType::Uuid => (Self::UUID, -1),
             ColumnType::NUMERIC | ColumnType::Interval(IntervalFields::ALL, None) => (natural(), -1),

@@ -117,7 +117,7 @@ impl Function {
             Self::Sum => number,
             Self::Min | Self::Max => number || data_type.is_timestamp() || matches!(data_type, DataType::Date),
             Self::First | Self::Last | Self::LastRow => {
-                !matches!(data_type, DataType::Interval(..) | DataType::Array(_))
+                !matches!(data_type, DataType::Interval(..) | DataType::Array(_) | DataType::WideNumeric)
             }
             _ => true,
         }

@@ -80,6 +80,9 @@ pub enum DataType {
     /// `FLOAT` without a size, as it was parsed. The table's kind and the dialect decide whether the column becomes
     /// [`DataType::Float`] or [`DataType::Double`].
     UnsizedFloat,
+    /// PostgreSQL's `numeric` without a precision, with 48 digits before the point and 28 after it. It is stored as
+    /// bytes that sort like the numbers, and becomes a 256-bit decimal in queries.
+    WideNumeric,
 }
 
 /// Expands to a pattern that matches all types whose values are text.
@@ -101,7 +104,10 @@ macro_rules! text_types {
 #[macro_export]
 macro_rules! binary_types {
     () => {
-        $crate::DataType::Varbinary(_) | $crate::DataType::Geometry(_) | $crate::DataType::Array(_)
+        $crate::DataType::Varbinary(_)
+            | $crate::DataType::Geometry(_)
+            | $crate::DataType::Array(_)
+            | $crate::DataType::WideNumeric
     };
 }
 
@@ -136,6 +142,7 @@ impl DataType {
             Self::Char(n) | Self::CharacterVarying(n) => Self::Varchar(n),
             Self::BYTEA => Self::Varbinary(Self::STRING_LENGTH_MAX),
             Self::Jsonb => Self::Json,
+            Self::WideNumeric => Self::NUMERIC,
             Self::UnsizedFloat => Self::Float,
             timestamp_types!() => Self::Timestamp,
             other => other,
@@ -148,6 +155,7 @@ impl DataType {
     pub const fn feature_level(self) -> Option<u32> {
         match self {
             Self::Char(_) | Self::Jsonb => Some(feature_level::TEXTS),
+            Self::WideNumeric => Some(feature_level::DEFINITIONS),
             Self::Uuid
             | Self::Time(_)
             | Self::Interval(..)
@@ -171,11 +179,13 @@ impl DataType {
         }
     }
 
-    /// Returns the Arrow type under which queries see a column. It differs from [`Self::arrow`] only for arrays.
+    /// Returns the Arrow type under which queries see a column. It differs from [`Self::arrow`] only for arrays and
+    /// wide numerics.
     #[must_use]
     pub fn query_arrow(self, precision: Precision) -> Arrow {
         match self {
             Self::Array(element) => Arrow::new_list(element.data_type().arrow(precision), true),
+            Self::WideNumeric => Arrow::Decimal256(76, 28),
             other => other.arrow(precision),
         }
     }
@@ -238,6 +248,7 @@ impl DataType {
             Self::Time(_) => "TIME",
             Self::Interval(..) => "INTERVAL",
             Self::Array(_) => "ARRAY",
+            Self::WideNumeric => "NUMERIC",
         }
     }
 
@@ -259,6 +270,7 @@ impl DataType {
             | Self::Char(n)
             | Self::CharacterVarying(n) => n,
             Self::Json | Self::Jsonb => 4095,
+            Self::WideNumeric => 32,
             Self::Decimal(precision, _) => {
                 if precision <= 18 {
                     8

@@ -463,6 +463,7 @@ fn put_type(out: &mut Vec<u8>, data_type: DataType) {
         | DataType::TimestampTz(_)
         | DataType::LocalTimestamp(_)
         | DataType::CharacterVarying(_)
+        | DataType::WideNumeric
         | DataType::Array(_) => {
             let encoded = postcard::to_stdvec(&data_type).expect("a type can be serialized");
             out.extend_from_slice(&[20, encoded.len() as u8]);

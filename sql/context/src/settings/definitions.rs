@@ -94,6 +94,7 @@ settings! {
          direct plans or cached plans, and queries read whole tables.";
     "postgres_isolation" = "off", Check::Bool, false, "Whether writing transactions get REPEATABLE READ, which can fail with 40001, and FOR UPDATE blocks new referencing rows.";
     "postgres_tables" = "off", Check::Bool, false, "Whether plain tables follow PostgreSQL where earlier releases differ. Turn on for ORMs and dumps.";
+    "postgres_values" = "off", Check::Bool, false, "Whether `char(n)` is returned with its padding, `char = varchar` ignores trailing spaces, and new `numeric` columns of plain tables hold 76 digits.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate numeric conditions themselves. Turn off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups skip tables and time ranges that have no match on the other side of a join. Turn off to \
@@ -115,6 +116,7 @@ settings! {
     "TimeZone" = "UTC", Check::Zone, true, "Time zone for input without a zone, for output, and for the boundaries of days, months and years.";
     "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. REPEATABLE READ needs READ ONLY or `postgres_isolation`.";
     "transaction_read_only" = "off", Check::Bool, false, "Whether this transaction is read-only.";
+    "transaction_timeout" = "0", Check::Millis, false, "Longest time that a transaction may last. Then its statement is cancelled, or its idle session is closed. 0 is no limit.";
     "transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
     "use_keys" = "on", Check::Bool, false, "Whether rows are looked up by key, and tables by tag. Turn off to compare.";
     "wal_level" = "replica", Check::ReadOnly, false, "Fixed value for PostgreSQL clients. SHOW DATABASES shows the WAL_LEVEL of each database.";

@@ -23,6 +23,7 @@ pub(super) struct DerivedSettings {
     pub(super) statement_timeout: Option<Duration>,
     pub(super) max_staleness: Option<Duration>,
     pub(super) idle_timeout: Option<Duration>,
+    pub(super) transaction_timeout: Option<Duration>,
     pub(super) idle_in_block_timeout: Option<Duration>,
 }
 
@@ -64,6 +65,7 @@ impl DerivedSettings {
             distributed_rows_min: settings.value("distributed_rows_min").parse().unwrap_or(usize::MAX),
             statement_timeout: length("statement_timeout"),
             max_staleness: length("max_staleness"),
+            transaction_timeout: length("transaction_timeout"),
             idle_timeout: length("idle_session_timeout"),
             idle_in_block_timeout: length("idle_in_transaction_session_timeout"),
         }
@@ -79,6 +81,7 @@ fn value_settings(settings: &Settings) -> ValueSettings {
     of.interval_style = IntervalStyle::parse(settings.value("IntervalStyle")).unwrap_or(of.interval_style);
     of.extra_float_digits = settings.value("extra_float_digits").parse().unwrap_or(1);
     of.bytea_escape = settings.value("bytea_output") == "escape";
+    of.postgres_values = settings.value("postgres_values") == "on";
     of
 }
 

@@ -13,8 +13,7 @@ use syntax::build::{self, WHOLE_ROW, arguments, call, fold_ident};
 use syntax::visit::{Visit, Visitor};
 
 /// Functions that are implemented as system tables, as pairs of function name and table name.
-const TABLE_FUNCTIONS: [(&str, &str); 7] = [
-    ("pg_available_extensions", "pg_available_extensions"),
+const TABLE_FUNCTIONS: [(&str, &str); 6] = [
     ("pg_available_extension_versions", "pg_available_extension_versions"),
     ("pg_get_keywords", "perf_keywords"),
     ("pg_show_all_settings", "pg_settings"),
@@ -62,6 +61,13 @@ pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
     if let Some((_, rows)) = TABLE_FUNCTIONS.iter().find(|(name, _)| *name == function) {
         let schema = if rows.starts_with("perf_") { "performance_schema" } else { "pg_catalog" };
         *table = build::table(ObjectName::from(vec![Ident::new(schema), Ident::new(*rows)]), alias.take());
+    } else if function == "pg_available_extensions" {
+        // The view of that name also has the installed version.
+        let projection =
+            ["name", "default_version", "comment"].map(|name| build::aliased_item(build::column(name), name)).into();
+        let select = Select { projection, ..build::select_star(vec![Ident::new("pg_catalog"), Ident::new(&function)]) };
+        let alias = alias.take().or_else(|| Some(build::alias(&function)));
+        *table = TableFactor::Derived { lateral: false, subquery: Box::new(build::query(select)), alias, sample: None };
     } else if function == "generate_series" {
         *table = super::series::rewrite_table_call(args, ordinality, alias.take());
     } else if function != "range" {

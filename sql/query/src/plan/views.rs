@@ -32,7 +32,7 @@ struct CachedViewColumns {
     /// The temporary schema, whose views only one session can plan.
     temporary: Option<Arc<str>>,
     /// The settings that affect result types: `division`, `functions` and `results`.
-    dialect: (bool, bool, bool),
+    dialect: [bool; 4],
     columns: Arc<ViewColumns>,
 }
 
@@ -43,7 +43,13 @@ impl ViewColumnCache {
             std::ptr::eq(known.catalog.as_ptr(), Arc::as_ptr(catalog))
                 && known.database == context.database
                 && known.temporary == context.search_path.temporary
-                && known.dialect == (context.double_division, context.tdengine_functions, context.tdengine_results)
+                && known.dialect
+                    == [
+                        context.double_division,
+                        context.tdengine_functions,
+                        context.tdengine_results,
+                        context.postgres_values,
+                    ]
         })?;
         Some(Arc::clone(&known.columns))
     }
@@ -64,8 +70,10 @@ impl Planner {
         if let Some(known) = self.views.get(catalog, context) {
             return known;
         }
-        let (database, meaning) =
-            (context.database.clone(), (context.double_division, context.tdengine_functions, context.tdengine_results));
+        let (database, meaning) = (
+            context.database.clone(),
+            [context.double_division, context.tdengine_functions, context.tdengine_results, context.postgres_values],
+        );
         let search_path = context.search_path.for_views();
         let own =
             PlanContext { catalog: Arc::clone(catalog), search_path, text: Arc::from(""), ..context.as_ref().clone() };

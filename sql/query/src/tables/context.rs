@@ -146,6 +146,8 @@ pub struct PlanContext {
     pub backend: i32,
     /// Whether `division = 'double'` is set, so that `7 / 2` is 3.5.
     pub double_division: bool,
+    /// Whether `postgres_values` is on, so that `char = varchar` ignores trailing spaces.
+    pub postgres_values: bool,
     /// Whether `functions = 'tdengine'` is set, so that functions that both systems have behave as in TDengine.
     pub tdengine_functions: bool,
     /// Whether `results = 'tdengine'` is set, so that a query returns TDengine's rows where they differ from
@@ -194,6 +196,7 @@ impl PlanContext {
             read_access: ReadAccess::Checked,
             backend: 0,
             double_division: false,
+            postgres_values: false,
             tdengine_functions: false,
             tdengine_results: false,
             pushdown: Pushdown::default(),
@@ -348,6 +351,7 @@ impl PlanContext {
             backend: _,
             double_division,
             tdengine_functions,
+            postgres_values,
             tdengine_results,
             pushdown,
             distributed_rows_min: _,
@@ -369,6 +373,7 @@ impl PlanContext {
             && *user == other.user
             && *read_access == other.read_access
             && *double_division == other.double_division
+            && *postgres_values == other.postgres_values
             && *tdengine_functions == other.tdengine_functions
             && *tdengine_results == other.tdengine_results
             && *pushdown == other.pushdown

@@ -13,6 +13,7 @@ pub(crate) struct TypeRules {
     feature_level: u32,
     is_tdengine_dialect: bool,
     postgres_tables: bool,
+    postgres_values: bool,
 }
 
 impl TypeRules {
@@ -25,6 +26,14 @@ impl TypeRules {
         let wanted = match declared {
             DataType::UnsizedFloat if self.is_plain && !self.is_tdengine_dialect => DataType::Double,
             DataType::UnsizedFloat => DataType::Float,
+            DataType::NUMERIC if self.postgres_values => DataType::WideNumeric,
+            DataType::CharacterVarying(length)
+                if !self.is_plain && (DataType::STRING_LENGTH_MAX + 1..DataType::UNLIMITED).contains(&length) =>
+            {
+                return Err(error!(InvalidParameterValue, "length for type varchar is out of range").with_hint(
+                    format!("In a time series, the length must be between 1 and {}.", DataType::STRING_LENGTH_MAX),
+                ));
+            }
             _ if self.postgres_tables => declared,
             DataType::TimestampTz(_) | DataType::LocalTimestamp(_) => DataType::TimestampTz(None),
             DataType::BYTEA | DataType::CharacterVarying(DataType::UNLIMITED) => declared.fallback_type(),
@@ -62,6 +71,7 @@ pub(crate) fn type_rules(context: &StatementContext, kind: RelationKind) -> Type
         feature_level: context.plane().catalog().level,
         is_tdengine_dialect: settings.get("dialect") != Some("postgresql"),
         postgres_tables: settings.postgres_tables(),
+        postgres_values: settings.values().postgres_values,
     }
 }
 

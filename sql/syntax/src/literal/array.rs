@@ -103,6 +103,9 @@ pub fn to_query_array(values: &ArrayRef, wanted: &Arrow) -> Result<ArrayRef> {
     if values.data_type() == wanted {
         return Ok(normalize_nan(Arc::clone(values)));
     }
+    if let (Some(cells), Arrow::Decimal256(..)) = (values.as_binary_opt(), wanted) {
+        return Ok(Arc::new(super::wide_numeric::decode(cells)?));
+    }
     let (Some(cells), Arrow::List(item)) = (values.as_binary_opt::<i32>(), wanted) else {
         return cast(values, wanted).map(normalize_nan).map_err(Error::internal);
     };

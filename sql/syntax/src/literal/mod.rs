@@ -12,6 +12,7 @@ mod nan;
 mod number;
 mod rules;
 mod time;
+mod wide_numeric;
 
 use model::{DataType, Value};
 
@@ -97,7 +98,7 @@ pub const fn pg_type_name(data_type: DataType) -> &'static str {
         DataType::Char(_) => "character",
         DataType::Json => "json",
         DataType::Jsonb => "jsonb",
-        DataType::Decimal(..) => "numeric",
+        DataType::Decimal(..) | DataType::WideNumeric => "numeric",
         DataType::Text => "text",
         DataType::Date => "date",
     }

@@ -330,7 +330,7 @@ struct ArrayReader<'a> {
 
 impl ArrayReader<'_> {
     fn skip_space(&mut self) {
-        self.rest = self.rest.trim_start();
+        self.rest = self.rest.trim_ascii_start();
     }
 
     fn eat(&mut self, character: char) -> bool {

@@ -91,6 +91,11 @@ impl Coercer<'_> {
         match operand {
             Expr::Literal(ScalarValue::Utf8(Some(text)), None) => lit(text.trim_end_matches(' ')),
             Expr::Placeholder(_) if self.arrow_type(&operand).is_some_and(|of| of.is_string()) => unpad(operand),
+            _ if self.context.postgres_values
+                && self.expr_type(&operand).is_some_and(|of| of.pg == PgType::VARCHAR) =>
+            {
+                unpad(operand)
+            }
             other => self.without_padding(other),
         }
     }

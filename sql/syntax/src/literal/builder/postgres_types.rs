@@ -1,4 +1,5 @@
-//! Converts literals to PostgreSQL's timestamps, `time`, `interval`, `uuid` and arrays, which only plain tables have.
+//! Converts literals to PostgreSQL's timestamps, `time`, `interval`, `uuid`, wide numerics and arrays, which only plain
+//! tables have.
 
 use datafusion_common::ScalarValue;
 use model::types::interval;
@@ -6,7 +7,7 @@ use model::{DataType, Result, Value, error, fail};
 
 use super::ColumnBuilder;
 use crate::literal::time::{TimestampConverter, round_nanos};
-use crate::literal::{Literal, LiteralContext, array, value_excerpt};
+use crate::literal::{Literal, LiteralContext, array, value_excerpt, wide_numeric};
 use crate::pgtype::PgType;
 use crate::pgvalue::{IntervalQualifier, ValueSettings, decode};
 
@@ -20,6 +21,7 @@ pub(super) const fn includes(data_type: DataType) -> bool {
             | DataType::TimestampTz(_)
             | DataType::LocalTimestamp(_)
             | DataType::Array(_)
+            | DataType::WideNumeric
     )
 }
 
@@ -42,7 +44,12 @@ impl ColumnBuilder {
             (DataType::Interval(..), Literal::Text(text)) => {
                 interval::pack(self.qualifier().parse(text, context.interval_style)?)
             }
-            (_, Literal::Text(text)) => return self.append_decoded(text.as_bytes(), false),
+            (DataType::WideNumeric, Literal::Value(value)) if let Some(text) = format_number(value) => {
+                return self.append_decoded(text.as_bytes(), false);
+            }
+            (_, Literal::Text(text)) | (DataType::WideNumeric, Literal::Number(text)) => {
+                return self.append_decoded(text.as_bytes(), false);
+            }
             (_, Literal::Binary(bytes)) => return self.append_decoded(bytes, true),
             _ => return Err(self.type_mismatch(literal_type_name(literal))),
         };
@@ -61,6 +68,7 @@ impl ColumnBuilder {
             (ScalarValue::IntervalMonthDayNano(Some(value)), _) => {
                 self.push_integer(interval::pack(self.qualifier().apply(value)?))
             }
+            (value, DataType::WideNumeric) => self.push_bytes(&wide_numeric::encode(&value)?)?,
             (value, data_type) => fail!(InternalError, "cannot store {value:?} in a column of type {data_type}"),
         }
         Ok(())
@@ -86,6 +94,15 @@ impl ColumnBuilder {
         let DataType::Interval(fields, digits) = self.data_type else { return IntervalQualifier::NONE };
         IntervalQualifier::new(fields.name().unwrap_or("SECOND"), Some(digits.unwrap_or(6).into()))
             .unwrap_or(IntervalQualifier::NONE)
+    }
+}
+
+fn format_number(value: &Value) -> Option<String> {
+    match value {
+        Value::Int(number) => Some(number.to_string()),
+        Value::UInt(number) => Some(number.to_string()),
+        Value::Float(number) => Some(number.to_string()),
+        _ => None,
     }
 }
 
