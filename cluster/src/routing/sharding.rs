@@ -281,7 +281,8 @@ impl ShardRouter<'_> {
         if ordinals.len() != keys.len() {
             return Err(model::Error::internal("a delete does not specify a table for every row"));
         }
-        let mut cut: BTreeMap<VgroupId, (Vec<Sid>, Vec<i64>, Vec<SecondKey>)> = BTreeMap::new();
+        type DeletedRows = (Vec<Sid>, Vec<i64>, Vec<SecondKey>);
+        let mut cut: BTreeMap<VgroupId, DeletedRows> = BTreeMap::new();
         let mut second_keys = second_keys.into_iter();
         let vgroups: Vec<VgroupId> = names.iter().map(|name| self.vgroup_of(name)).collect();
         for (ordinal, key) in ordinals.iter().zip(keys) {

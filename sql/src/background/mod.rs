@@ -1,5 +1,6 @@
 //! The SQL work that a dnode does without a client: running streams and validating constraints.
 
+mod policies;
 mod recompute;
 mod regions;
 mod row_windows;

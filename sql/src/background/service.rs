@@ -43,13 +43,22 @@ pub struct StreamHealth {
 /// Runs this dnode's streams until the future is dropped. `report` receives their health periodically.
 pub async fn run_streams(engine: Arc<Engine>, report: impl Fn(StreamHealth)) {
     let pool = Arc::new(RunnerPool { engine, rounds: Semaphore::new(ROUNDS_MAX), results: 0.into() });
+    let policies = super::policies::PolicyScheduler::default();
     let monitor = async {
         loop {
-            report(check_health(&pool).await);
+            let mut health = check_health(&pool).await;
+            health.problems.extend(policies.list_problems());
+            report(health);
             tokio::time::sleep(HEALTH_INTERVAL).await;
         }
     };
-    futures::future::join3(supervise_runners(&pool), monitor, clear_corrected_topics(&pool.engine)).await;
+    futures::future::join4(
+        supervise_runners(&pool),
+        monitor,
+        policies.run(&pool.engine),
+        clear_corrected_topics(&pool.engine),
+    )
+    .await;
 }
 
 fn is_responsible(plane: &dyn DataPlane, catalog: &Catalog, stream: &Stream) -> bool {

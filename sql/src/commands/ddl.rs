@@ -196,6 +196,7 @@ async fn create_table_in(
     if skip_if_exists(context, &create.table, create.if_not_exists).await? {
         return Ok(tag.to_owned());
     }
+    check_enum_columns(context, &database, kind, &create.constraints)?;
     send_table_notices(context, kind, &create, database.options.precision);
     for option in &create.ignored {
         context.notice("00000", format!("option {option} is accepted but has no effect"));
@@ -453,6 +454,25 @@ fn check_options(options: &DatabaseOptions) -> Result<()> {
     }
     if options.minrows > options.maxrows {
         fail!(InvalidParameterValue, "MINROWS must not be larger than MAXROWS");
+    }
+    Ok(())
+}
+
+/// Checks that the types that are not built in exist, and that the table can have them.
+fn check_enum_columns(
+    context: &StatementContext,
+    database: &Database,
+    kind: RelationKind,
+    constraints: &[Constraint],
+) -> Result<()> {
+    for constraint in constraints {
+        let syntax::statement::ConstraintKind::EnumType(_, name) = &constraint.kind else { continue };
+        objects::definitions::find_enum(context, database, name)?;
+        if kind != RelationKind::Plain {
+            return Err(error!(FeatureNotSupported, "a time series cannot have an enum")
+                .with_hint("Use VARCHAR.")
+                .at(name.position));
+        }
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ pub(crate) mod rights;
 pub(crate) mod settings;
 pub(crate) mod show;
 pub(crate) mod streams;
+pub(crate) mod timescale;
 
 use model::catalog::CatalogChange;
 use model::plane::Command;
@@ -78,6 +79,7 @@ pub(crate) async fn run_ddl(context: &mut StatementContext, statement: Statement
         Statement::Access(statement) => Box::pin(admin::grants::run(context, *statement)).await,
         Statement::Stream(statement) => Box::pin(streams::run(context, *statement)).await,
         Statement::Object(statement) => Box::pin(objects::run(context, *statement)).await,
+        Statement::Definition(statement) => Box::pin(objects::definitions::run(context, *statement)).await,
         Statement::CreateUser { name, options, if_not_exists } => {
             create_user(context, &name, &options, if_not_exists).await
         }

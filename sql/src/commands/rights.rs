@@ -71,13 +71,13 @@ fn required_right(statement: &Statement) -> Right<'_> {
         | S::Copy(_) | S::Lock(_) | S::Truncate { .. } | S::Access(_)
         | S::CreateTable(_) | S::CreateChildren(_) | S::RestoreTimeSeries(_) | S::CreateTableAs(_)
         | S::AlterTable { .. } | S::DropTable { .. } | S::Index(_) | S::Comment(..) | S::CreateView { .. }
-        | S::Object(_) | S::Stream(_) | S::Consume(_) => Right::PerObject,
+        | S::Object(_) | S::Stream(_) | S::Definition(_) | S::Procedure(_) | S::Consume(_) => Right::PerObject,
         S::Show(
             Show::Databases | Show::UserDatabases | Show::Tables(..) | Show::Stables(..) | Show::Views(..)
             | Show::Cardinality(_)
             | Show::Tags(_) | Show::TableTags(..) | Show::Indexes(_) | Show::CreateTable(_) | Show::CreateView(_)
             | Show::CreateDatabase(_) | Show::Vgroups(_) | Show::Compact(_) | Show::Alive(_) | Show::Variables(..)
-            | Show::VnodesOn(_) | Show::Streams(_) | Show::Thing(_),
+            | Show::VnodesOn(_) | Show::Streams(_) | Show::CreateStream(_) | Show::Thing(_),
         ) => Right::PerObject,
 
         // The statement that these stand for is checked when it runs.

@@ -152,6 +152,9 @@ impl Session {
                 let need = modification_need(modification);
                 return Box::pin(run_modification(context, modification, need, &bound, &prepared.plan)).await;
             }
+            Statement::Procedure(call) => {
+                return Box::pin(crate::commands::timescale::run(context, call, &bound)).await;
+            }
             Statement::Merge(statement) => return merge::run(context, statement, &bound).await,
             Statement::Compound(statement) => return compound::run(self, statement, &bound).await,
             Statement::Consume(consume) => {

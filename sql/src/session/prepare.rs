@@ -196,6 +196,9 @@ impl Session {
             Statement::Subscribe => {
                 Ok((vec![PgType::BYTEA], Some(crate::commands::admin::replication::subscribe_columns())))
             }
+            Statement::Procedure(call) => {
+                Box::pin(crate::commands::timescale::describe(&self.context, call, &given)).await
+            }
             Statement::Consume(consume) => Box::pin(streams::consume::describe(&self.context, consume, given)).await,
             Statement::VerifyReplica(_) => Ok((Vec::new(), Some(crate::commands::admin::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(setting_columns(name)))),

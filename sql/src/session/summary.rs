@@ -330,6 +330,7 @@ impl ObjectNames {
             | Statement::Comment(CommentTarget::Constraint(name, _) | CommentTarget::Index(name), _)
             | Statement::Comment(CommentTarget::Object(_, name), _) => self.add_tables([name]),
             Statement::Stream(statement) => self.add_tables(statement.names()),
+            Statement::Definition(statement) => self.add_tables(statement.names.iter().map(|(name, _)| name)),
             Statement::Consume(consume) => self.add_tables([&consume.topic]),
             Statement::Object(statement) => match &**statement {
                 ObjectStatement::CreateSchema { name, owner, .. } => {

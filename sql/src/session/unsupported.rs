@@ -4,7 +4,7 @@ use model::{Error, error};
 
 /// Hints that suggest an alternative to an unsupported statement. A hint is used if the statement's error message
 /// contains one of the keywords paired with it.
-const ALTERNATIVES: [(&[&str], &str); 8] = [
+const ALTERNATIVES: [(&[&str], &str); 9] = [
     (&["DROP OWNED"], "Use REASSIGN OWNED. DROP USER removes the user's grants."),
     (&["ALTER DNODE", "ALTER ALL", "ALTER CLUSTER"], "Change the configuration and restart the dnodes one by one."),
     (&["ALTER LOCAL"], "SET changes a setting of the session; SHOW ALL lists them."),
@@ -15,7 +15,8 @@ const ALTERNATIVES: [(&[&str], &str); 8] = [
     (&["ASSIGN LEADER"], "To resume a vgroup on its surviving replica, use RESTORE VGROUP … ACCEPT DATA LOSS."),
     (&[" QNODE", " SNODE", " BNODE"], "Every dnode runs queries. To add capacity, use CREATE DNODE."),
     (&[" VTABLE"], "Instead of a virtual table, create a view that combines the tables with FULL JOIN … USING (ts)."),
-    (&[" FUNCTION", " AGGREGATE"], "Put the expression into a view, or compute it in the client."),
+    (&[" TRIGGER", " PROCEDURE", "DO is"], "Run these statements from the client. Streams and topics follow changes."),
+    (&[" AGGREGATE"], "Put the expression into a view, or compute it in the client."),
 ];
 
 /// Returns error 0A000 with the message `reason`, and a hint if there is an alternative.

@@ -24,6 +24,17 @@ impl StatementContext {
         let mut context = self.committed_context();
         context.overlay = self.transaction.overlays(self.steps.visible_changes);
         context.changed_rows.clone_from(&self.steps.results);
+        if let Some((user, database)) = self.steps.view_owner.clone() {
+            (context.user, context.database, context.search_path) =
+                (user.clone(), database.clone(), Default::default());
+            // Without the session's settings and sequences, the query cannot act for the user who refreshes it.
+            let own = CatalogContext::new(Arc::clone(&context.catalog), self.shared_plane(), &database, user);
+            context.catalogs = Some(Arc::new(CatalogContext {
+                settings: self.settings.detached_copy(),
+                now_us: context.now_us,
+                ..own
+            }));
+        }
         Arc::new(context)
     }
 
@@ -39,6 +50,7 @@ impl StatementContext {
         context.user = self.current_user();
         context.backend = self.login.backend;
         context.double_division = settings.double_division();
+        context.postgres_values = settings.values().postgres_values;
         context.tdengine_functions = settings.tdengine_functions();
         context.tdengine_results = settings.tdengine_results();
         context.pushdown = settings.pushdown();

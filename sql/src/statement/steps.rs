@@ -11,6 +11,10 @@ use syntax::pgtype::OutputColumn;
 /// The state that the steps of a running statement share.
 #[derive(Default)]
 pub(crate) struct Steps {
+    /// Whether REFRESH is writing a materialized view.
+    pub(crate) is_refreshing: bool,
+    /// The owner and the database of the materialized view whose query is running.
+    pub(crate) view_owner: Option<(String, String)>,
     /// The number of the transaction's changes from before the statement, or `None` if no such statement is running.
     pub(crate) visible_changes: Option<usize>,
     pub(crate) results: Vec<ChangedRowsTable>,

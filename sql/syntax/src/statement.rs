@@ -8,6 +8,7 @@ mod channel;
 mod compound;
 mod copy;
 mod database;
+pub mod definitions;
 mod dump;
 mod explain;
 mod insert;
@@ -28,7 +29,7 @@ pub use channel::ChannelCommand;
 pub use compound::{CommonTable, CompoundStatement, LockTables};
 pub use copy::{CopyInputOptions, CopyStatement, LogVerbosity};
 pub use database::DatabaseOption;
-pub use dump::DumpedTimeSeries;
+pub use dump::{DumpedTimeSeries, HYPERTABLE_CONSTRAINT, decode_hypertable, encode_hypertable};
 pub use explain::ExplainFormat;
 pub use insert::{ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, Using};
 pub use modify::{Merge, MergeAction, MergeClause, Modification, RowAction, TargetTable};
@@ -201,6 +202,10 @@ pub enum Statement {
     },
     /// A statement about schemas or sequences, ALTER VIEW or DROP VIEW.
     Object(Box<ObjectStatement>),
+    /// A statement about a function, type or extension.
+    Definition(Box<definitions::DefinitionStatement>),
+    /// A call of one of TimescaleDB's procedures.
+    Procedure(Box<definitions::ProcedureCall>),
     /// GRANT, REVOKE, OWNER TO and related statements.
     Access(Box<AccessStatement>),
     /// A statement that is recognized but not implemented, such as CREATE TYPE, CREATE INDEX, CREATE EXTENSION,
@@ -629,6 +634,8 @@ pub enum Show {
     Views(Option<String>, Option<String>),
     /// `SHOW db.STREAMS`, with the database's name.
     Streams(String),
+    /// SHOW CREATE STREAM.
+    CreateStream(TableName),
     /// SHOW USER DATABASES, which omits the system databases.
     UserDatabases,
     /// A SHOW statement without arguments, such as SHOW DNODES, MNODES, VNODES, USERS, CLUSTER, QUERIES, CONNECTIONS,

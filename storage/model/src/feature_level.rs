@@ -122,8 +122,10 @@ levels! {
     COMPOSITE_KEYS "0.4.0",
     /// The requests `ScanRequest::Snapshot` and `ScanRequest::AtSnapshot`.
     SNAPSHOTS "0.4.0",
-    /// Streams with state, event and session windows, and more than 16 readers of a table.
+    /// Streams with state, event and session windows.
     ROW_WINDOW_STREAMS "0.4.0",
+    /// Functions, enums, extensions, hypertables, and materialized views of any query.
+    DEFINITIONS "0.4.0",
 }
 
 /// The newest feature level that this version supports.

@@ -1,5 +1,6 @@
 //! The schema of a relation: its kind, its columns and its tags.
 
+pub mod definition;
 pub mod namespace;
 pub mod property;
 pub mod sequence;

@@ -22,7 +22,7 @@ pub use annotations::Annotation;
 /// The most streams that read each other's targets in a row.
 pub const CHAIN_MAX: usize = 8;
 /// The most streams and consumer groups that read one table.
-pub const WATCHERS_PER_TABLE_MAX: usize = 16;
+pub const WATCHERS_PER_TABLE_MAX: usize = 256;
 /// A window becomes final this long before its first row expires, because the clocks of dnodes differ.
 const EXPIRY_MARGIN_MS: i64 = 10_000;
 

@@ -119,6 +119,7 @@ impl Vnode {
             metrics: write_stats::WriteMetrics::new(options.vgroup),
             options,
             budget_usage: share,
+            snapshots: super::ReadSnapshots::new(env.memtables()),
             series_usage: SeriesUsage::new(env.series(), &state.series),
             env,
             store,
@@ -131,7 +132,7 @@ impl Vnode {
             halted: Mutex::new(None),
             durable: watch::Sender::new(watermark),
             last_cache: last_cache::LastCache::default(),
-            snapshots: super::ReadSnapshots::new(env.memtables()),
+
             weak_self: me.clone(),
         });
         let runs = vnode.remove_orphan_runs(runs, watermark)?;

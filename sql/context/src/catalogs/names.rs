@@ -364,7 +364,9 @@ impl OidNames for CatalogContext {
         }
         match kind {
             PgType::REGCLASS => relation_name_by_oid(self, oid),
-            PgType::REGTYPE => PgType::from_oid(oid).map(|of| format_type(of.oid, Some(-1))),
+            PgType::REGTYPE => PgType::from_oid(oid)
+                .map(|of| format_type(of.oid, Some(-1)))
+                .or_else(|| super::pg::user_objects::format_type(self, oid)),
             PgType::REGPROC => static_rows::function(oid).map(|of| of.name.to_owned()),
             PgType::REGNAMESPACE => schema_name(self, oid).map(quote_ident),
             _ => None,
@@ -377,7 +379,10 @@ impl OidNames for CatalogContext {
             PgType::REGCLASS => {
                 (resolve_relation_oid(self, name), error!(UndefinedTable, "relation \"{name}\" does not exist"))
             }
-            PgType::REGTYPE => (type_oid(name), error!(UndefinedObject, "type \"{name}\" does not exist")),
+            PgType::REGTYPE => (
+                super::pg::user_objects::find_type(self, name),
+                error!(UndefinedObject, "type \"{name}\" does not exist"),
+            ),
             PgType::REGNAMESPACE => {
                 let found = parse_ident(name).and_then(|parts| schema_oid(self, &parts.join(".")));
                 (found, error!(InvalidSchemaName, "schema \"{name}\" does not exist"))
@@ -387,7 +392,10 @@ impl OidNames for CatalogContext {
                 let bare = name.strip_prefix("pg_catalog.").unwrap_or(name);
                 let bare = bare.split_once('(').map_or(bare, |(bare, _)| bare.trim_end());
                 let absent = error!(UndefinedFunction, "function \"{name}\" does not exist");
-                (static_rows::function_oid(bare), absent)
+                let find_own = || {
+                    Some(self.current_database()?.find_functions(&self.search_path, &parse_ident(bare)?).first()?.suid)
+                };
+                (static_rows::function_oid(bare).or_else(|| find_own().map(relation_oid)), absent)
             }
         };
         found.ok_or(absent)

@@ -212,6 +212,16 @@ impl DatabaseObjects {
         if self.is_dump && table.is_time_series() {
             self.add_constraint(table, Member::TimeSeries, ConstraintKind::TimeSeries);
         }
+        if self.is_dump
+            && let Some(expression) = syntax::statement::encode_hypertable(table)
+        {
+            let name = syntax::statement::HYPERTABLE_CONSTRAINT.to_owned();
+            self.add_constraint(
+                table,
+                Member::TimeSeries,
+                ConstraintKind::Check(Check { id: u32::MAX, name, expression, validated: true, comment: None }),
+            );
+        }
         let defaults = table.columns.iter().filter(|column| column.default.is_some()).map(|column| column.id);
         for column in defaults.chain(table.generated_columns().map(|generated| generated.column)) {
             self.assign_oid(table.suid, Member::Default(column));

@@ -16,6 +16,7 @@ pub mod information_schema;
 pub(crate) mod role_settings;
 pub mod roles;
 pub(crate) mod sequences;
+pub mod user_objects;
 
 use model::catalog::User;
 use model::catalog::attributes::Attribute;
@@ -36,6 +37,9 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "pg_namespace" => classes::add_namespaces(context, rows),
         "pg_database" => databases(context, rows),
         "pg_description" => classes::add_descriptions(context, rows),
+        "pg_proc" | "pg_type" | "pg_enum" | "pg_extension" => user_objects::add_rows(context, rows),
+        "pg_language" => user_objects::add_languages(rows),
+        "pg_available_extensions" => user_objects::add_available_extensions(context, rows),
         "pg_index" => constraints::add_indexes(context, rows),
         "pg_constraint" => constraints::add_constraints(context, rows),
         "pg_rewrite" => dependencies::add_rules(context, rows),

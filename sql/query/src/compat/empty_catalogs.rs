@@ -1,6 +1,6 @@
 //! Simplifies queries over system catalogs that are always empty.
 //!
-//! This server has no triggers, enums, partitions and similar objects. Client tools query for them anyway, and these
+//! This server has no triggers, partitions and similar objects. Client tools query for them anyway, and these
 //! queries need not be planned in full. The result columns keep their types.
 //!
 //! Start reading at [`simplify_if_empty`].
@@ -18,7 +18,7 @@ use syntax::build::{arguments, boolean, call, cast, empty_query, null, number};
 use syntax::visit::{Visit, Visitor};
 
 /// System catalogs that are always empty, because this server has no such objects.
-const EMPTY_CATALOGS: [&str; 13] = [
+const EMPTY_CATALOGS: [&str; 12] = [
     "pg_statistic_ext",
     "pg_publication",
     "pg_publication_rel",
@@ -26,7 +26,6 @@ const EMPTY_CATALOGS: [&str; 13] = [
     "pg_inherits",
     "pg_foreign_data_wrapper",
     "pg_trigger",
-    "pg_enum",
     "pg_range",
     "pg_foreign_table",
     "pg_foreign_server",

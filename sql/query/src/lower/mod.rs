@@ -24,6 +24,7 @@ mod scope;
 mod select;
 pub(crate) mod sets;
 mod subquery_order;
+pub mod user_objects;
 pub mod view_text;
 mod window;
 
@@ -88,7 +89,7 @@ pub fn lower(
 }
 
 /// Names every output column as PostgreSQL does, and then rewrites syntax that DataFusion does not support.
-fn prepare_query(query: &mut Query, context: &PlanContext) -> Result<()> {
+fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Result<()> {
     if context.tdengine_functions {
         dialect::expand_multi_column_calls(query);
     }
@@ -98,6 +99,10 @@ fn prepare_query(query: &mut Query, context: &PlanContext) -> Result<()> {
     }
     if context.tdengine_functions {
         dialect::rewrite(query);
+    }
+    if let Some(database) = context.catalog.database(if scope == SESSION_SCOPE { &context.database } else { scope }) {
+        let path = if scope == SESSION_SCOPE { &context.search_path } else { &context.search_path.for_views() };
+        user_objects::expand(query, database, path)?;
     }
     calls::lower_unit_arguments(query)?;
     crate::compat::rewrite(query)
@@ -215,7 +220,7 @@ impl<'a> Lowering<'a> {
     fn lower_statement(&mut self, query: &Query) -> Result<Query> {
         let mut query = query.clone();
         schemas::shorten_references(&mut query, SESSION_SCOPE, self.names, self.context)?;
-        prepare_query(&mut query, self.context)?;
+        prepare_query(&mut query, SESSION_SCOPE, self.context)?;
         self.lower_query(&mut query, &Env { name_scope: SESSION_SCOPE.to_owned(), ctes: Vec::new() })?;
         Ok(query)
     }
@@ -352,7 +357,7 @@ impl<'a> Lowering<'a> {
         self.view_owners.push(owner.to_owned());
         let mut query = query.clone();
         schemas::shorten_references(&mut query, database, self.names, self.context)?;
-        prepare_query(&mut query, self.context)?;
+        prepare_query(&mut query, database, self.context)?;
         let outs = self.lower_derived_table(&mut query, &Env { name_scope: database.to_owned(), ctes: Vec::new() });
         self.view_owners.pop();
         Ok((query, outs?))

@@ -57,10 +57,10 @@ impl PlanDependencies {
             return true;
         }
         let [(tables, views), newer] = [before, after].map(|database| {
-            let tables = database
-                .relations
-                .values()
-                .filter(|own| self.names.contains(if own.is_schema() { own.schema_name() } else { own.local_name() }));
+            let tables = database.relations.values().filter(|own| {
+                own.definition().is_some()
+                    || self.names.contains(if own.is_schema() { own.schema_name() } else { own.local_name() })
+            });
             let views = database.views.values().filter(|own| self.names.contains(split_name(&own.name).1));
             (tables.collect::<Vec<_>>(), views.collect::<Vec<_>>())
         });

@@ -82,6 +82,10 @@ use views::ViewColumnCache;
 /// The maximum number of times that a query is restarted because a vgroup was split just as it started to read.
 const SPLIT_RETRIES_MAX: usize = 8;
 
+/// The errors that a GRANT, CREATE FUNCTION or CREATE TYPE through another dnode may just have made obsolete.
+const STALE_CATALOG_STATES: [model::SqlState; 3] =
+    [model::SqlState::InsufficientPrivilege, model::SqlState::UndefinedFunction, model::SqlState::UndefinedObject];
+
 /// The maximum number of parameters in a statement, which is the most that the wire protocol can represent.
 pub const PARAMETERS_MAX: usize = 65_535;
 
@@ -144,6 +148,20 @@ impl Planner {
         &self.layouts
     }
 
+    /// Returns whether a function with this name is built in, or the name is reserved for one.
+    #[must_use]
+    pub fn has_function(&self, name: &str) -> bool {
+        let known = self.states.registry();
+        known.scalar_functions().contains_key(name)
+            || known.aggregate_functions().contains_key(name)
+            || known.window_functions().contains_key(name)
+            || sql_context::catalogs::static_rows::function_oid(name).is_some()
+            || syntax::functions::Function::lookup(name).is_some()
+            || sql_context::catalogs::names::is_reserved(name)
+            || name.starts_with("__")
+            || name.starts_with("pg_")
+    }
+
     /// Returns the memory pools of queries and of statements in progress.
     #[must_use]
     pub fn memory(&self) -> &SqlMemory {
@@ -178,10 +196,10 @@ impl Planner {
             let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
             names.views = self.view_columns(&names, &context).await;
             let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types, values).await {
-                Err(error) if error.state() == model::SqlState::InsufficientPrivilege && may_refresh => error,
+                Err(error) if may_refresh && STALE_CATALOG_STATES.contains(&error.state()) => error,
                 outcome => return outcome,
             };
-            // The privilege may just have been granted through another dnode.
+
             let newest = context.catalog_plane(self.plane.as_ref()).refresh().await.ok();
             let newer = newest.filter(|newest| newest.index > context.catalog.index).ok_or(refusal)?;
             (Arc::make_mut(&mut context).catalog, may_refresh) = (newer, false);
@@ -567,6 +585,7 @@ fn register_functions(state: &mut datafusion::execution::context::SessionState) 
         .into_iter()
         .chain(sql_functions::timeseries::scalar_functions())
         .chain(sql_functions::row_key::functions())
+        .chain(sql_functions::pg::casts::enums::functions())
     {
         state.register_udf(Arc::new(function))?;
     }

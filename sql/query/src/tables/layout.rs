@@ -11,6 +11,7 @@ use model::scan::Output;
 use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Precision, Suid};
 use parking_lot::RwLock;
+use sql_functions::pg::casts::enums;
 
 use super::system::table_oid;
 use syntax::pgtype::{PG_OID, PG_TYPMOD, PgType};
@@ -38,7 +39,11 @@ impl TableLayout {
         for column in &relation.columns {
             // A query that runs during ALTER TABLE may meet rows that were written under the next definition.
             let nullable = column.id != ColumnId::KEY && (column.nullable || !relation.properties.is_empty());
-            fields.push(build_field(column, precision, oid, fields.len() + 1, nullable));
+            let mut field = build_field(column, precision, oid, fields.len() + 1, nullable);
+            field
+                .metadata_mut()
+                .extend(relation.enum_of(column.id).map(|own| (enums::PG_ENUM.to_owned(), enums::encode(own))));
+            fields.push(field);
             outputs.push(Output::Column(column.id));
         }
         for tag in &relation.tags {

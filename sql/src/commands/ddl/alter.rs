@@ -45,6 +45,11 @@ pub(crate) async fn alter_table(
     if let TableOrView::Table(Table::Relation(relation)) = &found.object
         && (relation.is_time_series() || !stable)
     {
+        for change in &changes {
+            if let AlterTable::AddColumn { constraints, .. } = change {
+                super::check_enum_columns(context, &found.database, relation.kind, constraints)?;
+            }
+        }
         let has_effect = changes.iter().any(|change| !matches!(change, AlterTable::Ignored(_)));
         if (has_effect && check_editable(context, &found.database, relation).is_ok())
             || changes.iter().any(|change| needs_editor(relation, change))

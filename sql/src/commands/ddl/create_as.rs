@@ -10,6 +10,9 @@ use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::types::{ElementType, IntervalFields};
 use model::{ColumnId, DataType, Result, error};
+use sql_functions::pg::casts::type_label::TypeLabel;
+use sql_query::tables::context::ReadAccess;
+use syntax::statement::{Constraint, ConstraintKind};
 
 use super::column_types::{relation_kind, resolve_column_types};
 use super::{create_table, create_table_in, skip_if_exists};
@@ -38,7 +41,9 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         return Ok(done);
     }
 
-    let planned = context.plan(&query, &[]).await?;
+    // Only a materialized view comes with constraints. Its sources need not be populated yet.
+    let access = if create.constraints.is_empty() { ReadAccess::Checked } else { ReadAccess::Deferred };
+    let planned = context.planner.plan_query(&query, context.plan_context().with_read_access(access), &[]).await?;
     let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
     create.columns = fields
         .map(|(field, column)| {
@@ -49,6 +54,15 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         return Err(error!(SyntaxError, "too many column names were specified").at(name.position));
     }
     create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
+    for (field, id) in planned.plan.schema().fields().iter().zip(1..).filter(|(field, _)| field.data_type().is_string())
+    {
+        if let Some(TypeLabel::Enum(enum_type)) = TypeLabel::from_field(field) {
+            create.constraints.push(Constraint::new(ConstraintKind::Property(Box::new(Property::EnumColumn((
+                ColumnId(id),
+                enum_type,
+            ))))));
+        }
+    }
     if empty {
         create_table(context, create).await?;
         return Ok(done);

@@ -21,7 +21,7 @@ use super::row_locker::RowLocker;
 use super::target_query::qualifiers;
 use super::upsert::take_rows;
 use crate::statement::StatementContext;
-use crate::statement::constraints::KeyConstraint;
+use crate::statement::constraints::keys::KeyConstraint;
 use crate::statement::internal_queries::{inline_parameters, to_ticks};
 use crate::statement::row_query::{collect_batch, numbered_items};
 use crate::values::{BoundParameters, Rows};

@@ -12,6 +12,7 @@ use model::schema::property::Property;
 use model::schema::sequence::{Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::schema::{Column, Relation};
 use model::{DatabaseId, Result, Suid, error};
+use sql_context::catalogs::pg::user_objects::{list_mentioned, list_required};
 
 use super::sequences::resolve_options;
 use super::{SchemaObject, check_name_free, edited, put_relations, referenced_sequence, views};
@@ -53,7 +54,9 @@ impl DropSet {
         let own = self.entry(database);
         own.names.insert(object.name().to_owned(), object.kind().noun());
         match object {
-            SchemaObject::Table(record) if record.is_schema() => own.edit.dropped.push(record.suid),
+            SchemaObject::Table(record) if record.is_schema() || record.definition().is_some() => {
+                own.edit.dropped.push(record.suid)
+            }
             SchemaObject::Table(table) => {
                 own.tables.push(Arc::clone(table));
                 own.names
@@ -90,6 +93,7 @@ impl DropSet {
     ) -> Result<()> {
         for own in self.0.values_mut() {
             own.include_tables(context, behavior).await?;
+            own.include_callers(context, behavior)?;
             own.include_views(context, behavior)?;
             own.include_defaults(context, behavior)?;
             if behavior == Some(DropBehavior::Cascade) {
@@ -147,6 +151,41 @@ pub(super) fn drop_views_cascade(
 }
 
 impl DatabaseDrop {
+    /// Adds the views and functions that use a dropped function or enum. A table that uses one prevents the DROP.
+    fn include_callers(&mut self, context: &mut StatementContext, behavior: Option<DropBehavior>) -> Result<()> {
+        let database = &self.database;
+        let mut pending: Vec<_> =
+            database.definitions().filter(|record| self.names.contains_key(&record.name)).collect();
+        while let Some(record) = pending.pop() {
+            let object =
+                format!("{} {}", if record.function().is_some() { "function" } else { "type" }, record.defined_name());
+            let views = database.views.values().filter(|view| list_mentioned(database, &view.query).contains(&record));
+            let mut users: Vec<_> = views.map(|view| (view.suid, &view.name, "view")).collect();
+            for user in database.relations.values().filter(|user| {
+                !self.names.contains_key(&user.name)
+                    && !user.is_hidden()
+                    && list_required(database, user).contains(&record)
+            }) {
+                if user.function().is_none() && user.materialized_query().is_none() {
+                    let error = dependency_error(&object, &format!("table {}", user.name));
+                    return Err(error.with_hint("Drop or change the column, constraint or stream first."));
+                }
+                users.push((user.suid, &user.name, user.function().map_or("view", |_| "function")));
+                pending.push(user);
+            }
+            for (suid, name, noun) in users {
+                if self.names.insert(name.clone(), noun).is_none() {
+                    context.notice(
+                        "00000",
+                        check_cascade(&object, &format!("{noun} {name}"), behavior == Some(DropBehavior::Cascade))?,
+                    );
+                    self.edit.dropped.push(suid);
+                }
+            }
+        }
+        Ok(())
+    }
+
     async fn include_tables(&mut self, context: &mut StatementContext, behavior: Option<DropBehavior>) -> Result<()> {
         for planned in plan_drops(context, &self.tables, behavior == Some(DropBehavior::Cascade)).await?.into_values() {
             self.edit.dropped.extend(planned.dropped);
@@ -163,8 +202,10 @@ impl DatabaseDrop {
         let mut newly_dropped = self.names.clone();
         while !newly_dropped.is_empty() {
             let mut cascaded = BTreeMap::new();
-            for view in self.database.views.values().filter(|view| !self.names.contains_key(&view.name)) {
-                let Some(name) = find_source(&self.database, view, &newly_dropped) else { continue };
+            let views =
+                self.database.views.values().cloned().chain(self.database.tables().filter_map(|table| table.as_view()));
+            for view in views.filter(|view| !self.names.contains_key(&view.name)) {
+                let Some(name) = find_source(&self.database, &view, &newly_dropped) else { continue };
                 let (source, dependent) = (format!("{} {name}", newly_dropped[&name]), format!("view {}", view.name));
                 match behavior {
                     Some(behavior) => {

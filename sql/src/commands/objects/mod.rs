@@ -4,7 +4,9 @@
 //! [`run`].
 
 pub(crate) mod columns;
+pub(crate) mod definitions;
 pub(crate) mod dependents;
+pub(crate) mod materialized;
 mod schemas;
 pub(crate) mod sequences;
 pub(crate) mod temporary;
@@ -65,7 +67,7 @@ impl SchemaObject {
         }
     }
 
-    async fn authorize(&self, context: &StatementContext, need: Need, database: &Database) -> Result<()> {
+    pub(crate) async fn authorize(&self, context: &StatementContext, need: Need, database: &Database) -> Result<()> {
         context.authorizer().require(need, database, self.access_object(), self.name()).await?;
         // A materialized view can be renamed like any other.
         if need == Need::Alter && context.plane().catalog().level >= feature_level::STREAM_STATE {
@@ -137,6 +139,11 @@ async fn find_target(
 ) -> Result<Option<(Arc<Database>, SchemaObject)>> {
     let noun = kind.noun();
     match find(context, name).await? {
+        Some((database, SchemaObject::Table(table)))
+            if kind == ObjectKind::View && table.materialized_query().is_some() =>
+        {
+            Ok(Some((database, SchemaObject::Table(table))))
+        }
         Some((_, object)) if ![ObjectKind::Table, object.kind()].contains(&kind) => {
             fail!(WrongObjectType, "\"{}\" is not a {noun}", name.name)
         }
@@ -387,7 +394,7 @@ fn rename_relation(edit: &mut RelationEdit, relation: &Relation, name: String) {
     edit.relations.push(Relation { name, ..editable });
 }
 
-async fn apply_edit(context: &mut StatementContext, database: &Database, edit: RelationEdit) -> Result<()> {
+pub(crate) async fn apply_edit(context: &mut StatementContext, database: &Database, edit: RelationEdit) -> Result<()> {
     check_supported(context, database)?;
     edit.relations
         .iter()
@@ -429,6 +436,10 @@ pub(super) async fn put_relations(
 ) -> Result<CatalogOutcome> {
     if let Some(current) = context.plane().catalog().database_by_id(database) {
         dependents::update_sequences(current, &mut edit)?;
+        edit.relations
+            .iter_mut()
+            .flat_map(Relation::sql_texts_mut)
+            .for_each(|text| definitions::bind_names(context, current, text));
     }
     if !context.defers_ddl() || !context.has_properties(database) {
         return context.create_objects(CatalogChange::PutRelations { database, edit }).await;

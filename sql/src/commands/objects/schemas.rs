@@ -110,7 +110,9 @@ pub(super) async fn alter(context: &mut StatementContext, name: &str, action: Ob
 pub(super) fn members(database: &Database, schema: &str) -> Vec<SchemaObject> {
     let relations = database.relations_in(schema).map(|relation| &relation.name);
     let names = relations.chain(database.views_in(schema).map(|view| &view.name));
-    names.filter_map(|stored| SchemaObject::find(database, stored)).collect()
+    let records =
+        database.definitions().filter(|record| record.schema_name() == schema).cloned().map(SchemaObject::Table);
+    names.filter_map(|stored| SchemaObject::find(database, stored)).chain(records).collect()
 }
 
 pub(super) async fn drop(

@@ -80,9 +80,9 @@ async fn plan_definition(context: &StatementContext, query: &str) -> Result<Plan
 }
 
 /// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.
-fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> Result<(String, bool)> {
+pub(super) fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> Result<(String, bool)> {
     let (catalog, path, mut reads_temporary) = (context.plane().catalog(), context.search_path(), false);
-    let bound = syntax::parser::qualify_tables(query, |parts| {
+    let mut bound = syntax::parser::qualify_tables(query, |parts| {
         let schema = match lookup_in_catalog(&catalog, &database.name, parts, &path).ok()? {
             CatalogMatch::Table(table) => table.location().1,
             CatalogMatch::View(_, view) => split_name(&view.name).0.to_owned(),
@@ -92,6 +92,7 @@ fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> 
         let depends_on_session = parts.len() == 1 || parts[0] == TEMPORARY_ALIAS;
         (depends_on_session && schema != PUBLIC && schema != "pg_catalog").then(|| vec![schema])
     })?;
+    super::definitions::bind_names(context, database, &mut bound);
     Ok((bound, reads_temporary))
 }
 

@@ -117,6 +117,11 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
     let mut definition = StreamDefinition::clone(&stream.definition);
     match action {
         StreamAction::Drop(behavior) => return drop(context, stream, *behavior).await,
+        StreamAction::Empty => fail!(FeatureNotSupported, "REFRESH … WITH NO DATA is not supported for a stream"),
+        StreamAction::IgnoreOptions => {
+            context.notice("00000", "these options have no effect".to_owned());
+            return Ok(());
+        }
         StreamAction::Refresh => return refresh(&plane, stream).await,
         StreamAction::Recalculate(bounds) => {
             let min = evaluate_time(context, bounds[0].as_ref(), precision).await?.unwrap_or(i64::MIN);
@@ -197,7 +202,7 @@ pub(super) async fn drop(
 
 /// Waits until the due windows of a stream include all earlier writes, also those that pass through other running
 /// streams.
-pub(super) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<()> {
+pub(crate) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<()> {
     let catalog = plane.catalog();
     let is_running = |stream: &Stream| {
         !stream.definition.is_paused

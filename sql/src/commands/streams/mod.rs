@@ -8,6 +8,7 @@ mod adoption;
 mod alter;
 pub(crate) mod bad_rows;
 pub(crate) mod border;
+mod buckets;
 pub(crate) mod consume;
 pub(crate) mod control;
 mod create;
@@ -19,6 +20,7 @@ pub(crate) mod source;
 mod taken_rows;
 mod target;
 pub(crate) mod topics;
+mod views;
 pub(crate) mod zone_rules;
 
 use datafusion::common::ScalarValue;
@@ -38,9 +40,9 @@ pub(crate) async fn run(context: &mut StatementContext, statement: StreamStateme
     let tag = statement.command_tag();
     context.plane().refresh().await?;
     match statement {
-        StreamStatement::Create(definition) => Box::pin(create::run(context, *definition)).await?,
+        StreamStatement::Create(definition) => Box::pin(views::create(context, *definition)).await?,
         StreamStatement::Control { kind, names, if_exists, action } => {
-            Box::pin(control::run(context, kind, &names, if_exists, &action)).await?;
+            Box::pin(views::control(context, kind, names, if_exists, &action)).await?;
         }
         StreamStatement::CreateTopic { name, if_not_exists, query } => {
             Box::pin(topics::create(context, &name, if_not_exists, &query)).await?;
@@ -97,7 +99,7 @@ async fn choose_by_database<T>(
 }
 
 /// Evaluates an expression that reads no table.
-async fn evaluate(context: &StatementContext, expr: Expr) -> Result<ScalarValue> {
+pub(crate) async fn evaluate(context: &StatementContext, expr: Expr) -> Result<ScalarValue> {
     let query = build::query(ast::Select { projection: numbered_items(vec![expr]), ..build::empty_select() });
     let row = collect_batch(Box::pin(context.run_client_query(&query, Vec::new(), &[])).await?, None).await?;
     if row.num_rows() != 1 {

@@ -45,6 +45,7 @@ pub(crate) async fn evaluate_for_rows(
     }
     let mut planning = context.committed_context();
     (planning.double_division, planning.tdengine_functions, planning.tdengine_results) = (false, false, false);
+    planning.postgres_values = false;
     let query = RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?;
     let planned = Box::pin(query.plan_values(context, expressions, None, Arc::new(planning), &[])).await?;
     Ok(collect_batch(context.run_planned(&planned, Vec::new()).await?, None).await?.columns().to_vec())
@@ -94,6 +95,9 @@ pub(crate) async fn check_rows(
         if !column.nullable && values.null_count() > 0 && updated.is_none_or(|ids| ids.contains(&column.id)) {
             return Err(not_null_violation(&column.name, &table.relation.name));
         }
+    }
+    for (column, enum_type) in table.relation.enum_columns() {
+        sql_functions::pg::casts::enums::find_positions(enum_type, rows.column(table.position(*column)?))?;
     }
     let mut checks: Vec<_> = table.relation.checks().filter(|_| rows.num_rows() > 0).collect();
     checks.sort_by_key(|check| &check.name);

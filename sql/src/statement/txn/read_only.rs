@@ -97,6 +97,8 @@ pub(crate) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::Access(statement) => statement.command_tag(),
         Statement::Stream(statement) => statement.command_tag(),
         Statement::Consume(_) => "CONSUME",
+        Statement::Definition(statement) => statement.command_tag(),
+        Statement::Procedure(call) => call.name,
         Statement::Object(statement) => statement.command_tag(),
         Statement::CreateDnode { .. } => "CREATE DNODE",
         Statement::CreateMnode { .. } => "CREATE MNODE",

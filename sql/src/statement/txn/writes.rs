@@ -50,6 +50,12 @@ impl StatementContext {
                 _ => None,
             };
             check_final_windows(&catalog, change.suid(), keys)?;
+            if let Some((_, table)) = catalog.relation(change.suid())
+                && table.is_materialized_view()
+                && !self.steps.is_refreshing
+            {
+                fail!(WrongObjectType, "cannot change materialized view \"{}\"", table.local_name());
+            }
         }
         if has_results(&catalog, &batch) {
             Box::pin(self.buffer_results(&catalog, batch)).await?;

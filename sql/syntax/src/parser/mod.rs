@@ -19,6 +19,7 @@ mod labels;
 mod lexer;
 mod locking;
 pub mod markers;
+pub mod mentions;
 mod object_names;
 mod preprocess;
 mod requalify;
@@ -113,6 +114,8 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));
     if rows_are_long { stack::with_large_stack(read) } else { read() }
 }
+
+pub use grammar::list_arguments;
 
 /// The name that leads the OF list of a FOR UPDATE clause that was written as FOR NO KEY UPDATE.
 pub const NO_KEY_MARKER: &str = "#no key";

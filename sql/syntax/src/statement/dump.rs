@@ -1,6 +1,8 @@
 //! The form in which a time series travels through pg_dump.
 
 use model::Precision;
+use model::schema::Relation;
+use model::schema::property::Property;
 
 use super::TableName;
 
@@ -24,4 +26,25 @@ impl DumpedTimeSeries {
     pub fn header(precision: Precision) -> String {
         format!("PRECISION '{}';", precision.name())
     }
+}
+
+/// The name of the CHECK constraint, always true, in which a dump carries a hypertable or continuous aggregate.
+pub const HYPERTABLE_CONSTRAINT: &str = "marigraph_hypertable";
+
+/// Returns the condition of that constraint.
+#[must_use]
+pub fn encode_hypertable(table: &Relation) -> Option<String> {
+    let mut hypertable = table.hypertable()?.clone();
+    // The restored columns are numbered from 1.
+    hypertable.time.0 = 1 + table.columns.iter().position(|column| column.id == hypertable.time)? as u16;
+    let json = serde_json::to_string(&(hypertable, table.materialized_query())).ok()?;
+    Some(format!("'{}'::text IS NOT NULL", json.replace('\'', "''")))
+}
+
+/// Returns the properties in the condition of that constraint.
+#[must_use]
+pub fn decode_hypertable(condition: &str) -> Option<Vec<Property>> {
+    let json = condition.split_once('\'')?.1.rsplit_once('\'')?.0.replace("''", "'");
+    let (hypertable, query): (_, Option<_>) = serde_json::from_str(&json).ok()?;
+    Some([Property::Hypertable(hypertable)].into_iter().chain(query.map(Property::Materialized)).collect())
 }

@@ -36,6 +36,8 @@ pub struct CreateStream {
     pub tags: Vec<(String, DataType)>,
     /// The prefix and suffix that SUBTABLE puts around `tbname`.
     pub affixes: Option<(String, String)>,
+    /// The column between those texts, or `None` if SUBTABLE uses the alias of the first grouping key.
+    pub naming_key: Option<String>,
     /// The trigger, unless it is the default.
     pub trigger: Option<Trigger>,
     /// WATERMARK.
@@ -63,6 +65,10 @@ pub enum StreamAction {
     Resume,
     /// Waits until the results include all earlier writes.
     Refresh,
+    /// REFRESH … WITH NO DATA.
+    Empty,
+    /// SET with options that have no effect.
+    IgnoreOptions,
     /// Computes the windows between two optional times again.
     Recalculate(Box<[Option<Expr>; 2]>),
     /// ALTER … SET (since = …), and whether it has FORCE.
@@ -125,7 +131,8 @@ impl StreamStatement {
                 (StreamAction::Pause, _) => "PAUSE STREAM",
                 (StreamAction::Resume, _) => "RESUME STREAM",
                 (StreamAction::Recalculate(_), _) => "RECALCULATE STREAM",
-                (StreamAction::Refresh, StreamKind::View) => "REFRESH MATERIALIZED VIEW",
+                (StreamAction::IgnoreOptions, _) => "ALTER MATERIALIZED VIEW",
+                (StreamAction::Empty, _) | (StreamAction::Refresh, StreamKind::View) => "REFRESH MATERIALIZED VIEW",
                 (StreamAction::Refresh, _) => "REFRESH STREAM",
                 (
                     StreamAction::SetSince(..) | StreamAction::Rename(_) | StreamAction::SetSource(_),
@@ -181,6 +188,10 @@ pub struct Consume {
     pub after: TextArgument,
     /// Whether a new group receives the stored rows too.
     pub is_from_earliest: bool,
+    /// The time from which a new group receives the stored rows.
+    pub from: Option<String>,
+    /// The approximate size of a batch, before the topic's WHERE.
+    pub rows: u64,
     /// The maximum time to wait for rows.
     pub wait_ms: i64,
     /// The timeout for the consumer to confirm the batch.

@@ -66,6 +66,8 @@ pub enum AlterTable {
 pub enum AlterColumn {
     /// TYPE, with the expression after USING.
     Type(DataType, Option<String>),
+    /// TYPE with the name of an enum, and the expression of USING.
+    EnumType(TableName, Option<String>),
     /// SET DEFAULT, or DROP DEFAULT for `None`.
     Default(Option<String>),
     /// DROP NOT NULL for true, and SET NOT NULL for false.
@@ -104,6 +106,12 @@ pub struct Constraint {
 }
 
 impl Constraint {
+    /// Returns an unnamed constraint without options.
+    #[must_use]
+    pub const fn new(kind: ConstraintKind) -> Self {
+        Self { name: None, kind, deferral: Deferral::NotDeferrable, validated: true, is_composite: false }
+    }
+
     /// Returns whether this is a primary key that cannot be deferred, the only constraint that needs no properties.
     #[must_use]
     pub fn is_simple_primary_key(&self) -> bool {
@@ -136,6 +144,10 @@ pub enum ConstraintKind {
     ForeignKey(Reference),
     /// GENERATED ALWAYS AS, with the column and its expression.
     Generated(String, String),
+    /// The column has a type that is not built in, and so must be an enum.
+    EnumType(String, TableName),
+    /// A property of a materialized view or hypertable, which has no syntax of its own.
+    Property(Box<model::schema::property::Property>),
 }
 
 /// The columns, the referenced table and the actions of a foreign key.

@@ -64,6 +64,8 @@ sql_states! {
     StringDataRightTruncation = "22001", Never;
     /// A string function was given an invalid length or position.
     SubstringError = "22011", Never;
+    /// An index is outside a value.
+    ArraySubscriptError = "2202E", Never;
     /// A SIMILAR TO pattern has an escaped double quote in an invalid position.
     InvalidUseOfEscapeCharacter = "2200C", Never;
     /// A sequence has reached its last value.
@@ -122,6 +124,8 @@ sql_states! {
     ReadOnlySqlTransaction = "25006", Never;
     /// A client was idle inside a transaction for too long.
     IdleInTransactionSessionTimeout = "25P03", Never;
+    /// A transaction lasted longer than `transaction_timeout`.
+    TransactionTimeout = "25P04", Never;
     /// There is no transaction in progress.
     NoActiveSqlTransaction = "25P01", Never;
     /// The current transaction is aborted, and only ROLLBACK is accepted.
@@ -165,6 +169,10 @@ sql_states! {
     UndefinedObject = "42704", Never;
     /// A named object other than a table or database already exists.
     DuplicateObject = "42710", Never;
+    /// A function of that name and those parameters exists.
+    DuplicateFunction = "42723", Never;
+    /// The body or the parameters of a function are not valid.
+    InvalidFunctionDefinition = "42P13", Never;
     /// A table alias in FROM, or a CTE name, is specified more than once.
     DuplicateAlias = "42712", Never;
     /// More than one function or operator matches the argument types.

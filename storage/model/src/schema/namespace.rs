@@ -58,7 +58,7 @@ impl Relation {
     /// Returns whether this is a table, rather than the record of a schema or sequence.
     #[must_use]
     pub fn is_table(&self) -> bool {
-        !self.is_schema() && !self.is_sequence() && self.topic().is_none()
+        !self.is_schema() && !self.is_sequence() && self.topic().is_none() && self.definition().is_none()
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::definition::{Definition, EnumType, Hypertable, MaterializedQuery};
 use crate::catalog::Database;
 use crate::feature_level;
 use crate::hash::{HOME_PREFIX, table_hash};
@@ -45,6 +46,14 @@ pub enum Property {
     FinalBefore(i64),
     /// A consumer group of this topic.
     Group(crate::stream::ConsumerGroup),
+    /// The relation is the record of a function, enum or extension.
+    Definition(Definition),
+    /// A text column that holds the labels of an enum. ALTER TYPE updates this copy of the type.
+    EnumColumn((ColumnId, Arc<EnumType>)),
+    /// The table holds the rows of a materialized view.
+    Materialized(MaterializedQuery),
+    /// The table is a hypertable or a continuous aggregate.
+    Hypertable(Hypertable),
 }
 
 impl Property {
@@ -55,6 +64,9 @@ impl Property {
             Self::Schema | Self::Sequence(_) => feature_level::SCHEMAS,
             Self::Stream(_) | Self::Topic(_) => feature_level::STREAMS,
             Self::FinalBefore(_) | Self::Group(_) => feature_level::STREAM_STATE,
+            Self::Definition(_) | Self::EnumColumn(_) | Self::Materialized(_) | Self::Hypertable(_) => {
+                feature_level::DEFINITIONS
+            }
             _ => feature_level::TABLE_PROPERTIES,
         }
     }
@@ -73,6 +85,8 @@ impl Property {
             Self::Generated(generated) => vec![&mut generated.column],
             Self::HiddenColumn(column) => vec![&mut column.id],
             Self::Sequence(sequence) => vec![&mut sequence.column],
+            Self::EnumColumn((column, _)) | Self::Hypertable(Hypertable { time: column, .. }) => vec![column],
+            Self::Definition(_) | Self::Materialized(_) => Vec::new(),
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
             Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
         }
@@ -261,6 +275,8 @@ macro_rules! properties {
         $relation.properties.iter().filter_map(|of| if let Property::$variant(it) = of { Some(it) } else { None })
     };
 }
+
+pub(super) use properties;
 
 impl Relation {
     /// Returns the name under which a vgroup stores the rows of a normal or plain table. It never changes.

@@ -30,7 +30,7 @@ pub(crate) struct Plan {
 /// One validated change within a [`Plan`].
 enum Step {
     Create(Series),
-    Rows { suid: Suid, chunk: MemChunk },
+    Rows { suid: Suid, chunk: Box<MemChunk> },
     RowIds { suid: Suid, rows: usize },
     DropTable(u32),
     DropRelation(Suid),
@@ -339,8 +339,10 @@ impl Planner<'_> {
             ordinals => ordinals.iter().map(|ordinal| sids[*ordinal as usize]).collect(),
         };
         self.effect.written += rows as u64;
-        let chunk =
-            Step::Rows { suid: chunk.suid, chunk: MemChunk::new(sids, keys, self.version, chunk.columns.clone()) };
+        let chunk = Step::Rows {
+            suid: chunk.suid,
+            chunk: Box::new(MemChunk::new(sids, keys, self.version, chunk.columns.clone())),
+        };
         self.steps.push(chunk);
         Ok(())
     }
@@ -387,7 +389,7 @@ impl Inner {
             Step::Rows { suid, chunk } => {
                 state.watchers.record_rows(suid, &chunk);
                 let active: &mut Memtable = &mut self.active;
-                active.push(suid, chunk, options.precision);
+                active.push(suid, *chunk, options.precision);
             }
             Step::RowIds { suid, rows } => {
                 if rows > 0 {

@@ -19,6 +19,8 @@ pub(crate) struct Attribute {
     pub(crate) name: String,
     pub(crate) pg_type: PgType,
     pub(crate) typmod: i32,
+    /// The record of the type, if it is an enum.
+    pub(crate) enum_record: Option<std::sync::Arc<Relation>>,
     pub(crate) not_null: bool,
     pub(crate) default: Option<String>,
     /// The expression of a generated column.
@@ -28,15 +30,27 @@ pub(crate) struct Attribute {
 
 impl Attribute {
     fn new(name: &str, (pg_type, typmod): (PgType, i32), not_null: bool) -> Self {
-        Self { name: name.to_owned(), pg_type, typmod, not_null, default: None, generated: None, identity: None }
+        Self {
+            name: name.to_owned(),
+            pg_type,
+            typmod,
+            enum_record: None,
+            not_null,
+            default: None,
+            generated: None,
+            identity: None,
+        }
     }
 
     fn from_column(context: &CatalogContext, table: &Relation, column: &Column) -> Self {
         let bare = Self::new(&column.name, names::column_type(column.data_type), !column.nullable);
         let generated = table.generated_columns().find(|generated| generated.column == column.id);
+        let enum_record =
+            table.enum_of(column.id).and_then(|own| context.current_database()?.relations.get_by_series(&own.series));
+        let format = |text: String| if enum_record.is_some() { text } else { format_default(&text, bare.pg_type) };
         Self {
-            default: namespaces::display_default(context, table, column)
-                .map(|text| format_default(&text, bare.pg_type)),
+            enum_record: enum_record.cloned(),
+            default: namespaces::display_default(context, table, column).map(format),
             generated: generated.map(|generated| format_expression(&generated.expression, false)),
             identity: table.sequence_of(column).and_then(|sequence| Some((sequence.identity?, sequence.options))),
             ..bare
@@ -92,12 +106,20 @@ pub(crate) fn add_attributes(context: &CatalogContext, rows: &mut RowsBuilder) {
     let system = system_relations().map(|(relation, _)| (relation.oid, list_system_attributes(relation)));
     for (oid, attributes) in system.chain(objects.classes.iter().map(|of| (of.oid, list_attributes(context, of)))) {
         for (attribute, number) in attributes.into_iter().zip(1..) {
-            let (pg_type, (align, storage)) = (attribute.pg_type, storage_layout(attribute.pg_type));
+            let layout = if attribute.enum_record.is_some() { PgType::OID } else { attribute.pg_type };
+            let (pg_type, (align, storage)) = (layout, storage_layout(layout));
             let identity = attribute.identity.map_or("", |(kind, _)| if kind == Identity::Always { "a" } else { "d" });
             rows.add([
                 ("attrelid", oid.into()),
                 ("attname", attribute.name.into()),
-                ("atttypid", pg_type.oid.into()),
+                (
+                    "atttypid",
+                    attribute
+                        .enum_record
+                        .as_ref()
+                        .map_or(pg_type.oid, |record| names::relation_oid(record.suid))
+                        .into(),
+                ),
                 ("attstattarget", (-1).into()),
                 ("attlen", pg_type.len.into()),
                 ("attnum", number.into()),

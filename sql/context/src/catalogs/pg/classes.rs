@@ -18,7 +18,7 @@ use crate::catalogs::tdengine::grants;
 const PAGE_BYTES: i64 = 8192;
 
 fn class_cells(oid: u32, name: &str, schema: u32, kind: &str, columns: usize) -> Vec<(&'static str, Cell)> {
-    let is_table = kind == "r";
+    let is_table = matches!(kind, "r" | "m");
     vec![
         ("oid", oid.into()),
         ("relname", name.into()),
@@ -45,16 +45,18 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
         let (kind, mut own): (_, Vec<(_, Cell)>) = match &class.kind {
             ClassKind::Table(table) => {
                 let is_referenced = context.current_database().is_some_and(|of| !of.references_to(table).is_empty());
-                let checks = table.checks().count() as i64 + i64::from(objects.is_dump && table.is_time_series());
+                let checks = table.checks().count() as i64
+                    + i64::from(objects.is_dump && (table.is_time_series() || table.hypertable().is_some()));
                 let own = vec![
                     ("relreplident", "d".into()),
                     ("relhasindex", (!listed_indexes(table).is_empty()).into()),
                     ("relchecks", checks.into()),
+                    ("relispopulated", table.materialized_query().is_none_or(|view| view.is_populated).into()),
                     ("relrowsecurity", grants::has_policies(context, table).into()),
                     // psql and pg_dump look for foreign keys only in tables that have triggers.
                     ("relhastriggers", (is_referenced || table.foreign_keys().next().is_some()).into()),
                 ];
-                ("r", own)
+                (if table.is_materialized_view() { "m" } else { "r" }, own)
             }
             ClassKind::View(_) => ("v", vec![("relhasrules", true.into())]),
             ClassKind::Sequence(_) => ("S", Vec::new()),
@@ -109,6 +111,10 @@ pub(crate) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder)
         names::numbered_columns(table).for_each(|(number, of)| add(PG_CLASS, class.oid, number, of.comment.as_ref()));
     }
     objects.constraints.iter().for_each(|constraint| add(PG_CONSTRAINT, constraint.oid, 0, constraint.comment()));
+    for record in context.current_database().into_iter().flat_map(|database| database.definitions()) {
+        let [catalog, oid] = super::user_objects::address(record);
+        add(catalog, oid, 0, record.comment.as_ref());
+    }
     for (_, oid) in names::list_schemas(context) {
         add(PG_NAMESPACE, oid, 0, names::schema_comment(context, oid).as_ref());
     }
@@ -129,7 +135,9 @@ pub(crate) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
     };
     system_relations().filter(|(of, _)| of.kind == "r").for_each(|(of, _)| add(of.schema, of.name, ROOT, false, false));
     for class in &context.database_objects().classes {
-        if let ClassKind::Table(table) = &class.kind {
+        if let ClassKind::Table(table) = &class.kind
+            && !table.is_materialized_view()
+        {
             let owner = ListedAcl::of_class(context, class).owner;
             add(
                 &class.schema,

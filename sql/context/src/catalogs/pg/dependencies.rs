@@ -8,6 +8,7 @@ use model::schema::{Column, Relation, RelationKind};
 use syntax::parser::{map_sequence_names, qualify_tables};
 
 use super::information_schema::{name_cells, table_cells};
+use super::user_objects;
 use crate::catalogs::names::{
     self, PG_ATTRDEF, PG_CLASS, PG_CONSTRAINT, PG_NAMESPACE, PG_REWRITE, column_number, relation_oid,
 };
@@ -17,7 +18,13 @@ use crate::catalogs::{CatalogContext, namespaces};
 
 /// Generates `pg_rewrite`, with the `_RETURN` rule through which a view depends on its tables.
 pub(crate) fn add_rules(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for view in context.current_database().into_iter().flat_map(|database| database.views.values()) {
+    for view in
+        context.current_database().into_iter().flat_map(|database| {
+            database.views.values().cloned().chain(
+                database.tables().filter(|table| table.is_materialized_view()).filter_map(|table| table.as_view()),
+            )
+        })
+    {
         rows.add([
             ("oid", names::index_oid(view.suid).into()),
             ("rulename", "_RETURN".into()),
@@ -60,6 +67,19 @@ fn depend_on_table(
 pub(crate) fn add_dependencies(context: &CatalogContext, rows: &mut RowsBuilder) {
     let objects = context.database_objects();
     objects.classes.iter().for_each(|class| add_class_dependencies(context, &objects, class, rows));
+    if let Some(database) = context.current_database().filter(|database| database.definitions().next().is_some()) {
+        let tables = database
+            .tables()
+            .chain(database.definitions())
+            .map(|user| (user_objects::address(user), user_objects::list_required(database, user)));
+        let views = database
+            .views
+            .values()
+            .map(|view| ([PG_CLASS, relation_oid(view.suid)], user_objects::list_mentioned(database, &view.query)));
+        for (object, records) in tables.chain(views) {
+            records.into_iter().for_each(|record| add_dependency(rows, object, user_objects::address(record), 0, "n"));
+        }
+    }
     for constraint in &objects.constraints {
         let object = [PG_CONSTRAINT, constraint.oid];
         depend_on_table(rows, object, &constraint.table, &constraint.columns(), "a");
@@ -86,6 +106,9 @@ fn add_class_dependencies(context: &CatalogContext, objects: &DatabaseObjects, c
             return depend_on_table(rows, object, table, &index.columns().unwrap_or_default(), "a");
         }
         ClassKind::Table(table) => {
+            if let Some(view) = table.as_view().filter(|_| table.is_materialized_view()) {
+                add_rule_dependencies(context, objects, &view, rows);
+            }
             for column in table.columns.iter().filter(|of| of.default.is_some() && table.identity(of.id).is_none()) {
                 let default = [PG_ATTRDEF, objects.member_oid(table, Member::Default(column.id))];
                 depend_on_table(rows, default, table, &[column.id], "a");
@@ -99,17 +122,7 @@ fn add_class_dependencies(context: &CatalogContext, objects: &DatabaseObjects, c
                 depend_on_table(rows, object, table, &[column.id], if sequence.identity.is_some() { "i" } else { "a" });
             }
         }
-        ClassKind::View(view) => {
-            let rule = [PG_REWRITE, names::index_oid(view.suid)];
-            add_dependency(rows, rule, object, 0, "i");
-            // A view follows names, not objects. From these rows, dbt would conclude that the view is dropped along with
-            // a table that it has renamed and replaced.
-            if objects.is_dump {
-                for source in find_view_sources(context, objects, view) {
-                    add_dependency(rows, rule, [PG_CLASS, source], 0, "n");
-                }
-            }
-        }
+        ClassKind::View(view) => add_rule_dependencies(context, objects, view, rows),
     }
     add_dependency(rows, object, [PG_NAMESPACE, names::schema_oid(context, &class.schema).unwrap_or(0)], 0, "n");
 }
@@ -157,6 +170,18 @@ pub(crate) fn add_view_table_usage(context: &CatalogContext, rows: &mut RowsBuil
             .filter_map(|oid| objects.class(oid).filter(is_listed))
         {
             rows.add(name.iter().cloned().chain(table_cells(context, &source.schema, &source.name)));
+        }
+    }
+}
+
+fn add_rule_dependencies(context: &CatalogContext, objects: &DatabaseObjects, view: &View, rows: &mut RowsBuilder) {
+    let rule = [PG_REWRITE, names::index_oid(view.suid)];
+    add_dependency(rows, rule, [PG_CLASS, relation_oid(view.suid)], 0, "i");
+    // A view follows names, not objects. From these rows, dbt would conclude that the view is dropped along with a table
+    // that it has renamed and replaced.
+    if objects.is_dump {
+        for source in find_view_sources(context, objects, view) {
+            add_dependency(rows, rule, [PG_CLASS, source], 0, "n");
         }
     }
 }

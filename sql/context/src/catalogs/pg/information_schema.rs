@@ -86,6 +86,7 @@ pub(crate) fn yes_or_no(value: bool) -> Cell {
 fn table_type(context: &CatalogContext, class: &Class) -> Option<&'static str> {
     match class.kind {
         ClassKind::Sequence(_) | ClassKind::Index(..) => None,
+        ClassKind::Table(ref table) if table.is_materialized_view() => None,
         _ if context.search_path.is_foreign_temporary(&class.schema) => None,
         _ if !visibility::is_listed(context, &class.object()) => None,
         _ if is_temporary_schema(&class.schema) => Some("LOCAL TEMPORARY"),
@@ -145,7 +146,16 @@ fn add_column(
         ("ordinal_position", number.into()),
         ("column_default", of.default.into()),
         ("is_nullable", yes_or_no(!of.not_null)),
-        ("data_type", if array { "ARRAY".into() } else { names::format_type(of.pg_type.oid, None).into() }),
+        (
+            "data_type",
+            if of.enum_record.is_some() {
+                "USER-DEFINED".into()
+            } else if array {
+                "ARRAY".into()
+            } else {
+                names::format_type(of.pg_type.oid, None).into()
+            },
+        ),
         ("character_maximum_length", length.into()),
         (
             "character_octet_length",
@@ -156,8 +166,8 @@ fn add_column(
         ("numeric_scale", numeric.and_then(|(_, _, scale)| scale).into()),
         ("datetime_precision", precision.into()),
         ("udt_catalog", (&context.database).into()),
-        ("udt_schema", "pg_catalog".into()),
-        ("udt_name", of.pg_type.name.into()),
+        ("udt_schema", of.enum_record.as_ref().map_or("pg_catalog", |record| record.schema_name()).into()),
+        ("udt_name", of.enum_record.as_ref().map_or(of.pg_type.name, |record| record.local_name()).into()),
         ("dtd_identifier", number.to_string().into()),
         ("is_self_referencing", "NO".into()),
         ("is_identity", yes_or_no(generation.is_some())),

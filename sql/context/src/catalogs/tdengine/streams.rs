@@ -108,19 +108,21 @@ fn format_statement(stream: &model::stream::Stream) -> String {
 
 /// Adds the rows of `pg_matviews`.
 pub(crate) fn add_materialized_views(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let streams = context.catalog.streams().into_iter().filter(|stream| stream.database.name == context.database);
-    for view in streams.filter(|stream| stream.definition.kind == StreamKind::View) {
-        let (schema, name) = split_name(&view.definition.name);
+    let Some(database) = context.current_database() else { return };
+    for table in database.tables() {
+        let (stored, query, is_populated) = match (table.stream(), table.materialized_query()) {
+            (Some(stream), _) if stream.kind == StreamKind::View => (&stream.name, &stream.query.text, true),
+            (_, Some(view)) => (&table.name, &view.query, view.is_populated),
+            _ => continue,
+        };
+        let (schema, name) = split_name(stored);
         rows.add([
             ("schemaname", schema.into()),
             ("matviewname", name.into()),
-            (
-                "matviewowner",
-                context.catalog.access.owner(view.database.id, &Object::Relation(view.target.suid)).into(),
-            ),
-            ("hasindexes", false.into()),
-            ("ispopulated", true.into()),
-            ("definition", (&view.definition.query.text).into()),
+            ("matviewowner", context.catalog.access.owner(database.id, &Object::Relation(table.suid)).into()),
+            ("hasindexes", table.indexes().next().is_some().into()),
+            ("ispopulated", is_populated.into()),
+            ("definition", query.into()),
         ]);
     }
 }

@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 
 use syntax::pgtype::{PG_OID, PgType};
 
+use super::enums::{self, PG_ENUM};
+
 /// The Arrow metadata key under which a composite (row) column records the PostgreSQL types of its fields, such as
 /// which of them are jsonb.
 const PG_FIELDS: &str = "pg.fields";
@@ -27,6 +29,8 @@ const PG_FIELDS: &str = "pg.fields";
 pub enum TypeLabel {
     /// The PostgreSQL type, such as json or jsonb, of a value that Arrow stores as a plain string.
     Scalar(PgType),
+    /// An enum, or an array of one.
+    Enum(Arc<model::schema::definition::EnumType>),
     /// A composite value.
     Row {
         /// The type label of each field that has one.
@@ -51,6 +55,9 @@ impl TypeLabel {
         if let Some(fields) = field.metadata().get(PG_FIELDS) {
             return Self::decode(&serde_json::from_str(fields).ok()?);
         }
+        if let Some(json) = field.metadata().get(PG_ENUM).filter(|_| base_type(field.data_type()).is_string()) {
+            return enums::decode(json).map(Self::Enum);
+        }
         let pg = PgType::from_field(field);
         let scalar = [PgType::JSON, PgType::JSONB, PgType::UUID]
             .into_iter()
@@ -73,6 +80,7 @@ impl TypeLabel {
     pub fn contains_jsonb(&self) -> bool {
         match self {
             Self::Scalar(pg) => *pg == PgType::JSONB,
+            Self::Enum(_) => false,
             Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_jsonb),
         }
     }
@@ -81,7 +89,7 @@ impl TypeLabel {
     /// or if the value is not composite.
     pub fn field(&self, at: usize) -> Option<&Self> {
         match self {
-            Self::Scalar(_) => None,
+            Self::Scalar(_) | Self::Enum(_) => None,
             Self::Row { fields, .. } => fields.get(at)?.as_ref(),
         }
     }
@@ -89,6 +97,7 @@ impl TypeLabel {
     fn encode(&self) -> Value {
         match self {
             Self::Scalar(pg) => pg.oid.into(),
+            Self::Enum(enum_type) => enums::encode(enum_type).into(),
             Self::Row { fields, is_anonymous } => {
                 let fields: Vec<_> = fields.iter().map(|field| field.as_ref().map(Self::encode)).collect();
                 json!([fields, is_anonymous])
@@ -97,6 +106,9 @@ impl TypeLabel {
     }
 
     fn decode(value: &Value) -> Option<Self> {
+        if let Some(json) = value.as_str() {
+            return enums::decode(json).map(Self::Enum);
+        }
         if let Some(oid) = value.as_u64() {
             return PgType::from_oid(oid.try_into().ok()?).map(Self::Scalar);
         }
@@ -142,6 +154,7 @@ impl ScalarUDFImpl for LabelFunction {
     fn name(&self) -> &str {
         match &self.label {
             TypeLabel::Scalar(pg) => pg.name,
+            TypeLabel::Enum(_) => "anyenum",
             TypeLabel::Row { .. } => PgType::RECORD.name,
         }
     }
@@ -159,6 +172,7 @@ impl ScalarUDFImpl for LabelFunction {
         let (key, value) = match (&self.label, data_type) {
             (TypeLabel::Scalar(pg), DataType::List(_)) => (PG_OID, pg.array.to_string()),
             (TypeLabel::Scalar(pg), _) => (PG_OID, pg.oid.to_string()),
+            (TypeLabel::Enum(enum_type), _) => (PG_ENUM, enums::encode(enum_type)),
             (row, _) => (PG_FIELDS, row.encode().to_string()),
         };
         let metadata = HashMap::from([(key.to_owned(), value)]);

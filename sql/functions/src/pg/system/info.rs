@@ -3,6 +3,7 @@
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::connection::CancelScope;
+use sql_context::catalogs::pg::user_objects;
 
 use crate::pg::scalar::{Call, Cell, RowFunction, bool, float, int, oid, text};
 use sql_context::catalogs::pg::roles;
@@ -175,11 +176,17 @@ fn object_functions() -> Vec<RowFunction> {
             let name = names::user_name_by_oid(call.context()?, oid);
             Ok(name.unwrap_or_else(|| format!("unknown (OID={oid})")).into())
         }),
-        RowFunction::new("pg_type_is_visible", "i", PgType::BOOL, |_, args| {
-            Ok(PgType::from_oid(oid(&args[0])?).map(|_| true).into())
+        RowFunction::new("pg_type_is_visible", "i", PgType::BOOL, |call, args| {
+            Ok(PgType::from_oid(oid(&args[0])?)
+                .map(|_| true)
+                .or(user_objects::is_visible(call.context()?, oid(&args[0])?))
+                .into())
         }),
-        RowFunction::new("pg_function_is_visible", "i", PgType::BOOL, |_, args| {
-            Ok(static_rows::function(oid(&args[0])?).map(|_| true).into())
+        RowFunction::new("pg_function_is_visible", "i", PgType::BOOL, |call, args| {
+            Ok(static_rows::function(oid(&args[0])?)
+                .map(|_| true)
+                .or(user_objects::is_visible(call.context()?, oid(&args[0])?))
+                .into())
         }),
         RowFunction::new("pg_collation_is_visible", "i", PgType::BOOL, |_, _| Ok(true.into())).aliased_as(&[
             "pg_operator_is_visible",
@@ -192,9 +199,12 @@ fn object_functions() -> Vec<RowFunction> {
             "pg_ts_parser_is_visible",
             "pg_ts_template_is_visible",
         ]),
-        RowFunction::new("format_type", "ii", PgType::TEXT, |_, args| {
+        RowFunction::new("format_type", "ii", PgType::TEXT, |call, args| {
             if args[0] == Cell::Null {
                 return Ok(Cell::Null);
+            }
+            if let Some(name) = user_objects::format_type(call.context()?, oid(&args[0])?) {
+                return Ok(name.into());
             }
             let typmod = if args[1] == Cell::Null { None } else { i32::try_from(int(&args[1])?).ok() };
             Ok(names::format_type(oid(&args[0])?, typmod).into())
@@ -212,19 +222,27 @@ fn object_functions() -> Vec<RowFunction> {
 fn definition_functions() -> Vec<RowFunction> {
     let nothing = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Null);
     vec![
-        RowFunction::new("pg_get_function_result", "i", PgType::TEXT, |_, args| {
-            Ok(static_rows::function(oid(&args[0])?).map(static_rows::Function::format_result).into())
+        RowFunction::new("pg_get_function_result", "i", PgType::TEXT, |call, args| {
+            let own = user_objects::find_record(call.context()?, oid(&args[0])?)
+                .and_then(|record| Some(record.function()?.returns.clone()));
+            Ok(static_rows::function(oid(&args[0])?).map(static_rows::Function::format_result).or(own).into())
         }),
-        RowFunction::new("pg_get_function_arguments", "i", PgType::TEXT, |_, args| {
-            Ok(static_rows::function(oid(&args[0])?).map(static_rows::Function::format_arguments).into())
-        })
-        .aliased_as(&["pg_get_function_identity_arguments"]),
+        RowFunction::new("pg_get_function_arguments", "i", PgType::TEXT, |call, args| {
+            Ok(user_objects::describe_parameters(call.context()?, oid(&args[0])?, true).into())
+        }),
+        RowFunction::new("pg_get_function_identity_arguments", "i", PgType::TEXT, |call, args| {
+            Ok(user_objects::describe_parameters(call.context()?, oid(&args[0])?, false).into())
+        }),
         RowFunction::new("oidvectortypes", "a", PgType::TEXT, |_, args| {
             let oids = text(&args[0])?.split(' ').filter_map(|oid| oid.parse().ok());
             Ok(oids.map(|oid| names::format_type(oid, None)).collect::<Vec<_>>().join(", ").into())
         }),
-        RowFunction::new("pg_get_functiondef", "i", PgType::TEXT, nothing).aliased_as(&[
-            "pg_get_function_sqlbody",
+        RowFunction::new("pg_get_functiondef", "i", PgType::TEXT, |call, args| {
+            Ok(user_objects::find_record(call.context()?, oid(&args[0])?)
+                .and_then(|record| user_objects::format_function(record))
+                .into())
+        }),
+        RowFunction::new("pg_get_function_sqlbody", "i", PgType::TEXT, nothing).aliased_as(&[
             "pg_get_partkeydef",
             "pg_get_statisticsobjdef",
             "pg_get_statisticsobjdef_columns",

@@ -33,6 +33,9 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         }),
         RowFunction::new("pg_get_viewdef", "o?a", PgType::TEXT, |call, args| {
             Ok(match call.context()?.database_objects().class(resolve_class(call, &args[0]).unwrap_or(0)) {
+                Some(Class { kind: ClassKind::Table(table), .. }) if let Some(view) = table.as_view() => {
+                    format_view(call.context()?, &view).into()
+                }
                 Some(Class { kind: ClassKind::View(view), .. }) => format_view(call.context()?, view).into(),
                 _ => Cell::Null,
             })

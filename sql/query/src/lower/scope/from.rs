@@ -204,6 +204,16 @@ impl Lowering<'_> {
         qualifier: String,
         mut alias: TableAlias,
     ) -> Result<(TableFactor, FromItem)> {
+        if relation.materialized_query().is_some_and(|view| !view.is_populated)
+            && self.context.read_access == crate::tables::context::ReadAccess::Checked
+        {
+            let error = model::error!(
+                ObjectNotInPrerequisiteState,
+                "materialized view \"{}\" has not been populated",
+                relation.local_name()
+            );
+            return Err(error.with_hint("Use the REFRESH MATERIALIZED VIEW command."));
+        }
         let oid = crate::tables::system::table_oid(relation.suid);
         let provider = self.context.table_provider(self.plane, &self.names.catalog, database, relation, child);
         let unique = self.unique_name(child.unwrap_or(&relation.name));

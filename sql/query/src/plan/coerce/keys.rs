@@ -11,6 +11,7 @@ use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_u
 use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection};
+use sql_functions::pg::casts::enums;
 
 use super::Coercer;
 use super::elements::{needs_normal_form, to_normal_form};
@@ -36,6 +37,9 @@ impl Coercer<'_> {
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
         match self.jsonb_label(&expr) {
             Some(label) => build_ordering_key(expr.unalias(), &label),
+            None if let Some(enum_type) = self.enum_type(&expr) => {
+                enums::call(enums::POSITION, expr.unalias(), &enum_type)
+            }
             None if self.returns_interval(&expr) => call(length_function(), vec![expr]),
             None if self.needs_normal_form(&expr) => to_normal_form(expr),
             None => self.without_padding(expr),
@@ -51,7 +55,10 @@ impl Coercer<'_> {
                 distinct.sort_expr.iter_mut().flatten().map(|key| &mut key.expr).chain(&mut distinct.on_expr).collect()
             }
             LogicalPlan::Join(join) => {
-                let pairs = join.on.iter_mut().filter(|(left, right)| self.expr_type(left) == self.expr_type(right));
+                let pairs = join.on.iter_mut().filter(|(left, right)| {
+                    self.expr_type(left) == self.expr_type(right)
+                        && self.enum_type(left).or(self.enum_type(right)).is_none()
+                });
                 pairs.flat_map(|(left, right)| [left, right]).collect()
             }
             _ => Vec::new(),
@@ -93,10 +100,9 @@ impl Coercer<'_> {
         let [arg] = params.args.as_slice() else { return of };
         match of.func.name() {
             // Among intervals of equal length, the last one is returned.
-            "min" | "max" if self.returns_interval(arg) => {
+            "min" | "max" if self.returns_interval(arg) || self.enum_type(arg).is_some() => {
                 let asc = of.func.name() == "max";
-                params.order_by =
-                    vec![Sort { expr: call(length_function(), vec![arg.clone()]), asc, nulls_first: true }];
+                params.order_by = vec![Sort { expr: self.sort_key(arg.clone()), asc, nulls_first: true }];
                 params.distinct = false;
                 of.func = last_value_udaf();
             }

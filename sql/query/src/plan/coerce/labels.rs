@@ -16,6 +16,7 @@ use datafusion::logical_expr::expr::{Exists, InSubquery, ScalarFunction, SetComp
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
+use sql_functions::pg::casts::enums;
 
 use super::as_aggregate_call;
 use super::fields::{field_of, type_of};
@@ -57,7 +58,7 @@ fn has_labels(plan: &LogicalPlan) -> Result<bool> {
 
 /// Returns whether the result field of a call may have a label of its own.
 fn declares_label(call: &ScalarFunction) -> bool {
-    is_json_function(call) || call.name().starts_with("pg_uuid")
+    is_json_function(call) || call.name().starts_with("pg_uuid") || call.name() == enums::CAST
 }
 
 fn is_json_function(call: &ScalarFunction) -> bool {
@@ -253,6 +254,9 @@ impl LabelInference {
             // The optimizer removes these casts if the argument is already stored as text.
             "pg_text" => args.next()?.map(|_| TypeLabel::TEXT),
             "pg_varchar" => args.next()?.map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
+            enums::CAST | enums::LABEL => {
+                enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum)
+            }
             "struct" => Some(TypeLabel::Row { fields: args.collect(), is_anonymous: true }),
             "named_struct" => Some(TypeLabel::Row { fields: args.skip(1).step_by(2).collect(), is_anonymous: false }),
             "get_field" => {

@@ -27,6 +27,7 @@ mod bytea;
 mod casts;
 mod dialect;
 mod elements;
+mod enums;
 mod fields;
 mod json;
 mod keys;
@@ -235,7 +236,7 @@ struct Coercer<'a> {
 impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
-            let expr = self.normalize_uuid_operands(self.decode_hex_operands(expr)?)?;
+            let expr = self.normalize_uuid_operands(self.decode_hex_operands(self.compare_enums(expr)?)?)?;
             let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {
                     let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::Database;
+use model::schema::Relation;
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::{Catalog, Result, SqlState, error, fail};
 
 use super::targets::AccessTarget;
 use super::{check_supported, resolve_own_role, resolve_role};
 use crate::commands::ddl::alter::alter_table;
-use crate::commands::objects::SchemaObject;
 use crate::statement::{StatementContext, resolve};
 use syntax::statement::{DatabaseOption, ObjectClass, RoleName, SetOwner};
 
@@ -64,6 +64,18 @@ pub(super) async fn alter_object(context: &mut StatementContext, statement: SetO
         Box::pin(alter_table(context, &name, changes, stable, if_exists)).await?;
     }
     Ok(planned)
+}
+
+/// Changes the owner of a function or an enum.
+pub(crate) async fn set_record_owner(
+    context: &mut StatementContext,
+    database: &Arc<Database>,
+    record: &Arc<Relation>,
+    owner: &RoleName,
+) -> Result<()> {
+    let outcome = plan_owner(context, &AccessTarget::of_record(database, record), owner);
+    let changes = tolerate_refusal(context, outcome)?.unwrap_or_default();
+    context.change_access(changes).await
 }
 
 pub(super) async fn plan_database_owner(
@@ -170,10 +182,8 @@ fn list_owned(catalog: &Catalog, current: &Arc<Database>, roles: &[String]) -> R
             targets.push(schema);
         }
     }
-    let topics = current.relations.values().filter(|record| record.topic().is_some()).cloned().map(SchemaObject::Table);
-    targets.extend(
-        topics.map(|topic| AccessTarget { noun: "topic", ..AccessTarget::of_object(Arc::clone(current), &topic) }),
-    );
+    let topics = current.relations.values().filter(|record| record.topic().is_some());
+    targets.extend(topics.chain(current.definitions()).map(|record| AccessTarget::of_record(current, record)));
     targets.retain(|target| roles.iter().any(|role| role == catalog.access.owner(target.database.id, &target.object)));
     Ok(targets)
 }

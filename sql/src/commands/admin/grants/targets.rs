@@ -5,6 +5,7 @@ use std::sync::Arc;
 use model::access::Object;
 use model::catalog::Database;
 use model::schema::Relation;
+use model::schema::definition::Definition;
 use model::schema::namespace::split_name;
 use model::{Result, error, fail};
 
@@ -62,6 +63,17 @@ impl AccessTarget {
 
     pub(super) fn of_object(database: Arc<Database>, found: &SchemaObject) -> Self {
         Self { database, object: found.access_object(), noun: found.kind().noun(), name: found.name().to_owned() }
+    }
+
+    /// Returns the topic, function, enum or extension that a record stands for.
+    pub(super) fn of_record(database: &Arc<Database>, record: &Relation) -> Self {
+        let noun = match record.definition() {
+            Some(Definition::Function(_)) => "function",
+            Some(Definition::Enum(_)) => "type",
+            Some(Definition::Extension) => "extension",
+            None => "topic",
+        };
+        Self { database: Arc::clone(database), object: Object::Relation(record.suid), noun, name: record.name.clone() }
     }
 
     /// Returns the objects of one class in this schema.

@@ -16,6 +16,7 @@ use super::rows::quote;
 use super::{TableEditor, naming, with_explicit_properties};
 use crate::commands::ddl::column_types::{resolve_column_types, type_rules};
 use crate::commands::objects::columns::SequenceBinder;
+use crate::statement::internal_queries::quoted_name;
 use crate::statement::txn::overlay::find_unchanged;
 use syntax::parser::table_expression;
 use syntax::statement::{AlterColumn, ColumnSequence, Constraint};
@@ -27,6 +28,27 @@ fn is_longer(old: DataType, new: DataType) -> bool {
 }
 
 impl TableEditor<'_> {
+    /// Makes a text column hold the labels of an enum, or any text.
+    pub(super) fn set_enum(&mut self, name: &str, type_name: Option<&syntax::statement::TableName>) -> Result<()> {
+        let Column { id, default, .. } = self.column(name)?.clone();
+        self.table
+            .properties
+            .retain(|property| !matches!(property, Property::EnumColumn((column, _)) if *column == id));
+        let Some(type_name) = type_name else { return Ok(()) };
+        let enum_type = crate::commands::objects::definitions::find_enum(self.context, &self.database, type_name)?;
+        if let Some(label) = default
+            .as_deref()
+            .map(syntax::parser::parse_expression)
+            .transpose()?
+            .as_ref()
+            .and_then(syntax::build::as_string_literal)
+        {
+            enum_type.position(label)?;
+        }
+        self.table.properties.push(Property::EnumColumn((id, enum_type)));
+        Ok(())
+    }
+
     /// Returns the table's definition in the stored catalog.
     pub(super) fn stored_table(&self) -> Result<Relation> {
         find_unchanged(&self.context.engine.plane.catalog(), &self.table).cloned()
@@ -177,7 +199,15 @@ impl TableEditor<'_> {
     pub(super) async fn alter_column(&mut self, name: &str, change: AlterColumn) -> Result<()> {
         let id = self.column(name)?.id;
         match change {
-            AlterColumn::Type(data_type, using) => self.change_type(name, data_type, using).await?,
+            AlterColumn::Type(data_type, using) => {
+                self.change_type(name, data_type, using).await?;
+                self.set_enum(name, None)?;
+            }
+            AlterColumn::EnumType(type_name, using) => {
+                let using = format!("CAST(({}) AS {})", using.unwrap_or_else(|| quote(name)), quoted_name(&type_name));
+                self.change_type(name, DataType::Text, Some(using)).await?;
+                self.set_enum(name, Some(&type_name))?;
+            }
             AlterColumn::Default(_) | AlterColumn::Sequence(ColumnSequence::AddIdentity(..))
                 if self.is_generated(id) =>
             {

@@ -6,6 +6,7 @@ use model::schema::Relation;
 use model::schema::namespace::is_temporary_schema;
 use model::schema::property::{Check, Deferral, ForeignKey, Generated, Index, IndexKey, Property};
 use model::{ColumnId, Precision, Result, Suid, error, fail};
+use syntax::statement::{HYPERTABLE_CONSTRAINT, decode_hypertable};
 
 use super::TableEditor;
 use super::drop::drop_reference;
@@ -63,6 +64,9 @@ pub(super) fn check_key_types(
 ) -> Result<()> {
     let pairs = key.columns.iter().zip(referenced);
     for (own, other) in pairs.filter_map(|(own, other)| child.column_by_id(*own).zip(parent.column_by_id(*other))) {
+        if [own.data_type, other.data_type].contains(&model::DataType::WideNumeric) {
+            fail!(FeatureNotSupported, "a numeric column in a foreign key needs a precision, such as numeric(38)");
+        }
         let [left, right] = [own, other].map(|column| column.data_type.query_arrow(Precision::default()));
         let is_exact = |of: &Arrow| of.is_integer() || of.is_decimal();
         let are_times =
@@ -104,6 +108,14 @@ impl TableEditor<'_> {
                 }
                 ConstraintKind::KeyFromIndex { primary, index } => {
                     self.promote_index(&index, name, key(primary)).await?
+                }
+                ConstraintKind::Property(property) => self.table.properties.push(*property),
+                ConstraintKind::EnumType(column, name) => self.set_enum(&column, Some(&name))?,
+                ConstraintKind::Check(text)
+                    if name.as_deref() == Some(HYPERTABLE_CONSTRAINT)
+                        && let Some(dumped) = decode_hypertable(&text) =>
+                {
+                    dumped.into_iter().for_each(|property| self.table.replace_property(property));
                 }
                 ConstraintKind::Check(text) => self.add_check(name, &text, validated).await?,
                 ConstraintKind::ForeignKey(reference) => {

@@ -5,7 +5,6 @@ use sqlparser::tokenizer::Token;
 
 use super::constraint::{deferral, expression, is_table_constraint, storage_parameters, table_constraint};
 use super::grant;
-use super::type_names::data_type;
 use super::types::{column_definition, compression};
 use super::{database, dnode, objects, reject_cluster_ddl, reject_object, replica, user};
 use crate::parser::cursor::Cursor;
@@ -126,13 +125,17 @@ fn alter_column(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
     let name = cursor.identifier()?;
     let change = if cursor.eat("TYPE") || cursor.eat_all(&["SET", "DATA", "TYPE"]) {
         let position = cursor.position();
-        let (data_type, false) = data_type(cursor)? else {
+        let (data_type, false, enum_name) = super::type_names::column_type(cursor)? else {
             return Err(error!(UndefinedObject, "SERIAL is allowed only for a new column").at(position));
         };
         if cursor.eat("COLLATE") {
             cursor.table()?;
         }
-        AlterColumn::Type(data_type, cursor.eat("USING").then(|| expression(cursor)).transpose()?)
+        let using = cursor.eat("USING").then(|| expression(cursor)).transpose()?;
+        match enum_name {
+            Some(name) => AlterColumn::EnumType(name, using),
+            None => AlterColumn::Type(data_type, using),
+        }
     } else if cursor.eat_all(&["SET", "DEFAULT"]) {
         AlterColumn::Default(Some(expression(cursor)?).filter(|text| !text.eq_ignore_ascii_case("NULL")))
     } else if cursor.eat_all(&["DROP", "DEFAULT"]) {
@@ -182,7 +185,7 @@ fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     }
     let if_not_exists = !tag && cursor.if_not_exists();
     let position = cursor.position();
-    let definition = column_definition(cursor, table)?;
+    let definition = if tag { column_definition(cursor, table)? } else { super::types::table_column(cursor, table)? };
     if !tag {
         return Ok(AlterTable::AddColumn {
             column: definition.column,

@@ -70,7 +70,7 @@ pub(super) fn constraint(cursor: &mut Cursor<'_>, column: Option<&str>) -> Resul
 pub(super) fn generated(cursor: &mut Cursor<'_>, column: &str) -> Result<Constraint> {
     let kind = ConstraintKind::Generated(column.to_owned(), parenthesized_expression(cursor)?);
     cursor.expect("STORED")?;
-    Ok(Constraint { name: None, kind, deferral: Deferral::NotDeferrable, validated: true, is_composite: false })
+    Ok(Constraint::new(kind))
 }
 
 fn nulls_distinct(cursor: &mut Cursor<'_>) -> Result<()> {

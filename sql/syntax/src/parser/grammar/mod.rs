@@ -8,6 +8,7 @@ mod compound;
 mod constraint;
 mod copy;
 mod database;
+mod definitions;
 mod dnode;
 mod dump;
 mod grant;
@@ -15,6 +16,7 @@ mod index;
 mod insert;
 mod modify;
 mod objects;
+mod procedure;
 mod query;
 mod replica;
 mod schedule;
@@ -34,6 +36,7 @@ use super::cursor::Cursor;
 use crate::statement::{Statement, UnimplementedStatement};
 
 pub(crate) use insert::insert;
+pub use procedure::list_arguments;
 pub(super) use stream::is_stream_statement;
 
 /// Parses one complete statement, and fails if any tokens follow it.
@@ -59,6 +62,8 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         };
     };
     match word.as_str() {
+        "SELECT" | "CALL" if let Some(call) = procedure::call(cursor)? => Ok(call),
+        "CREATE" | "ALTER" | "DROP" | "COMMENT" if let Some(own) = definitions::statement(cursor, &word)? => Ok(own),
         "SELECT" | "WITH" | "VALUES" | "TABLE" => query::query(cursor),
         "EXPLAIN" => query::explain(cursor),
         _ if is_stream_statement(cursor.upcoming_tokens()) => stream::statement(cursor, &word),
@@ -134,11 +139,7 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         }
         Some("INDEX" | "UNIQUE") => index::create(cursor),
         Some("REPLICA") => replica::create(cursor),
-        // The view always exists.
-        Some("EXTENSION") if names_statement_statistics(cursor) => {
-            skip_rest(cursor);
-            Ok(Statement::Accepted("CREATE EXTENSION"))
-        }
+
         Some("BACKUP") => schedule::create(cursor),
         Some("DNODE") => dnode::create_dnode(cursor),
         Some("MNODE") => dnode::create_mnode(cursor),
@@ -146,12 +147,6 @@ fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some(what) => reject_object(cursor, "CREATE", what),
         None => Err(cursor.unexpected()),
     }
-}
-
-/// Returns whether the next words are EXTENSION [IF NOT EXISTS] `pg_stat_statements`.
-fn names_statement_statistics(cursor: &Cursor<'_>) -> bool {
-    let name = &cursor.peek(if cursor.is(1, "IF") { 4 } else { 1 }).token;
-    matches!(name, sqlparser::tokenizer::Token::Word(word) if word.value.eq_ignore_ascii_case("pg_stat_statements"))
 }
 
 /// The kinds of objects that PostgreSQL or TDengine support but Marigraph does not.

@@ -68,7 +68,7 @@ fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
         "DROP" => StreamAction::Drop(alter::drop_behavior(cursor)),
         "PAUSE" | "STOP" => StreamAction::Pause,
         "RESUME" | "START" => StreamAction::Resume,
-        "REFRESH" if cursor.is(1, "NO") => return Err(cursor.unsupported("REFRESH … WITH NO DATA")),
+        "REFRESH" if cursor.eat_all(&["WITH", "NO", "DATA"]) => StreamAction::Empty,
         "REFRESH" => {
             cursor.eat_all(&["WITH", "DATA"]);
             StreamAction::Refresh
@@ -82,6 +82,10 @@ fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
         }
         _ if cursor.eat_all(&["RENAME", "TO"]) => StreamAction::Rename(cursor.identifier()?),
         _ if cursor.eat_all(&["SET", "SOURCE"]) => StreamAction::SetSource(cursor.table()?),
+        _ if kind == StreamKind::View && cursor.is(2, "TIMESCALEDB") && cursor.eat("SET") => {
+            super::skip_rest(cursor);
+            StreamAction::IgnoreOptions
+        }
         _ if cursor.is(2, "SINCE") && cursor.eat("SET") => {
             let time = in_parentheses(cursor, |cursor| {
                 cursor.skip();

@@ -78,7 +78,8 @@ fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
                 let zoned = cursor.is(2, "WITH") || cursor.is(2, "WITHOUT") || cursor.peek(2).token == Token::LParen;
                 create.starts_with_timestamp = cursor.is(1, "TIMESTAMP") && !zoned;
             }
-            let ColumnDefinition { column, constraints, sequence } = column_definition(cursor, &create.table.name)?;
+            let ColumnDefinition { column, constraints, sequence } =
+                super::types::table_column(cursor, &create.table.name)?;
             reject_duplicate_column(&create.columns, &column, position)?;
             create.constraints.extend(constraints);
             create.sequences.extend(sequence.map(|sequence| (column.name.clone(), sequence)));

@@ -10,6 +10,8 @@ use crate::pgtype::PgType;
 
 /// The maximum length of an NCHAR column in characters, at four bytes each.
 const NCHAR_CHARACTERS_MAX: u32 = 16_379;
+/// The maximum length of PostgreSQL's `varchar`. That of a time series is checked when the column is created.
+const VARCHAR_CHARACTERS_MAX: u32 = 10 << 20;
 
 /// Parses a column type. Returns the type, and whether it was declared as SERIAL.
 pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
@@ -156,7 +158,11 @@ fn string(cursor: &mut Cursor<'_>, name: &str, position: u32) -> Result<DataType
     let length = length(cursor)?;
     let bytes = matches!(name, "VARBINARY" | "GEOMETRY");
     let characters = matches!(name, "NCHAR" | "NVARCHAR" | "NATIONAL");
-    let max = if characters { NCHAR_CHARACTERS_MAX } else { DataType::STRING_LENGTH_MAX };
+    let max = match (name, varying) {
+        _ if characters => NCHAR_CHARACTERS_MAX,
+        ("VARCHAR", _) | ("CHAR" | "CHARACTER", true) => VARCHAR_CHARACTERS_MAX,
+        _ => DataType::STRING_LENGTH_MAX,
+    };
     let length = match length {
         Some(n) => match u32::try_from(n) {
             Ok(n) if (1..=max).contains(&n) => n,
@@ -201,4 +207,24 @@ fn decimal(cursor: &mut Cursor<'_>, position: u32) -> Result<DataType> {
             .at(position));
     }
     Ok(DataType::Decimal(digits as u8, scale as i8))
+}
+
+/// Like [`data_type`], but takes an unknown name for that of an enum, whose labels are stored as text.
+pub(super) fn column_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool, Option<crate::statement::TableName>)> {
+    let (position, first) = (cursor.position(), cursor.peek(0).token.clone());
+    let name = match (data_type(cursor), first) {
+        (Err(error), Token::Word(word)) if error.state() == model::SqlState::UndefinedObject => {
+            if cursor.is_token(&Token::LParen) || word.value.eq_ignore_ascii_case("pg_catalog") {
+                return Err(error);
+            }
+            if word.quote_style.is_some() { word.value } else { crate::parser::cursor::fold_case(&word.value) }
+        }
+        (parsed, _) => return parsed.map(|(data_type, serial)| (data_type, serial, None)),
+    };
+    let (qualifier, name) =
+        if cursor.eat_token(&Token::Period) { (vec![name], cursor.identifier()?) } else { (Vec::new(), name) };
+    if cursor.is_token(&Token::LBracket) {
+        return Err(cursor.unsupported("an array of an enum").with_hint("Use text[]."));
+    }
+    Ok((DataType::Text, false, Some(crate::statement::TableName { qualifier, name, position })))
 }

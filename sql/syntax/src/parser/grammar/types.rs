@@ -18,11 +18,25 @@ pub(super) struct ColumnDefinition {
 
 /// Parses a column definition: `name type [modifiers]`.
 pub(super) fn column_definition(cursor: &mut Cursor<'_>, table: &str) -> Result<ColumnDefinition> {
+    parse_column(cursor, table, false)
+}
+
+/// Like [`column_definition`], but the type can be an enum.
+pub(super) fn table_column(cursor: &mut Cursor<'_>, table: &str) -> Result<ColumnDefinition> {
+    parse_column(cursor, table, true)
+}
+
+fn parse_column(cursor: &mut Cursor<'_>, table: &str, allows_enum: bool) -> Result<ColumnDefinition> {
     let name = cursor.identifier()?;
-    let (data_type, serial) = data_type(cursor)?;
+    let (data_type, serial, enum_name) = match allows_enum {
+        true => super::type_names::column_type(cursor)?,
+        false => data_type(cursor).map(|(data_type, serial)| (data_type, serial, None))?,
+    };
+    let constraints =
+        Vec::from_iter(enum_name.map(|written| Constraint::new(ConstraintKind::EnumType(name.clone(), written))));
     let mut definition = ColumnDefinition {
         column: Column::new(ColumnId(0), name, data_type),
-        constraints: Vec::new(),
+        constraints,
         sequence: serial.then_some(ColumnSequence::Serial),
     };
     while modifier(cursor, &mut definition)? {}

@@ -1,0 +1,199 @@
+//! Replaces calls of SQL functions with their bodies, and casts to enums with checks of the label.
+
+use std::ops::ControlFlow;
+
+use model::catalog::Database;
+use model::schema::definition::SqlFunction;
+use model::schema::namespace::SearchPath;
+use model::{Result, error, fail};
+use sql_context::catalogs::pg::user_objects::resolve_mention;
+use sql_functions::pg::casts::enums;
+use sqlparser::ast::{self, ArrayElemTypeDef, DataType, Expr, Query};
+use syntax::build;
+use syntax::parser::{list_arguments, parse_expression};
+use syntax::statement::definitions::DefinitionKind;
+use syntax::visit::{VisitMut, visit_expressions, visit_expressions_mut};
+
+/// The deepest nesting of function bodies.
+const DEPTH_MAX: usize = 16;
+
+/// The most expressions that one call can become. Each use of a parameter copies its argument.
+const CALL_NODES_MAX: usize = 2000;
+
+/// The same for all calls of a query.
+const QUERY_NODES_MAX: usize = 200_000;
+
+/// Parts of the names of the functions that differ from call to call.
+const VOLATILE_NAMES: [&str; 8] =
+    ["rand", "uuid_generate", "nextval", "setval", "clock_timestamp", "advisory", "pg_notify", "pg_sleep"];
+
+/// Expands the functions and enums of `database` in a query.
+pub(super) fn expand(query: &mut Query, database: &Database, path: &SearchPath) -> Result<()> {
+    Expander { database, path, depth: 0, nodes: 0 }.expand_tree(query)
+}
+
+fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Result<()>) -> Result<()> {
+    visit_expressions_mut(tree, |expr| visit(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue))
+        .break_value()
+        .map_or(Ok(()), Err)
+}
+
+fn count_nodes(tree: &Expr, matches: impl Fn(&Expr) -> bool) -> usize {
+    let mut count = 0;
+    let _ = visit_expressions(tree, |expr| {
+        count += usize::from(matches(expr));
+        ControlFlow::<()>::Continue(())
+    });
+    count
+}
+
+struct Expander<'a> {
+    database: &'a Database,
+    path: &'a SearchPath,
+    depth: usize,
+    nodes: usize,
+}
+
+impl Expander<'_> {
+    fn expand_tree(&mut self, tree: &mut impl VisitMut) -> Result<()> {
+        try_visit(tree, |expr| {
+            match expr {
+                Expr::Cast { expr: value, data_type, .. } if let Some(json) = self.find_enum(data_type) => {
+                    *expr = build::call(
+                        enums::CAST,
+                        vec![build::cast(build::take(value), DataType::Text), build::text(&json)],
+                    );
+                }
+                Expr::Cast { data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)), .. }
+                    if self.find_enum(element).is_some() =>
+                {
+                    **element = DataType::Text
+                }
+                Expr::Function(call) if let Some(expanded) = self.expand_call(call)? => *expr = expanded,
+                _ => {}
+            }
+            Ok(())
+        })
+    }
+
+    fn find_enum(&self, data_type: &DataType) -> Option<String> {
+        let DataType::Custom(name, _) = data_type else { return None };
+        let record =
+            resolve_mention(self.database, self.path, DefinitionKind::Type, &build::fold_name_parts(name)).pop()?;
+        Some(enums::encode(&*record.enum_type()?))
+    }
+
+    fn expand_call(&mut self, call: &ast::Function) -> Result<Option<Expr>> {
+        let parts = build::fold_name_parts(&call.name);
+        let records = self.database.find_called_functions(self.path, &parts);
+        let Some(name) = records.first().map(|record| record.defined_name()) else {
+            return Ok(list_labels(call, &parts));
+        };
+        let given = list_arguments(call).filter(|_| call.over.is_none() && call.filter.is_none());
+        let given = given.ok_or_else(|| error!(WrongObjectType, "{name} is not an aggregate or window function"))?;
+        let mut matches =
+            records.iter().filter_map(|record| Some((record.function()?, bind_arguments(record.function()?, &given)?)));
+        let mut body = match (matches.next(), matches.next()) {
+            (Some((function, arguments)), None) => inline_function(name, function, &arguments)?,
+            (None, _) => {
+                fail!(UndefinedFunction, "function {name} does not exist with these {} arguments", given.len())
+            }
+            _ => fail!(AmbiguousFunction, "function {name} is not unique with these {} arguments", given.len()),
+        };
+        self.nodes += count_nodes(&body, |_| true);
+        if self.depth == DEPTH_MAX || self.nodes > QUERY_NODES_MAX {
+            fail!(StatementTooComplex, "function {name} is recursive, or the query calls too many functions");
+        }
+        self.depth += 1;
+        self.expand_tree(&mut body)?;
+        self.depth -= 1;
+        Ok(Some(body))
+    }
+}
+
+/// Evaluates `enum_range`, `enum_first` or `enum_last` of a cast.
+fn list_labels(call: &ast::Function, name: &[String]) -> Option<Expr> {
+    let name = name.last()?.strip_prefix("enum_")?;
+    let [Expr::Function(cast)] = build::arguments(call)?[..] else { return None };
+    let json = build::as_string_literal(build::arguments(cast)?.get(1)?)?;
+    let to_value = |label: &String| build::call(enums::CAST, vec![build::text(label), build::text(json)]);
+    let labels = &enums::decode(json)?.labels;
+    match name {
+        "range" => Some(Expr::Array(ast::Array { elem: labels.iter().map(to_value).collect(), named: true })),
+        "first" => labels.first().map(to_value),
+        "last" => labels.last().map(to_value),
+        _ => None,
+    }
+}
+
+/// Returns one argument for each parameter, or `None` if the call does not fit the function.
+fn bind_arguments(function: &SqlFunction, given: &[(Option<String>, Expr)]) -> Option<Vec<Expr>> {
+    let mut bound = vec![None; function.parameters.len()];
+    for (at, (name, value)) in given.iter().enumerate() {
+        let at = name
+            .as_ref()
+            .map_or(Some(at), |name| function.parameters.iter().position(|parameter| parameter.name == *name))?;
+        if bound.get_mut(at)?.replace(value.clone()).is_some() {
+            return None;
+        }
+    }
+    bound
+        .into_iter()
+        .zip(&function.parameters)
+        .map(|(value, parameter)| value.or_else(|| parse_expression(parameter.default.as_ref()?).ok()))
+        .collect()
+}
+
+/// Returns the expression that a call stands for, given one argument for each parameter.
+///
+/// # Errors
+///
+/// If the result is too large, or would evaluate a volatile argument twice.
+pub fn inline_function(name: &str, function: &SqlFunction, arguments: &[Expr]) -> Result<Expr> {
+    let mut text = format!("CAST(({}) AS {})", function.body, function.returns);
+    if function.is_strict && !arguments.is_empty() {
+        let conditions: Vec<_> = (1..=arguments.len()).map(|number| format!("${number} IS NOT NULL")).collect();
+        text = format!("CASE WHEN {} THEN {text} END", conditions.join(" AND "));
+    }
+    let find_named = |given: &ast::Ident| {
+        function.parameters.iter().position(|parameter| parameter.name == build::fold_ident(given))
+    };
+    let is_volatile = |expr: &Expr| matches!(expr, Expr::Function(call) if VOLATILE_NAMES.iter().any(|part| call.name.to_string().to_lowercase().contains(part)));
+    let (mut body, mut is_used, mut nodes) = (parse_expression(&text)?, vec![false; arguments.len()], 0);
+    try_visit(&mut body, |expr| {
+        let at = match &*expr {
+            Expr::Identifier(given) => find_named(given),
+            Expr::CompoundIdentifier(parts) if parts.len() == 2 && build::fold_ident(&parts[0]) == name => {
+                find_named(&parts[1])
+            }
+            Expr::Subquery(_)
+            | Expr::InSubquery { .. }
+            | Expr::Exists { .. }
+            | Expr::Function(ast::Function { args: ast::FunctionArguments::Subquery(_), .. }) => {
+                fail!(FeatureNotSupported, "a subquery in a function is not supported")
+            }
+            other if build::is_placeholder(other) => match other.to_string()[1..].parse::<usize>() {
+                Ok(number @ 1..) if number <= arguments.len() => Some(number - 1),
+                _ => fail!(UndefinedParameter, "there is no parameter {other}"),
+            },
+            _ => None,
+        };
+        let Some(at) = at else { return Ok(()) };
+        if std::mem::replace(&mut is_used[at], true) && count_nodes(&arguments[at], is_volatile) > 0 {
+            return Err(error!(FeatureNotSupported, "function {name} would evaluate a volatile argument twice")
+                .with_hint("Compute the argument in a subquery in FROM."));
+        }
+        nodes += count_nodes(&arguments[at], |_| true);
+        if nodes > CALL_NODES_MAX {
+            fail!(StatementTooComplex, "the arguments of function {name} are too large: compute them in a subquery");
+        }
+        *expr = parse_expression(&format!("CAST($1 AS {})", function.parameters[at].data_type))?;
+        try_visit(expr, |part| {
+            if build::is_placeholder(part) {
+                part.clone_from(&arguments[at]);
+            }
+            Ok(())
+        })
+    })?;
+    Ok(body)
+}

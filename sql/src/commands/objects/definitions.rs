@@ -1,0 +1,330 @@
+//! Creates, alters and drops functions, enums and extensions.
+
+use std::sync::Arc;
+
+use model::access::Object;
+use model::catalog::Database;
+use model::catalog::relations::RelationEdit;
+use model::schema::Relation;
+use model::schema::definition::{Definition, EnumType, SqlFunction, extension_record, function_record};
+use model::schema::namespace::{PUBLIC, split_name};
+use model::schema::property::Property;
+use model::{Error, Result, SqlState, error, fail, feature_level};
+use sql_context::catalogs::names::{format_type, parse_ident, quote_ident, type_by_sql_name};
+use sql_context::catalogs::pg::user_objects::{EXTENSIONS, list_mentioned, list_required, resolve_mention};
+use sql_query::lower::user_objects::inline_function;
+use sqlparser::ast;
+use syntax::build;
+use syntax::parser::{mentions, parse_expression};
+use syntax::statement::TableName;
+use syntax::statement::definitions::{
+    DefinitionAction as Action, DefinitionKind as Kind, DefinitionName, DefinitionStatement,
+};
+
+use super::dependents::DropSet;
+use super::{SchemaObject, apply_edit, edited, new_record, place_new, qualify_new_name};
+use crate::statement::{StatementContext, resolve};
+use sql_context::access::Need;
+
+const LABEL_BYTES_MAX: usize = 63;
+const LABELS_MAX: usize = 1000;
+const FUNCTION_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) async fn run(context: &mut StatementContext, statement: DefinitionStatement) -> Result<String> {
+    let tag = statement.command_tag().to_owned();
+    let DefinitionStatement { kind, names, is_tolerant, action } = statement;
+    context.plane().refresh().await?;
+    let (database, name) = (resolve::database(context.plane(), &context.database).await?, &names[0].0);
+    match action {
+        Action::CreateFunction(function) => Box::pin(create_function(context, name, function, is_tolerant)).await?,
+        Action::CreateExtension => create_extension(context, &database, &name.name, is_tolerant).await?,
+        Action::CreateEnum(labels) => {
+            check_labels(&labels)?;
+            let (database, stored) = place_new(context, name).await?;
+            if database.has_object(&stored) {
+                fail!(DuplicateObject, "type \"{}\" already exists", name.name);
+            }
+            store_new(context, &database, stored, Definition::Enum(labels)).await?;
+        }
+        Action::Drop(behavior) => {
+            let mut dropped = DropSet::default();
+            for name in &names {
+                match find_own_record(context, &database, kind, name).await {
+                    Err(error) if is_tolerant && error.state() == undefined(kind, "").state() => {
+                        context.notice("00000", format!("{}, skipping", error.fields().message))
+                    }
+                    found => dropped.add(&database, &SchemaObject::Table(found?)),
+                }
+            }
+            dropped.execute(context, behavior).await?;
+        }
+        // Dumps of PostgreSQL describe each extension.
+        Action::Comment(_) if kind == Kind::Extension && !database.has_object(&extension_record(&name.name)) => {
+            context.notice("00000", "the comment is not stored".to_owned())
+        }
+        action => {
+            let record = find_own_record(context, &database, kind, &names[0]).await?;
+            alter(context, &database, &record, action, is_tolerant).await?;
+        }
+    }
+    Ok(tag)
+}
+
+fn undefined(kind: Kind, name: &str) -> Error {
+    let state = if kind == Kind::Function { SqlState::UndefinedFunction } else { SqlState::UndefinedObject };
+    Error::new(state, format!("{} \"{name}\" does not exist", kind.noun()))
+}
+
+fn list_parts(name: &TableName) -> Vec<String> {
+    name.qualifier.iter().chain([&name.name]).cloned().collect()
+}
+
+/// Returns the enum with this name.
+pub(crate) fn find_enum(context: &StatementContext, database: &Database, name: &TableName) -> Result<Arc<EnumType>> {
+    let found = database.find_enum(&context.search_path(), &list_parts(name)).and_then(|record| record.enum_type());
+    found.ok_or_else(|| undefined(Kind::Type, &name.name).at(name.position))
+}
+
+/// Returns the record of an object that the user may alter.
+async fn find_own_record(
+    context: &StatementContext,
+    database: &Database,
+    kind: Kind,
+    (name, types): &DefinitionName,
+) -> Result<Arc<Relation>> {
+    let mut records = match kind {
+        Kind::Function => database.find_functions(&context.search_path(), &list_parts(name)),
+        Kind::Type => Vec::from_iter(database.find_enum(&context.search_path(), &list_parts(name))),
+        Kind::Extension => Vec::from_iter(
+            database.relations.get(&extension_record(&name.name)).filter(|record| record.definition().is_some()),
+        ),
+    };
+    if let Some(types) = types {
+        let types: Vec<_> =
+            types.iter().map(|text| resolve_type(context, database, text).unwrap_or_default()).collect();
+        records.retain(|record| record.function().is_some_and(|function| list_types(function).eq(&types)));
+    }
+    let record = match records[..] {
+        [] => return Err(undefined(kind, &name.name)),
+        [record] => record,
+        _ => fail!(AmbiguousFunction, "function name \"{}\" is not unique: add the types of its parameters", name.name),
+    };
+    context.authorizer().require(Need::Alter, database, Object::Relation(record.suid), &name.name).await?;
+    Ok(Arc::clone(record))
+}
+
+fn list_types(function: &SqlFunction) -> impl Iterator<Item = &String> {
+    function.parameters.iter().map(|parameter| &parameter.data_type)
+}
+
+/// Returns the standard name of a type. As in PostgreSQL, the signature of a function has no lengths or scales.
+fn resolve_type(context: &StatementContext, database: &Database, written: &str) -> Result<String> {
+    let bare: String = written.split(['(', ')']).step_by(2).collect();
+    if let Some(known) = type_by_sql_name(&bare) {
+        return Ok(format_type(known.oid, Some(-1)));
+    }
+    let record = database.find_enum(&context.search_path(), &parse_ident(written).unwrap_or_default());
+    let record = record.ok_or_else(|| undefined(Kind::Type, written))?;
+    Ok([record.schema_name(), record.local_name()].map(quote_ident).join("."))
+}
+
+async fn store_new(
+    context: &mut StatementContext,
+    database: &Database,
+    stored: String,
+    definition: Definition,
+) -> Result<()> {
+    let catalog = context.engine.plane.catalog();
+    if catalog.database_level(database.id) < feature_level::DEFINITIONS {
+        return Err(feature_level::upgrade_required("has no functions, enums or extensions"));
+    }
+    // The stored catalog still has the records that the transaction has dropped.
+    let series = catalog.database_by_id(database.id).map_or(database, Arc::as_ref).choose_series(&stored, true);
+    let record = Relation {
+        properties: vec![Property::Series(series), Property::Definition(definition)],
+        ..new_record(stored, "unused")
+    };
+    apply_edit(context, database, RelationEdit { relations: vec![record], ..RelationEdit::default() }).await
+}
+
+async fn create_extension(
+    context: &mut StatementContext,
+    database: &Database,
+    name: &str,
+    if_not_exists: bool,
+) -> Result<()> {
+    let stored = extension_record(name);
+    match name {
+        // The view always exists.
+        "pg_stat_statements" => {}
+        "plpgsql" if if_not_exists => {
+            context.notice("00000", "extension \"plpgsql\" is not available, skipping".to_owned())
+        }
+        _ if EXTENSIONS.iter().all(|(known, _)| *known != name) => {
+            return Err(error!(FeatureNotSupported, "extension \"{name}\" is not available")
+                .with_hint("pg_available_extensions lists the extensions."));
+        }
+        _ if database.has_object(&stored) && if_not_exists => {
+            context.notice("42710", format!("extension \"{name}\" already exists, skipping"))
+        }
+        _ if database.has_object(&stored) => fail!(DuplicateObject, "extension \"{name}\" already exists"),
+        _ => {
+            super::authorize_creation(context, database, PUBLIC).await?;
+            store_new(context, database, stored, Definition::Extension).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn create_function(
+    context: &mut StatementContext,
+    name: &TableName,
+    mut function: SqlFunction,
+    or_replace: bool,
+) -> Result<()> {
+    if context.text.len() > FUNCTION_BYTES_MAX {
+        fail!(ProgramLimitExceeded, "a function can be defined by at most 64 KiB of text");
+    }
+    let (database, stored) = place_new(context, name).await?;
+    for text in function.parameters.iter_mut().map(|parameter| &mut parameter.data_type).chain([&mut function.returns])
+    {
+        *text = resolve_type(context, &database, text)?;
+    }
+    check_body(context, &name.name, &function).await.map_err(|error| error.at(name.position))?;
+    function.is_shadowed = context.planner.has_function(&name.name);
+    if function.is_shadowed {
+        let (schema, name) = split_name(&stored);
+        context.warn("01000", &format!("{name} is a built-in function, so this one must be called as {schema}.{name}"));
+    }
+    let stored = function_record(&stored, function.parameters.len());
+    let Some((record, old)) = database.relations.get(&stored).and_then(|record| Some((record, record.function()?)))
+    else {
+        return store_new(context, &database, stored, Definition::Function(function)).await;
+    };
+    if !list_types(old).eq(list_types(&function)) {
+        fail!(FeatureNotSupported, "functions named \"{}\" must differ in their numbers of parameters", name.name);
+    } else if !or_replace {
+        fail!(DuplicateFunction, "function \"{}\" already exists with same argument types", name.name);
+    } else if old.returns != function.returns {
+        fail!(InvalidFunctionDefinition, "cannot change return type of existing function");
+    }
+    context.authorizer().require(Need::Alter, &database, Object::Relation(record.suid), &name.name).await?;
+    let mut edit = RelationEdit::default();
+    edited(&mut edit, record).replace_property(Property::Definition(Definition::Function(function)));
+    apply_edit(context, &database, edit).await
+}
+
+/// Plans a call in WHERE, which rejects unknown names, aggregates and functions that return sets.
+async fn check_body(context: &StatementContext, name: &str, function: &SqlFunction) -> Result<()> {
+    let arguments =
+        function.parameters.iter().map(|parameter| parse_expression(parameter.default.as_deref().unwrap_or("NULL")));
+    let call = inline_function(name, function, &arguments.collect::<Result<Vec<_>>>()?)?;
+    let projection = vec![build::aliased_item(build::number(1), "checked")];
+    let select = ast::Select { projection, selection: Some(build::not_null(call)), ..build::empty_select() };
+    context.plan(&build::query(select), &[]).await.map(drop)
+}
+
+fn check_labels(labels: &[String]) -> Result<()> {
+    if labels.len() > LABELS_MAX {
+        fail!(ProgramLimitExceeded, "an enum can have at most {LABELS_MAX} labels");
+    }
+    for (at, label) in labels.iter().enumerate() {
+        if label.len() > LABEL_BYTES_MAX {
+            fail!(InvalidName, "invalid enum label \"{label}\": it is longer than {LABEL_BYTES_MAX} bytes");
+        } else if labels[..at].contains(label) {
+            fail!(DuplicateObject, "enum label \"{label}\" already exists");
+        }
+    }
+    Ok(())
+}
+
+async fn alter(
+    context: &mut StatementContext,
+    database: &Arc<Database>,
+    old: &Arc<Relation>,
+    action: Action,
+    if_not_exists: bool,
+) -> Result<()> {
+    let (mut record, mut labels) =
+        (Relation::clone(old), old.enum_type().map(|own| own.labels.clone()).unwrap_or_default());
+    let locate = |labels: &[String], label: &String| {
+        labels
+            .iter()
+            .position(|known| known == label)
+            .ok_or_else(|| error!(InvalidParameterValue, "\"{label}\" is not an existing enum label"))
+    };
+    match action {
+        Action::SetOwner(owner) => {
+            return crate::commands::admin::grants::owners::set_record_owner(context, database, old, &owner).await;
+        }
+        Action::Comment(comment) => record.comment = comment,
+        Action::AddLabel(label, _) if if_not_exists && labels.contains(&label) => {
+            context.notice("42710", format!("enum label \"{label}\" already exists, skipping"))
+        }
+        Action::AddLabel(label, None) => labels.push(label),
+        Action::AddLabel(label, Some((neighbor, is_after))) => {
+            labels.insert(locate(&labels, &neighbor)? + usize::from(is_after), label)
+        }
+        Action::RenameLabel(from, to) => {
+            check_unused(database, old, true)?;
+            let at = locate(&labels, &from)?;
+            labels[at] = to;
+        }
+        Action::Rename(name) => {
+            check_unused(database, old, false)?;
+            record.name = qualify_new_name(old.schema_name(), &name)?;
+            if let Some(function) = old.function() {
+                record.name = function_record(&record.name, function.parameters.len());
+                let function = SqlFunction { is_shadowed: context.planner.has_function(&name), ..function.clone() };
+                record.replace_property(Property::Definition(Definition::Function(function)));
+            }
+        }
+        other => fail!(InternalError, "{other:?} does not alter an object"),
+    }
+    if old.enum_type().is_some() {
+        check_labels(&labels)?;
+        record.replace_property(Property::Definition(Definition::Enum(labels)));
+    }
+    let mut edit = RelationEdit::default();
+    if let Some(new) = record.enum_type() {
+        for table in database.tables().filter(|table| table.enum_columns().any(|(_, own)| own.series == new.series)) {
+            for property in &mut edited(&mut edit, table).properties {
+                if let Property::EnumColumn((_, own)) = property
+                    && own.series == new.series
+                {
+                    *own = Arc::clone(&new);
+                }
+            }
+        }
+    }
+    edit.relations.push(record);
+    apply_edit(context, database, edit).await
+}
+
+/// Checks that no stored SQL names an object, and optionally that no column has it as its type.
+fn check_unused(database: &Database, record: &Arc<Relation>, includes_columns: bool) -> Result<()> {
+    let uses = |table: &&Arc<Relation>| {
+        let mut table = Relation::clone(table);
+        table.properties.retain(|property| includes_columns || !matches!(property, Property::EnumColumn(_)));
+        list_required(database, &table).contains(&record)
+    };
+    let view = database.views.values().find(|view| list_mentioned(database, &view.query).contains(&record));
+    match database.relations.values().find(uses).map(|table| &table.name).or(view.map(|view| &view.name)) {
+        Some(user) => fail!(
+            DependentObjectsStillExist,
+            "cannot rename {} or its values while {user} uses it",
+            record.defined_name()
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Adds their schemas to the functions and enums in SQL that is to be stored, so that every session finds the same.
+pub(crate) fn bind_names(context: &StatementContext, database: &Database, text: &mut String) {
+    let path = context.search_path();
+    let find_schema =
+        |kind, parts: &[String]| Some(resolve_mention(database, &path, kind, parts).pop()?.schema_name().to_owned());
+    if let Ok(bound) = mentions::qualify(text, find_schema) {
+        *text = bound;
+    }
+}

@@ -1,0 +1,141 @@
+//! Materialized views of any query. Each is a plain table that REFRESH fills anew.
+
+use model::access::Object;
+use model::catalog::relations::RelationEdit;
+use model::lock::LockMode;
+use model::schema::definition::{Hypertable, MaterializedQuery};
+use model::schema::property::Property;
+use model::write::{Change, Tables, WriteBatch};
+use model::{Result, TimeRange, error, fail};
+use sql_context::plain_table::PlainTable;
+use syntax::parser::quote_with;
+use syntax::statement::streams::{CreateStream, StreamAction};
+use syntax::statement::{ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName};
+
+use super::dependents::DropSet;
+use super::{SchemaObject, apply_edit, edited};
+use crate::commands::completion::finish_statement;
+use crate::commands::ddl::create_as::create_table_as;
+use crate::commands::dml::run_internal_write;
+use crate::statement::internal_queries::{parse_internal_query, quote_table_name};
+use crate::statement::{StatementContext, resolve};
+use sql_context::access::Need;
+
+/// Creates a materialized view, which is a continuous aggregate if it has `buckets`.
+pub(crate) async fn create(
+    context: &mut StatementContext,
+    view: CreateStream,
+    buckets: Option<Hypertable>,
+) -> Result<()> {
+    let (database, stored) = super::place_new(context, &view.name).await?;
+    let (text, reads_temporary) = super::views::bind_tables(context, &database, &view.query.text)?;
+    if reads_temporary || view.name.is_temporary() {
+        fail!(FeatureNotSupported, "materialized views must not use temporary tables or views");
+    }
+    let (name, query) = (resolve::full_name(&database, &stored), parse_internal_query(&text)?);
+    let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
+    let properties = [definition].into_iter().chain(buckets.map(Property::Hypertable));
+    let constraints =
+        properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))).collect();
+    let create =
+        CreateTable { table: name.clone(), if_not_exists: view.if_not_exists, constraints, ..CreateTable::default() };
+    let names = view.columns.into_iter().map(|name| ColumnName { name, position: view.name.position }).collect();
+    Box::pin(create_table_as(context, CreateTableAs { create, names, query, no_data: true })).await?;
+    let Some(table) = find(context, &name).await?.filter(|_| view.waits && !database.has_object(&stored)) else {
+        return Ok(());
+    };
+    let filled = refresh(context, &table, None).await;
+    if filled.is_err() && !context.has_created(table.relation.suid) {
+        context
+            .engine
+            .plane
+            .change_catalog(model::catalog::CatalogChange::DropRelation { suid: table.relation.suid })
+            .await?;
+    }
+    filled
+}
+
+/// Returns the table of a materialized view, unless a stream writes it.
+pub(crate) async fn find(context: &StatementContext, name: &TableName) -> Result<Option<PlainTable>> {
+    let Some((database, SchemaObject::Table(table))) = super::find(context, name).await? else { return Ok(None) };
+    Ok(table.materialized_query().and_then(|_| PlainTable::new(&database, &table)))
+}
+
+/// Runs REFRESH, ALTER or DROP MATERIALIZED VIEW.
+pub(crate) async fn control(context: &mut StatementContext, views: &[PlainTable], action: &StreamAction) -> Result<()> {
+    let mut dropped = DropSet::default();
+    for view in views {
+        let object = SchemaObject::Table(view.relation.clone());
+        object.authorize(context, Need::Alter, &view.database).await?;
+        match action {
+            StreamAction::Drop(_) => dropped.add(&view.database, &object),
+            StreamAction::Rename(name) => {
+                super::alter(context, &view.database, &object, ObjectAction::Rename(name.clone())).await?
+            }
+            StreamAction::Refresh | StreamAction::Empty if view.relation.hypertable().is_some() => {
+                return Err(error!(FeatureNotSupported, "operation not supported on continuous aggregate")
+                    .with_hint("Use CALL refresh_continuous_aggregate, which can spare old results."));
+            }
+            StreamAction::Refresh => refresh(context, view, None).await?,
+            StreamAction::Empty => {
+                set_populated(context, view, false).await?;
+                delete_all_rows(context, view).await?;
+                context.steps.is_refreshing = false;
+            }
+            StreamAction::IgnoreOptions => context.notice("00000", "these options have no effect".to_owned()),
+            _ => fail!(WrongObjectType, "no stream writes materialized view \"{}\"", view.relation.name),
+        }
+    }
+    if let StreamAction::Drop(behavior) = action {
+        dropped.execute(context, *behavior).await?;
+    }
+    Ok(())
+}
+
+/// Replaces the rows that satisfy `condition` in one transaction. Readers see the old rows until it commits.
+pub(crate) async fn refresh(context: &mut StatementContext, view: &PlainTable, condition: Option<&str>) -> Result<()> {
+    let PlainTable { database, relation } = view;
+    let Some(MaterializedQuery { query, .. }) = relation.materialized_query() else {
+        fail!(WrongObjectType, "\"{}\" is not a continuous aggregate", relation.name);
+    };
+    let table = quote_table_name(&database.name, &relation.name);
+    context.transaction.begin_single_statement();
+    context.lock_by_suid(relation.suid, LockMode::Exclusive).await?;
+    match condition {
+        Some(condition) => _ = run_internal_write(context, &format!("DELETE FROM {table} WHERE {condition}")).await?,
+        None => delete_all_rows(context, view).await?,
+    }
+    let columns: Vec<_> = relation.columns.iter().map(|column| quote_with(&column.name, "\"")).collect();
+    let (columns, condition) = (columns.join(", "), condition.unwrap_or("true"));
+    let insert =
+        format!("INSERT INTO {table} SELECT {columns} FROM ({query}\n) AS result ({columns}) WHERE {condition}");
+
+    // The query is the owner's code, and its names are stored like those of a view.
+    let owner = context.plane().catalog().access.owner(database.id, &Object::Relation(relation.suid)).to_owned();
+    context.steps.view_owner = Some((owner, database.name.clone()));
+    let inserted = run_internal_write(context, &insert).await;
+    context.steps = Default::default();
+    inserted?;
+    finish_statement(context).await?;
+    set_populated(context, view, true).await
+}
+
+async fn delete_all_rows(context: &mut StatementContext, view: &PlainTable) -> Result<()> {
+    context.steps.is_refreshing = true;
+    context.lock_table_exclusive(&view.relation).await?;
+    let tables = Tables::Named(vec![view.relation.series().to_owned()]);
+    let changes = vec![Change::DeleteRange { suid: view.relation.suid, tables, range: TimeRange::ALL }];
+    context.write(WriteBatch { database: view.database.id, changes }).await.map(drop)
+}
+
+async fn set_populated(context: &mut StatementContext, view: &PlainTable, is_populated: bool) -> Result<()> {
+    let Some(PlainTable { database, relation }) = PlainTable::find(&context.plane().catalog(), view.relation.suid)
+    else {
+        return Ok(());
+    };
+    let Some(old) = relation.materialized_query().filter(|old| old.is_populated != is_populated) else { return Ok(()) };
+    let mut edit = RelationEdit::default();
+    edited(&mut edit, &relation)
+        .replace_property(Property::Materialized(MaterializedQuery { is_populated, ..old.clone() }));
+    apply_edit(context, &database, edit).await
+}

@@ -1,0 +1,87 @@
+//! Chooses between the two kinds of materialized view: written by a stream, or refreshed in full.
+
+use model::schema::definition::Hypertable;
+use model::stream::{StreamKind, Trigger};
+use model::{ColumnId, Result, SqlState, error};
+use sqlparser::ast::{Expr, SelectItem, SetExpr};
+use syntax::build;
+use syntax::statement::TableName;
+use syntax::statement::streams::{CreateStream, StreamAction};
+
+use super::{control, create};
+use crate::commands::objects::{self, materialized};
+use crate::statement::StatementContext;
+use crate::statement::internal_queries::parse_internal_query;
+
+/// Runs CREATE STREAM, CREATE TSMA or CREATE MATERIALIZED VIEW.
+pub(super) async fn create(context: &mut StatementContext, view: CreateStream) -> Result<()> {
+    let refusal = match Box::pin(create::run(context, view.clone())).await {
+        Err(error) if view.kind == StreamKind::View && view.since.is_none() && !view.or_replace => error,
+        outcome => return outcome,
+    };
+    if !matches!(
+        refusal.state(),
+        SqlState::FeatureNotSupported
+            | SqlState::InvalidTableDefinition
+            | SqlState::InvalidSchemaName
+            | SqlState::UndefinedTable
+    ) {
+        return Err(refusal);
+    }
+    if view.trigger == Some(Trigger::Manual) {
+        return materialized::create(context, view, None).await;
+    }
+    let buckets = find_buckets(context, &view.query.text).await?.ok_or(refusal)?;
+    for option in &view.ignored_options {
+        context.warn("01000", &format!("{option} has no effect: the view shows the results of its last refresh"));
+    }
+    materialized::create(context, view, Some(buckets)).await
+}
+
+/// Describes the buckets of a continuous aggregate, or returns `None` if the query reads no hypertable.
+async fn find_buckets(context: &StatementContext, text: &str) -> Result<Option<Hypertable>> {
+    let mut query = parse_internal_query(text)?;
+    let names = sql_query::tables::names::resolve(context.plane(), &query, &context.plan_context()).await?;
+    let has_extension = |table: &sql_context::plain_table::PlainTable| {
+        table.database.has_object(&model::schema::definition::extension_record("timescaledb"))
+    };
+    if !names.plain_tables().any(|table| table.relation.hypertable().is_some() || has_extension(&table)) {
+        return Ok(None);
+    }
+    while let SetExpr::Query(inner) = *query.body {
+        query = inner;
+    }
+    let items = query.body.as_select().into_iter().flat_map(|select| &select.projection);
+    let buckets = items.zip(1..).find_map(|(item, id)| {
+        let (SelectItem::UnnamedExpr(Expr::Function(call))
+        | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }) = item
+        else {
+            return None;
+        };
+        build::fold_name_parts(&call.name).last().filter(|name| *name == "time_bucket")?;
+        Some((ColumnId(id), syntax::parser::list_arguments(call)?.into_iter().next()?.1))
+    });
+    let (time, width) =
+        buckets.ok_or_else(|| error!(FeatureNotSupported, "a continuous aggregate must select time_bucket"))?;
+    let bucket_width = syntax::pgvalue::scalar_text(&super::evaluate(context, width).await?, &Default::default())?;
+    Ok(Some(Hypertable { time, bucket_width, ..Hypertable::default() }))
+}
+
+/// Runs any other statement about streams or materialized views.
+pub(super) async fn control(
+    context: &mut StatementContext,
+    kind: StreamKind,
+    names: Vec<TableName>,
+    if_exists: bool,
+    action: &StreamAction,
+) -> Result<()> {
+    let (mut tables, mut streams) = (Vec::new(), Vec::new());
+    for name in names {
+        match objects::materialized::find(context, &name).await?.filter(|_| kind == StreamKind::View) {
+            Some(table) => tables.push(table),
+            None => streams.push(name),
+        }
+    }
+    Box::pin(control::run(context, kind, &streams, if_exists, action)).await?;
+    Box::pin(materialized::control(context, &tables, action)).await
+}
