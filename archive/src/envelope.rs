@@ -8,7 +8,6 @@
 //! Each object is encrypted with its own key, derived from its salt. A key and nonce are therefore never reused,
 //! however many objects there are.
 
-use std::fmt::Write;
 use std::io::Read;
 use std::path::Path;
 
@@ -76,22 +75,14 @@ impl EncryptionKey {
 
 fn from_hex(bytes: &[u8]) -> Option<[u8; KEY_BYTES]> {
     let text = std::str::from_utf8(bytes).ok()?.trim_start_matches('\u{feff}').trim();
-    let digits: Vec<u32> = text.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-    (digits.len() == 2 * KEY_BYTES).then(|| std::array::from_fn(|at| (digits[2 * at] << 4 | digits[2 * at + 1]) as u8))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::FromHex::from_hex(text).ok()
 }
 
 /// Returns the hash that names a blob. With a key it is an HMAC, so the name reveals nothing about the content.
 pub(crate) fn content_hash(key: Option<&EncryptionKey>, content: &[u8]) -> String {
     match key {
-        Some(key) => hex(hmac::sign(&key.names, content).as_ref()),
-        None => hex(digest::digest(&digest::SHA256, content).as_ref()),
+        Some(key) => hex::encode(hmac::sign(&key.names, content).as_ref()),
+        None => hex::encode(digest::digest(&digest::SHA256, content).as_ref()),
     }
 }
 
@@ -163,7 +154,7 @@ impl Archive {
         }
         let Some(key) = self.key.as_ref().filter(|key| key.id == id) else {
             let given = if self.is_encrypted() { "a different key" } else { "no key" };
-            let id = hex(id);
+            let id = hex::encode(id);
             return Err(error!(
                 ObjectNotInPrerequisiteState,
                 "{url}/{name} is encrypted with key {id}, but {given} was given"

@@ -583,27 +583,11 @@ fn read_file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>
 
 /// Returns the end of an "unknown setting" message, which suggests the most similar setting if one is close.
 fn suggest_setting(key: &str) -> String {
-    let near = DEFINITIONS.iter().map(|definition| (edit_distance(key, definition.key), definition.key)).min();
+    let near = DEFINITIONS.iter().map(|definition| (strsim::levenshtein(key, definition.key), definition.key)).min();
     match near {
         Some((distance, name)) if distance <= 3 => format!(", did you mean {name}?"),
         _ => "; `marigraph config` lists all settings".to_owned(),
     }
-}
-
-/// Returns the Levenshtein distance between two words.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let to: Vec<char> = to.chars().collect();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (at, a) in from.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = at + 1;
-        for (b, other) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != *other);
-            diagonal = row[b + 1];
-            row[b + 1] = replaced.min(row[b] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
 }
 
 #[cfg(test)]

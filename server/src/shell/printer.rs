@@ -102,7 +102,7 @@ fn read_column(fields: &mut FieldReader<'_>) -> Option<Column> {
 /// Reads the values of a row. Those that are not text are shown like `bytea`.
 fn read_row(fields: &mut FieldReader<'_>, columns: &[Column]) -> Option<Vec<Option<String>>> {
     let values = fields.list(FieldReader::value).filter(|values| values.len() == columns.len())?;
-    let to_hex = |value: &[u8]| value.iter().fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}"));
+    let to_hex = |value: &[u8]| format!(r"\x{}", hex::encode(value));
     let texts = values.into_iter().zip(columns).map(|(value, column)| {
         value.map(|value| fields.decode(value).filter(|_| !column.is_binary).unwrap_or_else(|| to_hex(value)))
     });

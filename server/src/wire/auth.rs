@@ -97,7 +97,7 @@ pub(crate) fn derive_verifier(password: &str) -> Result<ScramVerifier> {
 
 /// Returns a verifier for an unknown user, which no password matches.
 pub(crate) fn mock_verifier(name: &str) -> ScramVerifier {
-    let key: String = MOCK_SALT_KEY.iter().map(|byte| format!("{byte:02x}")).collect();
+    let key = hex::encode(MOCK_SALT_KEY.as_slice());
     let salt = gen_salted_password(name, key.as_bytes(), 1);
     ScramVerifier {
         iterations: SCRAM_ITERATIONS as u32,

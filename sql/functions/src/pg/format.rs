@@ -28,7 +28,6 @@ use super::time::precision::round_timestamp;
 use super::time::{SECOND_NS, is_infinite, to_ticks, to_timestamps};
 use crate::floats;
 pub use bytes::decode_base64;
-pub(crate) use bytes::encode_base64;
 pub use bytes::octet_length;
 use number_pattern::{Number, NumberPattern};
 pub(super) use pattern::{ordinal_suffix, roman_numeral, take_literal};

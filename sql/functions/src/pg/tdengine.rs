@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, StringArray};
 use arrow::compute::{cast, concat, partition};
 use arrow::datatypes::{DataType, FieldRef, TimeUnit};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{Datelike as _, NaiveDate};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
@@ -46,9 +47,11 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             }
         }),
         RowFunction::new("to_base64", "t", PgType::TEXT, |_, args| {
-            Ok(super::format::encode_base64(text(&args[0])?.as_bytes()).into())
+            Ok(BASE64_STANDARD.encode(text(&args[0])?.as_bytes()).into())
         }),
-        RowFunction::new("crc32", "a", PgType::INT8, |_, args| Ok(Cell::Int(crc32(text(&args[0])?.as_bytes()).into()))),
+        RowFunction::new("crc32", "a", PgType::INT8, |_, args| {
+            Ok(Cell::Int(crc32fast::hash(text(&args[0])?.as_bytes()).into()))
+        }),
         RowFunction::new("__char", "i*", PgType::TEXT, |_, args| char_from_codes(args)).non_strict(),
         RowFunction::new("__rand", "i?z", PgType::FLOAT8, |_, args| {
             let mut hasher = DefaultHasher::new();
@@ -172,11 +175,6 @@ fn char_from_codes(numbers: &[Cell]) -> Result<Cell> {
             "the arguments of char() do not form a valid UTF-8 string"
         ))),
     }
-}
-
-fn crc32(bytes: &[u8]) -> u32 {
-    let bit = |sum: u32, _| (sum >> 1) ^ (0xedb8_8320 * (sum & 1));
-    !bytes.iter().fold(!0, |sum, byte| (0..8).fold(sum ^ u32::from(*byte), bit))
 }
 
 fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {

@@ -3,13 +3,14 @@
 //! A text is cached only when it is seen for the second time, so one-off queries cost nothing. Start reading at
 //! [`SharedPlans::find`].
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use datafusion::common::ScalarValue;
+use lru::LruCache;
 use parking_lot::Mutex;
 
 use sql_query::plan::template::PlanTemplate;
@@ -84,18 +85,19 @@ struct CacheEntry {
     /// The number of plans that may still be built for this query text. Building one costs 1 and a cache hit refunds 1,
     /// which limits the work spent on plans that are never reused.
     credit: u32,
-    /// The value of the cache's access counter when this entry was last used. The entry with the lowest value is
-    /// evicted first.
-    last_used: u64,
 }
 
 /// The mutable state of the plan cache.
-#[derive(Default)]
 struct CacheState {
-    entries: HashMap<String, CacheEntry>,
+    entries: LruCache<String, CacheEntry>,
     bytes: usize,
     seen: HashSet<u64>,
-    clock: u64,
+}
+
+impl Default for CacheState {
+    fn default() -> Self {
+        Self { entries: LruCache::unbounded(), bytes: 0, seen: HashSet::new() }
+    }
 }
 
 /// The plan cache of a process, with its hit and miss counters.
@@ -143,10 +145,8 @@ impl SharedPlans {
     /// text, so that its plan can be cached if it occurs again.
     pub(crate) fn find(&self, text: &str) -> CacheLookup {
         let mut inner = self.inner.lock();
-        inner.clock += 1;
-        let now = inner.clock;
+
         if let Some(entry) = inner.entries.get_mut(text) {
-            entry.last_used = now;
             return if entry.plans.is_empty() && entry.credit == 0 {
                 CacheLookup::Uncacheable
             } else {
@@ -169,15 +169,14 @@ impl SharedPlans {
     /// Caches a plan for this text. If `known` is `None`, records that none could be built.
     pub(crate) fn insert(&self, text: &str, known: Option<CachedPlan>, context: &PlanContext) {
         let mut inner = self.inner.lock();
-        inner.clock += 1;
-        let now = inner.clock;
-        if !inner.entries.contains_key(text) {
+
+        if !inner.entries.contains(text) {
             inner.evict_for(text.len());
             inner.bytes += text.len();
-            inner.entries.insert(text.to_owned(), CacheEntry { plans: Vec::new(), credit: CREDIT_MAX, last_used: now });
+            inner.entries.put(text.to_owned(), CacheEntry { plans: Vec::new(), credit: CREDIT_MAX });
         }
         let Some(entry) = inner.entries.get_mut(text) else { return };
-        entry.last_used = now;
+
         let Some(known) = known else {
             entry.credit = if entry.plans.is_empty() { 0 } else { entry.credit.saturating_sub(1) };
             return;
@@ -218,10 +217,9 @@ impl SharedPlans {
 impl CacheState {
     /// Evicts the least recently used texts until a text of `bytes` bytes fits.
     fn evict_for(&mut self, bytes: usize) {
-        while !self.entries.is_empty() && (self.entries.len() >= TEXTS_MAX || self.bytes + bytes > BYTES_MAX) {
-            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.last_used).map(|(text, _)| text.clone());
-            let Some(oldest) = oldest else { return };
-            self.entries.remove(&oldest);
+        while (self.entries.len() >= TEXTS_MAX || self.bytes + bytes > BYTES_MAX)
+            && let Some((oldest, _)) = self.entries.pop_lru()
+        {
             self.bytes -= oldest.len();
         }
     }

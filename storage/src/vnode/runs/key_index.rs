@@ -3,9 +3,10 @@
 //! An index covers one immutable run or memtable chunk. It is built at first use and never stored. It only proposes
 //! rows, which may have been updated or deleted since, or have another key with the same hash.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use lru::LruCache;
 use model::{ColumnId, DataType, Suid, TimeRange};
 use parking_lot::Mutex;
 
@@ -78,21 +79,23 @@ impl KeyIndex {
 }
 
 /// The indexes of a dnode's runs. The least recently used are evicted first.
-#[derive(Default)]
 pub(super) struct KeyIndexCache {
-    indexes: HashMap<IndexId, CachedIndex>,
+    indexes: LruCache<IndexId, CachedIndex>,
     /// The indexes that were needed but did not fit.
     pub(super) refused: HashSet<IndexId>,
     bytes: usize,
-    /// The number of accesses so far, which serves as the clock for `last_used`.
-    accesses: u64,
 }
 
-/// An index with its memory charge and the time of its last use.
+impl Default for KeyIndexCache {
+    fn default() -> Self {
+        Self { indexes: LruCache::unbounded(), refused: HashSet::new(), bytes: 0 }
+    }
+}
+
+/// An index with its memory charge.
 struct CachedIndex {
     slot: Arc<IndexSlot>,
     bytes: usize,
-    last_used: u64,
 }
 
 impl KeyIndexCache {
@@ -103,10 +106,7 @@ impl KeyIndexCache {
 
     /// Returns the slot of a cached index, and marks it as used.
     pub(super) fn get(&mut self, id: &IndexId) -> Option<Arc<IndexSlot>> {
-        self.accesses += 1;
-        let cached = self.indexes.get_mut(id)?;
-        cached.last_used = self.accesses;
-        Some(Arc::clone(&cached.slot))
+        self.indexes.get(id).map(|cached| Arc::clone(&cached.slot))
     }
 
     /// Returns the slot of an index. A new slot is charged `bytes`, and evicts others to stay within `capacity`.
@@ -115,25 +115,21 @@ impl KeyIndexCache {
             return slot;
         }
         while self.bytes + bytes > capacity
-            && let Some(oldest) = self.indexes.values().map(|cached| cached.last_used).min()
+            && let Some((_, oldest)) = self.indexes.pop_lru()
         {
-            self.remove_if(|_, cached| cached.last_used == oldest);
+            self.bytes -= oldest.bytes;
         }
         let slot = Arc::default();
         self.refused.remove(&id);
         self.bytes += bytes;
-        self.indexes.insert(id, CachedIndex { slot: Arc::clone(&slot), bytes, last_used: self.accesses });
+        self.indexes.put(id, CachedIndex { slot: Arc::clone(&slot), bytes });
         slot
     }
 
     /// Removes all indexes of a run.
     pub(super) fn remove_run(&mut self, run: CacheId) {
-        self.remove_if(|id, _| id.0 == run);
+        let ids: Vec<IndexId> = self.indexes.iter().map(|(id, _)| id).filter(|id| id.0 == run).cloned().collect();
+        self.bytes -= ids.iter().filter_map(|id| self.indexes.pop(id)).map(|cached| cached.bytes).sum::<usize>();
         self.refused.retain(|id| id.0 != run);
-    }
-
-    fn remove_if(&mut self, matches: impl Fn(&IndexId, &CachedIndex) -> bool) {
-        self.indexes.retain(|id, cached| !matches(id, cached));
-        self.bytes = self.indexes.values().map(|cached| cached.bytes).sum();
     }
 }

@@ -264,13 +264,7 @@ fn format_literal(of: DataType, value: &Value) -> String {
             _ => digits.to_string(),
         },
         Value::Text(text) => quote_literal(text),
-        Value::Bytes(bytes) => {
-            let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
-                let _ = write!(hex, "{byte:02x}");
-                hex
-            });
-            format!("'\\x{hex}'")
-        }
+        Value::Bytes(bytes) => format!("'\\x{}'", hex::encode(bytes)),
     }
 }
 

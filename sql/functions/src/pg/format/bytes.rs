@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, AsArray, BinaryArray, StringArray};
 use arrow::compute::cast;
 use arrow::compute::kernels::length::length;
 use arrow::datatypes::{DataType, FieldRef};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
@@ -83,13 +84,13 @@ impl Encoding {
     }
 
     fn encode(self, bytes: &[u8]) -> String {
-        let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+        let digit = |value: u8| char::from(b'0' + value);
         let mut out = String::new();
         match self {
-            Self::Hex => out.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])),
+            Self::Hex => return hex::encode(bytes),
             Self::Base64 { line_breaks } => {
                 for line in bytes.chunks(BASE64_LINE_BYTES) {
-                    out.push_str(&encode_base64(line));
+                    BASE64_STANDARD.encode_string(line, &mut out);
                     out.extend((line_breaks && line.len() == BASE64_LINE_BYTES).then_some('\n'));
                 }
             }
@@ -112,17 +113,6 @@ impl Encoding {
             Self::Escape => parse_bytea(text),
         }
     }
-}
-
-/// Encodes bytes as one line of padded base64.
-pub(crate) fn encode_base64(bytes: &[u8]) -> String {
-    let mut out = String::new();
-    for group in bytes.chunks(3) {
-        let bits = group.iter().zip([16, 8, 0]).map(|(byte, shift)| usize::from(*byte) << shift).sum::<usize>();
-        out.extend((0..=group.len()).map(|at| char::from(BASE64_DIGITS[(bits >> (18 - 6 * at)) & 63])));
-        out.push_str(&"=="[group.len() - 1..]);
-    }
-    out
 }
 
 /// Decodes base64. White space is ignored, and the final padding is optional.
