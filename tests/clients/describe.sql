@@ -37,3 +37,8 @@ SELECT * FROM devices ORDER BY id;
 SELECT * FROM billing.invoices ORDER BY number;
 SELECT * FROM billing.heavy;
 SELECT nextval('sites_id_seq') > 2, nextval('devices_id_seq') > 2, nextval('billing.numbers') > 1010;
+
+\dT billing.*
+\df
+\d billing.fees
+SELECT *, gross(fee, 0) FROM billing.fees ORDER BY urgency;

@@ -83,3 +83,22 @@ async fn a_restore_warns_about_tags_that_it_cannot_apply() {
         assert_eq!(restore(), "");
     }
 }
+
+#[tokio::test]
+async fn composite_keys_and_hypertables_are_restored() {
+    let database = ClientDatabase::marigraph("").await;
+    for sql in [
+        "CREATE STABLE s (ts TIMESTAMP, k BIGSERIAL COMPOSITE KEY, v INT) TAGS (g INT); CREATE EXTENSION timescaledb",
+        "INSERT INTO c USING s TAGS (1) (ts, v) VALUES (today(), 1) (today(), 2)",
+        "CREATE TABLE h AS SELECT ts, v FROM s; SELECT create_hypertable('h', 'ts')",
+        "CREATE MATERIALIZED VIEW d WITH (timescaledb.continuous) AS SELECT time_bucket('1 day', ts), sum(v) FROM h GROUP BY 1",
+        "SELECT add_retention_policy('h', interval '1 year'); DELETE FROM h",
+    ] {
+        database.query(sql);
+    }
+    let restored = ClientDatabase::marigraph("").await;
+    restored.run_script(&database.dump(&[]));
+    assert_eq!(restored.query("SELECT v, sum FROM c, d ORDER BY k"), "1|3\n2|3\n");
+    restored.query("SELECT remove_retention_policy('h'); CALL refresh_continuous_aggregate('d', NULL, NULL)");
+    assert_eq!(restored.query("SELECT count(*) FROM d"), "0\n");
+}

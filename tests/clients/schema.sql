@@ -49,3 +49,10 @@ INSERT INTO billing.invoices (issued, site, amount, rate, paid) VALUES
     ('2026-01-01 23:59:59.999999', 'köln', 10.50, 1234567.891, '2026-01-02 00:00:00.000001+00'),
     ('2026-01-01 23:59:59.999999', 'oslo', -1, 'NaN', NULL);
 ALTER TABLE devices ADD CONSTRAINT strong CHECK (watts > 9) NOT VALID;
+
+
+CREATE TYPE billing.urgency AS ENUM ('low', 'high');
+CREATE FUNCTION gross(net integer, rate integer DEFAULT 19) RETURNS integer LANGUAGE sql IMMUTABLE AS 'SELECT net * (100 + rate) / 100';
+CREATE TABLE billing.reminders (urgency billing.urgency DEFAULT 'low', fee integer DEFAULT gross(100));
+INSERT INTO billing.reminders (urgency) VALUES ('high'), (DEFAULT);
+CREATE MATERIALIZED VIEW billing.fees AS SELECT urgency, gross(fee) AS fee FROM billing.reminders;

@@ -83,3 +83,10 @@ async fn notices_name_the_setting_where_it_would_matter() {
         assert_eq!(client.query(statement).concat().contains("postgres_tables"), has_notice, "{statement}");
     }
 }
+
+#[tokio::test]
+async fn clients_receive_padding_with_postgres_values() {
+    let fixture = tests::fixtures::import::ImportFixture::start().await;
+    assert_eq!(fixture.query("CREATE TABLE c (a char(3)); INSERT INTO c VALUES ('é'); SELECT * FROM c").await, ["é"]);
+    assert_eq!(fixture.query("SET postgres_values = on; SELECT * FROM c").await, ["é  "]);
+}

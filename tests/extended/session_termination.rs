@@ -87,3 +87,14 @@ async fn session_cancels_and_terminates_another() {
     });
     done.await.expect("both are stopped");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_timeout_ends_statements_and_idle_transactions() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start(folder.path(), &Options::default()).await;
+    let mut raw = RawClient::connect(server.port, "postgres");
+    raw.query("SET transaction_timeout = '1s'");
+    assert!(raw.query("SELECT pg_sleep(600)").concat().contains("57014"));
+    raw.query("BEGIN");
+    assert!(raw.read_until_ready().concat().contains("25P04"));
+}

@@ -130,3 +130,20 @@ async fn a_group_keeps_its_position_through_compaction_a_kill_a_split_and_a_rest
         assert_eq!(drain(&client, lent.clone()).await, Vec::from_iter(420..440));
     }
 }
+
+#[tokio::test]
+async fn a_group_starts_at_a_time_and_takes_small_batches() {
+    let site = Site::new();
+    let server = site.start("a", &[]).await;
+    let client = server.connect("postgres").await;
+    run(&client, SCHEMA).await;
+    insert(&client, 0..1200).await;
+    let (mut batch, mut rows) = (String::new(), 0);
+    while let found @ [first, ..] =
+        &column(&client, &format!("CONSUME hot GROUP g AFTER '{batch}' FROM '2026-01-01 00:10' LIMIT 100")).await[..]
+    {
+        assert!(found.len() <= 200, "{} rows", found.len());
+        (batch, rows) = (first.clone(), rows + found.len());
+    }
+    assert_eq!(rows, 600);
+}

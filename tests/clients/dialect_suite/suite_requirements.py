@@ -1,7 +1,4 @@
-"""Enables the optional parts of SQLAlchemy's dialect suite that PostgreSQL 15 passes.
-
-Materialized views stay off: the shared fixture of the reflection tests would create one of a plain table.
-"""
+"""Enables the optional parts of SQLAlchemy's dialect suite that PostgreSQL 15 passes."""
 
 from sqlalchemy.testing import exclusions
 from sqlalchemy.testing.requirements import SuiteRequirements
@@ -19,7 +16,7 @@ foreign_key_constraint_name_reflection foreign_key_constraint_option_reflection_
 foreign_key_constraint_option_reflection_onupdate has_temp_table identity_columns identity_columns_standard
 index_ddl_if_exists index_reflects_included_columns indexes_check_column_order indexes_with_expressions
 infinity_floats inline_check_constraint_reflection intersect isolation_level json_type percent_schema_names
-precision_numerics_many_significant_digits precision_numerics_retains_significant_digits
+materialized_views precision_numerics_many_significant_digits precision_numerics_retains_significant_digits
 reflect_indexes_with_expressions reflect_table_options reflect_tables_no_columns reflects_pk_names regexp_match
 regexp_replace repeated_column_foreign_keys schema_create_delete server_defaults skip_autocommit_rollback
 supports_bitwise_and supports_bitwise_not supports_bitwise_or supports_bitwise_shift supports_bitwise_xor

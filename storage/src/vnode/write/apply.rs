@@ -306,7 +306,7 @@ impl Planner<'_> {
                 && (0..chunk.rows()).any(|row| is_deleted(chunk, row))
             {
                 match chunk.retain(|row| !is_deleted(chunk, row)) {
-                    Some(rest) => *chunk = rest,
+                    Some(rest) => **chunk = rest,
                     None => *step = Step::RowIds { suid, rows: 0 },
                 }
             }
