@@ -103,17 +103,18 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else { continue };
-        let (top, file) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            some if some.split(',').any(|name| name == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
+        let (top, files): (_, &[&str]) = match controllers {
+            // Linux throttles a process above `memory.high`.
+            "" => (root.to_owned(), &["memory.max", "memory.high"]),
+            some if some.split(',').any(|name| name == "memory") => (root.join("memory"), &["memory.limit_in_bytes"]),
             _ => continue,
         };
         let own = top.join(path.trim_start_matches('/'));
         // Inside a container the path may be the host's and not exist. The root directory is then the container's own
         // group.
         for folder in own.ancestors().take_while(|folder| folder.starts_with(&top)) {
-            let limit = std::fs::read_to_string(folder.join(file)).ok().and_then(|text| text.trim().parse().ok());
-            least = limit.map_or(least, |limit: u64| Some(least.map_or(limit, |least: u64| least.min(limit))));
+            let read_limit = |file| std::fs::read_to_string(folder.join(file)).ok()?.trim().parse().ok();
+            least = files.iter().filter_map(read_limit).chain(least).min();
         }
     }
     least
@@ -159,6 +160,8 @@ mod tests {
         assert_eq!(cgroup_limit(root, "0::/a/b\n"), Some(1000));
         std::fs::write(inner.join("memory.max"), "700\n").unwrap();
         assert_eq!(cgroup_limit(root, "0::/a/b\n"), Some(700));
+        std::fs::write(inner.join("memory.high"), "600\n").unwrap();
+        assert_eq!(cgroup_limit(root, "0::/a/b\n"), Some(600));
         std::fs::create_dir_all(root.join("memory/c")).unwrap();
         std::fs::write(root.join("memory/c/memory.limit_in_bytes"), "500\n").unwrap();
         assert_eq!(cgroup_limit(root, "5:cpu,cpuacct:/c\n4:memory:/c\n"), Some(500));

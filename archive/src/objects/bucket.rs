@@ -69,7 +69,13 @@ impl S3Store {
         let prefix = Path::parse(prefix).map_err(|fault| wrong(fault.to_string()))?;
         let (mut builder, mut client_options) = (AmazonS3Builder::new(), ClientOptions::new());
         for (name, value) in environment.filter(|(name, _)| name.starts_with("AWS_")) {
+            let value = value.trim();
             match name.to_ascii_lowercase().parse() {
+                Ok(Setting::AccessKeyId | Setting::Token | Setting::Region | Setting::DefaultRegion)
+                    if !value.bytes().all(|byte| byte.is_ascii_graphic()) =>
+                {
+                    return Err(wrong(format!("{name} contains white space or a character that is not ASCII")));
+                }
                 Ok(Setting::Client(key)) => client_options = client_options.with_config(key, value),
                 Ok(setting) => builder = builder.with_config(setting, value),
                 Err(_) => {}
@@ -271,7 +277,11 @@ pub(super) fn to_io_error(error: Error) -> io::Error {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
     };
-    io::Error::new(kind, format_error_chain(&error))
+    let mut message = format_error_chain(&error);
+    if message.contains("CaUsedAsEndEntity") {
+        message += "; the store needs a certificate with basicConstraints CA:FALSE";
+    }
+    io::Error::new(kind, message)
 }
 
 #[async_trait]
@@ -353,6 +363,21 @@ mod tests {
         assert_eq!(kind("507 Insufficient Storage"), ErrorKind::StorageFull);
         assert_eq!(kind("400 Bad Request: <Code>XMinioAdminBucketQuotaExceeded</Code>"), ErrorKind::StorageFull);
         assert_eq!(kind("500 Internal Server Error"), ErrorKind::Other);
+    }
+
+    #[test]
+    fn keys_are_trimmed_and_checked() {
+        let open = |id| {
+            let variables =
+                [("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", "b"), ("AWS_ENDPOINT", "http://127.0.0.1:1")];
+            S3Store::new(
+                "bucket",
+                "",
+                variables.into_iter().map(|(name, value): (&str, &str)| (name.to_owned(), value.to_owned())),
+            )
+        };
+        assert_eq!(open("a\n").unwrap().builder.get_config_value(&Setting::AccessKeyId).unwrap(), "a");
+        assert!(open("a\nb").is_err_and(|error| error.to_string().contains("AWS_ACCESS_KEY_ID")));
     }
 
     #[test]

@@ -121,7 +121,14 @@ impl ServerTls {
             let builder = builder.map_err(io::Error::other)?.with_no_client_auth();
             let chain = parse_certificates(&files[0], &contents[0])?;
             let config = builder.with_single_cert(chain, parse_private_key(&files[1], &contents[1])?);
-            let mut config = config.map_err(|fault| invalid_file_error(&files[1], fault))?;
+            let mut config = config.map_err(|fault| match fault {
+                tokio_rustls::rustls::Error::InvalidCertificate(_) => {
+                    let remedy =
+                        "it must be of version 3: sign it with a subjectAltName, as with openssl x509 -extfile";
+                    invalid_file_error(&files[0], format!("{fault}; {remedy}"))
+                }
+                _ => invalid_file_error(&files[1], fault),
+            })?;
             config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
             Ok(ServerTlsState {
                 acceptor: TlsAcceptor::from(Arc::new(config)),

@@ -28,20 +28,24 @@ pub fn client_config(authorities: Option<&Path>, check_name: bool) -> io::Result
     Ok(builder.with_no_client_auth())
 }
 
-fn read_roots(file: &Path) -> io::Result<RootCertStore> {
+/// The certificates of a CA file, as trust anchors and as they are.
+type Roots = (RootCertStore, Vec<CertificateDer<'static>>);
+
+fn read_roots(file: &Path) -> io::Result<Roots> {
     let pem = std::fs::read(file).map_err(|fault| invalid_file_error(file, fault))?;
     let mut roots = RootCertStore::empty();
-    for authority in parse_certificates(file, &pem)? {
-        roots.add(authority).map_err(|fault| invalid_file_error(file, fault))?;
+    let authorities = parse_certificates(file, &pem)?;
+    for authority in &authorities {
+        roots.add(authority.clone()).map_err(|fault| invalid_file_error(file, fault))?;
     }
-    Ok(roots)
+    Ok((roots, authorities))
 }
 
 /// A certificate verifier in which the issuer check and the host name check can each be turned off. rustls's own
 /// verifier always does both.
 #[derive(Debug)]
 struct Verifier {
-    roots: Option<RootCertStore>,
+    roots: Option<Roots>,
     check_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -56,8 +60,15 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = || ParsedCertificate::try_from(certificate);
-        if let Some(roots) = &self.roots {
-            verify_server_cert_signed_by_trust_anchor(&parsed()?, roots, intermediates, now, self.algorithms.all)?;
+        if let Some((roots, listed)) = &self.roots {
+            match verify_server_cert_signed_by_trust_anchor(&parsed()?, roots, intermediates, now, self.algorithms.all)
+            {
+                // `openssl req -x509` makes such certificates, and libpq accepts them. The dates are checked before this error.
+                Err(error)
+                    if error.to_string().contains("CaUsedAsEndEntity")
+                        && listed.iter().any(|known| known[..] == certificate[..]) => {}
+                outcome => outcome?,
+            }
         }
         if self.check_name {
             verify_server_name(&parsed()?, name)?;
