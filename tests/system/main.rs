@@ -19,6 +19,7 @@ mod grafana;
 mod hosts;
 mod import;
 mod import_copy;
+mod import_options;
 mod lasting_plans;
 mod logins;
 mod manual;

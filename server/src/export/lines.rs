@@ -16,7 +16,7 @@ pub(super) struct LineFormatter<'a> {
 
 impl<'a> LineFormatter<'a> {
     pub(super) fn new(table: &'a Destination) -> Self {
-        Self { table, reader: RecordReader::new(encoding_rs::UTF_8, b',', 1) }
+        Self { table, reader: RecordReader::new(encoding_rs::UTF_8, 1) }
     }
 
     /// Appends the line for one row of CSV to `out`.

@@ -6,6 +6,7 @@
 mod lines;
 mod output;
 mod parquet;
+mod spreadsheet;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -55,6 +56,9 @@ pub(crate) struct ExportArgs {
     /// Compress the output with gzip.
     #[arg(long)]
     gzip: bool,
+    /// Put an apostrophe before text that a spreadsheet would evaluate. Needs CSV and --out -.
+    #[arg(long)]
+    spreadsheet: bool,
     #[command(flatten)]
     server: TransferServer,
 }
@@ -103,6 +107,9 @@ impl ExportArgs {
         let is_piped = self.out == Path::new("-");
         if series.is_none() && self.format == FileFormat::Lines {
             fail!(WrongObjectType, "only a time series can be exported as line protocol");
+        }
+        if self.spreadsheet && !(is_piped && self.format == FileFormat::Csv) {
+            fail!(InvalidParameterValue, "--spreadsheet changes values, so it needs CSV and --out -");
         }
         if self.gzip && self.format == FileFormat::Parquet {
             fail!(InvalidParameterValue, "--gzip does not apply to Parquet, which is always compressed");
@@ -296,11 +303,15 @@ impl Export<'_> {
             .await?
             .filter(|_| matches!(formatter, RowFormatter::Csv))
             .map_or_else(Vec::new, Vec::from);
+        if self.args.spreadsheet {
+            spreadsheet::append_record(&std::mem::take(&mut block), &mut block)?;
+        }
         while let Some(row) = messages.try_next().await? {
             self.rows += 1;
             match &mut formatter {
                 RowFormatter::Lines(lines) => lines.append_line(&row, &mut block)?,
                 RowFormatter::Parquet(parquet) => parquet.append_row(&row, &mut block)?,
+                RowFormatter::Csv if self.args.spreadsheet => spreadsheet::append_record(&row, &mut block)?,
                 RowFormatter::Csv => block.extend_from_slice(&row),
             }
             if block.len() >= BLOCK_BYTES {

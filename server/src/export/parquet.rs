@@ -65,7 +65,7 @@ impl ParquetFormatter {
         let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default())).build();
         Ok(Self {
             writer: ArrowWriter::try_new(Vec::new(), Arc::clone(&schema), Some(properties)).map_err(Error::internal)?,
-            reader: RecordReader::new(encoding_rs::UTF_8, b',', 1),
+            reader: RecordReader::new(encoding_rs::UTF_8, 1),
             columns: columns.iter().map(|_| StringBuilder::new()).collect(),
             batch_bytes: 0,
             schema,

@@ -116,7 +116,8 @@ impl CheckReport {
         evidence: Evidence,
     ) -> Result<()> {
         let sample = file.read_sample()?;
-        let layout = Layout::detect(&sample, options)?;
+        let mut layout = Layout::detect(&sample, options)?;
+        layout.edits.insert_file_name(&file.path);
         self.question = layout.ask_encoding(&sample, options);
         if self.question.is_some() {
             return Ok(());

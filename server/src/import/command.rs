@@ -172,6 +172,7 @@ impl ImportArgs {
             decimal: None,
             delimiter: None,
             quote: None,
+            comment: None,
             encoding: None,
             skip: None,
             header: None,

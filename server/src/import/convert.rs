@@ -155,12 +155,17 @@ impl<'a> RowConverter<'a> {
                 cell.text.push_str(value);
             }
             Notation::Number(mark) => {
-                let number = read_number(value, *mark, plan.layout.delimiter)?;
+                let number = read_number(value, *mark, plan.layout.dialect.delimiter)?;
                 self.rounded_line =
                     self.rounded_line.or_else(|| is_rounded(&number, column.data_type).then_some(record.line));
                 self.zeros_line =
                     self.zeros_line.or(value.strip_prefix('0').is_some_and(is_digits).then_some(record.line));
                 cell.text.push_str(if column.data_type.is_integer() { strip_zero_fraction(&number) } else { &number });
+                if column.data_type.is_integer() && cell.text.contains('.') {
+                    return Err(error!(InvalidTextRepresentation, "{:?} is not an integer", excerpt(value)).with_hint(
+                        "Create the table yourself with a DOUBLE column, or list a file with fractions first.",
+                    ));
+                }
             }
             Notation::Time(notation) => {
                 let start = |index: usize, text| {

@@ -7,9 +7,11 @@ use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use model::{Result, error, fail};
 
 use super::encoding::{ask_encoding, detect_encoding};
+use super::json_lines::JsonColumns;
 use super::numbers::{is_boolean, is_missing, normalize_number};
 use super::options::{DecimalMark, ImportOptions, Question};
-use super::records::{Record, RecordReader};
+use super::records::{Dialect, Record, RecordReader};
+use super::row_edits::RowEdits;
 use super::times::{TimeNotation, read_time_of_day};
 
 /// The size of the sample that detection reads. A shorter sample is the whole file.
@@ -23,8 +25,8 @@ const NAME_BYTES_MAX: usize = 59;
 #[derive(Clone)]
 pub(crate) struct Layout {
     pub(super) encoding: &'static Encoding,
-    pub(super) delimiter: u8,
-    quote: u8,
+    pub(super) dialect: Dialect,
+    pub(super) edits: RowEdits,
     pub(super) header: Option<Record>,
     /// The first line on which a row can start.
     pub(super) first_line: u64,
@@ -48,9 +50,42 @@ impl Layout {
     /// Detects the layout of the file that starts with `sample`. Fails if the file is empty or is not text.
     pub(crate) fn detect(sample: &[u8], options: &ImportOptions) -> Result<Self> {
         let encoding = if options.exact { UTF_8 } else { detect_encoding(sample, options.encoding.as_deref())? };
+        let may_be_json =
+            !options.exact && options.delimiter.is_none() && options.skip.is_none() && options.header.is_none();
+        let mut layout = match may_be_json.then(|| JsonColumns::detect(&encoding.decode(sample).0)).flatten() {
+            None => Self::detect_csv(sample, encoding, options)?,
+            Some((columns, header)) => Self {
+                encoding,
+                dialect: Dialect { json: Some(columns), comment: options.comment, ..Dialect::CSV },
+                edits: RowEdits::default(),
+                names: name_columns(Some(&header), header.width()),
+                header: Some(header),
+                first_line: 1,
+                quotes_everything: false,
+                warnings: Vec::new(),
+            },
+        };
+        let (mut edits, added) = RowEdits::new(&layout, options)?;
+        edits.repeated_header = layout.edits.repeated_header.take();
+        for label in added {
+            let name = normalize_name(label);
+            if name.is_empty() || layout.names.contains(&name) {
+                fail!(InvalidParameterValue, "cannot add the column \"{label}\": its name is empty or in use");
+            }
+            layout.header.iter_mut().for_each(|header| header.insert_field(header.width(), label, false));
+            layout.names.push(name);
+        }
+        Ok(Self { edits, ..layout })
+    }
+
+    fn detect_csv(sample: &[u8], encoding: &'static Encoding, options: &ImportOptions) -> Result<Self> {
+        let is_aligned = options.delimiter.as_deref() == Some("spaces");
+        let build_dialect =
+            |delimiter, quote| Dialect { delimiter, quote, is_aligned, comment: options.comment, json: None };
         let delimiters = match options.delimiter.as_deref().map(str::as_bytes) {
             _ if options.exact => &b","[..],
             None => b",|;\t",
+            _ if is_aligned => b" ",
             Some(b"tab" | b"\\t") => b"\t",
             Some(given @ [byte]) if !b"\"\r\n".contains(byte) => given,
             Some(_) => fail!(InvalidParameterValue, "the delimiter must be one ASCII character other than a quote"),
@@ -60,7 +95,7 @@ impl Layout {
             options.skip.unwrap_or(0).saturating_add(1),
         );
         let read = |delimiter: u8, quote| {
-            read_records(sample, RecordReader::new(encoding, delimiter, start).with_quote(quote))
+            read_records(sample, RecordReader::new(encoding, start).with_dialect(build_dialect(delimiter, quote)))
         };
         let quote = match options.quote {
             Some(quote @ ('"' | '\'')) => quote as u8,
@@ -77,7 +112,10 @@ impl Layout {
             .max_by_key(|(delimiter, records)| (score_split(records, &notations), *delimiter == b','))
             .expect("there is a candidate");
         let Some((width, _)) = find_usual_width(&records) else { return Err(explain_no_records(sample, &records)) };
-        let header = RowPattern::learn(&records, width, &notations).find_header(&records, options);
+        let pattern = RowPattern::learn(&records, width, &notations);
+        let (header, mut edits) = (pattern.find_header(&records, options), RowEdits::default());
+        edits.repeated_header =
+            header.filter(|header| !options.exact && has_other_kinds(header, &records, &notations)).cloned();
         let width = header.map_or(width, Record::width);
         let first_line = header.map_or(start, |header| header.line + 1);
         let mut table = records.iter().filter(|record| record.line >= first_line).chain(header);
@@ -86,7 +124,8 @@ impl Layout {
         let names = name_columns(header, width);
         let titles = &records[..records.partition_point(|record| record.line + 1 < first_line)];
         let warnings = examine_titles(titles, &notations, options);
-        Ok(Self { encoding, delimiter, quote, warnings, header: header.cloned(), first_line, names, quotes_everything })
+        let dialect = build_dialect(delimiter, quote);
+        Ok(Self { encoding, dialect, edits, warnings, header: header.cloned(), first_line, names, quotes_everything })
     }
 
     /// Returns a question if the encoding that was assumed for `sample` is doubtful.
@@ -96,7 +135,9 @@ impl Layout {
 
     /// Returns a reader for the rows of the file. It must be fed from the first byte.
     pub(crate) fn read_rows(&self) -> RecordReader {
-        RecordReader::new(self.encoding, self.delimiter, self.first_line).with_quote(self.quote)
+        let mut reader = RecordReader::new(self.encoding, self.first_line).with_dialect(self.dialect.clone());
+        reader.edits = self.edits.clone();
+        reader
     }
 
     /// Returns the name of a column as the header spells it, or an empty string if it has none.
@@ -116,10 +157,11 @@ impl Layout {
     /// Describes the layout in one line.
     pub(crate) fn describe(&self) -> String {
         let start = match &self.header {
+            _ if self.dialect.json.is_some() => return format!("{}, JSON Lines", self.encoding.name()),
             Some(header) => format!("header in line {}", header.line),
             None => "no header".to_owned(),
         };
-        format!("{}, separated by {:?}, {start}", self.encoding.name(), char::from(self.delimiter))
+        format!("{}, separated by {:?}, {start}", self.encoding.name(), char::from(self.dialect.delimiter))
     }
 }
 
@@ -137,6 +179,16 @@ fn read_records(sample: &[u8], mut reader: RecordReader) -> Vec<Record> {
         }
     }
     records
+}
+
+/// Returns whether the header has text above a number or a time of the first row.
+fn has_other_kinds(header: &Record, records: &[Record], notations: &[TimeNotation]) -> bool {
+    let row = records.iter().find(|record| record.line > header.line).into_iter().flat_map(Record::trimmed_fields);
+    let text = Some(FieldKind::Text);
+    header
+        .trimmed_fields()
+        .zip(row)
+        .any(|(label, value)| classify_field(label, notations) == text && classify_field(value, notations) > text)
 }
 
 /// Returns whether most records have a time in single quotes.

@@ -22,12 +22,30 @@ pub(crate) struct ImportOptions {
     /// The decimal mark.
     #[arg(long, value_name = "MARK")]
     pub(crate) decimal: Option<DecimalMark>,
-    /// The character between fields, or "tab".
+    /// The character between fields, "tab", or "spaces" for runs of spaces and tabs.
     #[arg(long, value_name = "CHARACTER")]
     pub(crate) delimiter: Option<String>,
     /// The character around quoted fields: " or '.
     #[arg(long, value_name = "CHARACTER")]
     pub(crate) quote: Option<char>,
+    /// The character with which comment lines start.
+    #[arg(long, value_name = "CHARACTER")]
+    pub(crate) comment: Option<char>,
+    /// Another spelling of NULL, such as "unavailable" or -9999. Can be repeated.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(crate) null: Vec<String>,
+    /// A unit to remove after numbers, such as %. Can be repeated.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) unit: Vec<String>,
+    /// Read the fields that are missing at the end of a row as NULL.
+    #[arg(long)]
+    pub(crate) short_rows: bool,
+    /// A tag to add to every row, in whose value {file} is the file's name without extensions. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) constant: Vec<String>,
+    /// The columns with the year and month, and optionally the day, hour, minute and second.
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
+    pub(crate) time_parts: Vec<String>,
     /// The encoding of a file without a byte order mark, such as windows-1251 or shift_jis.
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<String>,

@@ -125,7 +125,11 @@ impl ImportPlan {
             time if time.is_timestamp() || time == DataType::Date => {
                 profile.choose_notation(source.index).map(Notation::Time)
             }
-            number if number.is_integer() || number.is_float() || matches!(number, DataType::Decimal(..)) => {
+            number
+                if number.is_integer()
+                    || number.is_float()
+                    || matches!(number, DataType::Decimal(..) | DataType::WideNumeric) =>
+            {
                 profile.choose_mark(source.index).map(Notation::Number)
             }
             _ => Ok(Notation::Standard),
@@ -153,6 +157,9 @@ impl ImportPlan {
         if column.data_type.is_text() && self.table.columns.is_empty() && profile.has_joined_values(source.index) {
             self.warnings
                 .push(format!("column \"{name}\" is text, because it has commas where others have decimal points"));
+        }
+        if self.table.columns.is_empty() && self.options.types.is_empty() && profile.columns[source.index].filled == 0 {
+            self.warnings.push(format!("column \"{name}\" is text, because it has no values; if other files have numbers in it, create the table yourself"));
         }
         self.warn_about_label(source, &column);
         self.notations.push(notation.unwrap_or_else(|question| {

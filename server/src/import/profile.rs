@@ -250,7 +250,7 @@ impl Profile {
         let proves = |column: &ColumnProfile, mark| {
             column.is_mostly(column.numbers) && !column.has_numeric_code && column.find_proven_mark() == Some(mark)
         };
-        self.layout.delimiter == b','
+        self.layout.dialect.delimiter == b','
             && self.options.decimal.is_none()
             && proves(&self.columns[index], DecimalMark::Comma)
             && self.columns.iter().any(|other| proves(other, DecimalMark::Point))
@@ -269,7 +269,7 @@ impl Profile {
         let written = if example.contains('.') { DecimalMark::Point } else { DecimalMark::Comma };
         let numeric = self.columns.iter().filter(|other| other.is_mostly(other.numbers) && !other.has_numeric_code);
         let mut marks: Vec<_> = numeric.filter_map(ColumnProfile::find_proven_mark).collect();
-        marks.extend((self.layout.delimiter == b',' && marks.is_empty()).then_some(DecimalMark::Point));
+        marks.extend((self.layout.dialect.delimiter == b',' && marks.is_empty()).then_some(DecimalMark::Point));
         if !marks.is_empty() && marks.iter().all(|mark| *mark == written) {
             return Ok(Some(written));
         }

@@ -46,8 +46,10 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
             _ if texts.contains(&index) => DataType::Text,
             inferred => inferred,
         };
-        let is_tag =
-            tags.as_ref().map_or(tags_left > 0 && is_like_tag(profile, index, data_type), |tags| tags.contains(&index));
+        let is_tag = layout.edits.is_constant(index)
+            || tags
+                .as_ref()
+                .map_or(tags_left > 0 && is_like_tag(profile, index, data_type), |tags| tags.contains(&index));
         tags_left = tags_left.saturating_sub(is_tag.into());
         let role = match is_series {
             true if is_time => ColumnRole::Key,

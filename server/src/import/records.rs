@@ -7,11 +7,45 @@ use std::ops::Range;
 use encoding_rs::{Decoder, Encoding, UTF_8};
 use model::{Result, error};
 
+use super::json_lines::JsonColumns;
+use super::row_edits::RowEdits;
+
 /// The default for the maximum size of a record, which is also the limit of COPY.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of fields: the columns of a table, and `tbname`.
-const FIELDS_MAX: usize = 4097;
+pub(super) const FIELDS_MAX: usize = 4097;
 pub(super) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+
+/// The way in which lines are split into fields.
+#[derive(Clone)]
+pub(super) struct Dialect {
+    pub(super) delimiter: u8,
+    pub(super) quote: u8,
+    /// Whether any run of spaces and tabs is a separator.
+    pub(super) is_aligned: bool,
+    pub(super) comment: Option<char>,
+    pub(super) json: Option<JsonColumns>,
+}
+
+impl Dialect {
+    pub(super) const CSV: Self = Self { delimiter: b',', quote: b'"', is_aligned: false, comment: None, json: None };
+
+    fn skip_spaces(&self, data: &[u8], at: usize) -> usize {
+        let is_space =
+            |byte: &&u8| if self.is_aligned { b" \t".contains(byte) } else { **byte == b' ' && self.delimiter != b' ' };
+        at + data[at..].iter().take_while(is_space).count()
+    }
+
+    /// Returns the length of the unquoted field at the start of `data`.
+    fn measure_field(&self, data: &[u8]) -> usize {
+        let end = if self.is_aligned {
+            data.iter().position(|byte| b" \t\n\r".contains(byte))
+        } else {
+            memchr::memchr3(self.delimiter, b'\n', b'\r', data)
+        };
+        end.unwrap_or(data.len())
+    }
+}
 
 /// One record of a CSV file. It spans several lines if a quoted field does.
 #[derive(Clone, Default)]
@@ -28,7 +62,18 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    pub(super) fn width(&self) -> usize {
+    pub(super) fn insert_field(&mut self, index: usize, text: &str, is_quoted: bool) {
+        self.fields.insert(index, (self.values.len()..self.values.len() + text.len(), is_quoted));
+        self.values.push_str(text);
+    }
+
+    /// Keeps the first bytes of a field, which then counts as unquoted.
+    pub(super) fn shorten_field(&mut self, index: usize, length: usize) {
+        let start = self.fields[index].0.start;
+        self.fields[index] = (start..start + length, false);
+    }
+
+    pub(crate) fn width(&self) -> usize {
         self.fields.len()
     }
 
@@ -53,36 +98,45 @@ impl Record {
 
     /// Reads the record at the start of `data`, and returns its length without the line ending. A malformed record ends
     /// with its first line, so that a stray quote costs only that line.
-    fn read(&mut self, data: &[u8], delimiter: u8, mark: u8, is_last: bool) -> Option<usize> {
-        let mut values = std::mem::take(&mut self.values).into_bytes();
-        values.clear();
+    fn read(&mut self, data: &[u8], dialect: &Dialect, is_last: bool) -> Option<usize> {
+        self.values.clear();
         self.fields.clear();
-        let mut at = 0;
+        let is_comment = dialect.comment.is_some_and(|mark| data.starts_with(mark.encode_utf8(&mut [0; 4]).as_bytes()));
+        if is_comment || dialect.json.is_some() {
+            let end = memchr::memchr2(b'\n', b'\r', data).unwrap_or(data.len());
+            self.fault =
+                dialect.json.as_ref().filter(|_| !is_comment).and_then(|json| json.read_line(&data[..end], self).err());
+            return Some(end);
+        }
+        let mut values = std::mem::take(&mut self.values).into_bytes();
+        let mut at = if dialect.is_aligned { dialect.skip_spaces(data, 0) } else { 0 };
         self.fault = loop {
-            let (start, quote) = (values.len(), skip_spaces(data, at, delimiter));
-            let is_quoted = data.get(quote) == Some(&mark);
+            let (start, quote) = (values.len(), dialect.skip_spaces(data, at));
+            let is_quoted = data.get(quote) == Some(&dialect.quote);
             if is_quoted {
-                match read_quoted(data, quote + 1, mark, &mut values) {
-                    Some(end) => at = skip_spaces(data, end, delimiter),
+                match read_quoted(data, quote + 1, dialect.quote, &mut values) {
+                    Some(end) => at = end,
                     None if is_last => break Some("a quote is not closed"),
                     None => return None,
                 }
             } else {
-                let end =
-                    memchr::memchr3(delimiter, b'\n', b'\r', &data[at..]).map_or(data.len(), |length| at + length);
+                let end = at + dialect.measure_field(&data[at..]);
                 values.extend_from_slice(&data[at..end]);
                 at = end;
             }
+            at = dialect.skip_spaces(data, at);
             self.fields.push((start..values.len(), is_quoted));
             // Keeps the invalid ends of two fields from forming a valid character.
             values.push(b',');
             match data.get(at) {
                 None | Some(b'\n' | b'\r') => break None,
-                Some(byte) if *byte != delimiter => {
+                Some(byte)
+                    if *byte != dialect.delimiter && !(dialect.is_aligned && data[at - 1].is_ascii_whitespace()) =>
+                {
                     break Some("a quote is not closed, or text follows the closing quote");
                 }
                 Some(_) if self.fields.len() == FIELDS_MAX => break Some("the line has more than 4096 columns"),
-                Some(_) => at += 1,
+                Some(_) => at += usize::from(!dialect.is_aligned),
             }
         };
         if self.fault.is_some() {
@@ -94,10 +148,6 @@ impl Record {
         }
         Some(at)
     }
-}
-
-fn skip_spaces(data: &[u8], at: usize, delimiter: u8) -> usize {
-    at + data[at..].iter().take_while(|byte| **byte == b' ' && delimiter != b' ').count()
 }
 
 /// Appends the quoted text that starts at `at` to `out`, and returns the position after its closing quote.
@@ -117,8 +167,8 @@ fn read_quoted(data: &[u8], mut at: usize, mark: u8, out: &mut Vec<u8>) -> Optio
 pub(crate) struct RecordReader {
     /// The converter to UTF-8, unless the file is UTF-8 already.
     decoder: Option<Decoder>,
-    delimiter: u8,
-    quote: u8,
+    dialect: Dialect,
+    pub(super) edits: RowEdits,
     /// Records that start before this line are skipped.
     first_line: u64,
     next_line: u64,
@@ -130,13 +180,13 @@ pub(crate) struct RecordReader {
 }
 
 impl RecordReader {
-    pub(crate) fn new(encoding: &'static Encoding, delimiter: u8, first_line: u64) -> Self {
+    pub(crate) fn new(encoding: &'static Encoding, first_line: u64) -> Self {
         Self {
             decoder: (encoding != UTF_8).then(|| encoding.new_decoder_with_bom_removal()),
-            delimiter,
+            dialect: Dialect::CSV,
+            edits: RowEdits::default(),
             first_line,
             next_line: 1,
-            quote: b'"',
             buffer: Vec::new(),
             awaited_bytes: UTF8_BOM.len(),
             record_bytes_max: RECORD_BYTES_MAX,
@@ -144,8 +194,8 @@ impl RecordReader {
         }
     }
 
-    pub(super) fn with_quote(self, quote: u8) -> Self {
-        Self { quote, ..self }
+    pub(super) fn with_dialect(self, dialect: Dialect) -> Self {
+        Self { dialect, ..self }
     }
 
     /// Calls `visit` for each record that `block` completes. `is_last` means that the file ends with this block.
@@ -162,7 +212,7 @@ impl RecordReader {
         let mut at = if self.next_line == 1 && self.buffer.starts_with(UTF8_BOM) { UTF8_BOM.len() } else { 0 };
         while let Some(length) = self.read_record(at, is_last) {
             at += length;
-            if self.record.line >= self.first_line {
+            if self.record.line >= self.first_line && self.edits.apply(&mut self.record) {
                 visit(&self.record)?;
             }
         }
@@ -187,7 +237,7 @@ impl RecordReader {
     /// Reads the record at offset `at` of the buffer, and returns its length. Returns `None` if it is incomplete.
     fn read_record(&mut self, at: usize, is_last: bool) -> Option<usize> {
         let (data, record) = (Some(&self.buffer[at..]).filter(|data| !data.is_empty())?, &mut self.record);
-        let end = record.read(data, self.delimiter, self.quote, is_last)?;
+        let end = record.read(data, &self.dialect, is_last)?;
         let length = match data[end..] {
             [] | [b'\r'] if !is_last => return None,
             [] => end,
@@ -217,7 +267,7 @@ mod tests {
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for (encoding, bytes) in [(UTF_8, text.as_bytes()), (encoding_rs::UTF_16LE, &utf16)] {
             for size in 1..=bytes.len() {
-                let (mut reader, mut seen) = (RecordReader::new(encoding, b',', 1), Vec::new());
+                let (mut reader, mut seen) = (RecordReader::new(encoding, 1), Vec::new());
                 for block in bytes.chunks(size).chain([&[][..]]) {
                     let visit = |record: &Record| {
                         seen.push(format!("{}:{}", record.line, record.trimmed_fields().collect::<Vec<_>>().join("|")));
@@ -232,7 +282,7 @@ mod tests {
 
     #[test]
     fn unclosed_quote_does_not_buffer_the_whole_file() {
-        let mut reader = RecordReader { record_bytes_max: 1 << 20, ..RecordReader::new(UTF_8, b',', 1) };
+        let mut reader = RecordReader { record_bytes_max: 1 << 20, ..RecordReader::new(UTF_8, 1) };
         let text = format!("a\n\"{}", "b\n".repeat(1 << 20));
         let error = reader.feed(text.as_bytes(), false, |_| Ok(())).unwrap_err();
         assert_eq!(error.to_string(), "line 2 is longer than 1 MiB");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use model::Result;
+use regex::Regex;
 use sql::copy::TimeFormat;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{DateOrder, DateTimeFields, has_month_name};
@@ -89,8 +90,26 @@ impl TimeNotation {
             }
             Rule::Given(format) => format.read(text).ok(),
         };
-        specific.or_else(|| is_unambiguous_date(text).then(|| parse_fields(text, DateOrder::Ymd)).flatten())
+        specific
+            .or_else(|| is_unambiguous_date(text).then(|| parse_fields(text, DateOrder::Ymd)).flatten())
+            .or_else(|| read_regional(text))
     }
+}
+
+/// Reads the spellings of a time that start with the year, and that PostgreSQL does not know.
+fn read_regional(text: &str) -> Option<DateTimeFields> {
+    static REWRITES: std::sync::LazyLock<[(Regex, &str); 4]> = std::sync::LazyLock::new(|| {
+        [
+            (r"^(\d{4})年(\d\d?)月(\d\d?)日", "$1-$2-$3 "),
+            (r"^(\d{4}-\d\d-\d\d)[ T](\d\d?)\.(\d\d)\.(\d\d)", "$1 $2:$3:$4"),
+            (r"^(\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d):(\d{3})$", "$1.$2"),
+            (r"^(\d{4}-\d\d-\d\d [\d:.]+ [+-]\d{4}) [A-Z]+$", "$1"),
+        ]
+        .map(|(pattern, standard)| (Regex::new(pattern).expect("the pattern is valid"), standard))
+    });
+    let (pattern, standard) =
+        (count_digits(text) == 4).then(|| REWRITES.iter().find(|(pattern, _)| pattern.is_match(text)))??;
+    parse_fields(pattern.replace(text, *standard).trim_end(), DateOrder::Ymd)
 }
 
 fn parse_fields(text: &str, order: DateOrder) -> Option<DateTimeFields> {

@@ -1,0 +1,37 @@
+//! Tests the import of JSON Lines and of files that need an option, and the export for spreadsheets.
+
+use tests::fixtures::import::ImportFixture;
+
+#[tokio::test]
+async fn unusual_files_give_the_rows_of_a_clean_one() {
+    let fixture = ImportFixture::start().await;
+    let files = [
+        ("{\"ts\": \"$0\", \"v\": 1.5, \"o\": {\"a\": [1]}}\r\n\r\n{\"v\":null,\"ts\":\"$1\"}", ""),
+        ("ts,v\n$0,1.5\nts,v\n$1,\n", ""),
+        ("ts,v\n$0,1.5 %\n$1,unavailable\n", "--unit % --null unavailable"),
+        ("# a \"note\nts,v\n$0,1.5\n# 1,2\n$1\n", "--comment '#' --short-rows"),
+        ("  ts \t v\n\"$0\"   1.5 \n \"$1\"\t-9\n", "--delimiter spaces --null -9"),
+        ("y,m,d,h,v\n2026,3,13,10,1.5\n2026,3,13,11,\n", "--time-parts y,m,d,h"),
+        ("ts,v\n2026年3月13日 10:00,1.5\n2026-03-13 11.00.00,\n", ""),
+        ("ts,v\n2026-03-13 10:00:00:000,1.5\n2026-03-13 12:00:00 +0100 CET,\n", ""),
+    ];
+    for (n, (text, options)) in files.into_iter().enumerate() {
+        fixture.write("north.txt", text.replace("$0", "2026-03-13 10:00").replace("$1", "2026-03-13 11:00"));
+        fixture.run(&format!("marigraph import north.txt --yes --into d.t{n} --constant 'site={{file}}' {options}"));
+        let rows = fixture
+            .query(&format!("SELECT ts, v * 2, site FROM t{n} WHERE v > 0; SELECT max(ts), count(*) FROM t{n}"))
+            .await;
+        assert_eq!(rows, ["2026-03-13 10:00:00+00|3|north", "2026-03-13 11:00:00+00|2"], "{text}");
+    }
+    fixture.write("bad.jsonl", "{\"a\": 1}\n{\"a\": 2, \"a\": 3}\n{\"a\": 4");
+    fixture.assert_fails("marigraph import bad.jsonl --yes --into d.bad", "2 invalid lines");
+    fixture.write("dry.csv", "ts,rain,wind\n2026-03-13,0,\n");
+    fixture.assert_prints("marigraph import dry.csv --yes --into d.rain", "\"wind\" is text, because it has no values");
+    fixture.assert_fails("sed s/,0,/,0.4,/ dry.csv | marigraph import - --into d.rain", "DOUBLE");
+}
+
+#[tokio::test]
+async fn text_stays_text_in_a_spreadsheet() {
+    let export = r#"marigraph export --spreadsheet --out - --query "SELECT '=1+1' AS \"@a\", -2 AS b, NULL AS c""#;
+    assert_eq!(ImportFixture::start().await.run(export), "\"'@a\",\"b\",\"c\"\n\"'=1+1\",-2,");
+}
