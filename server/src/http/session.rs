@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use model::{Result, SqlState, error, fail};
 use sql::session::Session;
 use sql::session::summary::StatementClass;
@@ -173,19 +174,36 @@ impl HttpSession {
 
     /// Runs one statement of the server's own, whose result is small, and returns the text of its first column.
     pub(super) async fn run(&mut self, text: String) -> HttpResult<Vec<String>> {
-        let result: Result<Vec<String>> = async {
-            let (parsed, mut values) = (self.parse_one(text).await?, Vec::new());
-            let Outcome::Rows(mut rows) = self.start(parsed).await? else { return Ok(values) };
-            let settings = Arc::new(self.sql.context.value_settings());
+        let (settings, mut values) = (Arc::new(self.sql.context.value_settings()), Vec::new());
+        self.read_batches(text, |batch| {
+            let pg_type = syntax::pgtype::PgType::from_field(batch.schema().field(0));
+            values.extend(
+                syntax::pgvalue::column_text(batch.column(0), pg_type, &settings)?.iter().flatten().map(str::to_owned),
+            );
+            Ok(())
+        })
+        .await?;
+        Ok(values)
+    }
+
+    /// Runs one statement of the server's own, and passes its result to `consume`.
+    pub(super) async fn read_batches(
+        &mut self,
+        text: String,
+        mut consume: impl FnMut(&RecordBatch) -> Result<()>,
+    ) -> Result<()> {
+        let result: Result<u64> = async {
+            let (parsed, mut count) = (self.parse_one(text).await?, 0);
+            let Outcome::Rows(mut rows) = self.start(parsed).await? else { return Ok(0) };
             while let Some(batch) = self.guard.run(futures::TryStreamExt::try_next(&mut rows.stream)).await? {
-                let texts = syntax::pgvalue::column_text(batch.column(0), rows.columns[0].pg_type, &settings)?;
-                values.extend(texts.iter().flatten().map(str::to_owned));
+                count += batch.num_rows() as u64;
+                consume(&batch)?;
             }
-            Ok(values)
+            Ok(count)
         }
         .await;
-        self.finish(result.as_ref().map(|values| values.len() as u64).map_err(model::Error::state)).await;
-        Ok(result?)
+        self.finish(result.as_ref().copied().map_err(model::Error::state)).await;
+        result.map(drop)
     }
 }
 

@@ -155,6 +155,11 @@ pub(super) fn encode_message(fields: &[(u64, Field<'_>)]) -> Vec<u8> {
     encoded
 }
 
+/// Encodes a `double` or `fixed64` field whose number is below 16.
+pub(super) fn encode_fixed(number: u64, bits: u64) -> Vec<u8> {
+    [&[(number << 3 | 1) as u8][..], &bits.to_le_bytes()].concat()
+}
+
 pub(super) const fn decode_zigzag(value: u64) -> i64 {
     (value >> 1).cast_signed() ^ -(value & 1).cast_signed()
 }

@@ -19,7 +19,7 @@ use crate::http::login::Client;
 const REMOTE_WRITE: Format =
     Format { name: "prometheus", action: "WRITE PROMETHEUS", point: "sample", precision: Precision::Milli };
 /// The NaN with which Prometheus marks the end of a series.
-const STALE_MARKER: u64 = 0x7ff0_0000_0000_0002;
+pub(super) const STALE_MARKER: u64 = 0x7ff0_0000_0000_0002;
 
 /// The field numbers that differ between the versions.
 struct Version {
@@ -31,12 +31,12 @@ struct Version {
 
 const VERSION_1: Version = Version { series: 1, symbols: None, exemplars: 3, histograms: 4 };
 const VERSION_2: Version = Version { series: 5, symbols: Some(4), exemplars: 4, histograms: 3 };
-const SERIES_LABELS: u64 = 1;
-const SERIES_SAMPLES: u64 = 2;
-const LABEL_NAME: u64 = 1;
-const LABEL_VALUE: u64 = 2;
-const SAMPLE_VALUE: u64 = 1;
-const SAMPLE_TIME: u64 = 2;
+pub(super) const SERIES_LABELS: u64 = 1;
+pub(super) const SERIES_SAMPLES: u64 = 2;
+pub(super) const LABEL_NAME: u64 = 1;
+pub(super) const LABEL_VALUE: u64 = 2;
+pub(super) const SAMPLE_VALUE: u64 = 1;
+pub(super) const SAMPLE_TIME: u64 = 2;
 
 pub(super) async fn write(client: Client, database: Option<Path<String>>, body: Body) -> HttpResult {
     let content_type = client.header("content-type").unwrap_or(PROTOBUF);

@@ -12,6 +12,7 @@ mod mode;
 pub(crate) mod moving;
 mod runs;
 pub mod selection;
+pub(crate) mod series_points;
 pub mod sum;
 pub mod twa;
 
@@ -28,7 +29,7 @@ pub fn all() -> Vec<AggregateUDF> {
     all.extend(twa::all());
     all.extend(extremes::all());
     all.extend(moving::all());
-    all.extend([mode::function(), histogram::function()]);
+    all.extend([mode::function(), histogram::function(), series_points::function()]);
     all
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod math;
 pub mod numeric;
 mod payloads;
 mod percentile;
+mod prometheus;
 mod quoting;
 mod regexp;
 pub mod scalar;
@@ -96,6 +97,7 @@ fn all() -> Vec<ScalarUDF> {
         jsonb::functions(),
         to_json::functions(),
         payloads::functions(),
+        prometheus::functions(),
         degrees::functions(),
         time::justify::functions(),
         coalesce::null_counters(),

@@ -106,6 +106,9 @@ fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, 
             build::call("__elapsed", vec![of_value("min"), of_value("max"), unit])
         }
         "std" => of_value("stddev_pop"),
+        "rate" | "increase" | "histogram_quantile" => {
+            super::window::counters::lower_call(function, name, args, scope).map_err(|error| at_expr(error, expr))?
+        }
         "irate" => {
             let errors =
                 call("__irate_points", vec![build::call("__rounding_error", args.to_vec()), scope.row_key(&time()?)]);

@@ -145,6 +145,7 @@ impl Lowering<'_> {
         if windowing.row_window.is_some() {
             return self.lower_row_windows(list, parts, &windowing, &scope);
         }
+        super::window::counters::bind_to_groups(&mut list, &mut parts, &windowing, &scope)?;
         super::subquery_order::inherit_order(&mut list, &mut parts, &windowing, &scope);
         super::group::dependent_columns::add_to_group_by(&list, &mut parts, &scope);
         self.lower_grouping(&mut list, &mut parts, &windowing, &scope)?;

@@ -7,6 +7,7 @@
 //!
 //! Start reading at [`Lowering::lower_interval`].
 
+pub(crate) mod counters;
 pub(crate) mod gapfill;
 pub(crate) mod interp;
 pub(crate) mod range;

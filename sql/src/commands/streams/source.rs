@@ -39,9 +39,9 @@ const STORED_SETTINGS: [&str; 8] = [
     "bytea_output",
     "extra_float_digits",
 ];
-/// Functions that read neighboring windows or return several rows.
-const NONLOCAL_FUNCTIONS: [&str; 6] =
-    ["twa", "elapsed", "histogram", "time_bucket_gapfill", "unnest", "generate_series"];
+/// Functions that read neighboring windows or the bounds of WHERE, or return several rows.
+const NONLOCAL_FUNCTIONS: [&str; 8] =
+    ["twa", "rate", "increase", "elapsed", "histogram", "time_bucket_gapfill", "unnest", "generate_series"];
 /// Functions whose value changes between statements. Volatile ones and `now()` are found in the plan.
 const UNSTABLE_FUNCTIONS: [&str; 12] = [
     "today",

@@ -39,5 +39,11 @@ pub fn abbreviate(sent: &str) -> std::borrow::Cow<'_, str> {
 /// Returns the name under which collectors send a column or tag.
 #[must_use]
 pub fn original_name(column: &Column) -> &str {
-    column.comment.as_deref().and_then(|comment| comment.strip_prefix(COMMENT_PREFIX)).unwrap_or(&column.name)
+    read_comment(column.comment.as_deref()).unwrap_or(&column.name)
+}
+
+/// Returns the original name that the comment of a table or column holds.
+#[must_use]
+pub fn read_comment(comment: Option<&str>) -> Option<&str> {
+    comment?.strip_prefix(COMMENT_PREFIX)
 }

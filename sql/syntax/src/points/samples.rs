@@ -8,7 +8,7 @@ use model::{DataType, Result, Value, error, fail};
 use super::{Field, Point, PointSource, Position, SERIES_BYTES_MAX, Series};
 
 /// The column that holds the value of a sample.
-const VALUE_COLUMN: &str = "_value";
+pub const VALUE_COLUMN: &str = "_value";
 
 /// Checks the size of a metric's name and labels.
 ///
@@ -74,6 +74,13 @@ fn split_key(key: &str) -> Series<'_> {
 /// Returns the prefix that keeps a label apart from the name `reserved`, and from other labels that get the prefix.
 fn escape_prefix(label: &str, reserved: &str) -> &'static str {
     if label.trim_start_matches("exported_") == reserved { "exported_" } else { "" }
+}
+
+/// Returns the label that is stored in a tag.
+#[must_use]
+pub fn label_name(tag: &model::schema::Column) -> &str {
+    let name = super::names::original_name(tag);
+    name.strip_prefix(escape_prefix(name, "tbname")).unwrap_or(name)
 }
 
 /// One value of a metric.

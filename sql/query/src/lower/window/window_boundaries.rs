@@ -36,11 +36,11 @@ pub(crate) fn needs_boundary_query(expr: &Expr, having: bool) -> bool {
     found.into_inner()
 }
 
-/// Returns the call and its name if `expr` is `twa(…)` or `__elapsed(…)`.
+/// Returns the call and its name if `expr` needs the bounds of its window.
 fn as_boundary_call(expr: &Expr) -> Option<(&Function, String)> {
     let Expr::Function(function) = expr else { return None };
     let name = function_name(function)?;
-    let ours = function.over.is_none() && matches!(name.as_str(), "twa" | "__elapsed");
+    let ours = function.over.is_none() && matches!(name.as_str(), "twa" | "__elapsed" | "__rate" | "__increase");
     ours.then_some((function, name))
 }
 
@@ -89,7 +89,11 @@ impl BoundaryRewriter<'_> {
         self.window.replace_pseudo_columns(&mut expr);
         replace_exprs(&mut expr, &|candidate| {
             if let Some((function, name)) = as_boundary_call(candidate) {
-                let made = if name == "twa" { self.lower_twa(function) } else { self.lower_elapsed(function) };
+                let made = match name.as_str() {
+                    "twa" => self.lower_twa(function),
+                    "__elapsed" => self.lower_elapsed(function),
+                    _ => self.lower_counter(function, &name),
+                };
                 return made.map_err(|error| self.failure.replace(Some(error))).ok();
             }
             if is_aggregate(candidate) {
@@ -112,6 +116,17 @@ impl BoundaryRewriter<'_> {
 
     fn partition_columns(&self) -> Vec<Expr> {
         partition_columns(self.aggregation.groups.len())
+    }
+
+    fn lower_counter(&self, function: &Function, name: &str) -> Result<Expr> {
+        let points = call_arguments(function)?.into_iter().map(|points| self.add_aggregate(points));
+        let window = [build::column(WINDOW_START), self.window.end()];
+        Ok(build::call(
+            name,
+            points
+                .chain(super::counters::clip_window(window, &self.window.bounds, &build::column(WINDOW_START)))
+                .collect(),
+        ))
     }
 
     fn lower_twa(&self, function: &Function) -> Result<Expr> {

@@ -1,0 +1,99 @@
+//! Computes `rate`, `increase` and `histogram_quantile` from the result of `__series_points`, as Prometheus 2.42 does.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, Float64Array};
+use arrow::datatypes::{DataType, FieldRef};
+use datafusion::common::Result;
+use datafusion::logical_expr::ScalarUDF;
+use model::error;
+use sql_context::error::to_datafusion;
+use syntax::pgtype::PgType;
+
+use super::batch_function::{BatchFunction, result_field};
+use crate::aggregate::series_points::{Point, split_series, to_doubles};
+
+/// A series begins or ends inside a window if it is this many of its sampling intervals away from the bound.
+const GAP_FACTOR: f64 = 1.1;
+
+pub(super) fn functions() -> Vec<ScalarUDF> {
+    vec![
+        BatchFunction::udf("__rate", |fields| describe("rate", fields, 3), |_, args, _, _| add_increases(args, true)),
+        BatchFunction::udf(
+            "__increase",
+            |fields| describe("increase", fields, 3),
+            |_, args, _, _| add_increases(args, false),
+        ),
+        BatchFunction::udf(
+            "__histogram_quantile",
+            |fields| describe("histogram_quantile", fields, 2),
+            |_, args, _, _| {
+                let quantiles = to_doubles(&args[1])?;
+                let rows = args[0].as_list::<i32>().iter().zip(&quantiles);
+                let results =
+                    rows.map(|(list, quantile)| Some(interpolate_quantile(split_series(&list?).next()?, quantile?)));
+                Ok(Arc::new(results.collect::<Float64Array>()))
+            },
+        ),
+    ]
+}
+
+fn describe(name: &str, fields: &[FieldRef], count: usize) -> Result<FieldRef> {
+    if fields.len() != count {
+        return Err(to_datafusion(
+            error!(FeatureNotSupported, "{name} has no window here")
+                .with_hint("Select it in a subquery with INTERVAL or time_bucket."),
+        ));
+    }
+    result_field(name, fields, *fields[0].data_type() == DataType::new_list(DataType::Float64, true), PgType::FLOAT8)
+}
+
+/// The arguments are the points and the bounds of the window. The outermost sample stands in for a NULL bound.
+fn add_increases(args: &[ArrayRef], is_per_second: bool) -> Result<ArrayRef> {
+    let (starts, ends) = (to_doubles(&args[1])?, to_doubles(&args[2])?);
+    let totals = args[0].as_list::<i32>().iter().zip(starts.iter().zip(&ends)).map(|(list, (start, end))| {
+        let list = list?;
+        let times = || split_series(&list).flatten().map(|[time, _]| *time);
+        let (start, end) = (start.or_else(|| times().reduce(f64::min))?, end.or_else(|| times().reduce(f64::max))?);
+        let total = split_series(&list)
+            .filter_map(|samples| extrapolate_increase(samples, start, end))
+            .reduce(|sum, next| sum + next)?;
+        Some(if is_per_second { total / ((end - start) / 1e6) } else { total })
+    });
+    Ok(Arc::new(totals.collect::<Float64Array>()))
+}
+
+/// Returns the increase of one counter, or `None` unless it has samples at two times.
+fn extrapolate_increase(samples: &[Point], start: f64, end: f64) -> Option<f64> {
+    let ([first_time, first], [last_time, last]) = (*samples.first()?, *samples.last()?);
+    let span = Some(last_time - first_time).filter(|span| *span > 0.0)?;
+    let lost_in_resets: f64 = samples.windows(2).filter(|pair| pair[1][1] < pair[0][1]).map(|pair| pair[0][1]).sum();
+    let increase = last - first + lost_in_resets;
+    let since_zero = if increase > 0.0 && first >= 0.0 { span * first / increase } else { f64::INFINITY };
+    let step = span / (samples.len() - 1) as f64;
+    let [before, after] = [since_zero.min(first_time - start), end - last_time]
+        .map(|gap| if gap < GAP_FACTOR * step { gap } else { step / 2.0 });
+    Some(increase * ((before + span + after) / span))
+}
+
+/// `points` are upper bounds with cumulative counts. Those of one bound are added.
+fn interpolate_quantile(points: &[Point], quantile: f64) -> f64 {
+    if !(0.0..=1.0).contains(&quantile) {
+        return quantile * f64::INFINITY;
+    }
+    let (mut buckets, mut total) = (Vec::new(), 0.0_f64);
+    for equal in points.chunk_by(|one, other| one[0] == other[0]) {
+        total = total.max(equal.iter().map(|[_, count]| count).sum());
+        buckets.push([equal[0][0], total]);
+    }
+    if buckets.pop().is_none_or(|[bound, _]| bound != f64::INFINITY) || buckets.is_empty() || total == 0.0 {
+        return f64::NAN;
+    }
+    let (below, above) = buckets.split_at(buckets.partition_point(|[_, count]| *count < quantile * total));
+    let [lower, count_below] = below.last().copied().unwrap_or_default();
+    match above.first() {
+        None => lower,
+        Some([upper, _]) if below.is_empty() && *upper <= 0.0 => *upper,
+        Some([upper, count]) => lower + (upper - lower) * ((quantile * total - count_below) / (count - count_below)),
+    }
+}
