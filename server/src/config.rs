@@ -170,6 +170,8 @@ settings! {
     http_requests_max: usize = 256;
     /// With 1, /metrics requires the login of a member of pg_monitor.
     metrics_login: u32 = 0;
+    /// With 1, a REST request without tz gets its timestamps in the zone of its conn_tz instead of UTC.
+    rest_local_times: u32 = 0;
     /// With 1, http_listen serves the web console. With 0, it does not.
     console: u32 = 1;
     /// The number of milliseconds from which a statement goes to the log and to perf_slow_queries. 0 disables both.
@@ -417,6 +419,7 @@ impl Config {
             ("http_plain_logins", self.http_plain_logins),
             ("may_found", self.may_found),
             ("metrics_login", self.metrics_login),
+            ("rest_local_times", self.rest_local_times),
             ("promotion_fences", self.promotion_fences),
         ] {
             wrong(switch <= 1, &format!("{name} must be 0 or 1"));

@@ -49,7 +49,7 @@ class LimitsTest(ServerTest):
         self.check(self.server.post("/api/v1/write?db=d", b"\xff\xff\xff\xff\x07"), 413)
         self.check(self.server.get("/ping", headers={"X": "x" * 17000}), 431)
         self.check(self.server.post("/write?db=d", "", headers={"Content-Encoding": "br"}), 415)
-        self.check(self.server.post("/v1/metrics", "{}", headers={"Content-Type": "application/json"}), 415)
+        self.check(self.server.post("/v1/metrics", "{}", headers={"Content-Type": "text/plain"}), 415)
 
     def test_a_line_of_ten_megabytes(self):
         response = self.server.post("/write?db=d", f'long,t=a v=1\nlong s="{"x" * 10**7}"\nlong,t=b v=2')

@@ -68,3 +68,8 @@ class LoginTest(ServerTest):
             requests.get(url, auth=WRITER, verify=str(folder / "tls/ca.crt"), timeout=60), 200, "marigraph_vnodes"
         )
         self.assertNotIn(PASSWORD, server.log.read_text())
+
+
+class AuditLogTest(ServerTest):
+    def test_only_superusers_read_it(self):
+        self.check(self.server.post("/api/audit", ""), 403, "superuser")

@@ -7,6 +7,8 @@ import time
 import urllib.parse
 
 import requests
+from google.protobuf import json_format
+from google.rpc import status_pb2
 from harness import (
     NOW,
     PASSWORD,
@@ -162,3 +164,25 @@ class MetricsTest(ServerTest):
         self.check_rows("SELECT count(*) FROM native.delay_bucket WHERE _value IS NULL", (len(counts),))
         self.assertEqual([counts[bound] for bound in ["2", "4", "8", "+Inf"]], [0, 3, 5, 5])
         self.check_rows("SELECT max(s._value), max(c._value) FROM native.delay_sum s, native.delay_count c", (20, 5))
+
+
+    def test_otlp_as_json(self):
+        label = {"key": "k", "value": {"array_value": {"values": [{"int_value": -1}, {"bool_value": True}]}}}
+        point = {"time_unix_nano": NOW * 10**9, "attributes": [label]}
+        data = {
+            "gauge": {"as_double": 0.21291890726713458},
+            "sum": {"as_int": -4},
+            "histogram": {"count": 3, "sum": 2, "explicit_bounds": [0.5], "bucket_counts": [1, 2]},
+            "exponential_histogram": {"count": 3, "scale": -1, "positive": {"offset": -2, "bucket_counts": [3]}},
+            "summary": {"quantile_values": [{"quantile": 0.9, "value": 3}]},
+        }
+        metrics = [{"name": kind, kind: {"data_points": [point | fields]}} for kind, fields in data.items()]
+        request = otlp.ExportMetricsServiceRequest(resource_metrics=[{"scope_metrics": [{"metrics": metrics}]}])
+        text, headers = json_format.MessageToJson(request), {"Content-Type": "application/json"}
+        self.assertEqual(self.server.post("/v1/metrics?db=as_json", text, headers=headers).json(), {})
+        self.check(self.server.post("/v1/metrics?db=as_bytes", request.SerializeToString()), 200)
+        for (table,) in self.server.sql("SHOW as_bytes.STABLES"):
+            select = f"SELECT * FROM as_json.{table} ORDER BY tbname"
+            self.check_rows(select, *self.server.sql(select.replace("as_json", "as_bytes")))
+        self.check(self.server.post("/v1/metrics", text[:-1], headers=headers), 400, "not valid JSON")
+        self.assertIn("damaged", status_pb2.Status.FromString(self.server.post("/v1/metrics", b"\n").content).message)

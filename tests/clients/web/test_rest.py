@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import requests
 import taosrest
-from harness import PASSWORD, WRITER, ServerTest, wait_until
+from harness import NOW, PASSWORD, WRITER, ServerTest, wait_until
 
 
 class RestTest(ServerTest):
@@ -67,3 +67,17 @@ class RestTest(ServerTest):
         with requests.post(self.server.url + "/rest/sql", "SELECT pg_sleep(600)", auth=WRITER, stream=True, timeout=60):
             wait_until(lambda: self.server.sql(running))
         wait_until(lambda: not self.server.sql(running))
+
+
+
+class OtherClientsTest(ServerTest):
+    settings = (("rest_local_times", 1),)
+
+    def test_results_in_the_zone_of_the_connection(self):
+        self.check(self.server.get("/-/ping"), 200)
+        self.check(self.server.post("/rest/sql?conn_tz=Asia/Tokyo", "SELECT now()"), 200, "+09:00")
+
+    def test_retention_policies_and_influxdb_3(self):
+        self.check(self.server.post("/write?db=a.b&rp=week&precision=s", f"m x=1 {NOW}"), 204)
+        self.check(self.server.post("/api/v3/write_lp?db=a.b/week", f"m y=2 {NOW}\nm z=3 {NOW}000000"), 204)
+        self.check_rows('SELECT x, y, z FROM "a_b/week".m', (1, 2, 3))

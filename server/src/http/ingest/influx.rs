@@ -1,4 +1,4 @@
-//! The write interfaces of InfluxDB 1 and 2, and the two InfluxQL statements that their clients send at startup.
+//! The write interfaces of InfluxDB 1 to 3, and the two InfluxQL statements that their clients send at startup.
 
 use std::time::Duration;
 
@@ -29,29 +29,39 @@ pub(super) async fn ping() -> impl IntoResponse {
 }
 
 pub(super) async fn write_version_1(client: Client, body: Body) -> HttpResult<StatusCode> {
-    write_lines(&client, "db", body).await
+    write_lines(&client, "db", "ns", body).await
 }
 
 pub(super) async fn write_version_2(client: Client, body: Body) -> HttpResult<StatusCode> {
-    write_lines(&client, "bucket", body).await
+    write_lines(&client, "bucket", "ns", body).await
 }
 
-async fn write_lines(client: &Client, database_parameter: &str, body: Body) -> HttpResult<StatusCode> {
+pub(super) async fn write_version_3(client: Client, body: Body) -> HttpResult<StatusCode> {
+    if client.parameter("accept_partial") == Some("false") {
+        return Err(
+            error!(FeatureNotSupported, "accept_partial=false is not supported: a request is not atomic").into()
+        );
+    }
+    write_lines(&client, "db", "auto", body).await
+}
+
+async fn write_lines(
+    client: &Client,
+    database_parameter: &str,
+    default_precision: &str,
+    body: Body,
+) -> HttpResult<StatusCode> {
     let missing =
         || error!(InvalidParameterValue, "the URL needs the parameter {database_parameter}, which names the database");
     let database = client.parameter(database_parameter).ok_or_else(missing)?;
     // A bucket of InfluxDB 1.8 ends with its retention policy.
     let database = database.strip_suffix("/autogen").or(database.strip_suffix('/')).unwrap_or(database);
-    if client.parameter("ttl").is_some_and(|days| days != "0")
-        || client.parameter("rp").is_some_and(|name| !matches!(name, "autogen" | "default"))
-    {
-        return Err(error!(
-            FeatureNotSupported,
-            "the parameters rp and ttl are not supported: set KEEP on the database"
-        )
-        .into());
+    let policy = client.parameter("rp").filter(|name| !matches!(*name, "autogen" | "default"));
+    let database = &[database].into_iter().chain(policy).collect::<Vec<_>>().join("/").replace('.', "_");
+    if client.parameter("ttl").is_some_and(|days| days != "0") {
+        return Err(error!(FeatureNotSupported, "the parameter ttl is not supported: set KEEP on the database").into());
     }
-    let unit_ns = parse_precision(client.parameter("precision").unwrap_or_default())?;
+    let unit_ns = parse_precision(client.parameter("precision").unwrap_or(default_precision))?;
     let body = BodyReader::new(client, body, BODY_BYTES_MAX)?;
     let (mut session, points) = LINES.begin_write(client, database).await?;
     let mut writer = LineWriter::new(points, unit_ns);
@@ -90,7 +100,7 @@ pub(super) async fn run_query(client: Client, body: Body) -> HttpResult {
     let query = client.parameter("q").or(posted.as_deref()).unwrap_or_default().trim().trim_end_matches(';');
     let mut result = json!({"statement_id": 0});
     if let Some(name) = strip_keywords(query, ["CREATE", "DATABASE"]).and_then(parse_name) {
-        LINES.open_database(&client, &name).await?;
+        LINES.open_database(&client, &name.replace('.', "_")).await?;
     } else if strip_keywords(query, ["SHOW", "DATABASES"]) == Some("") {
         let names = LINES.open_session(&client, None).await?.run("SHOW USER DATABASES".to_owned()).await?;
         result["series"] =

@@ -3,8 +3,10 @@
 mod histograms;
 mod influx;
 mod otlp;
+mod otlp_json;
 mod otlp_names;
 mod protobuf;
+mod remote_read;
 mod remote_write;
 mod samples;
 
@@ -35,6 +37,9 @@ pub(super) fn routes() -> Router<HttpState> {
         .route("/write", post(influx::write_version_1))
         .route("/influxdb/v1/write", post(influx::write_version_1))
         .route("/api/v2/write", post(influx::write_version_2))
+        .route("/api/v3/write_lp", post(influx::write_version_3))
+        .route("/api/v1/read", post(remote_read::read))
+        .route("/prometheus/v1/remote_read/{database}", post(remote_read::read))
         .route("/api/v1/write", post(remote_write::write))
         .route("/prometheus/v1/remote_write/{database}", post(remote_write::write))
         .route("/v1/metrics", post(otlp::write))

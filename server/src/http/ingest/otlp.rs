@@ -9,6 +9,7 @@ use sql::statement::StatementContext;
 use syntax::points::samples::{Sample, SeriesKey, check_series_bytes};
 
 use super::histograms::{accumulate, read_exponential};
+use super::otlp_json::{self, JSON};
 use super::otlp_names::{Labels, add_target_labels, read_labels, translate_metric};
 use super::protobuf::{Field, Message, encode_message};
 use super::samples::{MESSAGE_BYTES_MAX, PROTOBUF, SampleSink, choose_batch_bytes};
@@ -78,15 +79,48 @@ impl MetricKind {
     }
 }
 
-pub(super) async fn write(client: Client, body: Body) -> HttpResult {
-    if let Some(other) = client.header("content-type").filter(|given| !given.starts_with(PROTOBUF)) {
-        return Err(unsupported_format("Content-Type", other, PROTOBUF));
+/// Reports an error as a `google.rpc.Status` in the encoding of the request.
+pub(super) async fn write(headers: axum::http::HeaderMap, client: HttpResult<Client>, body: Body) -> HttpResult {
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or(PROTOBUF);
+    let is_json = content_type.starts_with(JSON);
+    if client.is_ok() && !is_json && !content_type.starts_with(PROTOBUF) {
+        return Err(unsupported_format("Content-Type", content_type, &format!("{PROTOBUF} or {JSON}")));
     }
+    match async { write_body(client?, body, is_json).await }.await {
+        Err(failure) if !is_json => {
+            let status =
+                encode_message(&[(field::ERROR_MESSAGE, Field::Bytes(failure.error.fields().message.as_bytes()))]);
+            Ok(([(header::CONTENT_TYPE, PROTOBUF)], failure.into_response().map(|_| Body::from(status)))
+                .into_response())
+        }
+        outcome => outcome,
+    }
+}
+
+async fn write_body(client: Client, body: Body, is_json: bool) -> HttpResult {
     let database = client.header("x-marigraph-db").or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
-    let body = BodyReader::new(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
+    let mut body = BodyReader::new(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
+    if is_json {
+        let bytes = otlp_json::estimate_memory(&body.data);
+        if bytes > client.memory().staging_max() / 2 {
+            return Err(error!(
+                ProgramLimitExceeded,
+                "parsing the body would take more than half of the staging memory"
+            )
+            .with_hint("Send it in smaller parts, or as Protocol Buffers.")
+            .into());
+        }
+        let _memory = client.memory().reserve_message(bytes)?;
+        body.data = otlp_json::translate(&body.data)?;
+    }
     let (mut session, mut writer) = OTLP.begin_write(&client, database).await?;
     let result = session.guard.run(write_request(&session.sql.context, &mut writer, Message(&body.data))).await;
     OTLP.end_write(session, &writer.report, result.map_err(Into::into)).await?;
+    if is_json {
+        let describe = |text| serde_json::json!({"rejectedDataPoints": writer.report.rejected, "errorMessage": text});
+        let fields = OTLP.describe_rejections(&writer.report).map(|text| ("partialSuccess", describe(text)));
+        return Ok(crate::http::response::respond_json(&fields.into_iter().collect()));
+    }
     let response = OTLP.describe_rejections(&writer.report).map(|text| {
         let fields = [
             (field::REJECTED, Field::Number(writer.report.rejected)),

@@ -34,6 +34,7 @@ pub(super) fn routes() -> Router<HttpState> {
     let router = paths.into_iter().fold(Router::new(), |router, path| router.route(path, post(run_sql)));
     router
         .route("/rest/login/{user}/{password}", get(log_in).post(log_in))
+        .route("/-/ping", get(async || StatusCode::OK))
         .route("/ws", any(refuse_websocket))
         .route("/rest/ws", any(refuse_websocket))
 }
@@ -89,12 +90,16 @@ async fn log_in(
 }
 
 async fn run_sql(
+    State(state): State<HttpState>,
     client: HttpResult<Client>,
     database: Option<Path<String>>,
     body: Body,
 ) -> Result<Response, RestError> {
     let client = client?;
-    let zone = client.parameter("tz").unwrap_or("UTC");
+    let zone = client
+        .parameter("tz")
+        .or(client.parameter("conn_tz").filter(|_| state.config.rest_local_times == 1))
+        .unwrap_or("UTC");
     let format = RowFormat {
         zone: syntax::pgvalue::TimeZone::from_name(zone)
             .ok_or_else(|| error!(InvalidParameterValue, "unknown time zone {}", quote_input(zone)))?,

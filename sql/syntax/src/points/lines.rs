@@ -24,6 +24,19 @@ pub struct LineBatch {
     pub unit_ns: i64,
 }
 
+/// Stands for the unit of `precision=auto`.
+const GUESSED_UNIT: i64 = 0;
+
+/// Returns the largest unit in which a time is within five billion seconds of 1970, as InfluxDB 3 does.
+fn guess_unit(ticks: i64) -> i64 {
+    match ticks.unsigned_abs() / 5_000_000_000 {
+        0 => 1_000_000_000,
+        1..1000 => 1_000_000,
+        1000..1_000_000 => 1000,
+        _ => 1,
+    }
+}
+
 /// Returns the nanoseconds in the unit that the parameter `precision` names.
 ///
 /// # Errors
@@ -31,10 +44,11 @@ pub struct LineBatch {
 /// `InvalidParameterValue` for an unknown unit.
 pub fn parse_precision(name: &str) -> Result<i64> {
     Ok(match name {
-        "" | "n" | "ns" => 1,
-        "u" | "us" | "µ" => 1_000,
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
+        "" | "n" | "ns" | "nanosecond" => 1,
+        "u" | "us" | "µ" | "microsecond" => 1_000,
+        "ms" | "millisecond" => 1_000_000,
+        "auto" => GUESSED_UNIT,
+        "s" | "second" => 1_000_000_000,
         "m" => 60_000_000_000,
         "h" => 3_600_000_000_000,
         _ => fail!(InvalidParameterValue, "precision must be ns, us, ms, s, m or h, not {}", quote_input(name)),
@@ -229,7 +243,9 @@ fn parse_line<'a>(line: &'a [u8], unit_ns: i64, point: &mut Point<'a>) -> Result
     let time = Some(rest.trim_ascii_start()).filter(|time| !time.is_empty());
     let ticks = time
         .map(|time| time.parse::<i64>().map_err(|_| error!(SyntaxError, "invalid timestamp {}", quote_input(time))));
-    point.time_ns = ticks.transpose()?.map(|ticks| i128::from(ticks) * i128::from(unit_ns));
+    point.time_ns = ticks
+        .transpose()?
+        .map(|ticks| i128::from(ticks) * i128::from(if unit_ns == GUESSED_UNIT { guess_unit(ticks) } else { unit_ns }));
     Ok(())
 }
 
