@@ -15,7 +15,7 @@ export { HighlightStyle, bracketMatching, syntaxHighlighting } from "@codemirror
 export { setDiagnostics } from "@codemirror/lint";
 export { searchKeymap } from "@codemirror/search";
 export { EditorState } from "@codemirror/state";
-export { EditorView, highlightActiveLineGutter, keymap, lineNumbers, placeholder } from "@codemirror/view";
+export { Decoration, EditorView, highlightActiveLineGutter, keymap, lineNumbers, placeholder } from "@codemirror/view";
 export { tags } from "@lezer/highlight";
 export { html, render } from "htm/preact";
 export { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";

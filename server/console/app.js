@@ -2,13 +2,17 @@
 
 import { html, render, useLayoutEffect, useState } from "./vendor/bundle.js";
 import { loadLogin, logOut } from "./lib/api.js";
-import { useEvent, useStored } from "./lib/hooks.js";
+import { pluralize } from "./lib/format.js";
+import { useEvent, usePolling, useStored } from "./lib/hooks.js";
 import { QueryView } from "./query/view.js";
 import { ImportView } from "./import/view.js";
 import { Button, Select, Toast } from "./ui/controls.js";
 import { Icon } from "./ui/icons.js";
 import { ActivityView } from "./views/activity.js";
 import { ClusterView } from "./views/cluster.js";
+import { AccessView } from "./views/access.js";
+import { HelpButton } from "./views/help.js";
+import { StreamsView } from "./views/streams.js";
 import { LoginView } from "./views/login.js";
 import { RecoveryView } from "./views/recovery.js";
 
@@ -20,8 +24,10 @@ const VIEWS = [
   { id: "query", title: "Query", component: QueryView, isPersistent: true },
   { id: "import", title: "Import", component: ImportView, isPersistent: true },
   { id: "activity", title: "Activity", component: ActivityView },
-  { id: "cluster", title: "Cluster", component: ClusterView },
-  { id: "recovery", title: "Recovery", component: RecoveryView },
+  { id: "streams", title: "Streams", component: StreamsView },
+  { id: "cluster", title: "Cluster", component: ClusterView, needsMonitor: true },
+  { id: "recovery", title: "Recovery", component: RecoveryView, needsMonitor: true },
+  { id: "access", title: "Access", component: AccessView, needsMonitor: true },
 ];
 const LOCAL_TIMEZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 const darkPreference = matchMedia("(prefers-color-scheme: dark)");
@@ -42,6 +48,13 @@ function useTheme() {
   return { theme, switchTheme: () => setChosen(other === preferred ? "" : other) };
 }
 
+function AlertCount() {
+  const { rows } = usePolling({ alerts: "SELECT name FROM information_schema.ins_alerts" }, "UTC", 30).queries.alerts;
+  return rows?.length
+    ? html`<a href="#cluster"><span class="badge warning">${pluralize(rows.length, "alert")}</span></a>`
+    : null;
+}
+
 /** @param {{ login: Login, theme: string, switchTheme: () => void }} props */
 function Shell({ login, theme, switchTheme }) {
   const [current, setCurrent] = useState(findCurrentView);
@@ -51,7 +64,7 @@ function Shell({ login, theme, switchTheme }) {
     document.title = `${current.title} · Marigraph`;
   }, [current]);
 
-  const links = VIEWS.map(
+  const links = VIEWS.filter((view) => !view.needsMonitor || login.may_monitor !== false).map(
     ({ id, title }) => html`
       <a href="#${id}" aria-current=${id === current.id ? "page" : null}>
         <${Icon} name=${id} />
@@ -74,6 +87,8 @@ function Shell({ login, theme, switchTheme }) {
         <small class="wide-only">${login.version}</small>
       </div>
       <nav aria-label="Views">${links}</nav>
+      ${login.may_monitor && html`<${AlertCount} />`}
+      <${HelpButton} login=${login} />
       <${Select}
         label="Time zone"
         value=${timezone}

@@ -36,7 +36,23 @@ const MAIN_FIELDS = [
 
 /** @type {OptionField[]} */
 const MORE_FIELDS = [
-  { option: "delimiter", label: "Separator", choices: { ",": "Comma", ";": "Semicolon", "\t": "Tab", "|": "Bar" } },
+  {
+    option: "delimiter",
+    label: "Separator",
+    choices: { ",": "Comma", ";": "Semicolon", "\t": "Tab", "|": "Bar", spaces: "Spaces" },
+  },
+  { option: "comment", label: "Comment mark", placeholder: "None" },
+  { option: "null", label: "Words for NULL", placeholder: "a, b", parse: parseNames },
+  { option: "unit", label: "Units to remove", placeholder: "%, kWh", parse: parseNames },
+  { option: "constant", label: "Added tags", placeholder: "site=north", parse: parseNames },
+  { option: "time_parts", label: "Parts of the time", placeholder: "year, month, day", parse: parseNames },
+  {
+    option: "short_rows",
+    label: "Short rows",
+    placeholder: "Reject",
+    choices: { true: "Fill with NULL" },
+    parse: Boolean,
+  },
   { option: "encoding", label: "Encoding", suggestions: ["utf-8", "windows-1252", "windows-1251", "gbk", "shift_jis"] },
   { option: "skip", label: "Title lines", parse: parseCount },
   { option: "header", label: "Header", choices: { true: "Yes", false: "No" }, parse: (text) => text === "true" },

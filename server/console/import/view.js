@@ -4,7 +4,7 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/bu
 import { ApiError } from "../lib/api.js";
 import { formatBytes } from "../lib/format.js";
 import { useEvent, useLoaded } from "../lib/hooks.js";
-import { fetchDatabases } from "../query/catalog.js";
+import { LAST_DATABASE_KEY, fetchDatabases } from "../query/catalog.js";
 import { Button, EmptyState, ErrorMessage, Message, withValue } from "../ui/controls.js";
 import { Icon } from "../ui/icons.js";
 import { Card, Page } from "../ui/panels.js";
@@ -148,11 +148,13 @@ function findObstacle({ value: proposal, isLoading }, settings) {
     : "";
 }
 
-/** @param {{ file: File, databases?: string[], upload: Upload }} props */
-function ImportSteps({ file, databases, upload }) {
-  const database = databases?.find((name) => name !== "postgres") ?? "imports";
+/** @param {{ file: File, databases?: string[], upload: Upload, timezone: string }} props */
+function ImportSteps({ file, databases, upload, timezone }) {
+  const database =
+    [sessionStorage.getItem(LAST_DATABASE_KEY), ...(databases ?? [])].find((name) => name && name !== "postgres") ??
+    "imports";
   const [settings, setSettings] = useState(
-    /** @type {ImportSettings} */ ({ database, table: proposeTableName(file), options: {} }),
+    /** @type {ImportSettings} */ ({ database, table: proposeTableName(file), options: { timezone } }),
   );
   const detection = useLoaded(
     async (signal) => {
@@ -165,6 +167,7 @@ function ImportSteps({ file, databases, upload }) {
   const [create, setCreate] = useEditable(proposal?.create ?? "");
   const [copy, setCopy] = useEditable(proposal?.copy ?? "");
   useLayoutEffect(upload.reset, [settings]);
+  useLayoutEffect(() => sessionStorage.setItem(LAST_DATABASE_KEY, settings.database), [settings.database]);
   if (upload.report) return html`<${Outcome} report=${upload.report} copy=${copy} />`;
 
   /** @type {(option: string, value: string) => void} */
@@ -203,7 +206,7 @@ function ImportSteps({ file, databases, upload }) {
 }
 
 /** @param {import("../app.js").ViewProps} props */
-export function ImportView({ isVisible }) {
+export function ImportView({ isVisible, timezone }) {
   const [file, setFile] = useState(/** @type {File | undefined} */ (undefined));
   const upload = useUpload();
   const databases = useLoaded(fetchDatabases, [isVisible]).value;
@@ -213,7 +216,7 @@ export function ImportView({ isVisible }) {
       subtitle="Load a CSV file into a new or existing table. Nothing is written until you have seen the preview."
     >
       <${DropZone} file=${file} isDisabled=${upload.isRunning} onChoose=${setFile} />
-      ${file && html`<${ImportSteps} key=${file} file=${file} databases=${databases} upload=${upload} />`}
+      ${file && html`<${ImportSteps} key=${file} file=${file} databases=${databases} upload=${upload} timezone=${timezone} />`}
     <//>
   `;
 }

@@ -59,3 +59,17 @@ export function formatCsv(rows, separator = ",") {
   };
   return rows.map((row) => `${row.map(formatField).join(separator)}\n`).join("");
 }
+
+/**
+ * Like `formatCsv`, but quotes text, and puts an apostrophe before any that a spreadsheet would evaluate.
+ * @param {Column[]} columns
+ * @param {Row[]} rows
+ */
+export function formatForSpreadsheet(columns, rows) {
+  const protect = (/** @type {string} */ text) =>
+    `"${/^ *[=+\-@\t\r\n]/.test(text) ? "'" : ""}${text.replaceAll('"', '""')}"`;
+  const lines = rows.map((row) =>
+    row.map((value, index) => (value === null || isNumeric(columns[index]) ? value : protect(value))),
+  );
+  return [columns.map(({ name }) => protect(name)), ...lines].map((line) => `${line.join(",")}\n`).join("");
+}

@@ -2,7 +2,6 @@
 
 import { fetchRows } from "../lib/api.js";
 import { quoteIdentifier, quoteLiteral } from "../lib/sql.js";
-import { canSplitSeries } from "./series.js";
 
 /**
  * @typedef {import("../lib/api.js").Column & { isTag: boolean }} TableField
@@ -14,6 +13,8 @@ import { canSplitSeries } from "./series.js";
  * @typedef {{ tables: TableDefinition[], backslashEscapes: boolean }} Catalog
  */
 
+/** The key in `sessionStorage` of the database that the editor or an import used last. */
+export const LAST_DATABASE_KEY = "marigraph.database";
 const SYSTEM_SCHEMAS = "('pg_catalog', 'information_schema', 'performance_schema')";
 
 /** @param {AbortSignal} signal */
@@ -43,6 +44,8 @@ export async function fetchCatalog(database, signal) {
   for (const row of columns) {
     const path = (row.table_schema === "public" ? [row.table_name] : [row.table_schema, row.table_name]).map(String);
     const [name, sqlName] = [path.join("."), path.map(quoteIdentifier).join(".")];
+    // A continuous view stands for the table that stores its rows.
+    if (name.startsWith("_mv_") && viewNames.has(name.slice("_mv_".length))) continue;
     const kind = firstTags.has(name) ? "super table" : viewNames.has(name) ? "view" : "table";
     const table = tables.get(sqlName) ?? { name, sqlName, kind, fields: [] };
     const isTag = table.fields.length >= (firstTags.get(name) ?? Infinity);
@@ -64,21 +67,4 @@ export function buildChildrenQuery(table, search, limit) {
   const tests = columns.map((column) => `strpos(lower(${column}::text), lower(${quoteLiteral(search)})) > 0`);
   const condition = search ? ` WHERE ${tests.join(" OR ")}` : "";
   return `SELECT TAGS ${columns.join(", ")} FROM ${table.sqlName}${condition} LIMIT ${limit}`;
-}
-
-/**
- * Returns a query for the hour of a column's values that ends with the table's newest row.
- * @param {TableDefinition} table
- * @param {TableField} timeField
- * @param {TableField} valueField
- */
-export function buildNewestHourQuery(table, timeField, valueField) {
-  const time = quoteIdentifier(timeField.name);
-  // Generated names of child tables say little, so the first tags label the series too.
-  const tags = table.fields.filter((field) => field.isTag && canSplitSeries(field)).slice(0, 2);
-  const labels = table.kind === "super table" ? [...tags.map(({ name }) => name), "tbname"] : [];
-  return `SELECT ${[timeField.name, ...labels, valueField.name].map(quoteIdentifier).join(", ")}
-FROM ${table.sqlName}
-WHERE ${time} >= (SELECT max(${time}) FROM ${table.sqlName}) - INTERVAL '1 hour'
-ORDER BY ${time} DESC;`;
 }

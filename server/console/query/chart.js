@@ -4,6 +4,7 @@ import { html, uPlot, useEffect, useMemo, useRef, useState } from "../vendor/bun
 import { isNumeric, isTime, shorten } from "../lib/format.js";
 import { useSize } from "../lib/hooks.js";
 import { Button, Checkbox, EmptyState, Message, Select } from "../ui/controls.js";
+import { Bars } from "./bars.js";
 import { buildSeries, canSplitSeries } from "./series.js";
 
 /**
@@ -108,7 +109,7 @@ function Plot({ data, style, timezone, theme, zoom, onZoom }) {
       width,
       height,
       ms: 1,
-      padding: [12, 28, 0, 4],
+      padding: [12, 40, 0, 4],
       tzDate: (time) => uPlot.tzDate(new Date(time), timezone),
       axes: buildAxes(),
       scales: { x: zoom ? { range: [zoom.min, zoom.max] } : {} },
@@ -149,17 +150,17 @@ function Plot({ data, style, timezone, theme, zoom, onZoom }) {
  * @param {string} props.timezone
  * @param {string} props.theme
  * @param {(settings: ChartSettings) => void} props.onChange
+ * @param {(range: TimeRange) => void} [props.onRefine] Queries a range again, in shorter windows.
  */
-export function Chart({ columns, rows, settings = {}, timezone, theme, onChange }) {
+export function Chart({ columns, rows, settings = {}, timezone, theme, onChange, onRefine }) {
   const { style = STYLES[0], ignored = [] } = settings;
   const [zoom, setZoom] = useState(/** @type {TimeRange | null} */ (null));
   const data = useMemo(() => buildSeries(columns, rows, ignored), [columns, rows, settings.ignored]);
   const axis = columns.find(isTime);
+  if (!axis && columns.some(isNumeric)) return html`<${Bars} columns=${columns} rows=${rows} />`;
   if (!axis || !columns.some(isNumeric)) {
     return html`
-      <${EmptyState} icon="chart" title="This result cannot be charted">
-        A chart needs a time column and a numeric column.
-      <//>
+      <${EmptyState} icon="chart" title="This result cannot be charted"> A chart needs a numeric column. <//>
     `;
   }
   const zoomIn = () => {
@@ -180,6 +181,7 @@ export function Chart({ columns, rows, settings = {}, timezone, theme, onChange 
       ${columns.some(canSplitSeries) && html`<span class="muted">Split by</span>`}
       ${columns.filter(canSplitSeries).map(renderToggle)}
       <span class="grow" />
+      ${zoom && onRefine && html`<${Button} onClick=${() => onRefine(zoom)}>Query this range<//>`}
       ${
         zoom
           ? html`<${Button} kind="quiet" onClick=${() => setZoom(null)}>Reset zoom<//>`

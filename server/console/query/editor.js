@@ -1,6 +1,7 @@
 // The SQL editor, which wraps CodeMirror.
 
 import {
+  Decoration,
   EditorState,
   EditorView,
   acceptCompletion,
@@ -23,6 +24,7 @@ import {
   useRef,
 } from "../vendor/bundle.js";
 import { useLatest } from "../lib/hooks.js";
+import { findStatement } from "../lib/sql.js";
 import { createSqlSupport } from "./language.js";
 
 /**
@@ -42,6 +44,7 @@ const theme = EditorView.theme({
   "&.cm-focused": { outline: "none" },
   ".cm-scroller": { fontFamily: "var(--mono)", lineHeight: "1.65" },
   ".cm-content": { padding: "10px 0", caretColor: "var(--text)" },
+  ".current-statement": { background: "color-mix(in srgb, var(--accent) 9%, transparent)" },
   ".cm-placeholder": { color: "var(--muted)" },
   ".cm-gutters": { background: "var(--surface)", color: "var(--muted)", border: "none" },
   ".cm-lineNumbers .cm-gutterElement": { minWidth: "42px", paddingRight: "10px" },
@@ -56,6 +59,17 @@ const theme = EditorView.theme({
   ".cm-panels": { background: "var(--background)", color: "inherit", borderColor: "var(--border)", zIndex: "1" },
   ".cm-textfield, .cm-button": { background: "var(--surface)", border: BORDER, borderRadius: "4px", fontSize: "12px" },
 });
+
+/**
+ * Tints the statement that Run would choose, if there are others.
+ * @type {(state: EditorState, escapes?: boolean) => import("@codemirror/view").DecorationSet}
+ */
+const markStatement = ({ doc, selection }, escapes) => {
+  const range =
+    selection.main.empty && doc.length < 100_000 && findStatement(doc.toString(), selection.main.head, escapes);
+  if (!range || !doc.toString().trimEnd().slice(0, -1).includes(";")) return Decoration.none;
+  return Decoration.set(Decoration.mark({ class: "current-statement" }).range(range.from, range.to));
+};
 
 /** @param {{ current: EditorProps }} props */
 function createState(props) {
@@ -81,6 +95,9 @@ function createState(props) {
     [theme, lineNumbers(), highlightActiveLineGutter(), history(), bracketMatching(), closeBrackets()],
     // Wrapping also keeps a link from hiding a statement beyond the right edge.
     EditorView.lineWrapping,
+    EditorView.decorations.compute(["doc", "selection"], (state) =>
+      markStatement(state, props.current.catalog?.backslashEscapes),
+    ),
     placeholder("Write SQL here, or choose a table in the schema."),
     createSqlSupport(() => props.current.catalog),
     EditorView.contentAttributes.of({ "aria-label": "SQL" }),

@@ -3,11 +3,22 @@
 import { html, useEffect, useLayoutEffect, useMemo, useState } from "../vendor/bundle.js";
 import { ROWS_MAX } from "../lib/api.js";
 import { copyText, downloadText } from "../lib/browser.js";
-import { formatCount, formatCsv, formatMillis, pluralize, shorten } from "../lib/format.js";
+import {
+  formatCount,
+  formatCsv,
+  formatForSpreadsheet,
+  formatMillis,
+  isNumeric,
+  isTime,
+  pluralize,
+  shorten,
+} from "../lib/format.js";
 import { useLatest } from "../lib/hooks.js";
 import { Button, EmptyState, ErrorMessage, Message, Select } from "../ui/controls.js";
 import { Grid } from "../ui/grid.js";
 import { Chart } from "./chart.js";
+import { splitStatements } from "../lib/sql.js";
+import { EXAMPLE } from "./examples.js";
 import { Plan, parsePlan } from "./plan.js";
 
 /** @import { Result } from "../lib/api.js" */
@@ -16,6 +27,7 @@ import { Plan, parsePlan } from "./plan.js";
  * @property {import("./tabs.js").Tabs} tabs
  * @property {import("./runs.js").Run} [run]
  * @property {string} theme
+ * @property {import("./workspace.js").Workspace} workspace
  * @property {boolean} isVisible
  * @property {(changes?: { limit: number }) => void} onRepeat
  */
@@ -24,15 +36,6 @@ const REFRESH_OPTIONS = [
   ["0", "No refresh"],
   ...["1", "5", "15", "60"].map((seconds) => [seconds, `Every ${seconds} s`]),
 ];
-
-const EXAMPLE = {
-  name: "Example",
-  showsChart: true,
-  sql: `-- Two days of tides at two stations. This query needs no table.
-SELECT now() - n * INTERVAL '10 minutes' AS ts, station, amplitude * sin(n / 11.86 + amplitude) AS level
-FROM generate_series(0, 288) AS steps (n),
-     (VALUES ('Brest', 2.7), ('Bergen', 0.6)) AS stations (station, amplitude);`,
-};
 
 /**
  * Chooses a refresh interval. It is off for each new run, because that may be a write.
@@ -61,7 +64,36 @@ function RunningState() {
 }
 
 /** @param {ResultsProps & { result?: Result }} props */
-function Messages({ run, result, onRepeat }) {
+function Advice({ run, result, tabs, workspace }) {
+  if (!run) return null;
+  const { name, database, sql } = tabs.active;
+  const { text, offset } = run.source;
+  const error = run.outcome?.error;
+  if (error?.code === "42601" && /^\s*\\/m.test(text)) {
+    return html`<${Message} tone="info"
+      >Commands with a backslash belong to psql. Load files in the Import view, and use SHOW TABLES or DESCRIBE.<//
+    >`;
+  }
+  if (/^(42P01|3D000)$/.test(error?.code ?? "") && /\bcreate\b/i.test(sql.slice(0, offset))) {
+    return html`<${Message} tone="info">
+      Only the statement at the cursor has run.
+      <button class="link" onClick=${() => workspace.runEditorText("script")}>Run the whole tab</button>
+    <//>`;
+  }
+  const [columns, [only, ...others]] = [result?.columns, splitStatements(text)];
+  if (!result?.truncated || others.length > 0 || !columns?.some(isTime) || !columns.some(isNumeric)) return null;
+  const overview = { source: `(${text.slice(only.from, only.to).replace(/;$/, "")}\n) AS result`, columns };
+  return html`<${Message} tone="info">
+    A chart of these rows is incomplete.
+    <button class="link" onClick=${() => workspace.openOverview({ name, database, overview })}>
+      Chart averages of all rows
+    </button>
+  <//>`;
+}
+
+/** @param {ResultsProps & { result?: Result }} props */
+function Messages(props) {
+  const { run, result, onRepeat } = props;
   if (!run?.outcome) return null;
   const { error, notices, results } = run.outcome;
   const loadMore =
@@ -75,6 +107,7 @@ function Messages({ run, result, onRepeat }) {
   return html`
     <div class="messages">
       <${ErrorMessage} error=${error} />
+      <${Advice} ...${props} />
       ${notices.map(
         ({ severity, message }) => html`<${Message} tone=${severity === "WARNING" ? "warning" : "info"}>${message}<//>`,
       )}
@@ -92,11 +125,12 @@ function Messages({ run, result, onRepeat }) {
 }
 
 /** @param {ResultsProps & { result?: Result, plan?: import("./plan.js").PlanNode }} props */
-function ResultBody({ tabs, run, theme, result, plan }) {
+function ResultBody({ tabs, run, theme, result, plan, workspace }) {
   if (!run) {
     return html`
       <${EmptyState} icon="query" title="Run a statement to see its result">
         <${Button} icon="chart" onClick=${() => tabs.open(EXAMPLE)}>Open an example<//>
+        <${Button} icon="database" onClick=${workspace.loadSample}>Load sample data<//>
         <a class="button" href="#import">Import a CSV file</a>
       <//>
     `;
@@ -113,6 +147,11 @@ function ResultBody({ tabs, run, theme, result, plan }) {
   if (plan) return html`<${Plan} root=${plan} />`;
   if (!tabs.active.showsChart) return html`<${Grid} label="Result" columns=${result.columns} rows=${result.rows} />`;
   const changeSettings = (/** @type {import("./series.js").ChartSettings} */ chart) => tabs.update({ chart });
+  const { name, database, overview } = tabs.active;
+  const refine =
+    overview &&
+    ((/** @type {typeof overview.range} */ range) =>
+      workspace.openOverview({ name, database, overview: { ...overview, range } }));
   return html`
     <${Chart}
       columns=${result.columns}
@@ -121,6 +160,7 @@ function ResultBody({ tabs, run, theme, result, plan }) {
       timezone=${run.request.timezone}
       theme=${theme}
       onChange=${changeSettings}
+      onRefine=${refine}
     />
   `;
 }
@@ -175,6 +215,12 @@ export function Results(props) {
         <${Button}
           icon="download"
           label="Download as CSV"
+          disabled=${!result?.columns}
+          onClick=${() => result?.columns && downloadText(`${name}.csv`, formatForSpreadsheet(result.columns, result.rows))}
+        />
+        <${Button}
+          icon="code"
+          label="Download as raw CSV, for programs"
           disabled=${!result?.columns}
           onClick=${() => downloadText(`${name}.csv`, formatCsv(listRows()))}
         />

@@ -12,6 +12,7 @@ import { Button, Dialog, withValue } from "../ui/controls.js";
  * @property {string} sql
  * @property {string} database Empty until one is chosen.
  * @property {boolean} [showsChart]
+ * @property {import("./overview.js").Overview} [overview] What the SQL averages, until it is edited.
  * @property {import("./series.js").ChartSettings} [chart]
  * @typedef {ReturnType<typeof useTabs>} Tabs
  */

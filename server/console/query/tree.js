@@ -7,7 +7,9 @@ import { useLoaded } from "../lib/hooks.js";
 import { quoteIdentifier } from "../lib/sql.js";
 import { Button, ErrorMessage, SearchField } from "../ui/controls.js";
 import { Icon } from "../ui/icons.js";
-import { buildChildrenQuery, buildNewestHourQuery, fetchCatalog } from "./catalog.js";
+import { buildChildrenQuery, fetchCatalog } from "./catalog.js";
+import { TableDetails } from "./details.js";
+import { canSplitSeries } from "./series.js";
 
 /**
  * @import { ComponentChildren } from "preact"
@@ -16,6 +18,8 @@ import { buildChildrenQuery, buildNewestHourQuery, fetchCatalog } from "./catalo
 /**
  * @typedef {object} TreeScope
  * @property {string} database
+ * @property {string} timezone
+ * @property {(tab: { name: string, database: string, overview: import("./overview.js").Overview }) => void} onChart
  * @property {number} revision Changes when the definitions may have changed.
  * @property {(tab: Partial<import("./tabs.js").Tab>) => void} onQuery Opens a query in a tab and runs it.
  * @property {(text: string) => void} onInsert Inserts text in the editor.
@@ -99,9 +103,16 @@ function FieldRow({ scope, table, field }) {
   const icon = isTag ? "tag" : isTime(field) ? "clock" : isNumeric(field) ? "number" : "text";
   const activate = () => {
     if (!time) return scope.onInsert(quoteIdentifier(name));
-    scope.onQuery({ name, database: scope.database, sql: buildNewestHourQuery(table, time, field), showsChart: true });
+    // Generated names of child tables say little, so the first tags label the series too.
+    const tags = table.fields.filter((other) => other.isTag && canSplitSeries(other)).slice(0, 2);
+    const labels = table.kind === "super table" ? [...tags, { name: "tbname", type: "text" }] : [];
+    scope.onChart({
+      name,
+      database: scope.database,
+      overview: { source: table.sqlName, columns: [time, ...labels, field] },
+    });
   };
-  const title = time ? `Chart the newest hour of ${name}` : `Insert ${name} in the editor`;
+  const title = time ? `Chart ${name}` : `Insert ${name} in the editor`;
   return html`<${TreeRow}
     icon=${icon}
     name=${name}
@@ -114,12 +125,14 @@ function FieldRow({ scope, table, field }) {
 /** @param {{ scope: TreeScope, table: TableDefinition }} props */
 function TableBranch({ scope, table }) {
   const { name, sqlName, kind, fields } = table;
+  const [showsDetails, setShowsDetails] = useState(false);
   const action = html`<${Button}
-    icon="play"
-    label="Show rows of ${name}"
-    onClick=${() => previewRows(scope, name, sqlName)}
-  />`;
+      icon="info"
+      label="Show details of ${name}"
+      onClick=${() => setShowsDetails(true)}
+    /><${Button} icon="play" label="Show rows of ${name}" onClick=${() => previewRows(scope, name, sqlName)} />`;
   return html`
+    ${showsDetails && html`<${TableDetails} ...${scope} table=${table} onClose=${() => setShowsDetails(false)} />`}
     <${Branch} icon=${TABLE_ICONS[kind]} name=${name} title="${name} (${kind})" action=${action}>
       ${fields.map((field) => html`<${FieldRow} scope=${scope} table=${table} field=${field} />`)}
       ${

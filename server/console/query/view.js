@@ -85,12 +85,17 @@ export function QueryView(props) {
     database: tab.database,
     revision: schema.revision,
     onInsert: workspace.insertText,
+    timezone: props.timezone,
+    onChart: (fields) => {
+      leaveSchema();
+      workspace.openOverview(fields);
+    },
     onQuery: (fields) => {
       leaveSchema();
       workspace.runInNewTab(fields);
     },
   };
-  const changeSql = (/** @type {string} */ sql) => tabs.update({ sql });
+  const changeSql = (/** @type {string} */ sql) => tabs.update({ sql, overview: undefined });
   const repeatRun = (changes = {}) => runs.repeat(tab.id, { ...changes, timezone: props.timezone });
 
   return html`
@@ -127,6 +132,7 @@ export function QueryView(props) {
           theme=${props.theme}
           isVisible=${props.isVisible}
           onRepeat=${repeatRun}
+          workspace=${workspace}
         />
       </div>
     </div>

@@ -4,7 +4,9 @@ import { useEffect, useRef, useState } from "../vendor/bundle.js";
 import { showToast } from "../lib/browser.js";
 import { useLoaded } from "../lib/hooks.js";
 import { findStatement, parseUse, splitStatements } from "../lib/sql.js";
-import { fetchCatalog, fetchDatabases } from "./catalog.js";
+import { LAST_DATABASE_KEY, fetchCatalog, fetchDatabases } from "./catalog.js";
+import { SAMPLE_DATA, SAMPLE_TABS } from "./examples.js";
+import { buildOverviewQuery } from "./overview.js";
 import { useHistory } from "./history.js";
 import { useRuns } from "./runs.js";
 import { useTabs } from "./tabs.js";
@@ -54,6 +56,7 @@ export function useWorkspace({ user, timezone, isVisible }) {
   const editor = useRef(/** @type {import("@codemirror/view").EditorView | null} */ (null));
   const { id, sql, database } = tabs.active;
   const run = runs.byTab[id];
+  useEffect(() => sessionStorage.setItem(LAST_DATABASE_KEY, database), [database]);
 
   const runEditorText = async (/** @type {import("./runs.js").RunMode} */ mode) => {
     if (run?.isRunning && !run.outcome) return showToast("This tab is still running a statement.");
@@ -83,6 +86,18 @@ export function useWorkspace({ user, timezone, isVisible }) {
     runs.start(tab.id, { request, source: { text: tab.sql, offset: 0 } });
   };
 
+  const openOverview = (/** @type {Pick<Required<Tab>, "name" | "database" | "overview">} */ fields) =>
+    buildOverviewQuery(fields.overview, { database: fields.database, timezone }).then(
+      (text) => runInNewTab({ ...fields, sql: text, showsChart: true }),
+      (error) => showToast(error.message),
+    );
+
+  const loadSample = async () => {
+    const outcome = await runs.start(id, { request: { sql: SAMPLE_DATA }, source: { text: SAMPLE_DATA, offset: 0 } });
+    schema.reload();
+    if (!outcome.error) SAMPLE_TABS.forEach(runInNewTab);
+  };
+
   const insertText = (/** @type {string} */ text) => {
     editor.current?.dispatch(editor.current.state.replaceSelection(text));
     editor.current?.focus();
@@ -94,5 +109,18 @@ export function useWorkspace({ user, timezone, isVisible }) {
     tabs.close(tab);
   };
 
-  return { tabs, history, runs, run, schema, editor, runEditorText, runInNewTab, insertText, closeTab };
+  return {
+    tabs,
+    history,
+    runs,
+    run,
+    schema,
+    editor,
+    runEditorText,
+    runInNewTab,
+    openOverview,
+    loadSample,
+    insertText,
+    closeTab,
+  };
 }

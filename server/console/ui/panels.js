@@ -30,7 +30,7 @@ const PAGE_ROWS = 25;
 export function renderState(state, label) {
   let tone = "warning";
   if (/^(ready|archiving|remote|following|running|subscribed|idle|offloading)$/.test(state)) tone = "good";
-  else if (/^(offline|failing|interrupted|error|gap)$/.test(state)) tone = "bad";
+  else if (/^(offline|failing|suspended|unavailable|interrupted|error|gap)$/.test(state)) tone = "bad";
   else if (/^(follower|learner|arb|waiting|cluster)$/.test(state)) tone = "neutral";
   else if (state === "leader") tone = "info";
   return html`<span class="badge ${tone}">${typeof label === "string" ? label : state}</span>`;

@@ -1,13 +1,14 @@
 // The activity view: running, costly and slow statements.
 
 import { html, useState } from "../vendor/bundle.js";
-import { runScript } from "../lib/api.js";
+import { loadLogin, runScript } from "../lib/api.js";
 import { buildQueryLink } from "../lib/browser.js";
 import { formatCount, formatMillis, formatTime, shorten } from "../lib/format.js";
 import { usePolling } from "../lib/hooks.js";
 import { quoteLiteral } from "../lib/sql.js";
 import { Button, Checkbox, Dialog, ErrorMessage, Select } from "../ui/controls.js";
 import { Page, TableCard, renderState } from "../ui/panels.js";
+import { IngestStatistics } from "./ingest.js";
 
 /**
  * @import { ApiError, NamedRow } from "../lib/api.js"
@@ -121,6 +122,7 @@ export function ActivityView({ timezone }) {
   };
   return html`
     <${Page} title="Activity" subtitle="Statements that are running, and where the time has gone." polling=${polling}>
+      ${loadLogin()?.may_monitor && html`<${IngestStatistics} revision=${slow} />`}
       <${TableCard}
         title="Running now"
         query=${running}

@@ -32,9 +32,10 @@ function estimateFromArchive({ state, until, lag_seconds: lag, reason }) {
  * @param {NamedRow} backup The database's row of `ins_backups`.
  * @param {NamedRow | undefined} archive Its current row of SHOW WAL ARCHIVE.
  * @param {NamedRow | undefined} link Its outbound row of `ins_replicas`.
+ * @param {boolean} sharesDisk Whether `backup_dir` is on the disk of the data.
  * @returns {LossEstimate}
  */
-export function estimateLoss(backup, archive, link) {
+export function estimateLoss(backup, archive, link, sharesDisk = false) {
   // A note on an outbound link means that it is suspended or abandoned.
   const isReplicated = link && !link.note;
   if (isReplicated && link.mode === "sync") {
@@ -48,6 +49,10 @@ export function estimateLoss(backup, archive, link) {
   if (archived) return archived;
   if (isReplicated) {
     return { loss: "The replication lag", tone: "warning", reason: `The console of ${link.sink} shows the lag.` };
+  }
+  if (backup.last_backup && sharesDisk) {
+    const reason = `backup_dir is on the same disk as the data. ${describePeriod(backup.age_seconds)} would be lost if the last backup is elsewhere.`;
+    return { loss: "Possibly everything", tone: "bad", reason };
   }
   if (backup.last_backup) {
     return {

@@ -1,6 +1,7 @@
 // The recovery view: the data that a disaster would cost, and the state of archives and replication links.
 
 import { html } from "../vendor/bundle.js";
+import { loadLogin } from "../lib/api.js";
 import { buildQueryLink } from "../lib/browser.js";
 import { formatBytes, formatCount, formatSeconds, formatTime } from "../lib/format.js";
 import { usePolling } from "../lib/hooks.js";
@@ -14,7 +15,9 @@ import { estimateLoss } from "./data-loss.js";
 const REFRESH_SECONDS = 30;
 
 const STATEMENTS = {
-  backups: "SELECT * FROM information_schema.ins_backups ORDER BY db_name",
+  backups: `SELECT * FROM information_schema.ins_backups
+WHERE db_name NOT IN (SELECT name FROM information_schema.ins_databases WHERE ntables = 0)
+ORDER BY db_name`,
   archives: "SHOW WAL ARCHIVE",
   cold: "SHOW COLD STORAGE",
   links: `SELECT r.*, v.lag_seconds, v.behind
@@ -103,7 +106,7 @@ function listLosses({ backups, archives, links }) {
     }
     const archive = archives.rows.findLast((row) => row.db_name === backup.db_name && row.state !== "gap");
     const link = links.rows.find((row) => row.db_name === backup.db_name && row.status === "subscribed");
-    return { ...backup, ...estimateLoss(backup, archive, link) };
+    return { ...backup, ...estimateLoss(backup, archive, link, loadLogin()?.backups_share_disk) };
   });
   return { ...backups, rows };
 }
@@ -119,7 +122,7 @@ export function RecoveryView({ timezone }) {
         title="What would be lost now"
         query=${listLosses(polling.queries)}
         columns=${COLUMNS.losses}
-        empty="There are no databases."
+        empty="No database has a table."
       />
       <${TableCard}
         title="Point-in-time recovery and standby"

@@ -55,3 +55,17 @@ impl AuditFiles {
         })
     }
 }
+
+/// Returns the records at the end of the current file, the newest first.
+pub(crate) fn read_latest(data_dir: &std::path::Path) -> std::io::Result<serde_json::Value> {
+    use std::io::{Read, Seek, SeekFrom};
+    const TAIL_BYTES: u64 = 128 << 10;
+    let (mut file, mut tail) = (std::fs::File::open(data_dir.join("audit/audit.jsonl"))?, Vec::new());
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
+    file.take(TAIL_BYTES).read_to_end(&mut tail)?;
+    // The first and the last line may be incomplete.
+    Ok(tail
+        .rsplit(|byte| *byte == b'\n')
+        .filter_map(|line| serde_json::from_slice::<serde_json::Value>(line).ok())
+        .collect())
+}

@@ -10,6 +10,8 @@ mod record;
 mod session;
 mod writer;
 
+pub(crate) use files::read_latest;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};

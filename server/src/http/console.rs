@@ -6,7 +6,9 @@ use std::time::Instant;
 use arrow::array::Array;
 use axum::Router;
 use axum::body::Body;
+use axum::extract::State;
 use axum::routing::post;
+use model::access::MONITOR;
 use model::{Result, SqlState, error, fail};
 use serde::Deserialize;
 use serde_json::json;
@@ -30,14 +32,43 @@ const ROWS_MAX: usize = 200_000;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn routes() -> Router<HttpState> {
-    Router::new().route("/api/login", post(log_in)).route("/api/sql", post(run_script))
+    Router::new()
+        .route("/api/login", post(log_in))
+        .route("/api/sql", post(run_script))
+        .route("/api/audit", post(read_audit_log))
 }
 
-async fn log_in(client: Client) -> HttpResult {
+async fn log_in(State(state): State<HttpState>, client: Client) -> HttpResult {
     let (token, user) = (client.issue_token(TOKEN_LIFETIME_S)?, &client.user.name);
     // A login that would fail at its first statement fails here, and is audited.
     client.open_session(None, &[]).await?;
-    Ok(respond_json(&json!({"token": token, "user": user, "version": VERSION, "expires_in": TOKEN_LIFETIME_S})))
+    let catalog = client.server.engine.plane().catalog();
+    let principal = catalog.principal(user);
+    let may_monitor = !principal.is_restricted() || principal.is_member_of(MONITOR);
+    Ok(respond_json(&json!({
+        "token": token, "user": user, "version": VERSION, "expires_in": TOKEN_LIFETIME_S,
+        "pg_port": state.config.pg_listen.port(), "may_monitor": may_monitor, "is_superuser": principal.is_superuser(),
+        "backups_share_disk": may_monitor && backups_share_disk(&state.config),
+    })))
+}
+
+/// Returns whether `backup_dir`, which may not exist yet, is on the file system of the data.
+fn backups_share_disk(config: &crate::config::Config) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    let find_device = |path: &std::path::Path| path.ancestors().find_map(|folder| Some(folder.metadata().ok()?.dev()));
+    find_device(config.backup_dir.as_ref()) == find_device(&config.data_dir)
+}
+
+/// Sends a superuser the latest records of this dnode.
+async fn read_audit_log(State(state): State<HttpState>, client: Client) -> HttpResult {
+    let _session = client.open_session(None, &[]).await?;
+    if !client.server.engine.plane().catalog().principal(&client.user.name).is_superuser() {
+        return Err(error!(InsufficientPrivilege, "only a superuser can read the audit log").into());
+    }
+    let records = tokio::task::spawn_blocking(move || crate::audit::read_latest(&state.config.data_dir))
+        .await
+        .map_err(model::Error::internal)?;
+    Ok(respond_json(&records.map_err(|fault| error!(IoError, "could not read the audit log: {fault}"))?))
 }
 
 #[derive(Deserialize)]

@@ -51,9 +51,11 @@ def create_sample_data():
 class ConsoleTest(unittest.TestCase):
     """Gives each test a new page. A logged error, a policy violation or a request to another host fails the test."""
 
+    timezone = "Europe/Paris"
+
     def setUp(self):
         context = launch_browser().new_context(
-            viewport=WIDE, locale="en-GB", timezone_id="Europe/Paris", permissions=["clipboard-read", "clipboard-write"]
+            viewport=WIDE, locale="en-GB", timezone_id=self.timezone, permissions=["clipboard-read", "clipboard-write"]
         )
         self.addCleanup(context.close)
         context.add_init_script("addEventListener('securitypolicyviolation', e => console.error(e.violatedDirective))")

@@ -30,7 +30,8 @@ class LoginTest(ConsoleTest):
         self.run_sql("SELECT * FROM tides")
         expect(self.alert).to_contain_text("permission denied")
         for view in ["Cluster", "Recovery"]:
-            self.open_view(view)
+            expect(self.page.get_by_role("link", name=view)).to_have_count(0)
+            self.page.evaluate(f"location.hash = '{view.lower()}'")
             expect(self.page).to_have_title(f"{view} · Marigraph")
             expect(self.alert.first).to_contain_text("GRANT pg_monitor")
         self.save_screenshots("denied")

@@ -34,7 +34,7 @@ class QueryTest(ConsoleTest):
         self.press("Escape")
         expect(self.page.get_by_role("grid")).to_be_focused()
         with self.page.expect_download() as download:
-            self.click("Download as CSV")
+            self.click("Download as raw CSV, for programs")
         self.assertEqual(download.value.path().read_text(), f'n,a,b,{MARKUP}\n9007199254740993,,"",{MARKUP}\n')
 
         self.run_sql("SELECT 1; SELECT '2024-01-01 00:00+00'::timestamptz")

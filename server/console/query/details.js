@@ -1,0 +1,46 @@
+// The dialog with a table's definition, size and newest row.
+
+import { html } from "../vendor/bundle.js";
+import { fetchRows } from "../lib/api.js";
+import { formatCount, isTime } from "../lib/format.js";
+import { useLoaded } from "../lib/hooks.js";
+import { quoteIdentifier, quoteLiteral } from "../lib/sql.js";
+import { Dialog, ErrorMessage } from "../ui/controls.js";
+
+/** @param {{ database: string, timezone: string, table: import("./catalog.js").TableDefinition, onClose: () => void }} props */
+export function TableDetails({ database, timezone, table, onClose }) {
+  const { name, sqlName, kind, fields } = table;
+  const time = fields.filter(isTime).map((field) => quoteIdentifier(field.name))[0];
+  const [db, relation] = [database, name].map(quoteLiteral);
+  const sql = `SHOW CREATE ${kind === "view" ? "VIEW" : "TABLE"} ${sqlName};
+    SELECT count(*) AS n${time ? `, min(${time}) AS oldest, max(${time}) AS newest` : ""} FROM ${sqlName};
+    SELECT pg_size_pretty(pg_total_relation_size(relid)) AS size FROM pg_stat_user_tables
+      WHERE schemaname || '.' || relname IN (${relation}, 'public.' || ${relation});
+    SELECT keep FROM information_schema.ins_databases WHERE name = ${db};
+    SELECT status, last_error, sql FROM information_schema.ins_streams WHERE target_db = ${db} AND target_table IN (${relation}, '_mv_' || ${relation})`;
+  const { value, error } = useLoaded((signal) => fetchRows({ sql, database, timezone }, signal), [sql]);
+  const [created, rows, stored, options, stream] = (value ?? []).map(([first]) => first);
+  const facts = Object.entries({
+    Rows: rows && formatCount(rows.n),
+    Oldest: rows?.oldest,
+    Newest: rows?.newest,
+    "Flushed to disk": stored?.size,
+    "KEEP of the database's time series": options?.keep,
+    Stream: stream?.status,
+    "Last error": stream?.last_error,
+  });
+  return html`
+    <${Dialog} title=${name} onClose=${onClose}>
+      <${ErrorMessage} error=${error} />
+      <dl class="facts">
+        ${facts.map(
+          ([label, text]) =>
+            text &&
+            html`<dt>${label}</dt>
+              <dd>${text}</dd>`,
+        )}
+      </dl>
+      ${!error && html`<pre>${stream?.sql ?? (created ? Object.values(created).at(-1) : "Loading…")}</pre>`}
+    <//>
+  `;
+}
