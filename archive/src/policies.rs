@@ -43,7 +43,7 @@ impl Archive {
         self.write(&policies_object_name(cluster), policies).await
     }
 
-    /// Reads the policies of a cluster. Versions before 0.4.0 stored none.
+    /// Reads the policies of a cluster. Versions before 1.0.0 stored none.
     ///
     /// # Errors
     ///

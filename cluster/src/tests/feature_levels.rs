@@ -95,7 +95,7 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     let Err(refused) = versions.start(3, feature_level::FIRST).await else { panic!("an older dnode has joined") };
     let refused = refused.to_string();
     assert!(refused.contains("runs marigraph 0.1.0, which is too old"), "{refused}");
-    assert!(refused.contains("Install marigraph 0.4.0 or newer"), "{refused}");
+    assert!(refused.contains("Install marigraph 1.0.0 or newer"), "{refused}");
 
     // Send a request as an old version that does not know the new level yet.
     let caller = Caller {

@@ -89,43 +89,43 @@ levels! {
     /// Lookups of child tables by the value of a tag, with the request `ScanRequest::TagLookup`.
     TAG_LOOKUPS "0.3.0",
     /// Every runner of a stream records the time zone rules with which it computes windows.
-    ZONE_RULES "0.4.0",
+    ZONE_RULES "1.0.0",
     /// The catalog records that the cluster was replaced. In a pair, DDL waits for a synchronous sink, and collectors'
     /// columns of different types are both kept.
-    TAKEOVERS "0.4.0",
+    TAKEOVERS "1.0.0",
     /// Targets keep the border of their final windows, streams have annotations, and topics list their consumer groups.
     /// Streams and groups replicate in a pair.
-    STREAM_STATE "0.4.0",
+    STREAM_STATE "1.0.0",
     /// The tables of collectors can have more than 128 tags.
-    MANY_TAGS "0.4.0",
+    MANY_TAGS "1.0.0",
     /// The request `ScanRequest::Top`.
-    TOP_ROWS "0.4.0",
+    TOP_ROWS "1.0.0",
     /// Column format 4, with packed floats.
-    PACKED_FLOATS "0.4.0",
+    PACKED_FLOATS "1.0.0",
     /// The request `ScanRequest::AnyOf`.
-    ALTERNATIVE_FILTERS "0.4.0",
+    ALTERNATIVE_FILTERS "1.0.0",
     /// Dnodes run the stages of each other's queries.
-    QUERY_STAGES "0.4.0",
+    QUERY_STAGES "1.0.0",
     /// A new leader asks its predecessor for the locks, and a leader asks whether the holder of a lock has crashed.
-    LOCK_HANDOVER "0.4.0",
+    LOCK_HANDOVER "1.0.0",
     /// A dnode asks for another's status through a third, to tell a cut link from a crash.
-    STATUS_RELAY "0.4.0",
+    STATUS_RELAY "1.0.0",
     /// The catalog change `SetEndpoints`, for `marigraph readdress`.
-    NEW_ENDPOINTS "0.4.0",
+    NEW_ENDPOINTS "1.0.0",
     /// Attributes of users and databases, such as limits and CREATEROLE, and `privileges = 'strict'`.
-    ATTRIBUTES "0.4.0",
+    ATTRIBUTES "1.0.0",
     /// Vnode metadata format 6, with pages of series, and the request for a dnode's free series.
-    SERIES_PAGES "0.4.0",
+    SERIES_PAGES "1.0.0",
     /// Cold storage, with log entry format 8 and vnode metadata format 7. Also BACKUP TABLE and Kafka for a remote WAL.
-    COLD_STORAGE "0.4.0",
+    COLD_STORAGE "1.0.0",
     /// Composite keys, with log entry format 9, run format 4 and vnode metadata format 8.
-    COMPOSITE_KEYS "0.4.0",
+    COMPOSITE_KEYS "1.0.0",
     /// The requests `ScanRequest::Snapshot` and `ScanRequest::AtSnapshot`.
-    SNAPSHOTS "0.4.0",
+    SNAPSHOTS "1.0.0",
     /// Streams with state, event and session windows.
-    ROW_WINDOW_STREAMS "0.4.0",
+    ROW_WINDOW_STREAMS "1.0.0",
     /// Functions, enums, extensions, hypertables, and materialized views of any query.
-    DEFINITIONS "0.4.0",
+    DEFINITIONS "1.0.0",
 }
 
 /// The newest feature level that this version supports.
