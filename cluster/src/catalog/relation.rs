@@ -84,6 +84,9 @@ pub(super) fn check_definition(kind: RelationKind, columns: &[Column], tags: &[C
             .iter()
             .filter(|column| column.id == ColumnId::SECOND_KEY)
             .try_for_each(model::second_key::check_type)?;
+        if columns.iter().skip(2).any(|column| column.id == ColumnId::SECOND_KEY) {
+            fail!(InvalidTableDefinition, "a composite key must be the second column");
+        }
         if columns.len() < 2 {
             fail!(InvalidTableDefinition, "a time-series table needs at least one column besides its timestamp");
         }

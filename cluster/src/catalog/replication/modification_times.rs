@@ -129,7 +129,13 @@ pub(super) fn resolve(
         columns.insert(column.id, dates);
     }
     for list in [&mut merged.columns, &mut merged.tags] {
-        list.sort_by_key(|column| (column.id != ColumnId::KEY, columns.get(&column.id).map(|dates| dates.rank)));
+        list.sort_by_key(|column| {
+            (
+                column.id != ColumnId::KEY,
+                column.id != ColumnId::SECOND_KEY,
+                columns.get(&column.id).map(|dates| dates.rank),
+            )
+        });
     }
     let (here, there) = (own.relation, theirs.relation);
     RelationDates {
