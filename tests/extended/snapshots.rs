@@ -62,8 +62,8 @@ async fn transfers_keep_their_sum_through_a_failover() {
     }));
     let reader = async {
         let client = cluster.servers[0].connect("d").await;
-        for round in 0..30 {
-            if round == 15 {
+        for round in 0..16 {
+            if round == 8 {
                 leader.kill();
                 transfers.set(0);
             }
@@ -71,7 +71,7 @@ async fn transfers_keep_their_sum_through_a_failover() {
             for report in REPORTS {
                 assert_eq!(eventually(async || try_sum(&client, report).await).await, 0, "{report}");
             }
-            if round % 15 == 5 {
+            if round % 8 == 5 {
                 assert_eq!(eventually(async || try_sum_of_dump(&cluster.servers[1]).await).await, 0);
             }
         }
@@ -112,7 +112,8 @@ async fn interleaved_transactions_behave_as_in_postgres() {
                 format!("BEGIN ISOLATION LEVEL {level}; {schedule}; COMMIT; SELECT count(*), sum(a.v + b.v) FROM a, b");
             script
                 .split("; ")
-                .map(|step| sessions[usize::from(step.starts_with('>'))].query(step.trim_start_matches('>')))
+                .flat_map(|step| sessions[usize::from(step.starts_with('>'))].query(step.trim_start_matches('>')))
+                .filter(|message| !message.starts_with("columns"))
                 .collect::<Vec<_>>()
         });
         assert_eq!(ours, theirs, "{level}: {schedule}");

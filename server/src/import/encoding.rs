@@ -6,13 +6,12 @@ use model::{Result, error, fail};
 use super::options::{AskedOption, Choice, Question};
 
 /// The first bytes of file formats that are often mistaken for CSV.
-const SIGNATURES: [(&[u8], &str); 7] = [
+const SIGNATURES: [(&[u8], &str); 6] = [
     (b"PK\x03\x04", "a ZIP archive or an Excel workbook"),
     (b"\xd0\xcf\x11\xe0", "an Excel workbook"),
     (b"PAR1\x15", "a Parquet file"),
     (b"%PDF-", "a PDF document"),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd"),
-    (b"{\"", "JSON"),
     (b"[{", "JSON"),
 ];
 

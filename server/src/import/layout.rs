@@ -53,6 +53,11 @@ impl Layout {
         let may_be_json =
             !options.exact && options.delimiter.is_none() && options.skip.is_none() && options.header.is_none();
         let mut layout = match may_be_json.then(|| JsonColumns::detect(&encoding.decode(sample).0)).flatten() {
+            None if sample.starts_with(b"{\"") => {
+                return Err(error!(BadCopyFileFormat, "the file is JSON, not CSV").with_hint(
+                    "JSON Lines needs one whole object on each line, and no options for the layout of CSV.",
+                ));
+            }
             None => Self::detect_csv(sample, encoding, options)?,
             Some((columns, header)) => Self {
                 encoding,

@@ -39,8 +39,11 @@ pub(super) fn describe<'a>(
                 oids[index] = prepared.parameters[index].oid;
             }
             if let Some(columns) = &prepared.columns {
-                let types: Vec<_> = columns.iter().map(|column| column.pg_type.arrow()).collect();
-                session.context.steps.add_result(name, renamed, columns, &types)?;
+                let fields = columns
+                    .iter()
+                    .map(|column| arrow::datatypes::Field::new("", column.pg_type.arrow(), true))
+                    .collect();
+                session.context.steps.add_result(name, renamed, columns, &fields)?;
             }
         }
         let prepared = prepare_step(session, statement.body.clone(), &oids).await?;
@@ -110,9 +113,8 @@ async fn run_step(session: &mut Session, mut statement: Statement, bound: &Bound
 
 /// Reads a result into memory for the later steps, and returns the query that reads it.
 async fn keep_result(session: &mut Session, name: &str, renamed: &[String], mut rows: Rows) -> Result<Query> {
-    let types: Vec<_> = rows.schema.fields().iter().map(|field| field.data_type().clone()).collect();
     let reserved = new_reservation(session);
-    let table = session.context.steps.add_result(name, renamed, &rows.columns, &types)?;
+    let table = session.context.steps.add_result(name, renamed, &rows.columns, rows.schema.fields())?;
     while let Some(batch) = rows.stream.try_next().await? {
         reserve(&reserved, table.push(batch.columns(), batch.num_rows())?)?;
     }

@@ -1,6 +1,6 @@
 //! The results that the steps of one statement pass to each other.
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::Fields;
 use datafusion::execution::memory_pool::MemoryReservation;
 use model::{Result, fail};
 
@@ -32,7 +32,7 @@ impl Steps {
         name: &str,
         renamed: &[String],
         columns: &[OutputColumn],
-        types: &[DataType],
+        fields: &Fields,
     ) -> Result<&mut ChangedRowsTable> {
         if self.results.iter().any(|result| result.qualifier == name) {
             fail!(DuplicateAlias, "WITH query name \"{name}\" specified more than once");
@@ -42,7 +42,7 @@ impl Steps {
         };
         let result_names = Some(renamed.iter().chain(others.iter().map(|column| &column.name)).cloned().collect());
         let fields =
-            (0..columns.len()).map(|index| typed_field(&columns[index], &types[index]).with_name(format!("c{index}")));
+            (0..columns.len()).map(|index| typed_field(&columns[index], &fields[index]).with_name(format!("c{index}")));
         let index = self.results.len();
         self.results.push(ChangedRowsTable { result_names, ..ChangedRowsTable::new(name, fields) });
         Ok(&mut self.results[index])

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use model::Result;
 use model::scan::RowStream;
+use sql_functions::pg::casts::enums::PG_ENUM;
 
 use syntax::pgtype::{OutputColumn, PG_OID, PG_TYPMOD, PgType};
 
@@ -82,8 +83,10 @@ pub(crate) fn text_rows(names: &[&str], rows: Vec<Vec<Option<String>>>, tag: &'s
 }
 
 /// Returns the field of an in-memory table that has the name and the PostgreSQL type of a result column.
-pub(crate) fn typed_field(column: &OutputColumn, data_type: &DataType) -> Field {
+pub(crate) fn typed_field(column: &OutputColumn, field: &Field) -> Field {
     let metadata = [(PG_OID, column.pg_type.oid.to_string()), (PG_TYPMOD, column.typmod.to_string())];
     let metadata = metadata.map(|(key, value)| (key.to_owned(), value));
-    Field::new(&column.name, data_type.clone(), true).with_metadata(metadata.into())
+    let enum_type = field.metadata().get(PG_ENUM).map(|json| (PG_ENUM.to_owned(), json.clone()));
+    Field::new(&column.name, field.data_type().clone(), true)
+        .with_metadata(metadata.into_iter().chain(enum_type).collect())
 }

@@ -72,11 +72,14 @@ fn extract_bits(args: &[ArrayRef], width: usize) -> Result<ArrayRef> {
     Ok(Arc::new(values.collect::<model::Result<Int32Array>>().map_err(to_datafusion)?))
 }
 
-/// Returns the function that computes `substring` for a bytea.
+/// Returns the function that computes `substring` for a bytea. It also stands for that of text until types are known.
 pub fn bytea_substring() -> ScalarUDF {
     BatchFunction::udf(
         "pg_bytea_substring",
-        |fields| result_field("substring", fields, accepts(fields), PgType::BYTEA),
+        |fields| match fields.first().map(|field| field.data_type()) {
+            Some(DataType::Binary) => result_field("substring", fields, accepts(fields), PgType::BYTEA),
+            _ => result_field("substring", fields, true, PgType::TEXT),
+        },
         |_, args, rows, _| {
             let (data, starts) = (cast(&args[0], &DataType::Binary)?, to_integers(&args[1])?);
             let counts = args.get(2).map_or_else(|| Ok(Int64Array::from_value(i64::MAX, rows)), to_integers)?;

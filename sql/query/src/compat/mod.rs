@@ -18,7 +18,7 @@ mod role_recursion;
 mod rows;
 mod series;
 mod subqueries;
-mod tables;
+pub(crate) mod tables;
 mod ties;
 pub(crate) mod windows;
 

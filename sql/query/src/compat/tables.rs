@@ -32,7 +32,7 @@ const PRIVILEGE_COLUMNS: [(&str, &str); 4] = [
 
 /// Rewrites a FROM item that DataFusion cannot plan. A function call such as `unnest(…)` becomes a subquery or a system
 /// table, and a parenthesized join with an alias becomes a subquery.
-pub(super) fn rewrite(table: &mut TableFactor) -> Result<()> {
+pub(crate) fn rewrite(table: &mut TableFactor) -> Result<()> {
     if json::populated_table(table).is_some() {
         // Lowering calls this again after it has added the columns of that table.
         return Ok(());

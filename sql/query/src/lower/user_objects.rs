@@ -29,7 +29,8 @@ const VOLATILE_NAMES: [&str; 8] =
 
 /// Expands the functions and enums of `database` in a query.
 pub(super) fn expand(query: &mut Query, database: &Database, path: &SearchPath) -> Result<()> {
-    Expander { database, path, depth: 0, nodes: 0 }.expand_tree(query)
+    let mut expander = Expander { database, path, depth: 0, nodes: 0 };
+    query.visit(&mut expander).break_value().map_or_else(|| expander.expand_tree(query), Err)
 }
 
 fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Result<()>) -> Result<()> {
@@ -52,6 +53,22 @@ struct Expander<'a> {
     path: &'a SearchPath,
     depth: usize,
     nodes: usize,
+}
+
+/// Turns the calls in FROM into subqueries, in which they are expressions.
+impl syntax::visit::VisitorMut for Expander<'_> {
+    type Break = model::Error;
+
+    fn post_visit_table_factor(&mut self, table: &mut ast::TableFactor) -> ControlFlow<Self::Break> {
+        match table {
+            ast::TableFactor::Table { name, args: Some(_), .. } | ast::TableFactor::Function { name, .. }
+                if !self.database.find_called_functions(self.path, &build::fold_name_parts(name)).is_empty() =>
+            {
+                crate::compat::tables::rewrite(table).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+            }
+            _ => ControlFlow::Continue(()),
+        }
+    }
 }
 
 impl Expander<'_> {

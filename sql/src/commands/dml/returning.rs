@@ -74,7 +74,7 @@ impl<'a> Returning<'a> {
     pub(super) fn add_sources(&mut self, sources: &ReturnedSources, planned: &PlannedQuery) -> Result<()> {
         self.items.to_mut().iter_mut().try_for_each(|item| sources.redirect_references(item))?;
         let outputs: Vec<_> = planned.columns.iter().zip(planned.plan.schema().fields()).collect();
-        let field = |(column, field): &(&OutputColumn, &FieldRef)| typed_field(column, field.data_type());
+        let field = |(column, field): &(&OutputColumn, &FieldRef)| typed_field(column, field);
         for group in outputs.chunk_by(|_, (next, _)| !next.name.starts_with(SEPARATOR)) {
             let fields = group[1..].iter().map(field);
             match group[0].0.name.strip_prefix(SEPARATOR) {

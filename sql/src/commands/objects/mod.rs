@@ -337,6 +337,10 @@ pub(crate) async fn set_comment(
             None if name.name == PUBLIC => return Ok(false),
             None => return Err(resolve::undefined_schema(&name.name)),
         }
+    } else if kind == ObjectKind::View {
+        let Some(view) = materialized::find(context, name).await? else { return Ok(false) };
+        SchemaObject::Table(Arc::clone(&view.relation)).authorize(context, Need::Alter, &database).await?;
+        edited(&mut edit, &view.relation).comment = comment;
     } else if let Some((_, SchemaObject::Sequence(own))) = find_target(context, kind, name, false).await? {
         SchemaObject::Sequence(own.clone()).authorize(context, Need::Alter, &database).await?;
         edited(&mut edit, &own.relation).put_sequence(SequenceDefinition { comment, ..own.definition });

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, RelationChange, View};
 use model::schema::namespace::{is_temporary_schema, split_name};
+use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, Error, Result};
 
@@ -63,7 +64,10 @@ impl ViewUpdates {
                 let (source, dependent) =
                     (format!("column {column} of table {}", before.name), format!("view {}", view.name));
                 let cascade = cascaded.contains(column);
-                if owner.id == database.id && (cascade || context.settings.snapshot().postgres_tables()) {
+                let is_materialized = owner.relations.get_by_suid(view.suid).is_some();
+                if owner.id == database.id
+                    && (cascade || is_materialized || context.settings.snapshot().postgres_tables())
+                {
                     context.notice("00000", check_cascade(&source, &dependent, cascade)?);
                     all.dropped.push(view);
                     continue;
@@ -113,7 +117,7 @@ impl ViewUpdates {
         }
         let mut edit = self.take_drops(context, database)?;
         for update in self.updates.iter_mut().filter(|update| update.database.id == database.id && !update.is_stored) {
-            views::replace(&mut edit, &update.view, update.view.name.clone(), update.view.query.clone());
+            update.add_to(&mut edit);
             update.is_stored = true;
         }
         Ok(edit)
@@ -150,6 +154,17 @@ impl ViewUpdates {
 }
 
 impl ViewUpdate {
+    fn add_to(&self, edit: &mut RelationEdit) {
+        let Some(table) = self.database.relations.get_by_suid(self.view.suid) else {
+            return views::replace(edit, &self.view, self.view.name.clone(), self.view.query.clone());
+        };
+        for property in &mut super::edited(edit, table).properties {
+            if let Property::Materialized(view) = property {
+                view.query.clone_from(&self.view.query);
+            }
+        }
+    }
+
     async fn store(&self, context: &mut StatementContext, is_deferred: bool) -> Result<()> {
         let (database, name, query) = (self.database.id, self.view.name.clone(), self.view.query.clone());
         let plane = Arc::clone(&context.engine.plane);
@@ -159,7 +174,7 @@ impl ViewUpdate {
         }
         let committed = plane.catalog().database_by_id(database).and_then(|of| Some(of.views.get(&name)?.suid));
         let mut edit = RelationEdit::default();
-        views::replace(&mut edit, &self.view, name, query);
+        self.add_to(&mut edit);
         if is_deferred || committed != Some(self.view.suid) {
             return put_relations(context, database, edit).await.map(drop);
         }
@@ -177,11 +192,12 @@ impl ViewUpdate {
 fn list_candidates(catalog: &Catalog, database: &Database, table: &Relation) -> Vec<(Arc<Database>, Arc<View>)> {
     let mut candidates = Vec::new();
     for owner in catalog.databases.values() {
-        let views = owner.views.values().filter(|view| {
-            (owner.id == database.id || may_contain_name(view, &database.name))
-                && (table.kind == RelationKind::Super || may_contain_name(view, &table.name))
-        });
-        candidates.extend(views.map(|view| (Arc::clone(owner), Arc::clone(view))));
+        let views =
+            owner.views.values().cloned().chain(owner.tables().filter_map(|table| table.as_view())).filter(|view| {
+                (owner.id == database.id || may_contain_name(view, &database.name))
+                    && (table.kind == RelationKind::Super || may_contain_name(view, &table.name))
+            });
+        candidates.extend(views.map(|view| (Arc::clone(owner), view)));
     }
     candidates
 }

@@ -262,6 +262,7 @@ fn find_or_append(select: &mut ast::Select, wanted: Expr) -> usize {
 fn list_keys(item: &Expr) -> Vec<&Expr> {
     match item {
         Expr::Tuple(parts) => parts.iter().flat_map(list_keys).collect(),
+        Expr::Nested(name) if matches!(**name, Expr::Identifier(_)) => vec![name],
         key => vec![key],
     }
 }

@@ -74,7 +74,13 @@ impl ScalarUDFImpl for EnumFunction {
         &self.1
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        if types[0].is_nested() {
+            return Err(to_datafusion(model::error!(
+                FeatureNotSupported,
+                "rows and arrays of an enum cannot be ordered"
+            )));
+        }
         Ok(if self.0 == POSITION { DataType::Int32 } else { DataType::Utf8 })
     }
 

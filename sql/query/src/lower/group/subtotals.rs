@@ -15,6 +15,7 @@ pub(crate) fn flatten_keys(group_by: &mut GroupByExpr) -> Result<()> {
     for key in std::mem::take(keys) {
         match key {
             Expr::Tuple(fields) if !fields.is_empty() => keys.extend(fields.iter().flat_map(list_fields)),
+            Expr::Nested(name) if matches!(*name, Expr::Identifier(_)) => keys.push(*name),
             Expr::Rollup(groups) if !is_simple(&groups) => keys.push(Expr::GroupingSets(expand_rollup(&groups))),
             Expr::Cube(groups) if !is_simple(&groups) || groups.len() > CUBE_MAX => {
                 keys.push(Expr::GroupingSets(expand_cube(&groups)?))

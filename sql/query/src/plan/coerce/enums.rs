@@ -15,19 +15,16 @@ use super::Coercer;
 use crate::tree::Tree;
 
 impl Coercer<'_> {
-    /// Returns the enum of a value or an array. After label inference, only columns and label functions have one.
+    /// Returns the enum in a value, row or array. After label inference, only columns and label functions have one.
     pub(super) fn enum_type(&self, expr: &Expr) -> Option<Arc<EnumType>> {
-        let label = match expr {
-            Expr::Alias(alias) => return self.enum_type(&alias.expr),
-            Expr::Cast(cast) => return self.enum_type(&cast.expr),
+        match expr {
+            Expr::Alias(alias) => self.enum_type(&alias.expr),
+            Expr::Cast(cast) => self.enum_type(&cast.expr),
             Expr::Column(column) => {
-                return enums::decode(
-                    self.schema.field(self.schema.maybe_index_of_column(column)?).metadata().get(enums::PG_ENUM)?,
-                );
+                find_enum(&TypeLabel::from_field(self.schema.field(self.schema.maybe_index_of_column(column)?))?)
             }
-            other => TypeLabel::from_expr(other)?,
-        };
-        if let TypeLabel::Enum(enum_type) = label { Some(Arc::clone(enum_type)) } else { None }
+            other => find_enum(TypeLabel::from_expr(other)?),
+        }
     }
 
     /// Makes an expression compare positions if it orders the values of an enum.
@@ -73,6 +70,14 @@ impl Coercer<'_> {
             _ => return Ok(expr),
         };
         Err(to_datafusion(error!(FeatureNotSupported, "{refused} is not supported for enum {}", enum_type.name)))
+    }
+}
+
+fn find_enum(label: &TypeLabel) -> Option<Arc<EnumType>> {
+    match label {
+        TypeLabel::Enum(enum_type) => Some(Arc::clone(enum_type)),
+        TypeLabel::Row { fields, .. } => fields.iter().flatten().find_map(find_enum),
+        TypeLabel::Scalar(_) => None,
     }
 }
 

@@ -138,6 +138,10 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
 pub struct EarlyCoercion(pub Arc<PlanContext>);
 
 impl ExprPlanner for EarlyCoercion {
+    fn plan_substring(&self, args: Vec<Expr>) -> Result<PlannerResult<Vec<Expr>>> {
+        Ok(PlannerResult::Planned(sql_functions::pg::bytea_substring().call(args)))
+    }
+
     fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         check_planning_cancelled()?;
         let op = match raw.op {

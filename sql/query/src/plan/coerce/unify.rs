@@ -323,8 +323,8 @@ impl Coercer<'_> {
                 return Ok(octet_length().call(args));
             }
             "nullif" => return self.coerce_nullif(&func, args),
-            "substr" if args.first().and_then(|value| self.arrow_type(value)) == Some(DataType::Binary) => {
-                return Ok(sql_functions::pg::bytea_substring().call(args));
+            "pg_bytea_substring" if args.first().and_then(|value| self.arrow_type(value)) != Some(DataType::Binary) => {
+                return self.coerce_arguments(ScalarFunction::new_udf(datafusion::functions::unicode::substr(), args));
             }
             "encode" | "get_byte" | "get_bit" => return rebuilt(self.coerce_bytea_argument(args)?),
             "to_hex" | "pg_series" => return rebuilt(args.into_iter().map(narrow_literal).collect()),

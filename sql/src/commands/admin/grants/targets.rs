@@ -55,7 +55,8 @@ impl AccessTarget {
             return Err(error!(FeatureNotSupported, "a child table has the owner and privileges of its super table")
                 .with_hint("To select child tables, use GRANT … ON super_table WITH tag = value TO …."));
         };
-        if kind != ObjectKind::Table && kind != found.kind() {
+        let is_view = matches!(&found, SchemaObject::Table(table) if table.materialized_query().is_some());
+        if kind != ObjectKind::Table && kind != if is_view { ObjectKind::View } else { found.kind() } {
             fail!(WrongObjectType, "\"{}\" is not a {}", name.name, kind.noun());
         }
         Ok(Self::of_object(database, &found))

@@ -54,7 +54,8 @@ impl TableEditor<'_> {
         if let Some(database) = catalog.databases.get_mut(&self.database.name).map(Arc::make_mut) {
             let numbered =
                 tables.iter().enumerate().map(|(at, table)| (at.to_string(), Arc::new(Relation::clone(table))));
-            (database.relations, database.views) = (numbered.collect(), Default::default());
+            let definitions = database.definitions().map(|record| (record.name.clone(), Arc::clone(record)));
+            (database.relations, database.views) = (definitions.chain(numbered).collect(), Default::default());
         }
         let planned = self.context.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await;
         // A position in the generated query would mislead the client.

@@ -23,6 +23,9 @@ pub(super) fn comment(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Some("SCHEMA") => CommentTarget::Object(ObjectKind::Schema, cursor.table()?),
             Some("SEQUENCE") => CommentTarget::Object(ObjectKind::Sequence, cursor.table()?),
             Some(_) => CommentTarget::Table(cursor.table()?),
+            None if cursor.eat_all(&["MATERIALIZED", "VIEW"]) => {
+                CommentTarget::Object(ObjectKind::View, cursor.table()?)
+            }
             None => {
                 super::skip_rest(cursor);
                 return Ok(Statement::Comment(CommentTarget::Other, None));

@@ -68,7 +68,7 @@ fn stream(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
     let subtable = target(cursor, create, &[])?;
     let aliases;
     (create.query.text, aliases) = remove_partition_aliases(&create.query.text)?;
-    for (at, (tag, _)) in create.tags.iter().enumerate() {
+    for (at, (tag, _)) in create.tags.iter().enumerate().filter(|_| create.tags.len() == aliases.len()) {
         if aliases.iter().position(|alias| alias == tag).is_some_and(|key| key != at) {
             return Err(error!(FeatureNotSupported, "TAGS must list the keys of PARTITION BY in their order"));
         }
