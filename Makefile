@@ -34,9 +34,9 @@ LONG_SAMPLES = select@3 insert@3 windows@3 random::edge_cases drills::standby dr
 	every_drill_has_a_test suite_loads_every_form
 LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
-.PHONY: demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
-help:                 ## This list.
+help:                 ## Lists the targets.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
 
 # Building the test `cli` builds the server with the same features as `make test`.
@@ -45,7 +45,7 @@ demo: setup           ## Builds an unoptimized server, starts it on sample data 
 	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
 	@exec target/debug/marigraph demo $(ARGS)
 
-run: setup            ## Builds the optimized server and starts it on ./data, PostgreSQL wire on 127.0.0.1:5433.
+run: setup            ## Builds the optimized server and starts it on 127.0.0.1:5433, with its data in ./data.
 	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it takes about 40 minutes; the next one is quick."
 	@$(CARGO) build --release -p marigraph
 	@exec $(BIN) serve $(ARGS)
@@ -85,7 +85,7 @@ test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchem
 	@scripts/setup clients
 	$(CARGO_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
 
-test-kafka: setup-test ## Replaces a server whose WAL is in the topic marigraph-drill of BROKER (host:port), or of a mock broker.
+test-kafka: setup-test ## Tests the takeover of a remote WAL in the Kafka topic marigraph-drill of BROKER (host:port), or of a mock broker.
 	$(CARGO_TEST) --workspace --test cli --test extended -- drills::kafka
 
 test-upgrade: setup-test ## Upgrades a cluster under load from OLD, the path of another release's binary.
@@ -113,7 +113,7 @@ quick: setup          ## Checks formatting and structure, and runs the unit test
 	$(CARGO_TEST) --workspace --test tidy
 	@for crate in $$(scripts/changed-crates $(BASE)); do $(MAKE) --no-print-directory unit CRATE=$$crate || exit; done
 
-random: setup-test    ## Checks STATEMENTS (100000) random queries from SEED (a new one) on, in each MODE; ORACLE=postgres or optimizer chooses one of the two.
+random: setup-test    ## Checks STATEMENTS (100000) random queries in each MODE; SEED sets the first seed, and ORACLE is postgres or optimizer.
 	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(CARGO_TEST) --workspace --test cli --test extended -- random::$(MODE) --nocapture
 
 # cluster, pair, store, cold_store or stream; empty means all.
@@ -126,12 +126,12 @@ SIMULATE = $(CARGO_TEST) -q $(if $(SEED),,--config .cargo/simulate.toml) $(call 
 simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or SEED=n) of one KIND (cluster, pair, store, cold_store, stream) or all, for up to MINUTES (600).
 	@SEEDS=$(SEEDS) MINUTES=$(MINUTES) $(SIMULATE)
 
-chaos: setup          ## The same with others each time, until MINUTES are over; a failure prints the command that repeats it.
+chaos: setup          ## Simulates failures with new seeds for MINUTES (600); a failure prints the command that reproduces it.
 	@from=$$(date +%s); SEEDS=$$from..$$((from + 1000000)) MINUTES=$(MINUTES) $(SIMULATE)
 
-faults:               ## Three dnodes crash, hang and restart under load: reports lost rows, the longest waits and needless elections.
-replicas:             ## What three replicas cost next to one, and what 200 vgroups cost that have nothing to do.
-drill:                ## Plays a disaster of docs/recovery.md through: NAME=backup, faults, time, drop, standby, active, remote, regions, stateless, kafka or all.
+faults:               ## Crashes, hangs and restarts three dnodes under load, and reports lost rows, the longest waits and unnecessary elections.
+replicas:             ## Measures the cost of three replicas compared with one, and the cost of 200 idle vgroups.
+drill:                ## Runs a recovery drill of docs/recovery.md: NAME=backup, faults, time, drop, standby, active, remote, regions, stateless, kafka or all.
 
 faults replicas drill:
 	@scripts/setup test
@@ -139,19 +139,35 @@ faults replicas drill:
 	@target/venv/bin/python3 scripts/$@ $(if $(filter drill,$@),$(NAME) $(ARGS))
 	@$(if $(filter faults,$@),target/venv/bin/python3 scripts/failover.py $(ARGS))
 
-package: setup        ## Makes a .deb, a Python wheel and a tar in target/packages.
+package: setup        ## Builds a .deb, a Python wheel and a tar archive in target/packages.
 	$(CARGO) build --release -p marigraph
 	scripts/package
 
-test-packages:        ## Installs, starts, asks and removes each of them in a clean folder; the .deb takes root and debootstrap.
+test-packages:        ## Installs, starts, queries and removes each package; the .deb needs root and debootstrap.
 	scripts/test-packages
 
 verify: lint          ## Runs the lints and all three test suites.
 	@$(MAKE) --no-print-directory test-all
 
-fix:                  ## Formats, and applies what clippy can fix.
+fix:                  ## Formats the code and applies clippy's automatic fixes.
 	$(CARGO) fmt --all
 	$(CARGO) clippy $(ALL_TARGETS) --profile test $(FEATURES) --fix --allow-dirty --allow-staged
+
+licenses:             ## Checks the licences and sources of dependencies, and the banned crates; needs cargo-deny.
+	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing. Install it with: cargo install --locked cargo-deny" >&2; exit 1; }
+	$(CARGO) deny --locked check licenses bans sources
+
+# The site has the layout of the repository, so that the same relative links work in both.
+MANUAL_FILES = docs *.md LICENSE benches/README.md benches/src/suites/dashboards.sql tests/data/README.md \
+	tests/src/fixtures/large_queries.rs
+
+manual:               ## Builds the searchable manual in target/manual; needs mdbook.
+	@command -v mdbook >/dev/null || { echo "mdbook is missing. Install it with: cargo install --locked mdbook" >&2; exit 1; }
+	@rm -rf target/manual-source && mkdir -p target/manual-source
+	@cp -r --parents $(MANUAL_FILES) target/manual-source
+	@{ sed -E 's|\]\(([^)])|](docs/\1|; s|docs/\.\./||' docs/SUMMARY.md; printf '\n[Contents](docs/SUMMARY.md)\n'; } >target/manual-source/SUMMARY.md
+	mdbook build
+	@echo "Open target/manual/index.html"
 
 console-vendor:       ## Rebuilds the console's bundled libraries from scripts/console/package-lock.json; needs Node.js.
 	@scripts/console/install
@@ -162,7 +178,7 @@ console-images: setup-test ## Runs the console's browser tests, saves screenshot
 	cp target/screenshots/chart-dark.png docs/images/console.png
 	cp target/screenshots/cluster-light.png docs/images/console-cluster.png
 
-bench: bench-build    ## Measures ingest and queries next to PostgreSQL 15 in the same run; ARGS="MODE …", see benches/README.md.
+bench: bench-build    ## Compares ingest and query speed with PostgreSQL 15; ARGS="MODE …", see benches/README.md.
 	target/release/bench $(ARGS)
 
 bench-build:
@@ -174,7 +190,7 @@ bench-cold: bench-build ## Measures cold storage on MinIO, which must be install
 
 RESULTS = target/bench-$(shell date +%F).md
 
-bench-peers: bench-build ## The same next to DuckDB, ClickHouse, VictoriaMetrics and InfluxDB, all answers compared; writes target/bench-DATE.md.
+bench-peers: bench-build ## Compares speed and results with DuckDB, ClickHouse, VictoriaMetrics and InfluxDB; writes target/bench-DATE.md.
 	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy pytz
 	@scripts/bench-peers
 	target/release/bench suite --embedded --debian --report $(RESULTS) $(ARGS)
@@ -182,7 +198,7 @@ bench-peers: bench-build ## The same next to DuckDB, ClickHouse, VictoriaMetrics
 	target/release/bench answers --embedded --hours 6 --instances 3 --report $(RESULTS)
 	target/release/bench answers --shape iot --hours 6 --instances 3 --report $(RESULTS)
 
-bench-set: bench-build ## What the other two leave out, with all peers, in about half an hour; appends to target/bench-DATE.md.
+bench-set: bench-build ## Measures late rows, cardinality, scans, latency and size in about half an hour; appends to target/bench-DATE.md.
 	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy pytz
 	@scripts/bench-peers
 	target/release/bench suite --shape iot --hosts 1000 --hours 6 --instances 5 --form binary --debian --report $(RESULTS)
@@ -195,7 +211,7 @@ bench-set: bench-build ## What the other two leave out, with all peers, in about
 	target/release/bench suite --shape meters --hosts 10000 --form binary --debian --report $(RESULTS)
 	target/release/bench size --hours 12 --form binary --no-peer --report $(RESULTS)
 
-bench-long: bench-build ## Every other mode at its full size, some hours; appends to target/bench-DATE.md.
+bench-long: bench-build ## Runs the long benchmarks at full size, which takes hours; appends to target/bench-DATE.md.
 	target/release/bench ingest --hours 2 --report $(RESULTS)
 	target/release/bench disorder --hours 3 --form binary --report $(RESULTS)
 	target/release/bench cardinality --form binary --report $(RESULTS)
