@@ -362,7 +362,8 @@ impl Recomputer {
         let encoded_tags = self.tag_encoder.convert_columns(&tags).map_err(Error::internal)?;
         let (mut ids, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (row, start) in starts.iter().enumerate() {
-            let Some(start) = start.filter(|start| region.starts.contains(*start)) else { continue };
+            let start = start.filter(|start| region.starts.contains(*start) && region.open_start != Some(*start));
+            let Some(start) = start else { continue };
             let key = encoded_tags.row(row).data();
             if !known_tags.contains_key(key) {
                 let values = tags.iter().map(|tag| value_at(tag, row)).collect::<Result<Vec<_>>>()?;

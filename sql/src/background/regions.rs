@@ -89,6 +89,8 @@ pub(crate) struct Region {
     pub(crate) starts: TimeRange,
     /// The times of the source's rows, if they do not follow from `starts`.
     pub(crate) rows: Option<TimeRange>,
+    /// The start of a window that is still open, and so has no result.
+    pub(crate) open_start: Option<i64>,
     /// The values of the [`TableKey`], or `None` for all.
     keys: Option<BTreeSet<KeyValue>>,
     /// The inclusive lower and the exclusive upper bound of the key. They are set if one window has too many results.
@@ -103,6 +105,7 @@ impl Region {
         Self {
             starts,
             rows: None,
+            open_start: None,
             keys: key.map(|key| [key].into()),
             key_bounds: [None, None],
             hashes: model::replication::pair::HashRange::ALL,

@@ -111,13 +111,13 @@ impl<'a> WindowFinder<'a> {
                 region.starts.max = found.second_start.map_or(i64::MAX, |start| start - 1);
             }
         }
-        // Rows that arrive meanwhile belong to the next round.
-        let mut rows = TimeRange { max: region.starts.max.min(stored.max), ..region.starts };
+        // The first row of the next window decides where NULL states belong. Rows that arrive meanwhile wait a round.
+        let rows = TimeRange { max: region.starts.max.saturating_add(1).min(stored.max), ..region.starts };
         if rows.max == stored.max
             && self.must_wait_after(stored.max)?
             && let Some(open) = self.search(&region, rows).await?.last.filter(|last| last.max == stored.max)
         {
-            rows.max = open.min - 1;
+            region.open_start = Some(open.min);
         }
         region.rows = Some(rows);
         Ok(region)

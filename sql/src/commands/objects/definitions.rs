@@ -209,9 +209,32 @@ async fn create_function(
         fail!(InvalidFunctionDefinition, "cannot change return type of existing function");
     }
     context.authorizer().require(Need::Alter, &database, Object::Relation(record.suid), &name.name).await?;
+    if *old != function {
+        check_unused_by_streams(&database, record)?;
+    }
     let mut edit = RelationEdit::default();
     edited(&mut edit, record).replace_property(Property::Definition(Definition::Function(function)));
     apply_edit(context, &database, edit).await
+}
+
+/// Checks that no stream calls a function, even through another one. Its results would mix two definitions.
+fn check_unused_by_streams(database: &Database, record: &Arc<Relation>) -> Result<()> {
+    for (table, stream) in database.relations.values().filter_map(|table| Some((table, table.stream()?))) {
+        let (mut pending, mut seen) = (list_required(database, table), std::collections::BTreeSet::new());
+        while let Some(next) = pending.pop() {
+            if next.suid == record.suid {
+                let (name, noun) = (record.defined_name(), stream.kind.noun());
+                fail!(
+                    DependentObjectsStillExist,
+                    "cannot replace function {name} while {noun} {} uses it",
+                    stream.name
+                );
+            } else if seen.insert(next.suid) {
+                pending.extend(list_required(database, next));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Plans a call in WHERE, which rejects unknown names, aggregates and functions that return sets.
