@@ -105,6 +105,26 @@ async fn restores_and_a_standby_have_the_migration() {
 }
 
 #[tokio::test]
+async fn a_restored_table_loses_its_retention_policy_and_missing_enums() {
+    let site = Site::new();
+    let server = site.start("one", &[]).await;
+    let client = server.connect("postgres").await;
+    run_each(
+        &client,
+        "CREATE DATABASE d; CREATE DATABASE other; USE d; CREATE EXTENSION timescaledb;
+        CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t (m mood, ts timestamptz NOT NULL);
+        SELECT create_hypertable('t', 'ts'); INSERT INTO t VALUES ('ok', now())",
+    )
+    .await;
+    let added = notices(&server, "BEGIN; SELECT add_retention_policy('d.t', INTERVAL '9 days'); ROLLBACK");
+    assert!(added.contains("not undone by ROLLBACK"), "{added}");
+    run_each(&client, "BACKUP DATABASE d TO ''").await;
+    let restored = notices(&server, "RESTORE TABLE d.t FROM '' AS other.t");
+    assert!(restored.contains("skipped the retention policy") && restored.contains("as text"), "{restored}");
+    wait_for(&client, "SELECT count(*) FROM other.t WHERE m = 'ok'", 1).await;
+}
+
+#[tokio::test]
 async fn a_copy_in_a_pair_follows_its_original() {
     let pair = ClusterPair::start(&Options::default()).await;
     let [original, copy] = &pair.link_both_ways(SCHEMA).await;

@@ -357,11 +357,16 @@ impl TableRestorer<'_> {
         let mut copy = Relation { suid: model::Suid::NEW, name: name.to_owned(), ..source.clone() };
         self.notes.extend(source.foreign_keys().map(|key| format!("skipped foreign key \"{}\"", key.name)));
         copy.properties.retain(|of| !matches!(of, Property::ForeignKey(_) | Property::HiddenColumn(_)));
+        self.bind_enums(&mut copy);
         let taken: std::collections::BTreeSet<String> =
             self.database.relations.values().flat_map(|of| of.all_indexes()).map(|index| index.name).collect();
         for property in &mut copy.properties {
             match property {
                 Property::Series(series) => *series = self.database.choose_series(name, source.is_at_home()),
+                Property::Hypertable(hypertable) if hypertable.retention.is_some() => {
+                    hypertable.retention = None;
+                    self.notes.push("skipped the retention policy, which would delete restored rows".to_owned());
+                }
                 Property::Index(index) => {
                     let mut names =
                         (0..u32::MAX).map(|n| if n == 0 { index.name.clone() } else { format!("{}{n}", index.name) });
@@ -371,6 +376,22 @@ impl TableRestorer<'_> {
             }
         }
         copy
+    }
+
+    /// Gives each enum column the type in the destination database, or makes it text if none has all its labels.
+    fn bind_enums(&mut self, table: &mut Relation) {
+        table.properties.retain_mut(|property| {
+            let Property::EnumColumn((_, saved)) = property else { return true };
+            let current = self.database.relations.get_by_series(&saved.series).and_then(|record| record.enum_type());
+            let Some(current) = current.filter(|own| saved.labels.iter().all(|label| own.labels.contains(label)))
+            else {
+                self.notes
+                    .push(format!("restored a column as text, because enum \"{}\" is missing or differs", saved.name));
+                return false;
+            };
+            *saved = current;
+            true
+        });
     }
 
     /// Pairs each backed-up column or tag with the destination table's column that receives its values. They can

@@ -157,6 +157,9 @@ impl Procedure<'_> {
     }
 
     async fn store(&mut self, hypertable: Hypertable) -> Result<()> {
+        if self.context.transaction.is_block() && !self.context.defers_ddl() {
+            self.context.notice("00000", "this change takes effect at once and is not undone by ROLLBACK".to_owned());
+        }
         let mut table = super::ddl::plain::with_explicit_properties(&self.table);
         table.replace_property(Property::Hypertable(hypertable));
         objects::apply_edit(
