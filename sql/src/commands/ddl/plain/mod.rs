@@ -19,6 +19,7 @@ use model::catalog::{CatalogOutcome, Database};
 use model::schema::property::Property;
 use model::schema::{Column, Relation};
 use model::{ColumnId, Result, Suid, error, fail, feature_level};
+use syntax::statement::AlterColumn;
 
 use super::alter::{skip_existing_column, skip_missing_column};
 use super::lifetime::set_lifetime;
@@ -109,6 +110,9 @@ impl<'a> TableEditor<'a> {
 
     /// Runs the actions of ALTER TABLE, which take effect together or not at all.
     pub(super) async fn alter(mut self, actions: Vec<AlterTable>) -> Result<()> {
+        if self.table.is_materialized_view() && actions.iter().any(changes_columns) {
+            fail!(WrongObjectType, "cannot change the columns of materialized view \"{}\"", self.table.name);
+        }
         // The transaction's rows are written before its definitions, and may hold NULLs that only those allow.
         if self.context.defers_ddl() && self.stored_table()?.has_original_nullability() {
             self.update_stored_table(None).await?;
@@ -185,7 +189,8 @@ impl<'a> TableEditor<'a> {
         {
             self.check_existing_rows().await?;
         }
-        let relations = [&self.table].into_iter().chain(self.related.values()).cloned().collect();
+        let relations =
+            [&self.table].into_iter().chain(self.related.values()).chain(&views.relations).cloned().collect();
         let edit = RelationEdit { relations, ..views };
         if !self.context.defers_ddl() {
             self.context.announce_edits(&[&edit]).await?;
@@ -222,4 +227,14 @@ impl<'a> TableEditor<'a> {
         let found = self.table.columns.iter_mut().find(|column| column.name == name);
         found.ok_or_else(|| undefined_column(&self.before, "column", name))
     }
+}
+
+fn changes_columns(action: &AlterTable) -> bool {
+    matches!(
+        action,
+        AlterTable::AddColumn { .. }
+            | AlterTable::DropColumn(..)
+            | AlterTable::ModifyColumn(_)
+            | AlterTable::AlterColumn(_, AlterColumn::Type(..) | AlterColumn::EnumType(..))
+    )
 }
