@@ -139,13 +139,12 @@ impl Lowering<'_> {
         if let Some(outs) = self.lower_row_functions(&mut list, &mut parts, &windowing, &scope)? {
             return Ok(outs);
         }
+        super::window::counters::bind_to_groups(&mut list, &mut parts, &windowing, &scope)?;
         if windowing.interval.is_some() {
             return self.lower_interval(list, parts, &windowing, &scope);
-        }
-        if windowing.row_window.is_some() {
+        } else if windowing.row_window.is_some() {
             return self.lower_row_windows(list, parts, &windowing, &scope);
         }
-        super::window::counters::bind_to_groups(&mut list, &mut parts, &windowing, &scope)?;
         super::subquery_order::inherit_order(&mut list, &mut parts, &windowing, &scope);
         super::group::dependent_columns::add_to_group_by(&list, &mut parts, &scope);
         self.lower_grouping(&mut list, &mut parts, &windowing, &scope)?;

@@ -72,7 +72,7 @@ fn build_range(bounds: &[(BinaryOperator, Expr)], sample: &Expr) -> [Expr; 2] {
     [true, false].map(|is_lower| build_range_bound(&bounds, is_lower, sample))
 }
 
-/// Adds the bounds in a query without a window clause: those of its time bucket, or else those of WHERE.
+/// Checks WHERE, and adds the bounds in a query without a window clause: those of its time bucket, or else those of WHERE.
 pub(in crate::lower) fn bind_to_groups(
     list: &mut [SelectColumn],
     parts: &mut Clauses<'_>,
@@ -89,6 +89,15 @@ pub(in crate::lower) fn bind_to_groups(
         return Ok(());
     }
     let is_time = |expr: &Expr| scope.normalize(expr) == scope.normalize(&time);
+    for condition in parts.select.selection.iter().flat_map(build::conjuncts) {
+        if columns_in(condition).iter().any(is_time) && extract_time_bounds(Some(condition), &time, scope).is_empty() {
+            return Err(error!(FeatureNotSupported, "rate and increase cannot find the time range of this WHERE")
+                .with_hint("Compare the timestamp itself with constants, and join the comparisons with AND."));
+        }
+    }
+    if windowing.interval.is_some() || windowing.row_window.is_some() {
+        return Ok(());
+    }
     let mut keys = parts.group_keys(list, scope);
     if matches!(&parts.select.group_by, GroupByExpr::Expressions(written, _) if written.len() != keys.len()) {
         fail!(FeatureNotSupported, "rate and increase do not support grouping sets");
@@ -102,7 +111,7 @@ pub(in crate::lower) fn bind_to_groups(
         [key] if let Some(window) = find_bucket(key, &is_time) => clip_window(window, &bounds, &sample),
         _ => {
             return Err(error!(FeatureNotSupported, "rate and increase cannot find the bounds of these groups")
-                .with_hint("Use INTERVAL, time_bucket, date_bin or date_trunc."));
+                .with_hint("Use INTERVAL, time_bucket, date_bin or date_trunc, without a time zone argument."));
         }
     };
     replace_counters(list, parts, &|name, points| {
