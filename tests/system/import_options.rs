@@ -31,6 +31,28 @@ async fn unusual_files_give_the_rows_of_a_clean_one() {
 }
 
 #[tokio::test]
+async fn json_strings_stay_text() {
+    let fixture = ImportFixture::start().await;
+    fixture.write("a.jsonl", "{\"a\": \"1.10\"}\n{\"a\": \"\"}\n");
+    fixture.assert_fails("marigraph import a.jsonl --yes --into d.t --decimal ,", "always a point");
+    fixture.run("marigraph import a.jsonl --yes --into d.t");
+    assert_eq!(fixture.query("SELECT max(a), count(*) FROM t").await, ["1.10|2"]);
+    fixture.write("a.txt", "a b\n1 2\n  3\n");
+    fixture.assert_fails("marigraph import a.txt --yes --into d.u --delimiter spaces --short-rows", "which field");
+}
+
+#[tokio::test]
+async fn rows_with_different_second_keys_are_not_duplicates() {
+    let fixture = ImportFixture::start().await;
+    fixture.write("a.csv", "ts,k,v\n2026-03-13,1,1\n2026-03-13,2,2\n");
+    fixture.run("marigraph import a.csv --yes --into d.plain --duplicates keep");
+    fixture.query("CREATE TABLE t (ts TIMESTAMP, k INT COMPOSITE KEY, v INT)").await;
+    fixture.run("marigraph import a.csv --yes --into d.t");
+    assert_eq!(fixture.query("SELECT count(*) FROM t").await, ["2"]);
+    fixture.assert_fails("marigraph export d.t --format lines --out -", "no composite keys");
+}
+
+#[tokio::test]
 async fn text_stays_text_in_a_spreadsheet() {
     let export = r#"marigraph export --spreadsheet --out - --query "SELECT '=1+1' AS \"@a\", -2 AS b, NULL AS c""#;
     assert_eq!(ImportFixture::start().await.run(export), "\"'@a\",\"b\",\"c\"\n\"'=1+1\",-2,");

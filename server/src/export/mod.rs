@@ -108,6 +108,10 @@ impl ExportArgs {
         if series.is_none() && self.format == FileFormat::Lines {
             fail!(WrongObjectType, "only a time series can be exported as line protocol");
         }
+        if self.format == FileFormat::Lines && table.iter().flat_map(|table| &table.columns).any(|of| of.is_second_key)
+        {
+            fail!(WrongObjectType, "line protocol has no composite keys: export this table as CSV or Parquet");
+        }
         if self.spreadsheet && !(is_piped && self.format == FileFormat::Csv) {
             fail!(InvalidParameterValue, "--spreadsheet changes values, so it needs CSV and --out -");
         }

@@ -265,7 +265,7 @@ impl<'a> RowConverter<'a> {
     fn hash_series(&self) -> u64 {
         let mut series = DefaultHasher::new();
         for ((_, column), cell) in self.plan.mapping.iter().zip(&self.cells) {
-            if column.role == self.series_role && !cell.text.is_empty() {
+            if (column.role == self.series_role || column.is_second_key) && !cell.text.is_empty() {
                 column.name.hash(&mut series);
                 match column.data_type.is_text() {
                     true => cell.text.hash(&mut series),

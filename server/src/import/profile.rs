@@ -179,6 +179,9 @@ impl ColumnProfile {
 impl Profile {
     /// Creates a profile without rows.
     pub(super) fn new(layout: Layout, options: &ImportOptions) -> Result<Self> {
+        if layout.dialect.json.is_some() && options.decimal == Some(DecimalMark::Comma) {
+            model::fail!(InvalidParameterValue, "the decimal mark of JSON is always a point");
+        }
         let notations = TimeNotation::list_candidates(options.time_format.as_deref())?;
         let new_column = |name: &String| ColumnProfile {
             times_by_notation: vec![0; notations.len()],
@@ -228,6 +231,12 @@ impl Profile {
             self.rows += 1;
             for (column, text) in self.columns.iter_mut().zip(record.trimmed_fields()) {
                 column.add_value(record.line, text, &self.notations);
+            }
+            if self.layout.dialect.json.is_some() {
+                // JSON has its own notation for numbers, so a string such as "1.10" is text.
+                for (at, column) in self.columns.iter_mut().enumerate() {
+                    column.has_numeric_code |= record.is_quoted(at) && column.numbers > 0;
+                }
             }
             self.states.add_record(record, &self.columns);
         }

@@ -93,7 +93,7 @@ impl Record {
 
     /// Returns whether the record has only separators and spaces.
     pub(super) fn is_blank(&self) -> bool {
-        self.fault.is_none() && self.trimmed_fields().all(str::is_empty)
+        self.fault.is_none() && self.trimmed_fields().all(str::is_empty) && !self.raw.starts_with(b"{")
     }
 
     /// Reads the record at the start of `data`, and returns its length without the line ending. A malformed record ends

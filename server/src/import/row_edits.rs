@@ -29,6 +29,12 @@ impl RowEdits {
         let (mut names, constants): (Vec<_>, _) = pairs
             .collect::<Option<_>>()
             .ok_or_else(|| error!(InvalidParameterValue, "a constant must be written as NAME=VALUE"))?;
+        if options.short_rows && layout.dialect.is_aligned {
+            fail!(
+                InvalidParameterValue,
+                "with spaces as the delimiter, a short row does not show which field is missing"
+            );
+        }
         match options.time_parts.len() {
             0 => {}
             2..=6 => names.push("ts"),

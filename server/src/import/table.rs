@@ -51,6 +51,8 @@ pub(crate) struct TableColumn {
     pub(crate) data_type: DataType,
     pub(crate) role: ColumnRole,
     pub(super) nullable: bool,
+    /// Whether it tells rows with the same timestamp apart.
+    pub(crate) is_second_key: bool,
     /// The name under which collectors send it.
     pub(crate) sent_name: String,
 }
@@ -69,6 +71,7 @@ impl TableColumn {
     pub(super) fn new(name: &str, data_type: DataType, role: ColumnRole) -> Self {
         Self {
             sent_name: name.to_owned(),
+            is_second_key: false,
             name: name.to_owned(),
             data_type,
             role,
@@ -161,12 +164,15 @@ impl Destination {
     }
 
     fn set_columns(&mut self, create: &CreateTable, is_child: bool) {
+        let has_second_key = create.constraints.iter().any(|constraint| constraint.is_composite);
         let is_series = create.tags.is_some()
+            || has_second_key
             || (create.starts_with_timestamp && create.kind.is_none() && create.primary_key.is_empty());
         let describe = |column: &Column, role| {
             let data_type = if is_series { column.data_type.fallback_type() } else { column.data_type };
             TableColumn {
                 nullable: column.nullable && role != ColumnRole::Key,
+                is_second_key: has_second_key && create.columns.get(1) == Some(column),
                 sent_name: syntax::points::names::original_name(column).to_owned(),
                 ..TableColumn::new(&column.name, data_type, role)
             }
