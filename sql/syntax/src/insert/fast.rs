@@ -108,7 +108,7 @@ pub(super) fn read(
 ) -> Result<Option<Vec<InsertBatch>>> {
     let mut stage = RowStage::new(*reading);
     match InsertReader::new(text).statement(resolver, &mut stage) {
-        Ok(()) => Ok(Some(stage.finish())),
+        Ok(()) => Ok(Some(stage.finish()).filter(|batches| !batches.is_empty())),
         Err(FastPathError::Unrecognized) => Ok(None),
         Err(FastPathError::Failed(error)) => Err(error),
     }

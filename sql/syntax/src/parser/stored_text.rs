@@ -21,7 +21,9 @@ pub(super) fn to_stored_text(text: &str, options: ParserOptions, labels: &[Label
         return Ok(text.to_owned());
     }
     let mut edits = neutral_quote_edits(text, options)?;
-    for label in labels {
+    // After a syntax error, the statement can have labels outside the query.
+    let extent = u64::from(position)..=u64::from(position) + text.chars().count() as u64;
+    for label in labels.iter().filter(|label| extent.contains(&label.end)) {
         let at = label.end - u64::from(position);
         edits.push((at, at, format!(" AS {}", quote_with(&label.text, "`"))));
     }

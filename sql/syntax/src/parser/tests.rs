@@ -330,3 +330,9 @@ fn nested_syntax_errors_avoid_exponential_backtracking() {
         }
     }
 }
+
+#[test]
+fn a_view_with_a_syntax_error_after_its_query_is_rejected() {
+    let options = ParserOptions { double_quotes_are_strings: true, backslash_escapes: true, written_names: true };
+    assert!(parse(r#"CREATE VIEW v AS SELECT count(*), max("x") (ROM "pumps" WHERE a"#, &options).is_err());
+}
