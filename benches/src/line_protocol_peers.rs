@@ -92,8 +92,8 @@ async fn load_marigraph(arguments: &Arguments, report: &mut Report) -> (LoadStat
     let (client, pid) = (ours.server.connect(DATABASE).await, ours.server.pid());
     let setup = format!("CREATE USER collector PASSWORD 'benchmark'; ALTER DATABASE {DATABASE} OWNER TO collector");
     client.batch_execute(&setup).await.expect("the user can be created");
-    let mut http = HttpClient::connect(ours.server.http_port).await.expect("the server listens");
-    let mut load = load_lines(&mut http, pid, "&u=collector&p=benchmark", arguments).await;
+    let http = HttpClient::new(ours.server.http_port);
+    let mut load = load_lines(&http, pid, "&u=collector&p=benchmark", arguments).await;
     let before = cpu::seconds(pid);
     client.batch_execute(&format!("FLUSH DATABASE {DATABASE}")).await.expect("the database can be flushed");
     load.cpu_seconds += cpu::seconds(pid) - before;
@@ -105,7 +105,7 @@ async fn load_marigraph(arguments: &Arguments, report: &mut Report) -> (LoadStat
 
 /// Loads all rows, in requests of several thousand lines. The elapsed time excludes the generation of the lines. The
 /// CPU time includes all that the server does meanwhile, and in the two seconds after the load.
-async fn load_lines(http: &mut HttpClient, pid: u32, credentials: &str, arguments: &Arguments) -> LoadStats {
+async fn load_lines(http: &HttpClient, pid: u32, credentials: &str, arguments: &Arguments) -> LoadStats {
     let (mut source, target) =
         (arguments.shape.source(arguments.hosts), format!("/write?db=bench&precision=ms{credentials}"));
     let (step, mut left, mut load) = (step_ticks(&*source, STEP_ROWS), arguments.ticks(), LoadStats::default());
@@ -184,9 +184,8 @@ impl HttpPeer {
         let mut child = child.map_err(|fault| fault.to_string())?;
         let begun = Instant::now();
         loop {
-            if let Ok(mut http) = HttpClient::connect(port).await
-                && http.request("GET", health, b"").await.is_ok()
-            {
+            let http = HttpClient::new(port);
+            if http.request("GET", health, b"").await.is_ok() {
                 return Ok(Self { name, child, folder, http });
             }
             if let Ok(Some(status)) = child.try_wait() {
@@ -206,7 +205,7 @@ impl HttpPeer {
     }
 
     async fn load(&mut self, arguments: &Arguments) -> LoadStats {
-        load_lines(&mut self.http, self.child.id(), "", arguments).await
+        load_lines(&self.http, self.child.id(), "", arguments).await
     }
 
     /// Queries VictoriaMetrics for the number of values that it stores for the first field of the first table.

@@ -78,7 +78,7 @@ async fn count_rows(subject: &BenchSubject, tables: &[&str]) -> usize {
 
 /// Returns a metric from /metrics, summed over its labels, or 0 if it is absent.
 pub(crate) async fn metric(ours: &MarigraphServer, name: &str) -> f64 {
-    let mut http = HttpClient::connect(ours.server.http_port).await.expect("the server answers HTTP");
+    let http = HttpClient::new(ours.server.http_port);
     let body = http.request("GET", "/metrics", b"").await.expect("the server serves /metrics");
     let text = String::from_utf8_lossy(&body).into_owned();
     let of = |line: &str| {
