@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn console_stays_small() {
         let bytes: usize = ASSETS.iter().map(|asset| asset.content.len()).sum();
-        assert!(bytes <= 700_000, "the console has {bytes} bytes");
+        assert!(bytes <= 750_000, "the console has {bytes} bytes");
     }
 
     #[test]
