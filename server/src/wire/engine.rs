@@ -8,6 +8,7 @@ use model::Result;
 use model::catalog::User;
 use sql::copy::CopyIn;
 use sql::session::{NamedStatement, Session};
+use sql::statement::transaction_time_left;
 use sql::statement::{Engine, Login, PreparedStatement};
 use sql::values::{Notice, Outcome, Parameter, Rows, TransactionStatus};
 use sql_context::catalogs::session_objects::CursorInfo;
@@ -182,17 +183,17 @@ impl WireSession for Session {
     }
 
     fn statement_timeout(&self) -> Option<Duration> {
-        self.context.settings().statement_timeout().into_iter().chain(self.context.transaction_time_left()).min()
+        self.context.settings().statement_timeout().into_iter().chain(transaction_time_left(&self.context)).min()
     }
 
     fn idle_timeout(&self) -> Option<Duration> {
         let is_in_block = self.context.status() != TransactionStatus::Idle;
-        let left = self.context.transaction_time_left().filter(|_| is_in_block);
+        let left = transaction_time_left(&self.context).filter(|_| is_in_block);
         self.context.settings().idle_timeout(is_in_block).into_iter().chain(left).min()
     }
 
     fn has_transaction_expired(&self) -> bool {
-        self.context.transaction_time_left().is_some_and(|left| left.is_zero())
+        transaction_time_left(&self.context).is_some_and(|left| left.is_zero())
     }
 
     fn reported_parameters(&self) -> Vec<(String, String)> {

@@ -157,9 +157,7 @@ impl Session {
             }
             Statement::Merge(statement) => return merge::run(context, statement, &bound).await,
             Statement::Compound(statement) => return compound::run(self, statement, &bound).await,
-            Statement::Consume(consume) => {
-                return Box::pin(streams::consume::run(context, consume, &bound)).await;
-            }
+            Statement::Consume(consume) => return Box::pin(streams::consume::run(context, consume, &bound)).await,
             _ => {}
         }
         let statement = prepared.parsed.statement.clone();
@@ -178,9 +176,7 @@ impl Session {
                 return Box::pin(run_show(context, &prepared.parsed.statement)).await.map(Outcome::Rows);
             }
             Statement::Subscribe => return subscribe(context, &parameters).await.map(Outcome::Rows),
-            Statement::VerifyReplica(request) => {
-                return verify_replica(context, *request).await.map(Outcome::Rows);
-            }
+            Statement::VerifyReplica(request) => return verify_replica(context, *request).await.map(Outcome::Rows),
             Statement::ShowSetting(name) => return show_setting(context, &name).map(Outcome::Rows),
             Statement::Declare { name, hold, scroll, query, binary } => {
                 Box::pin(self.cursors.declare(context, CursorOptions { name, hold, scroll, binary }, &query, &bound))

@@ -208,14 +208,6 @@ impl StatementContext {
         self.now_us.unwrap_or_else(wall_clock_us)
     }
 
-    /// Returns the time that `transaction_timeout` leaves to the transaction, or `None` if there is no limit.
-    #[must_use]
-    pub fn transaction_time_left(&self) -> Option<std::time::Duration> {
-        let limit = self.settings.snapshot().transaction_timeout()?;
-        let elapsed_us = u64::try_from(wall_clock_us() - self.now_us()).unwrap_or(0);
-        Some(limit.saturating_sub(std::time::Duration::from_micros(elapsed_us)))
-    }
-
     pub(crate) fn literal_context(&self) -> LiteralContext {
         let settings = self.settings.snapshot();
         let now_nanos = self.now_us().saturating_mul(1000);
@@ -272,4 +264,12 @@ impl StatementContext {
     ) -> Result<ArrayRef> {
         crate::values::coerce::coerce(values, column, precision, &self.literal_context(), || self.value_settings())
     }
+}
+
+/// Returns the time that `transaction_timeout` leaves to the transaction, or `None` if there is no limit.
+#[must_use]
+pub fn transaction_time_left(context: &StatementContext) -> Option<std::time::Duration> {
+    let limit = context.settings.snapshot().transaction_timeout()?;
+    let elapsed_us = u64::try_from(wall_clock_us() - context.now_us()).unwrap_or(0);
+    Some(limit.saturating_sub(std::time::Duration::from_micros(elapsed_us)))
 }

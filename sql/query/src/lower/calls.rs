@@ -144,13 +144,8 @@ fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, 
             joined
         }
         "cols" => companion_aggregate(&args[0], &args[1], scope).ok_or_else(|| {
-            at_expr(
-                error!(
-                    InvalidParameterValue,
-                    "first argument of cols must be MAX, MIN, FIRST, LAST or LAST_ROW over a time series"
-                ),
-                expr,
-            )
+            let functions = "MAX, MIN, FIRST, LAST or LAST_ROW over a time series";
+            at_expr(error!(InvalidParameterValue, "first argument of cols must be {functions}"), expr)
         })?,
         _ => return Ok(None),
     }))

@@ -113,17 +113,8 @@ impl QueryShape {
             let arranged = order.split(' ').filter_map(|at| derived.get(at.parse::<usize>().ok()?));
             columns.iter_mut().chain(&mut tags).zip(arranged).for_each(|(place, at)| *place = *at);
         }
-        Ok(Self {
-            select,
-            written_columns,
-            columns,
-            tags,
-            windowing,
-            row_window: clauses.row_window,
-            grid,
-            bucket,
-            has_derived_bucket,
-        })
+        let row_window = clauses.row_window;
+        Ok(Self { select, written_columns, columns, tags, windowing, row_window, grid, bucket, has_derived_bucket })
     }
 
     /// Returns the start of the earliest window that contains a time.

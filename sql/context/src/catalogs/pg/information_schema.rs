@@ -133,7 +133,11 @@ fn add_column(
     let decimal = typmod.filter(|_| of.pg_type == PgType::NUMERIC).map(names::decode_numeric_typmod);
     let numeric = bits.or(decimal.map(|(precision, scale)| (precision, 10, Some(scale))));
     let radix = numeric.map(|(_, radix, _)| radix).or((of.pg_type == PgType::NUMERIC).then_some(10));
-    let array = of.pg_type.element != 0;
+    let data_type = match of.enum_record {
+        Some(_) => "USER-DEFINED".to_owned(),
+        None if of.pg_type.element != 0 => "ARRAY".to_owned(),
+        None => names::format_type(of.pg_type.oid, None),
+    };
     let moment = matches!(of.pg_type, PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::INTERVAL);
     let precision = if of.pg_type == PgType::DATE { Some(0) } else { moment.then_some((of.typmod & 0xffff).min(6)) };
     let generation = of.identity.map(|(kind, _)| if kind == Identity::Always { "ALWAYS" } else { "BY DEFAULT" });
@@ -146,16 +150,7 @@ fn add_column(
         ("ordinal_position", number.into()),
         ("column_default", of.default.into()),
         ("is_nullable", yes_or_no(!of.not_null)),
-        (
-            "data_type",
-            if of.enum_record.is_some() {
-                "USER-DEFINED".into()
-            } else if array {
-                "ARRAY".into()
-            } else {
-                names::format_type(of.pg_type.oid, None).into()
-            },
-        ),
+        ("data_type", data_type.into()),
         ("character_maximum_length", length.into()),
         (
             "character_octet_length",
