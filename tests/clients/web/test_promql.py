@@ -6,7 +6,16 @@ import shutil
 import struct
 
 import requests
-from harness import NOW, PASSWORD, ROOT, ServerTest, free_port, make_folder, spawn, wait_until
+from harness import (
+    NOW,
+    PASSWORD,
+    ROOT,
+    ServerTest,
+    free_port,
+    make_folder,
+    spawn,
+    wait_until,
+)
 from test_metrics import encode_varint
 
 START = NOW // 600 * 600 - 1200
