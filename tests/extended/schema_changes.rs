@@ -113,11 +113,12 @@ async fn a_restored_table_loses_its_retention_policy_and_missing_enums() {
         &client,
         "CREATE DATABASE d; CREATE DATABASE other; USE d; CREATE EXTENSION timescaledb;
         CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t (m mood, ts timestamptz NOT NULL);
-        SELECT create_hypertable('t', 'ts'); INSERT INTO t VALUES ('ok', now())",
+        SELECT create_hypertable('t', 'ts'); INSERT INTO t VALUES ('ok', now()), ('ok', now() - interval '10 days')",
     )
     .await;
     let added = notices(&server, "BEGIN; SELECT add_retention_policy('d.t', INTERVAL '9 days'); ROLLBACK");
     assert!(added.contains("not undone by ROLLBACK"), "{added}");
+    wait_for(&client, "SELECT count(*) FROM t", 1).await;
     run_each(&client, "BACKUP DATABASE d TO ''").await;
     let restored = notices(&server, "RESTORE TABLE d.t FROM '' AS other.t");
     assert!(restored.contains("skipped the retention policy") && restored.contains("as text"), "{restored}");

@@ -70,11 +70,8 @@ impl PolicyScheduler {
 
 fn list_own_jobs(engine: &Engine) -> BTreeMap<(JobKind, Suid), (PlainTable, Policy)> {
     let (catalog, mut jobs) = (engine.plane.catalog(), BTreeMap::new());
-    for database in catalog
-        .databases
-        .values()
-        .filter(|database| !catalog.is_standby() && !catalog.presets.in_restore_grace_period(database.id, now_ms()))
-    {
+    for database in catalog.databases.values().filter(|_| !catalog.is_standby()) {
+        let may_delete = !catalog.presets.in_restore_grace_period(database.id, now_ms());
         for (relation, hypertable) in database.tables().filter_map(|table| Some((table, table.hypertable()?))) {
             let is_own = engine.plane.is_leader(catalog.vgroup_of(database, relation.series()).id)
                 && catalog.check_writable(database.id, relation.suid).is_ok();
@@ -83,7 +80,7 @@ fn list_own_jobs(engine: &Engine) -> BTreeMap<(JobKind, Suid), (PlainTable, Poli
                 jobs.extend(
                     PlainTable::new(database, relation)
                         .zip(policy.clone())
-                        .filter(|_| is_own)
+                        .filter(|_| is_own && (may_delete || kind == JobKind::Refresh))
                         .map(|job| ((kind, relation.suid), job)),
                 );
             }
