@@ -117,8 +117,10 @@ impl<'a> RowConverter<'a> {
     /// Chooses between the two instants of a key in a repeated hour. That needs the row's tags.
     fn place_repeated_key(&mut self) -> Result<()> {
         let Some((at, time)) = self.repeated_key.take() else { return Ok(()) };
-        let (is_earlier, zone) =
-            (self.repeated_hours.is_earlier(self.hash_series(), &time), time.zone.unwrap_or(self.context.timezone));
+        let (is_earlier, zone) = (
+            self.repeated_hours.is_earlier(self.hash_series(false), &time),
+            time.zone.unwrap_or(self.context.timezone),
+        );
         self.unclear_times -= u64::from(self.plan.orders_repeated_hours);
         self.ordered_times += u64::from(self.plan.orders_repeated_hours);
         if is_earlier && self.plan.orders_repeated_hours {
@@ -258,14 +260,14 @@ impl<'a> RowConverter<'a> {
     pub(crate) fn add_key(&self, finder: &mut DuplicateFinder, position: u64) {
         let key = self.plan.mapping.iter().position(|(_, column)| column.role == ColumnRole::Key);
         if let Some(ticks) = key.and_then(|at| self.cells[at].validator.integer(0)) {
-            finder.add(RowKey { series: self.hash_series(), ticks }, position);
+            finder.add(RowKey { series: self.hash_series(true), ticks }, position);
         }
     }
 
-    fn hash_series(&self) -> u64 {
+    fn hash_series(&self, with_second_key: bool) -> u64 {
         let mut series = DefaultHasher::new();
         for ((_, column), cell) in self.plan.mapping.iter().zip(&self.cells) {
-            if (column.role == self.series_role || column.is_second_key) && !cell.text.is_empty() {
+            if (column.role == self.series_role || with_second_key && column.is_second_key) && !cell.text.is_empty() {
                 column.name.hash(&mut series);
                 match column.data_type.is_text() {
                     true => cell.text.hash(&mut series),
