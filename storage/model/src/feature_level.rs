@@ -126,6 +126,8 @@ levels! {
     ROW_WINDOW_STREAMS "1.0.0",
     /// Functions, enums, extensions, hypertables, and materialized views of any query.
     DEFINITIONS "1.0.0",
+    /// `WatchAction::IgnoreTagChange`, with log entry format 10.
+    IGNORED_TAG_CHANGES "1.0.0",
 }
 
 /// The newest feature level that this version supports.

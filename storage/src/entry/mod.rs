@@ -23,6 +23,7 @@ mod tests;
 use bytes::Bytes;
 use model::command::{Chunk, Entry, Operation, Stamp, Target as Table};
 use model::replication::pair::ReplicationOp;
+use model::watch::{WatchAction, WatchOp};
 use model::write::{Keys, WriteColumn};
 use model::{DatabaseId, Sid};
 use serde::Deserialize;
@@ -31,8 +32,10 @@ use crate::Corrupt;
 use buffers::{BufferReader, BufferWriter};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format version of log entries. It is written only for entries that need it: those with second keys.
-const FORMAT: u8 = 9;
+/// The newest format version of log entries. It is written only for entries with `IgnoreTagChange`.
+const FORMAT: u8 = 10;
+/// The format version for rows and deletes with second keys.
+const FORMAT_COMPOSITE: u8 = 9;
 /// The format version for the operation `Cold`.
 const FORMAT_COLD: u8 = 8;
 /// The format version for the operation `Watch`.
@@ -73,9 +76,10 @@ impl<'a> Item<'a> {
     fn format(&self) -> u8 {
         match self {
             Self::Rows(rows) if rows.chunk.columns.iter().any(|column| column.id == model::ColumnId::SECOND_KEY) => {
-                FORMAT
+                FORMAT_COMPOSITE
             }
-            Self::Other(operation) if head::deletes_second_keys(operation) => FORMAT,
+            Self::Other(operation) if head::deletes_second_keys(operation) => FORMAT_COMPOSITE,
+            Self::Other(Operation::Watch(WatchOp { action: WatchAction::IgnoreTagChange(_), .. })) => FORMAT,
             Self::Other(Operation::Replication(
                 ReplicationOp::Begin { .. }
                 | ReplicationOp::End(_)

@@ -139,8 +139,7 @@ impl State {
     /// Adds a table, or replaces the table with the same sid, and marks it for the next flush.
     pub(crate) fn put_series(&mut self, series: Series) {
         if let Some(old) = self.table_to_change(series.sid).filter(|old| old.visible_tags().ne(series.visible_tags())) {
-            self.watchers.record_former_table(&old);
-            self.watchers.record_range(series.suid, Some(&[series.sid]), TimeRange::ALL);
+            self.watchers.record_tag_change(&old);
         }
         self.next_sid = self.next_sid.max(series.sid + 1);
         self.series.put(series);

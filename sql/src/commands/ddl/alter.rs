@@ -4,7 +4,7 @@
 use model::catalog::{CatalogChange, Database, RelationChange};
 use model::schema::property::Property;
 use model::schema::{ChildTable, Relation, RelationKind, Table};
-use model::write::{Change, WriteBatch};
+use model::write::WriteBatch;
 use model::{Result, error, fail};
 
 use super::column_types::{resolve_column_types, type_rules};
@@ -14,6 +14,7 @@ use super::plain::{TableEditor, check_editable};
 use super::tags::{self, tag_assignments};
 use super::undefined_column;
 use crate::commands::objects::view_updates::ViewUpdates;
+use crate::commands::streams::tag_changes::plan_tag_change;
 use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use sql_context::access::Need;
@@ -130,8 +131,8 @@ async fn alter_child(
                 .at(table.position));
         }
     };
-    let change = Change::SetTags { suid: child.parent.suid, name: child.name.clone(), values };
-    context.engine.plane.write(WriteBatch { database: database.id, changes: vec![change] }).await?.total().map(drop)
+    let changes = plan_tag_change(&context.plane().catalog(), child, values);
+    context.engine.plane.write(WriteBatch { database: database.id, changes }).await?.total().map(drop)
 }
 
 /// Converts one ALTER TABLE action into a catalog change. Returns `None` if the relation stays as it is.

@@ -17,6 +17,7 @@ pub(crate) mod grid;
 mod groups;
 pub(crate) mod shape;
 pub(crate) mod source;
+pub(crate) mod tag_changes;
 mod taken_rows;
 mod target;
 pub(crate) mod topics;

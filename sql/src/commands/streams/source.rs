@@ -213,6 +213,14 @@ pub(super) fn source_name(select: &ast::Select) -> Result<TableName> {
     }
 }
 
+/// Returns the name by which expressions refer to the table in FROM.
+pub(super) fn source_alias(select: &ast::Select) -> Result<String> {
+    match select.from.first().map(|from| &from.relation) {
+        Some(TableFactor::Table { alias: Some(alias), .. }) => Ok(fold_ident(&alias.name)),
+        _ => Ok(source_name(select)?.name),
+    }
+}
+
 /// Returns the name of the column that an expression consists of.
 pub(super) fn column_name(expr: &Expr) -> Option<String> {
     match expr {
@@ -245,10 +253,7 @@ pub(crate) fn from_table(database: &str, table: &str, alias: &str) -> Vec<ast::T
 /// Parses a stored query, and points it to the current name of its source.
 pub(super) fn load_select(query: &SourceQuery, database: &Database, table: &Relation) -> Result<ast::Select> {
     let mut select = parse_select(&query.text)?;
-    let alias = match select.from.first().map(|from| &from.relation) {
-        Some(TableFactor::Table { alias: Some(alias), .. }) => fold_ident(&alias.name),
-        _ => source_name(&select)?.name,
-    };
+    let alias = source_alias(&select)?;
     select.from = from_table(&database.name, query.child.as_ref().unwrap_or(&table.name), &alias);
     if query.reads_view {
         // The view's `tbname` is a tag of its table.

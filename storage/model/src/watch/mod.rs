@@ -89,6 +89,8 @@ pub enum WatchAction {
     Report(Option<RemoteError>),
     /// Removes the watcher, unless it has a later epoch than this.
     End(i64),
+    /// Does not record the next tag change of this entry, if the watcher has this epoch.
+    IgnoreTagChange(i64),
 }
 
 /// A read of the watchers of one vnode.

@@ -47,6 +47,11 @@ impl Watcher {
         }
     }
 
+    fn record_former_table(&mut self, table: &Arc<Series>, changed_ms: i64) {
+        let all = ChangedRange { times: TimeRange::ALL, version: 0, changed_ms, is_requested: false };
+        self.pending.add_former_table(table, RangeList(vec![all]));
+    }
+
     /// Ends the round without forgetting its changes.
     fn release(&mut self) {
         let taken = std::mem::take(&mut self.taken);
@@ -84,7 +89,10 @@ impl Watcher {
                 self.failure = Some(RunnerFailure { error, time_ms: now_ms, is_resolved: false })
             }
             WatchAction::Report(None) => self.failure.iter_mut().for_each(|failure| failure.is_resolved = true),
-            WatchAction::Begin { .. } | WatchAction::Fence(_) | WatchAction::End(_) => {}
+            WatchAction::Begin { .. }
+            | WatchAction::Fence(_)
+            | WatchAction::End(_)
+            | WatchAction::IgnoreTagChange(_) => {}
         }
     }
 }
@@ -96,6 +104,9 @@ pub(crate) struct Watchers {
     /// The time of the entry that is being applied.
     #[serde(skip)]
     entry_ms: i64,
+    /// The watchers, with their epochs, that the next tag change of this entry does not concern.
+    #[serde(skip)]
+    unaffected: BTreeMap<WatcherId, i64>,
     /// Whether anything has changed since the last flush.
     #[serde(skip)]
     is_dirty: bool,
@@ -133,7 +144,7 @@ impl Watchers {
     /// Checks the condition of an operation in the entry with this version.
     pub(crate) fn check(&self, operation: &WatchOp, version: u64) -> Result<(), Rejection> {
         let holds = match (&operation.action, self.by_id.get(&operation.watcher)) {
-            (WatchAction::Begin { .. } | WatchAction::End(_), _) => true,
+            (WatchAction::Begin { .. } | WatchAction::End(_) | WatchAction::IgnoreTagChange(_), _) => true,
             (_, None) => false,
             (WatchAction::Claim(generation), Some(watcher)) => *generation > watcher.round.generation,
             (WatchAction::Fence(generation), Some(watcher)) => *generation == watcher.round.generation,
@@ -147,7 +158,8 @@ impl Watchers {
     }
 
     /// Sets the time for the following operations and changes.
-    pub(crate) const fn begin_entry(&mut self, version: u64) {
+    pub(crate) fn begin_entry(&mut self, version: u64) {
+        self.unaffected.clear();
         self.entry_ms = (version >> COUNTER_BITS) as i64;
     }
 
@@ -155,6 +167,10 @@ impl Watchers {
     pub(crate) fn apply(&mut self, WatchOp { watcher: id, action, .. }: WatchOp) {
         match action {
             WatchAction::Fence(_) => return,
+            WatchAction::IgnoreTagChange(epoch) => {
+                self.unaffected.insert(id, epoch);
+                return;
+            }
             WatchAction::End(epoch) => self.by_id.retain(|other, watcher| *other != id || watcher.epoch > epoch),
             action => {
                 let watcher = self.by_id.entry(id).or_insert_with(|| Watcher { epoch: i64::MIN, ..Watcher::default() });
@@ -190,7 +206,7 @@ impl Watchers {
         self.record_for_streams(source, |watcher, now_ms| watcher.record_keys(sids, keys, 0, now_ms));
     }
 
-    /// Records that the rows of some tables, or of all, were deleted or got other tags.
+    /// Records that the rows of some tables, or of all, were deleted.
     pub(crate) fn record_range(&mut self, source: Suid, sids: Option<&[u32]>, times: TimeRange) {
         self.record_for_streams(source, |watcher, now_ms| match sids {
             _ if times.is_empty() => {}
@@ -201,9 +217,18 @@ impl Watchers {
 
     /// Records that no table has this name and these tags any more.
     pub(crate) fn record_former_table(&mut self, table: &Arc<Series>) {
-        self.record_for_streams(table.suid, |watcher, changed_ms| {
-            let all = ChangedRange { times: TimeRange::ALL, version: 0, changed_ms, is_requested: false };
-            watcher.pending.add_former_table(table, RangeList(vec![all]));
-        });
+        self.record_for_streams(table.suid, |watcher, now_ms| watcher.record_former_table(table, now_ms));
+    }
+
+    /// Records that a table, given in its former state, has got other tags.
+    pub(crate) fn record_tag_change(&mut self, former: &Arc<Series>) {
+        let unaffected = std::mem::take(&mut self.unaffected);
+        for (id, watcher) in self.by_id.range_mut(id_range(former.suid)) {
+            if id.group.is_none() && unaffected.get(id) != Some(&watcher.epoch) {
+                watcher.record_former_table(former, self.entry_ms);
+                watcher.record(Some(former.sid), TimeRange::ALL, 0, self.entry_ms);
+                self.is_dirty = true;
+            }
+        }
     }
 }
