@@ -133,6 +133,14 @@ class MetricsTest(ServerTest):
         self.check_rows("SELECT quantile, _value FROM otel.wait", ("0.9", 3))
         self.check(self.server.post("/v1/metrics?db=otel", request.SerializeToString()[:-3]), 400, "incomplete")
 
+    def test_otlp_counts_a_rejected_histogram_once(self):
+        expired = {"time_unix_nano": 1, "explicit_bounds": range(999), "bucket_counts": [1] * 1000}
+        metrics = [{"name": "expired", "histogram": {"data_points": [expired] * 3}}]
+        request = otlp.ExportMetricsServiceRequest(resource_metrics=[{"scope_metrics": [{"metrics": metrics}]}])
+        response = self.server.post("/v1/metrics?db=otel", request.SerializeToString())
+        outcome = otlp.ExportMetricsServiceResponse.FromString(response.content).partial_success
+        self.assertEqual(outcome.rejected_data_points, 3)
+
     def test_otlp_scopes_and_exponential_histograms(self):
         point = {"time_unix_nano": NOW * 10**9}
         buckets = {"positive": {"offset": 1, "bucket_counts": [3, 4]}, "negative": {"bucket_counts": [1]}}

@@ -116,16 +116,15 @@ async fn write_body(client: Client, body: Body, is_json: bool) -> HttpResult {
     let (mut session, mut writer) = OTLP.begin_write(&client, database).await?;
     let result = session.guard.run(write_request(&session.sql.context, &mut writer, Message(&body.data))).await;
     OTLP.end_write(session, &writer.report, result.map_err(Into::into)).await?;
+    let rejected = writer.report.rejected_data_points;
     if is_json {
-        let describe = |text| serde_json::json!({"rejectedDataPoints": writer.report.rejected, "errorMessage": text});
+        let describe = |text| serde_json::json!({"rejectedDataPoints": rejected, "errorMessage": text});
         let fields = OTLP.describe_rejections(&writer.report).map(|text| ("partialSuccess", describe(text)));
         return Ok(crate::http::response::respond_json(&fields.into_iter().collect()));
     }
     let response = OTLP.describe_rejections(&writer.report).map(|text| {
-        let fields = [
-            (field::REJECTED, Field::Number(writer.report.rejected)),
-            (field::ERROR_MESSAGE, Field::Bytes(text.as_bytes())),
-        ];
+        let fields =
+            [(field::REJECTED, Field::Number(rejected)), (field::ERROR_MESSAGE, Field::Bytes(text.as_bytes()))];
         encode_message(&[(field::PARTIAL_SUCCESS, Field::Bytes(&encode_message(&fields)))])
     });
     Ok(([(header::CONTENT_TYPE, PROTOBUF)], response.unwrap_or_default()).into_response())
@@ -191,6 +190,7 @@ impl MetricSource<'_> {
         let is_delta = data.number(field::TEMPORALITY)? == Some(DELTA);
         let name = read_name(metric, kind, !is_delta && data.number(field::IS_MONOTONIC)? == Some(1));
         for point in data.list(field::DATA_POINTS) {
+            sink.begin_data_point();
             let point = self.read_point(point?, kind, is_delta);
             match (&name, &point) {
                 (Err(error), _) | (_, Err(error)) => sink.push(Err(error.clone())).await?,

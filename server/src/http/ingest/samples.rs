@@ -32,16 +32,22 @@ pub(super) struct SampleSink<'a> {
     writer: &'a mut PointWriter,
     batch: SampleBatch,
     batch_bytes: usize,
+    data_point: u64,
 }
 
 impl<'a> SampleSink<'a> {
     pub(super) fn new(session: &'a StatementContext, writer: &'a mut PointWriter, batch_bytes: usize) -> Self {
-        Self { session, writer, batch: SampleBatch::default(), batch_bytes }
+        Self { session, writer, batch: SampleBatch::default(), batch_bytes, data_point: 0 }
+    }
+
+    /// Makes the following samples part of a new data point.
+    pub(super) const fn begin_data_point(&mut self) {
+        self.data_point += 1;
     }
 
     /// Adds a sample, or the reason why one is rejected.
     pub(super) async fn push(&mut self, sample: Result<Sample>) -> Result<()> {
-        self.batch.push(sample);
+        self.batch.push(self.data_point, sample);
         if self.batch.bytes() >= self.batch_bytes { self.flush().await } else { Ok(()) }
     }
 

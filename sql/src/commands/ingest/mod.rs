@@ -44,6 +44,10 @@ pub struct IngestReport {
     pub written: u64,
     /// The number of points that were rejected.
     pub rejected: u64,
+    /// The number of OTLP data points with a rejected sample.
+    pub rejected_data_points: u64,
+    /// The first and the last of them. A data point can span several rounds.
+    rejected_span: Option<(u64, u64)>,
     /// The number of points that were rejected for lack of a privilege.
     pub denied: u64,
     /// The number of stored points whose time had more digits than the database keeps.
@@ -57,6 +61,7 @@ pub struct IngestReport {
 impl IngestReport {
     fn reject(&mut self, point: &Point<'_>, error: Error) {
         self.rejected += 1;
+        self.add_rejected_data_points(1, (point.data_point, point.data_point));
         self.denied += u64::from(error.state() == SqlState::InsufficientPrivilege);
         if self.errors.len() < REPORTED_ERRORS_MAX {
             let measurement = point.series_key.split(|byte| matches!(byte, b',' | 0)).next().unwrap_or_default();
@@ -65,7 +70,16 @@ impl IngestReport {
         }
     }
 
+    fn add_rejected_data_points(&mut self, count: u64, (first, last): (u64, u64)) {
+        let continues_last = self.rejected_span.is_some_and(|(_, previous)| previous == first);
+        self.rejected_data_points += count - u64::from(continues_last);
+        self.rejected_span.get_or_insert((first, last)).1 = last;
+    }
+
     fn add_round(&mut self, round: Self) {
+        if let Some(span) = round.rejected_span {
+            self.add_rejected_data_points(round.rejected_data_points, span);
+        }
         self.written += round.written;
         self.rejected += round.rejected;
         self.denied += round.denied;

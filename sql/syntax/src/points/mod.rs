@@ -35,6 +35,8 @@ pub struct Field<'a> {
 pub struct Point<'a> {
     /// The number of the line or sample in the whole input, starting at 1.
     pub number: u64,
+    /// The number of the OTLP data point that a sample is part of. It is 0 in other formats.
+    pub data_point: u64,
     /// The measurement and the tags, still encoded. They are decoded only for a series that is not cached.
     pub series_key: &'a [u8],
     /// The time in nanoseconds since 1970, or `None` for the server's time.

@@ -97,22 +97,23 @@ pub struct Sample {
 /// Consecutive samples of one request. An error stands for a sample that cannot be stored.
 #[derive(Debug, Default)]
 pub struct SampleBatch {
-    samples: Vec<Result<Sample>>,
+    samples: Vec<(u64, Result<Sample>)>,
     bytes: usize,
 }
 
 impl SampleBatch {
-    /// Appends a sample.
-    pub fn push(&mut self, sample: Result<Sample>) {
+    /// Appends a sample, with its [`Point::data_point`].
+    pub fn push(&mut self, data_point: u64, sample: Result<Sample>) {
         let heap_bytes = sample.as_ref().map_or(2 * size_of::<model::error::Fields>(), |sample| sample.series.0.len());
         self.bytes += size_of_val(&sample) + heap_bytes;
-        self.samples.push(sample);
+        self.samples.push((data_point, sample));
     }
 }
 
 impl PointSource for SampleBatch {
     fn read_point<'a>(&'a self, position: &mut Position, point: &mut Point<'a>) -> Option<Result<()>> {
-        let sample = self.samples.get(position.offset)?;
+        let (data_point, sample) = self.samples.get(position.offset)?;
+        point.data_point = *data_point;
         position.offset += 1;
         position.number += 1;
         point.number = position.number;
