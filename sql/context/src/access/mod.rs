@@ -99,6 +99,8 @@ impl AccessCheck<'_> {
             Object::Relation(_) if database.views.contains_key(name) => "view",
             Object::Relation(suid) => match database.relations.get_by_suid(*suid) {
                 Some(record) if record.topic().is_some() => "topic",
+                Some(record) if record.function().is_some() => "function",
+                Some(record) if record.enum_type().is_some() => "type",
                 Some(target) if target.stream().is_some_and(|stream| stream.name == name) => "stream",
                 _ => "table",
             },

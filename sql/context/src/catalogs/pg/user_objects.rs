@@ -21,6 +21,18 @@ pub const EXTENSIONS: [(&str, &str); 2] = [("pg_stat_statements", "1.10"), ("tim
 
 const SQL_LANGUAGE: u32 = 14;
 
+/// Returns the name of the catalog that lists a function, enum or extension, and its comment.
+#[must_use]
+pub fn find_comment(context: &CatalogContext, oid: u32) -> Option<(&'static str, Option<String>)> {
+    let record = context.current_database()?.definitions().find(|record| relation_oid(record.suid) == oid)?;
+    let catalog = match record.definition()? {
+        Definition::Function(_) => "pg_proc",
+        Definition::Enum(_) => "pg_type",
+        Definition::Extension => "pg_extension",
+    };
+    Some((catalog, record.comment.clone()))
+}
+
 /// Returns the oids of the catalog that lists a record, and of its object there.
 pub(crate) fn address(record: &Relation) -> [u32; 2] {
     let catalog = match record.definition() {

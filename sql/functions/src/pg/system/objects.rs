@@ -118,6 +118,7 @@ fn object_comment(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
         ("pg_class", objects.class(oid).and_then(|class| class.comment().cloned())),
         ("pg_constraint", objects.constraint(oid).and_then(|constraint| constraint.comment().cloned())),
         ("pg_namespace", names::schema_comment(call.context()?, oid)),
+        sql_context::catalogs::pg::user_objects::find_comment(call.context()?, oid).unwrap_or_default(),
     ];
     Ok(comments.into_iter().find_map(|(catalog, text)| text.filter(|_| wanted.is_none_or(|of| of == catalog))).into())
 }
