@@ -113,13 +113,14 @@ async fn a_pair_keeps_the_neighbors_of_changed_rows() {
     // These rows of one timestamp fill several pages, and the last one is split by columns.
     let schema = "CREATE TABLE t (ts TIMESTAMP, k INT COMPOSITE KEY, a TEXT, b TEXT);
         CREATE TABLE logs (ts TIMESTAMP, k BIGSERIAL COMPOSITE KEY, v INT);
-        INSERT INTO t (ts, k, a) SELECT 1::timestamp, n, repeat('x', 2000) FROM generate_series(1, 3000) n;
-        INSERT INTO t (ts, k, a) SELECT 1::timestamp, 5000, repeat('y', 12000000);
-        INSERT INTO t (ts, k, b) SELECT 1::timestamp, 5000, repeat('z', 6000000)";
+        INSERT INTO t (ts, k, a) SELECT 1::timestamp, n, repeat('x', 300) FROM generate_series(1, 20000) n;
+        COMMIT; FLUSH DATABASE d;
+        INSERT INTO t (ts, k, a) SELECT 1::timestamp, 50000, repeat('y', 12000000);
+        INSERT INTO t (ts, k, b) SELECT 1::timestamp, 50000, repeat('z', 6000000)";
     let both = pair.link_both_ways(schema).await;
     assert_eq!(
         converged_rows(&both, "SELECT count(*), sum(length(a)), sum(length(b)) FROM t").await,
-        ["3001|18000000|6000000"]
+        ["20001|18000000|6000000"]
     );
     pair.run_on_both("stop");
     run_each(&both[0], "DELETE FROM t WHERE k = 1 OR k > 3; INSERT INTO logs (ts, v) VALUES (1, 1)").await;
@@ -127,7 +128,37 @@ async fn a_pair_keeps_the_neighbors_of_changed_rows() {
     pair.run_on_both("restart");
     assert_eq!(
         converged_rows(&both, "SELECT k, length(a), b FROM t; SELECT sum(v) FROM logs").await,
-        ["2|2000|new", "3|2000|new", "3"]
+        ["2|300|new", "3|300|new", "3"]
     );
     pair.run_cli(1, "verify");
+}
+
+#[tokio::test]
+async fn the_initial_merge_of_a_pair_compares_second_keys() {
+    let pair = ClusterPair::start(&Options::default()).await;
+    let both = pair.create_unlinked().await;
+    for (client, rows) in both.iter().zip(["(1, 1, 10) (1, 2, 10)", "(1, 2, 20) (1, 3, 20)"]) {
+        run_each(
+            client,
+            &format!("CREATE TABLE t (ts TIMESTAMP, k INT COMPOSITE KEY, v INT); INSERT INTO t VALUES {rows}"),
+        )
+        .await;
+    }
+    pair.link(1, "d");
+    pair.link(0, "d");
+    assert_eq!(converged_rows(&both, "SELECT k, v FROM t").await, ["1|10", "2|20", "3|20"]);
+}
+
+#[tokio::test]
+async fn only_equal_second_keys_are_reported_as_duplicates() {
+    let site = Site::new();
+    let server = site.start("a", &[]).await;
+    run_each(
+        &server.connect("postgres").await,
+        "CREATE DATABASE d KEEP 36500; CREATE TABLE d.t (ts TIMESTAMP, k INT COMPOSITE KEY, v INT)",
+    )
+    .await;
+    let insert = |rows| tests::fixtures::statements::notices(&server, &format!("INSERT INTO d.t VALUES {rows}"));
+    assert!(!insert("(1, 2, 0) (1, 1, 0)").contains("replaced"));
+    assert!(insert("(2, 1, 0) (2, 1, 0)").contains("composite key"));
 }

@@ -53,6 +53,19 @@ async fn rows_with_different_second_keys_are_not_duplicates() {
 }
 
 #[tokio::test]
+async fn second_keys_do_not_change_the_order_in_a_repeated_hour() {
+    let fixture = ImportFixture::start().await;
+    fixture.write(
+        "a.csv",
+        "ts,k,v\n2026-10-25 02:00,1,1\n2026-10-25 02:30,2,2\n2026-10-25 02:00,3,3\n2026-10-25 02:30,4,4\n",
+    );
+    fixture.run("marigraph import a.csv --yes --into d.plain --duplicates keep");
+    fixture.query("CREATE TABLE t (ts TIMESTAMP, k INT COMPOSITE KEY, v INT)").await;
+    fixture.run("marigraph import a.csv --yes --into d.t --timezone Europe/Paris");
+    assert_eq!(fixture.query("SELECT v FROM t ORDER BY ts").await, ["1", "2", "3", "4"]);
+}
+
+#[tokio::test]
 async fn text_stays_text_in_a_spreadsheet() {
     let export = r#"marigraph export --spreadsheet --out - --query "SELECT '=1+1' AS \"@a\", -2 AS b, NULL AS c""#;
     assert_eq!(ImportFixture::start().await.run(export), "\"'@a\",\"b\",\"c\"\n\"'=1+1\",-2,");
