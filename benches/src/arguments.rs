@@ -27,6 +27,7 @@ pub(crate) enum Mode {
     Split,
     Memory,
     Plain,
+    Composite,
     Keys,
     Archive,
     Walks,
@@ -38,7 +39,7 @@ pub(crate) enum Mode {
     Streams,
 }
 
-const MODES: [(&str, Mode); 28] = [
+const MODES: [(&str, Mode); 29] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -58,6 +59,7 @@ const MODES: [(&str, Mode); 28] = [
     ("split", Mode::Split),
     ("memory", Mode::Memory),
     ("plain", Mode::Plain),
+    ("composite", Mode::Composite),
     ("keys", Mode::Keys),
     ("archive", Mode::Archive),
     ("walks", Mode::Walks),
@@ -92,6 +94,7 @@ bench [MODE] [OPTIONS]
   dnodes        queries over three dnodes that share the data, and large ones over three and six: results, CPU time and bytes
   memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
+  composite     inserts and scans with ten rows for each timestamp, next to a table without a composite key
   keys          lookups by key and inserts in a small and a large plain table
   small         single INSERTs, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
   lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
@@ -113,13 +116,13 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain, keys, small, dashboards, dnodes, functions: rows per run (4000000)
+  --rows N         cardinality, plain, composite, keys, small, dashboards, dnodes, functions: rows per run (4000000)
   --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      flat: hours of data; history and latest: days (1,12,168)
   --instances N    instances of each query, each with different hosts and times (10)
   --seconds N      scan, points and small: how long each query is repeated (2)
-  --against FILE   suite and points: next to this other build of the server instead of PostgreSQL; small, tpch and dashboards: next to both
+  --against FILE   suite, points and cardinality: next to this other build of the server instead of PostgreSQL; small, tpch and dashboards: next to both
   --no-peer        without PostgreSQL
   --embedded       suite, scan, walks, tpch, dashboards, year and answers on DuckDB, suite, scan and dashboards on ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them

@@ -3,6 +3,7 @@
 pub(crate) mod answers;
 pub(crate) mod archive;
 pub(crate) mod cardinality;
+pub(crate) mod composite;
 pub(crate) mod dashboards;
 pub(crate) mod disorder;
 pub(crate) mod dnodes;

@@ -85,6 +85,7 @@ fn query_modes_finish() {
         ("dnodes --hosts 30 --rows 3000 --instances 1", "on 6 dnodes"),
         ("walks --hosts 4 --hours 1 --form binary", "WINDOW JOIN"),
         ("plain --rows 5000 --instances 2", "plain / series"),
+        ("composite --rows 5000 --instances 1", "simple / composite"),
         ("small --hosts 10 --rows 1000 --seconds 1 --no-peer", "each synced"),
         ("lines --hosts 4 --hours 1", "Marigraph has 1440 rows in the first table, of 1440"),
         ("tpch --scale 0.01 --instances 1", "All engines gave the same answers"),

@@ -9,15 +9,17 @@ use super::{format_percent, format_rates};
 use crate::arguments::Arguments;
 use crate::load::{Loader, load_in_turns};
 use crate::report::{Report, format_count};
-use crate::servers::MarigraphServer;
+use crate::servers::{MarigraphServer, Peer};
 use crate::shapes::Shape;
 
-/// Runs the mode and prints its tables. The first needs several numbers of series to compare.
+/// Runs the mode and prints its tables. The first needs something to compare, and the second has no peer.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
-    if arguments.series.len() > 1 {
+    if arguments.series.len() > 1 || arguments.against.is_some() {
         measure_ingest(arguments, report).await;
     }
-    text_tags::run(arguments, report).await;
+    if arguments.against.is_none() {
+        text_tags::run(arguments, report).await;
+    }
 }
 
 async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
@@ -28,8 +30,16 @@ async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
         subjects.push(server.connect(&format_count(*series as f64), clients).await);
         servers.push(server);
     }
+    let mut counts = arguments.series.clone();
+    if arguments.against.is_some()
+        && let Some(Peer::Build(other)) = Peer::start(arguments, &arguments.database_options()).await
+    {
+        subjects.push(other.connect("the last on the other build", clients).await);
+        servers.push(other);
+        counts.extend(arguments.series.last());
+    }
     let (mut lanes, mut made) = (Vec::new(), Vec::new());
-    for (subject, series) in subjects.iter().zip(&arguments.series) {
+    for (subject, series) in subjects.iter().zip(&counts) {
         let start = Instant::now();
         let source = Shape::Meters.source(*series);
         let ticks = (arguments.rows / series).max(1);
