@@ -2,10 +2,16 @@
 
 import { html } from "../vendor/bundle.js";
 import { fetchRows } from "../lib/api.js";
-import { formatCount, isTime } from "../lib/format.js";
+import { formatCount, isTime, pluralize } from "../lib/format.js";
 import { useLoaded } from "../lib/hooks.js";
 import { quoteIdentifier, quoteLiteral } from "../lib/sql.js";
 import { Dialog, ErrorMessage } from "../ui/controls.js";
+
+/** @param {string} keep Three numbers of minutes, of which the last ends a row's life. */
+function formatKeep(keep) {
+  const minutes = parseInt(keep.slice(keep.lastIndexOf(",") + 1), 10);
+  return minutes % 1440 ? pluralize(minutes, "minute") : pluralize(minutes / 1440, "day");
+}
 
 /** @param {{ database: string, timezone: string, table: import("./catalog.js").TableDefinition, onClose: () => void }} props */
 export function TableDetails({ database, timezone, table, onClose }) {
@@ -25,7 +31,7 @@ export function TableDetails({ database, timezone, table, onClose }) {
     Oldest: rows?.oldest,
     Newest: rows?.newest,
     "Flushed to disk": stored?.size,
-    "KEEP of the database's time series": options?.keep,
+    "KEEP of the database's time series": options?.keep && formatKeep(options.keep),
     Stream: stream?.status,
     "Last error": stream?.last_error,
   });

@@ -31,7 +31,7 @@ const COLUMNS = {
     { title: "Condition", field: "condition", kind: "wide" },
   ],
   audit: [
-    { title: "Time", field: "time" },
+    { title: "Time in UTC", field: "time" },
     { title: "User", field: "user" },
     { title: "Address", field: "address" },
     { title: "Action", field: "action" },
