@@ -3,6 +3,7 @@
 mod binary;
 mod conversion;
 mod csv;
+mod framing;
 mod hints;
 mod input;
 mod skipped_rows;
@@ -16,6 +17,7 @@ use model::{Result, error};
 
 use crate::staging::{StagedRows, StagingBuffer};
 use conversion::Conversions;
+use framing::{Framing, LineEnd};
 pub use input::CopyIn;
 pub(crate) use input::{CopyTarget, LinesCopy};
 pub(crate) use skipped_rows::SkippedRows;
@@ -65,39 +67,6 @@ struct CopyRows {
     conversions: Option<Conversions>,
     /// The invalid rows so far, or `None` if such a row fails the COPY.
     skipped: Option<SkippedRows>,
-}
-
-/// The parser's position in the overall structure of the input: header, rows or trailer.
-#[derive(Default)]
-struct Framing {
-    /// The line ending of the first line, or `None` while that line is incomplete.
-    line_end: Option<LineEnd>,
-    /// The header line has been skipped, or the binary signature has been read.
-    started: bool,
-    /// `\.` or the binary trailer has been read.
-    ended: bool,
-}
-
-/// The byte that ends the lines of COPY data. Both LF and CRLF endings count as `LineFeed`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-enum LineEnd {
-    LineFeed = b'\n',
-    /// A carriage return alone, as old Macintosh programs write it.
-    CarriageReturn = b'\r',
-}
-
-impl LineEnd {
-    /// Detects the kind of line ending from the first line of `data`, or returns `None` if more input is needed. `last`
-    /// means that no input follows. `find` returns the offset of the first line ending of a given kind.
-    fn detect(data: &[u8], last: bool, find: impl Fn(Self) -> Option<usize>) -> Option<Self> {
-        match (find(Self::CarriageReturn), find(Self::LineFeed)) {
-            (Some(carriage), feed) if feed.is_none_or(|feed| carriage + 1 < feed) => {
-                (last || carriage + 1 < data.len()).then_some(Self::CarriageReturn)
-            }
-            (_, feed) => (last || feed.is_some()).then_some(Self::LineFeed),
-        }
-    }
 }
 
 impl TableCopy {
