@@ -70,7 +70,10 @@ impl PolicyScheduler {
 
 fn list_own_jobs(engine: &Engine) -> BTreeMap<(JobKind, Suid), (PlainTable, Policy)> {
     let (catalog, mut jobs) = (engine.plane.catalog(), BTreeMap::new());
-    for database in catalog.databases.values().filter(|_| !catalog.is_standby()) {
+    if catalog.is_standby() {
+        return jobs;
+    }
+    for database in catalog.databases.values() {
         let may_delete = !catalog.presets.in_restore_grace_period(database.id, now_ms());
         for (relation, hypertable) in database.tables().filter_map(|table| Some((table, table.hypertable()?))) {
             let is_own = engine.plane.is_leader(catalog.vgroup_of(database, relation.series()).id)

@@ -30,7 +30,7 @@ pub(super) struct WindowFinder<'a> {
     shape: &'a QueryShape,
 }
 
-/// What a search has found in one table.
+/// The window boundaries that a search has found in one table.
 #[derive(Default)]
 struct FoundWindows {
     second_start: Option<i64>,

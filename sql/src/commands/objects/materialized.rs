@@ -1,4 +1,4 @@
-//! Materialized views of any query. Each is a plain table that REFRESH fills anew.
+//! Materialized views of any query. Each is a plain table that REFRESH rewrites.
 
 use model::access::Object;
 use model::catalog::relations::RelationEdit;

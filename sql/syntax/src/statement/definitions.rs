@@ -40,11 +40,11 @@ pub struct DefinitionStatement {
     pub names: Vec<DefinitionName>,
     /// Whether the statement has OR REPLACE, IF EXISTS or IF NOT EXISTS.
     pub is_tolerant: bool,
-    /// What to do.
+    /// The action to apply.
     pub action: DefinitionAction,
 }
 
-/// What a [`DefinitionStatement`] does.
+/// The action of a [`DefinitionStatement`].
 #[derive(Clone, Debug)]
 pub enum DefinitionAction {
     /// CREATE FUNCTION.
