@@ -98,3 +98,14 @@ fn on_rocksdb() {
     let shared = RocksShared::new(8 << 20).expect("shared");
     check_contract(&|dir| Arc::new(RocksStore::open(dir, &shared, LogTail::Intact).expect("open")), root.path());
 }
+
+#[test]
+fn large_metadata_batch_does_not_stay_in_memory() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let shared = RocksShared::new(256 << 20).expect("shared");
+    let store = RocksStore::open(root.path(), &shared, LogTail::Intact).expect("open");
+    store.write_meta(MetaBatch { changes: vec![(b"x".to_vec(), Some(vec![7; 4 << 20]))] }).expect("meta");
+    // Only files are compressed.
+    assert!(store.bytes() < 1 << 20, "{} bytes", store.bytes());
+    assert_eq!(store.get_meta(b"x").expect("read").expect("a value").len(), 4 << 20);
+}

@@ -274,6 +274,12 @@ impl RocksStore {
         self.db.cf_handle(META).expect("the store was opened with the meta column family")
     }
 
+    fn flush_meta(&self) -> Result<(), Halt> {
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
+        self.db.flush_cf_opt(self.meta(), &options).map_err(|error| self.to_halt("flush", &error))
+    }
+
     fn to_halt(&self, doing: &str, error: &rocksdb::Error) -> Halt {
         to_halt(&format!("{doing} {}", self.dir.display()), error)
     }
@@ -458,14 +464,15 @@ impl BlockStore for RocksStore {
         // Sync RocksDB's write-ahead log, so that the batch is durable before its memtable is flushed.
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.db.write_opt(rocks, &options).map_err(|error| self.to_halt("write the metadata of", &error))
+        let is_large = rocks.size_in_bytes() > PREALLOCATION_BYTES;
+        self.db.write_opt(rocks, &options).map_err(|error| self.to_halt("write the metadata of", &error))?;
+        // RocksDB would keep a large batch in memory until the next write. A split or a restart would then wait for it.
+        if is_large { self.flush_meta() } else { Ok(()) }
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<(), Halt> {
         std::fs::create_dir_all(dir).map_err(|error| Halt::disk(format!("create {}", dir.display()), error))?;
-        let mut flush = FlushOptions::default();
-        flush.set_wait(true);
-        self.db.flush_cf_opt(self.meta(), &flush).map_err(|error| self.to_halt("flush", &error))?;
+        self.flush_meta()?;
         rocksdb::checkpoint::Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir.join("db")))
             .map_err(|error| self.to_halt("checkpoint", &error))
