@@ -183,7 +183,7 @@ impl<'a> PlainTableReader<'a> {
             values: Arc::clone(values),
             absent: None,
         });
-        let table = TableCreation { name: self.relation.series().to_owned(), uid: 0, tags: Vec::new() };
+        let table = TableCreation { name: self.relation.series().into(), uid: 0, tags: Vec::new() };
         Chunk {
             suid: self.relation.suid,
             version: 0,

@@ -389,7 +389,7 @@ fn has_unknown_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
     let told: BTreeSet<&str> = page.tables.iter().filter(|of| of.live.is_some()).map(|of| of.name.as_str()).collect();
     rows.iter().any(|chunk| {
         let name = |target: &Target| match target {
-            Target::Create(table) if !told.contains(table.name.as_str()) => Some(Name::from(&table.name)),
+            Target::Create(table) if !told.contains(table.name.as_str()) => Some(table.name.clone()),
             _ => None,
         };
         let names: Vec<Name> = chunk.targets.iter().filter_map(name).collect();

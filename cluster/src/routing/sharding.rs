@@ -70,7 +70,8 @@ fn step_to_change(step: BatchStep) -> Result<Change> {
             })
         }
         Operation::CreateTables { suid, tables, if_not_exists } => {
-            let tables = tables.into_iter().map(|table| NewTable { name: table.name, tags: table.tags }).collect();
+            let tables =
+                tables.into_iter().map(|table| NewTable { name: table.name.into(), tags: table.tags }).collect();
             Change::CreateTables { suid, tables, if_not_exists }
         }
         Operation::DropTables { suid, names } => Change::DropTables { suid, names },
@@ -184,14 +185,11 @@ impl ShardRouter<'_> {
     /// view or relation of that name. The exception is `suid` itself, if it is a normal or plain table.
     fn check_name_available(&self, suid: Suid, name: &str) -> Result<()> {
         let relations = &self.database.relations;
-        let is_own =
-            relations.get_by_suid(suid).is_some_and(|own| own.kind != RelationKind::Super && own.series() == name);
-        if is_own {
-            return Ok(());
-        }
-        if relations.contains_key(name)
+        let is_taken = relations.contains_key(name)
             || relations.get_by_series(name).is_some()
-            || self.database.views.contains_key(name)
+            || self.database.views.contains_key(name);
+        if is_taken
+            && relations.get_by_suid(suid).is_none_or(|own| own.kind == RelationKind::Super || own.series() != name)
         {
             fail!(DuplicateTable, "relation \"{name}\" already exists");
         }
@@ -210,7 +208,7 @@ impl ShardRouter<'_> {
         let mut cut: BTreeMap<VgroupId, Vec<TableCreation>> = BTreeMap::new();
         for NewTable { name, tags } in tables {
             self.check_name_available(suid, &name)?;
-            cut.entry(self.vgroup_of(&name)).or_default().push(TableCreation { name, uid: 0, tags });
+            cut.entry(self.vgroup_of(&name)).or_default().push(TableCreation { name: name.into(), uid: 0, tags });
         }
         for (vgroup, tables) in cut {
             self.push(vgroup, Operation::CreateTables { suid, tables, if_not_exists }, Vec::new());
@@ -253,7 +251,7 @@ impl ShardRouter<'_> {
         for TableRef { name, create } in rows.tables {
             let create = create.or_else(|| single.then(Vec::new));
             targets.push(match create {
-                Some(tags) => Target::Create(TableCreation { name: name.to_string(), uid: 0, tags }.into()),
+                Some(tags) => Target::Create(TableCreation { name: name.clone(), uid: 0, tags }.into()),
                 None => Target::Existing { uid: 0, sid: Sid(0) },
             });
             names.push(name);

@@ -188,8 +188,7 @@ fn relation() -> Arc<Relation> {
 /// Builds an entry batch with one row for each of three tables, and the sequence number `seq`.
 fn make_batch(seq: u64) -> EntryBatch {
     let names: Vec<Name> = (0..3).map(|table| format!("t{table}").into()).collect();
-    let create =
-        |name: &Name| Target::Create(TableCreation { name: name.to_string(), uid: 0, tags: Vec::new() }.into());
+    let create = |name: &Name| Target::Create(TableCreation { name: name.clone(), uid: 0, tags: Vec::new() }.into());
     let chunk = Chunk {
         suid: Suid(1),
         version: 1,

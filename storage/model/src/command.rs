@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Name;
 use crate::id::{ColumnId, DatabaseId, Sid, Suid, VgroupId};
 use crate::replication::pair::ReplicationOp;
 use crate::second_key::SecondKey;
@@ -221,7 +222,7 @@ impl Entry {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TableCreation {
     /// The table name.
-    pub name: String,
+    pub name: Name,
     /// The table's cluster-wide unique id, assigned by the leader.
     pub uid: u64,
     /// Tags that are not NULL.

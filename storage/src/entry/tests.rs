@@ -17,7 +17,7 @@ use crate::vnode::{as_type, if_any_set};
 
 fn creation(uid: u64) -> TableCreation {
     let tags = vec![(ColumnId(1), Value::Text("Køge".to_owned())), (ColumnId(2), Value::Decimal(-5))];
-    TableCreation { name: format!("d{uid}"), uid, tags }
+    TableCreation { name: format!("d{uid}").into(), uid, tags }
 }
 
 /// Returns one of each operation that has no rows.

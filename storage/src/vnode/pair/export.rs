@@ -424,7 +424,7 @@ impl PageBuilder<'_> {
                 ordinals.push(targets.len() as u32);
             }
             targets
-                .push(Target::Create(TableCreation { name: series.name.to_string(), uid: 0, tags: Vec::new() }.into()));
+                .push(Target::Create(TableCreation { name: (*series.name).into(), uid: 0, tags: Vec::new() }.into()));
             self.bytes += 16 + series.name.len();
             self.add_incarnation(&inner.state, &series);
         }

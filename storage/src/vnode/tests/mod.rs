@@ -89,7 +89,7 @@ fn options() -> VnodeOptions {
 
 fn creation(name: &str, tag: i64) -> TableCreation {
     let uid = u64::from(model::hash::table_hash(name));
-    TableCreation { name: name.to_owned(), uid, tags: vec![(ColumnId(9), Value::Int(tag))] }
+    TableCreation { name: name.into(), uid, tags: vec![(ColumnId(9), Value::Int(tag))] }
 }
 
 /// Builds the columns `a`, `b` and `c` of `rows`. A column that is absent in every row is left out.

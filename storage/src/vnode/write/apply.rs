@@ -247,9 +247,9 @@ impl Planner<'_> {
 
     fn create_table(&mut self, suid: Suid, table: &TableCreation, if_not_exists: bool) -> Result<(), Rejection> {
         match self.by_name(&table.name) {
-            Some(known) if known.suid != suid => Err(Rejection::OtherRelation(table.name.clone())),
+            Some(known) if known.suid != suid => Err(Rejection::OtherRelation(table.name.to_string())),
             Some(_) if if_not_exists => Ok(()),
-            Some(_) => Err(Rejection::TableExists(table.name.clone())),
+            Some(_) => Err(Rejection::TableExists(table.name.to_string())),
             None => self.create(suid, table).map(drop),
         }
     }
@@ -260,7 +260,7 @@ impl Planner<'_> {
         }
         let sid = self.next_sid;
         self.next_sid += 1;
-        self.created.insert(table.name.clone(), (sid, suid, table.uid));
+        self.created.insert(table.name.to_string(), (sid, suid, table.uid));
         let mut series = Series {
             sid,
             suid,
@@ -355,7 +355,7 @@ impl Planner<'_> {
             },
             Target::Create(table) => match self.by_name(&table.name) {
                 Some(known) if known.suid == suid => Ok(known.sid),
-                Some(_) => Err(Rejection::OtherRelation(table.name.clone())),
+                Some(_) => Err(Rejection::OtherRelation(table.name.to_string())),
                 None => self.create(suid, table),
             },
         }
