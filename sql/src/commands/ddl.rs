@@ -10,12 +10,14 @@ pub(crate) mod plain;
 pub(crate) mod rename;
 pub(crate) mod tags;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
-use model::{Result, SqlState, error, fail};
+use model::{DatabaseId, Result, SqlState, Suid, error, fail};
 
 use super::admin::backup::{await_cluster_archive, check_archive, set_archive};
 use super::admin::remote_wal::{await_remote_wal, check_remote_wal, set_remote_wal};
@@ -387,26 +389,39 @@ pub(super) async fn drop_tables(
         }
         return Err(error);
     }
-    for (name, found) in names.iter().zip(found) {
-        let Some(found) = found else {
-            await_remote_wal(context, name).await?;
-            context.notice("00000", format!("table \"{}\" does not exist, skipping", name.name));
-            continue;
-        };
-        match found.object {
+    for (name, _) in names.iter().zip(&found).filter(|(_, found)| found.is_none()) {
+        await_remote_wal(context, name).await?;
+        context.notice("00000", format!("table \"{}\" does not exist, skipping", name.name));
+    }
+    let (mut children, mut parents) = (BTreeMap::<_, BTreeSet<&str>>::new(), BTreeSet::new());
+    for found in found.iter().flatten() {
+        match &found.object {
             TableOrView::Table(Table::Child(child)) => {
-                let change = Change::DropTables { suid: child.parent.suid, names: vec![child.name] };
-                let batch = WriteBatch { database: found.database.id, changes: vec![change] };
-                context.engine.plane.write(batch).await?.total()?;
+                children.entry((found.database.id, child.parent.suid)).or_default().insert(&child.name);
             }
-            TableOrView::Table(Table::Relation(relation)) if plain.iter().any(|of| of.suid == relation.suid) => {}
-            TableOrView::Table(Table::Relation(relation)) => {
+            TableOrView::Table(Table::Relation(relation))
+                if plain.iter().all(|of| of.suid != relation.suid) && parents.insert(relation.suid) =>
+            {
                 context.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
             }
-            TableOrView::View(_) => {}
+            _ => {}
         }
     }
+    children.retain(|(_, suid), _| !parents.contains(suid));
+    for ((database, suid), names) in children {
+        drop_children(context, database, suid, names.into_iter().map(str::to_owned).collect()).await?;
+    }
     Ok(tag.to_owned())
+}
+
+async fn drop_children(context: &StatementContext, database: DatabaseId, suid: Suid, names: Vec<String>) -> Result<()> {
+    /// Keeps a log entry far below its size limit, and the wait of other writers short.
+    const TABLES_PER_WRITE: usize = 1000;
+    for part in names.chunks(TABLES_PER_WRITE) {
+        let changes = vec![Change::DropTables { suid, names: part.to_vec() }];
+        context.engine.plane.write(WriteBatch { database, changes }).await?.total()?;
+    }
+    Ok(())
 }
 
 /// Appends a change to the batch, merging it into the previous one if both create tables of the same relation.
