@@ -24,7 +24,7 @@ const SQL_LANGUAGE: u32 = 14;
 /// Returns the name of the catalog that lists a function, enum or extension, and its comment.
 #[must_use]
 pub fn find_comment(context: &CatalogContext, oid: u32) -> Option<(&'static str, Option<String>)> {
-    let record = context.current_database()?.definitions().find(|record| relation_oid(record.suid) == oid)?;
+    let record = names::relation_by_oid(context, oid).filter(|record| !record.is_hidden())?;
     let catalog = match record.definition()? {
         Definition::Function(_) => "pg_proc",
         Definition::Enum(_) => "pg_type",
