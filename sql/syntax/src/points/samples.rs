@@ -105,7 +105,7 @@ impl SampleBatch {
     /// Appends a sample, with its [`Point::data_point`].
     pub fn push(&mut self, data_point: u64, sample: Result<Sample>) {
         let heap_bytes = sample.as_ref().map_or(2 * size_of::<model::error::Fields>(), |sample| sample.series.0.len());
-        self.bytes += size_of_val(&sample) + heap_bytes;
+        self.bytes += size_of::<(u64, Result<Sample>)>() + heap_bytes;
         self.samples.push((data_point, sample));
     }
 }
