@@ -72,6 +72,6 @@ fn format_row(name: &str, [simple, composite]: [f64; 2]) -> Vec<String> {
         name.to_owned(),
         format_count(simple * 1e3),
         format_count(composite * 1e3),
-        format!("{:.2}", simple / composite),
+        if simple.min(composite) > 0.0 { format!("{:.2}", simple / composite) } else { "too short".to_owned() },
     ]
 }
