@@ -122,7 +122,7 @@ export function ActivityView({ timezone }) {
   };
   return html`
     <${Page} title="Activity" subtitle="Statements that are running, and where the time has gone." polling=${polling}>
-      ${loadLogin()?.may_monitor && html`<${IngestStatistics} revision=${slow} />`}
+      ${loadLogin()?.may_monitor && (slow.rows || slow.error) && html`<${IngestStatistics} revision=${slow} />`}
       <${TableCard}
         title="Running now"
         query=${running}
