@@ -91,3 +91,20 @@ async fn a_quota_holds_against_concurrent_writers() {
     run_each(&root, &format!("ALTER DATABASE d MAX_TABLES 0; {}", insert(1, 1))).await;
     wait_for(&root, ALERTS, 0).await;
 }
+
+#[tokio::test]
+async fn concurrent_drops_skip_the_tables_that_are_gone() {
+    let cluster = Cluster::start(1).await;
+    let server = &cluster.servers[0];
+    run_each(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS 2; {STABLE}")).await;
+    let (one, other) = (server.connect("d").await, server.connect("d").await);
+    let format_drop = |first: u32| {
+        format!("DROP TABLE IF EXISTS {}", (first..first + 30).map(|n| format!("t{n}")).collect::<Vec<_>>().join(", "))
+    };
+    let drops = [1, 21].map(format_drop);
+    for _ in 0..20 {
+        run_each(&one, &insert(1, 50)).await;
+        tokio::join!(run_each(&one, &drops[0]), run_each(&other, &drops[1]));
+        assert_eq!(query_lines(&one, "SELECT count(*) FROM m").await, ["0"]);
+    }
+}

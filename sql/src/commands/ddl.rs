@@ -33,6 +33,9 @@ use sql_context::access::Need;
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
 use tags::{hidden_tags, tag_values};
 
+/// The number of child tables that one write drops. Their longest names fit in a log entry.
+const DROPS_PER_WRITE: usize = 20_000;
+
 /// Runs CREATE DATABASE, and then applies its leader zone, WAL archive and remote WAL options.
 pub(super) async fn create_database(
     context: &mut StatementContext,
@@ -409,17 +412,33 @@ pub(super) async fn drop_tables(
     }
     children.retain(|(_, suid), _| !parents.contains(suid));
     for ((database, suid), names) in children {
-        drop_children(context, database, suid, names.into_iter().map(str::to_owned).collect()).await?;
+        for part in names.into_iter().map(str::to_owned).collect::<Vec<_>>().chunks(DROPS_PER_WRITE) {
+            drop_children(context, database, suid, part.to_vec(), if_exists).await?;
+        }
     }
     Ok(tag.to_owned())
 }
 
-async fn drop_children(context: &StatementContext, database: DatabaseId, suid: Suid, names: Vec<String>) -> Result<()> {
-    /// Keeps a log entry far below its size limit, and the wait of other writers short.
-    const TABLES_PER_WRITE: usize = 1000;
-    for part in names.chunks(TABLES_PER_WRITE) {
-        let changes = vec![Change::DropTables { suid, names: part.to_vec() }];
-        context.engine.plane.write(WriteBatch { database, changes }).await?.total()?;
+/// Drops child tables of one super table. With `if_exists`, it skips those that another session drops first.
+async fn drop_children(
+    context: &StatementContext,
+    database: DatabaseId,
+    suid: Suid,
+    mut names: Vec<String>,
+    if_exists: bool,
+) -> Result<()> {
+    let plane = &context.engine.plane;
+    while !names.is_empty() {
+        let changes = vec![Change::DropTables { suid, names: names.clone() }];
+        let error = match plane.write(WriteBatch { database, changes }).await.and_then(|outcome| outcome.total()) {
+            Err(error) if if_exists && error.state() == SqlState::UndefinedTable => error,
+            result => return result.map(drop),
+        };
+        let (count, mut found) = (names.len(), plane.lookup(database, &names).await?.into_iter());
+        names.retain(|_| matches!(found.next().flatten(), Some(Table::Child(child)) if child.parent.suid == suid));
+        if names.len() == count {
+            return Err(error);
+        }
     }
     Ok(())
 }
