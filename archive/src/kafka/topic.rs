@@ -112,6 +112,7 @@ impl Topic {
     }
 }
 
+#[expect(deprecated, reason = "the default provider is the only one that is built")]
 fn load_tls_config() -> Result<Arc<ClientConfig>> {
     let path = std::env::var("KAFKA_CA_FILE").unwrap_or_else(|_| SYSTEM_CA_FILE.to_owned());
     let certificates = CertificateDer::pem_file_iter(&path).and_then(Iterator::collect::<Result<Vec<_>, _>>);

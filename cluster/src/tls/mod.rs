@@ -189,6 +189,7 @@ fn build_peer_state(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'s
     Ok(PeerTlsState { acceptor: Arc::new(accept).into(), connector: Arc::new(connect).into(), expires_at: ends })
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum algorithms, but the other provider adds a large C build")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
