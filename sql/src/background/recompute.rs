@@ -25,7 +25,7 @@ use crate::commands::streams::border::TargetReader;
 use crate::commands::streams::shape::QueryShape;
 use crate::commands::streams::source::open_owner_session;
 use crate::commands::streams::zone_rules::Seam;
-use crate::commands::streams::{control, is_data_error, now_ms, zone_rules};
+use crate::commands::streams::{control, is_data_error, now_ms, whole_rows, zone_rules};
 use crate::statement::duplicate_results::check_child_name;
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::row_query::numbered_items;
@@ -257,14 +257,16 @@ impl Recomputer {
         TimeRange { min: first.max(kept), max: i64::MAX }
     }
 
-    /// Decides which windows are final, if the stream has a new source or new time zone rules.
+    /// Decides which windows are final and which are outdated, after a change of the source, its row type or the time
+    /// zone rules.
     ///
     /// # Errors
     ///
     /// 40001 after that, because it alters the stream.
-    pub(crate) async fn settle_border(&self) -> Result<()> {
+    pub(crate) async fn settle_definition(&self) -> Result<()> {
         if self.stream.definition.query.annotation(Annotation::NeedsBorder) != Some(true) {
-            return self.adopt_zone_rules().await;
+            self.adopt_zone_rules().await?;
+            return self.adopt_row_type().await;
         }
         let mut definition = StreamDefinition::clone(&self.stream.definition);
         let border = self.target().find_border(&self.shape).await?;
@@ -274,6 +276,13 @@ impl Recomputer {
         definition.query.annotate(Annotation::NeedsBorder, false);
         control::store(self.context.plane(), &self.stream, Some(definition)).await?;
         fail!(SerializationFailure, "{} has a new border", self.stream.describe())
+    }
+
+    async fn adopt_row_type(&self) -> Result<()> {
+        let (stream, plane) = (&self.stream, &self.context.engine.plane);
+        let Some(definition) = whole_rows::invalidate_if_outdated(plane, stream).await? else { return Ok(()) };
+        control::store(plane.as_ref(), stream, Some(definition)).await?;
+        fail!(SerializationFailure, "the source of {} has other columns", stream.describe())
     }
 
     /// Marks the stored windows that are not final as changed, if they were computed with other time zone rules.

@@ -134,7 +134,7 @@ impl Runner {
             let current = catalog.stream(self.stream.target.suid).unwrap_or_else(|| self.stream.clone());
             let recomputer = Box::pin(Recomputer::new(&engine, current)).await?;
             if self.stream.definition.trigger != Trigger::Manual {
-                Box::pin(recomputer.settle_border()).await?;
+                Box::pin(recomputer.settle_definition()).await?;
             }
             self.limits.reads_all_tables = recomputer.key.as_ref().is_none_or(|key| key.tag.is_some());
             loop {
@@ -190,7 +190,7 @@ impl Runner {
         recomputer: &Recomputer,
         mut backlog: Backlog,
     ) -> Result<bool> {
-        Box::pin(recomputer.settle_border()).await?;
+        Box::pin(recomputer.settle_definition()).await?;
         let pool = Arc::clone(&self.pool);
         let _permit = pool.rounds.acquire().await.map_err(Error::internal)?;
         let (started, grid) = (Instant::now(), &recomputer.shape.grid);

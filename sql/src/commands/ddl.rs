@@ -33,7 +33,8 @@ use sql_context::access::Need;
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
 use tags::{hidden_tags, tag_values};
 
-/// The number of child tables that one write drops. Their longest names fit in a log entry.
+/// The number of child tables that one write drops. Their longest names fit in a log entry, and other writes get a
+/// turn between the parts.
 const DROPS_PER_WRITE: usize = 20_000;
 
 /// Runs CREATE DATABASE, and then applies its leader zone, WAL archive and remote WAL options.

@@ -14,7 +14,7 @@ use super::plain::{TableEditor, check_editable};
 use super::tags::{self, tag_assignments};
 use super::undefined_column;
 use crate::commands::objects::view_updates::ViewUpdates;
-use crate::commands::streams::dependencies::{check_whole_row_readers, plan_tag_change};
+use crate::commands::streams::tag_changes::plan_tag_change;
 use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use sql_context::access::Need;
@@ -101,7 +101,6 @@ async fn alter_one(
     }
     let cascaded = list_cascaded_columns(std::slice::from_ref(&change));
     let Some(change) = relation_change(context, &relation, change)? else { return Ok(()) };
-    check_whole_row_readers(&context.plane().catalog(), &relation, &change)?;
     let views = ViewUpdates::prepare_change(context, &found.database, &relation, &change, &cascaded).await?;
     let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
     context.engine.plane.change_catalog(change).await?;

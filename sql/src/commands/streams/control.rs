@@ -11,7 +11,7 @@ use model::stream::{Annotation, Stream, StreamDefinition, StreamKind, Trigger};
 use model::watch::{PollOptions, WatchAction};
 use model::{DataPlane, Error, Result, TimeRange, error, fail};
 
-use super::{alter, choose_by_database, evaluate_time, now_ms};
+use super::{alter, choose_by_database, evaluate_time, now_ms, whole_rows};
 use crate::commands::objects::dependents::DropSet;
 use crate::commands::objects::{self, SchemaObject};
 use crate::statement::StatementContext;
@@ -212,7 +212,7 @@ pub(crate) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Resu
     };
     let upstream: Vec<Stream> = stream.chain(&catalog).skip(1).take_while(is_running).collect();
     for mut stream in upstream.into_iter().rev().chain([stream.clone()]) {
-        // The runner itself alters a stream when it settles the border of the final windows.
+        // The runner itself alters a stream when it settles its definition.
         while let Err(error) = wait_for_runner(plane, &stream).await {
             let altered = plane.catalog().stream(stream.target.suid).filter(|now| now.definition != stream.definition);
             stream = altered.filter(|_| error.state() == model::SqlState::SerializationFailure).ok_or(error)?;
@@ -237,6 +237,8 @@ async fn wait_for_runner(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<
     if let Some(span) = stream.last_failure(plane).await?.and_then(|failure| failure.set_aside()) {
         source.send(&[HashRange::ALL], WatchAction::Invalidate(span)).await?;
     }
+    // Only the runner records a new row type, because it must not go on with the old one.
+    whole_rows::invalidate_if_outdated(plane, stream).await?;
     source.send(&[HashRange::ALL], WatchAction::Request).await?;
     let earlier_failure = stream.last_failure(plane).await?;
     loop {

@@ -9,7 +9,7 @@ use super::adoption::{self, Adoption};
 use super::shape::{QueryShape, Windowing};
 use super::source::{BoundSource, is_wildcard, parse_select, refuse, source_name};
 use super::target::TargetSchema;
-use super::{check_feature_level, control, evaluate_time, now_ms, topics};
+use super::{check_feature_level, control, evaluate_time, now_ms, topics, whole_rows};
 use crate::commands::objects;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::quote_table_name;
@@ -95,6 +95,7 @@ async fn bind_source(context: &StatementContext, create: &CreateStream) -> Resul
         source.query.columns =
             source.table.columns.iter().chain(&source.table.tags).map(|column| column.name.clone()).collect();
     }
+    whole_rows::record_row_type(&mut source.query, &source.table);
     Ok(source)
 }
 

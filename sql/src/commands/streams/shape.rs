@@ -202,7 +202,7 @@ fn bind_hidden_aliases(select: &mut ast::Select, query: &SourceQuery, source: &R
     let _ = visit_expressions_mut(&mut select.having, bind);
 }
 
-fn find_named_item<'a>(items: &'a [SelectItem], name: &str) -> Option<&'a SelectItem> {
+pub(super) fn find_named_item<'a>(items: &'a [SelectItem], name: &str) -> Option<&'a SelectItem> {
     items.iter().find(|item| match item {
         SelectItem::ExprWithAlias { alias, .. } => fold_ident(alias) == name,
         SelectItem::UnnamedExpr(Expr::Function(call)) => {

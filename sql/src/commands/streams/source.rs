@@ -13,7 +13,7 @@ use model::stream::SourceQuery;
 use model::{Error, Result, error};
 use sqlparser::ast::{self, Expr, SelectItem, SetExpr, TableFactor};
 
-use super::zone_rules;
+use super::{view_rows, zone_rules};
 use crate::statement::resolve::{self, TableOrView};
 use crate::statement::{Engine, Login, StatementContext};
 use sql_context::access::Need;
@@ -24,7 +24,7 @@ use syntax::functions::{Function, FunctionKind};
 use syntax::parser::markers::{FillMode, Markers};
 use syntax::statement::streams::QueryText;
 use syntax::statement::{Statement, TableName};
-use syntax::visit::{visit_expressions, visit_expressions_mut};
+use syntax::visit::visit_expressions;
 
 /// The tag of a target that holds the name of the source's table.
 pub(super) const TABLE_NAME_TAG: &str = "tag_tbname";
@@ -256,13 +256,7 @@ pub(super) fn load_select(query: &SourceQuery, database: &Database, table: &Rela
     let alias = source_alias(&select)?;
     select.from = from_table(&database.name, query.child.as_ref().unwrap_or(&table.name), &alias);
     if query.reads_view {
-        // The view's `tbname` is a tag of its table.
-        let _ = visit_expressions_mut(&mut select, |expr| {
-            if column_name(expr).is_some_and(|name| name == "tbname") {
-                *expr = build::column(TABLE_NAME_TAG);
-            }
-            ControlFlow::<()>::Continue(())
-        });
+        view_rows::bind_to_table(&mut select, &alias, database, table)?;
     }
     Ok(select)
 }

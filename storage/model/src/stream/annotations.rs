@@ -19,6 +19,8 @@ pub enum Annotation {
     ColumnOrder,
     /// A digest of the condition on tags under which the owner reads the source.
     OwnerCondition,
+    /// A digest of the source's columns and tags, if the query reads whole rows.
+    RowType,
     /// Whether only the other site of a pair runs the stream. Missing unless the definition came from there.
     IsPassive,
     /// When the name, the query or the source was last changed, in milliseconds.
@@ -35,6 +37,7 @@ impl Annotation {
             Self::NeedsBorder => "marigraph.needs_border",
             Self::ColumnOrder => "marigraph.column_order",
             Self::OwnerCondition => "marigraph.owner_condition",
+            Self::RowType => "marigraph.row_type",
             Self::IsPassive => "marigraph.is_passive",
             Self::RevisedMs => "marigraph.revised_ms",
             Self::ReopenedMs => "marigraph.reopened_ms",
