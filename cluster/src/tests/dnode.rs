@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::tests::{eventually, wait_until};
-use arrow::array::{Array, AsArray, Float64Array, RecordBatch};
-use arrow::datatypes::{Float64Type, TimestampMillisecondType};
+use arrow::array::{Array, AsArray, Float64Array, Int64Array, RecordBatch};
+use arrow::datatypes::{Float64Type, Int64Type, TimestampMillisecondType};
 use futures::TryStreamExt;
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::options::DatabaseOptions;
@@ -21,6 +21,8 @@ use crate::{Node, Settings, StartError, World};
 
 /// The first timestamp of test rows. It is recent, so that KEEP does not delete them.
 pub(super) const START: i64 = 1_767_225_600_000;
+/// In a table with a composite key, the rows of such a period share a timestamp. The second key is the rest of the time.
+const SHARED_TIMESTAMP_MS: i64 = 300_000;
 
 /// Starts a dnode once its data directory is free. A peer request in progress keeps a stopped dnode alive a little
 /// longer.
@@ -62,13 +64,30 @@ pub(super) async fn create(
     name: &str,
     kind: RelationKind,
 ) -> Arc<Relation> {
-    let tags = if kind == RelationKind::Super { vec![column("site", DataType::Varchar(16))] } else { Vec::new() };
     let key = if kind == RelationKind::Plain { DataType::Int } else { DataType::Timestamp };
+    create_with_keys(plane, database, name, kind, vec![column("ts", key)]).await
+}
+
+/// Creates a super table with a composite key, which [`rows`] and [`read`] treat like any other.
+pub(super) async fn create_composite(plane: &dyn DataPlane, database: DatabaseId, name: &str) -> Arc<Relation> {
+    let second_key = Column { id: ColumnId::SECOND_KEY, ..column("offset_ms", DataType::BigInt) };
+    create_with_keys(plane, database, name, RelationKind::Super, vec![column("ts", DataType::Timestamp), second_key])
+        .await
+}
+
+async fn create_with_keys(
+    plane: &dyn DataPlane,
+    database: DatabaseId,
+    name: &str,
+    kind: RelationKind,
+    keys: Vec<Column>,
+) -> Arc<Relation> {
+    let tags = if kind == RelationKind::Super { vec![column("site", DataType::Varchar(16))] } else { Vec::new() };
     let change = CatalogChange::CreateRelation {
         database,
         name: name.to_owned(),
         kind,
-        columns: vec![column("ts", key), column("v", DataType::Double)],
+        columns: keys.into_iter().chain([column("v", DataType::Double)]).collect(),
         tags,
         primary_key: Vec::new(),
         comment: None,
@@ -109,19 +128,27 @@ pub(super) fn rows(relation: &Relation, tables: &[&str], from: i64, rows: i64) -
             (relation.kind == RelationKind::Super).then(|| vec![(tag(relation), Value::Text((*name).to_owned()))]);
         TableRef { name: (*name).into(), create }
     };
+    let mut times: Vec<i64> = (0..count).map(|row| START + (from + row / tables.len() as i64) * 1000).collect();
+    let mut columns = Vec::new();
+    if let Some(key) = relation.second_key() {
+        let values = Arc::new(Int64Array::from_iter_values(times.iter().map(|time| time % SHARED_TIMESTAMP_MS)));
+        columns.push(WriteColumn { id: key.id, data_type: key.data_type, values, absent: None });
+        times.iter_mut().for_each(|time| *time -= *time % SHARED_TIMESTAMP_MS);
+    }
+    let values = Arc::new(Float64Array::from_iter_values((0..count).map(|row| (from * 100 + row) as f64)));
+    columns.push(WriteColumn { id: value_column(relation), data_type: DataType::Double, values, absent: None });
     Change::Rows(RowBatch {
         suid: relation.suid,
         version: relation.version,
         tables: tables.iter().map(table).collect(),
         ordinals: (0..count).map(|row| (row % tables.len() as i64) as u32).collect(),
-        keys: Keys::Given((0..count).map(|row| START + (from + row / tables.len() as i64) * 1000).collect()),
-        columns: vec![WriteColumn {
-            id: relation.columns[1].id,
-            data_type: DataType::Double,
-            values: Arc::new(Float64Array::from_iter_values((0..count).map(|row| (from * 100 + row) as f64))),
-            absent: None,
-        }],
+        keys: Keys::Given(times),
+        columns,
     })
+}
+
+fn value_column(relation: &Relation) -> ColumnId {
+    relation.columns[1 + usize::from(relation.second_key().is_some())].id
 }
 
 fn tag(relation: &Relation) -> ColumnId {
@@ -134,10 +161,12 @@ pub(super) async fn write(plane: &dyn DataPlane, database: DatabaseId, change: C
 
 /// Builds a request that scans the table name, key and value of all rows.
 pub(super) fn full_scan_request(relation: &Arc<Relation>) -> ScanRequest {
+    let mut output = vec![Output::TableName, Output::Column(ColumnId::KEY), Output::Column(value_column(relation))];
+    output.extend(relation.second_key().map(|key| Output::Column(key.id)));
     ScanRequest::Rows(RowsRequest {
         relation: relation.clone(),
         precision: Precision::Milli,
-        output: vec![Output::TableName, Output::Column(ColumnId::KEY), Output::Column(relation.columns[1].id)],
+        output,
         series: Series::All,
         range: TimeRange::ALL,
         filters: Vec::new(),
@@ -187,7 +216,9 @@ pub(super) fn tuples(batch: &RecordBatch) -> Vec<(String, i64, f64)> {
     let (names, values) = (batch.column(0).as_string::<i32>(), batch.column(2).as_primitive::<Float64Type>());
     let keys = batch.column(1).as_primitive::<TimestampMillisecondType>();
     let value = |row| if values.is_null(row) { f64::NAN } else { values.value(row) };
-    (0..batch.num_rows()).map(|row| (names.value(row).to_owned(), keys.value(row), value(row))).collect()
+    let offsets = batch.columns().get(3).map(|second_keys| second_keys.as_primitive::<Int64Type>());
+    let time = |row| keys.value(row) + offsets.map_or(0, |offsets| offsets.value(row));
+    (0..batch.num_rows()).map(|row| (names.value(row).to_owned(), time(row), value(row))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

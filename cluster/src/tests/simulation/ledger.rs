@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use arrow::array::AsArray;
 use arrow::datatypes::Float64Type;
-use model::VgroupId;
 use model::error::sqlstate::Retry;
-use model::write::{Change, Keys};
+use model::schema::RelationKind;
+use model::write::Change;
+use model::{DataPlane, DatabaseId, VgroupId};
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ use super::trace::Trace;
 use crate::Node;
 use crate::raft::messages::Encoded;
 use crate::raft::types::{Command, Types, position};
-use crate::tests::dnode::{rows, write};
+use crate::tests::dnode::{START, create, create_composite, rows, write};
 
 /// The names of the database and the super table of a simulation.
 pub(super) const DATABASE: &str = "d";
@@ -37,6 +38,14 @@ const PAUSE_MS: u64 = 90;
 
 /// A row as the cluster returns it: table, key and value.
 pub(super) type Row = (String, i64, f64);
+
+/// Creates the super table that the ledger tracks. Two of five seeds give it a composite key.
+pub(super) async fn create_meters(plane: &dyn DataPlane, database: DatabaseId, seed: u64) {
+    match seed % 5 {
+        2 | 4 => create_composite(plane, database, METERS).await,
+        _ => create(plane, database, METERS, RelationKind::Super).await,
+    };
+}
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +178,7 @@ impl Ledger {
             let Some(number) = self.next_write(through) else { return };
             let table = format!("w{through}t{}", number % TABLES);
             let change = rows(relation, &[&table], number * ROWS, ROWS);
-            self.begin_write(through, &table, &change);
+            self.begin_write(through, &table, number * ROWS, &change);
             let written = write(&*plane, database.id, change).await;
             let fate = match &written {
                 Ok(effect) => {
@@ -200,10 +209,10 @@ impl Ledger {
         Some(*next)
     }
 
-    fn begin_write(&self, through: usize, table: &str, change: &Change) {
+    fn begin_write(&self, through: usize, table: &str, first_second: i64, change: &Change) {
         let Change::Rows(batch) = change else { return };
-        let Keys::Given(keys) = &batch.keys else { return };
-        let values = batch.columns[0].values.as_primitive::<Float64Type>();
+        let keys: Vec<i64> = (0..ROWS).map(|row| START + (first_second + row) * 1000).collect();
+        let values = batch.columns.last().expect("the rows have values").values.as_primitive::<Float64Type>();
         let mut book = self.0.lock();
         let begun_ms = system::now_ms();
         for (key, value) in keys.iter().zip(values.values()) {
@@ -261,9 +270,13 @@ impl Ledger {
         found: &[Row],
         (least_ms, most_ms): (u64, u64),
     ) -> Result<(), String> {
+        let count = found.len();
         let book = self.0.lock();
         let found: BTreeMap<(String, i64), f64> =
             found.iter().map(|(table, key, value)| ((table.clone(), *key), *value)).collect();
+        if found.len() != count {
+            return Err(format!("{who} has {} duplicate rows", count - found.len()));
+        }
         for (at, written) in &book.rows {
             match (found.get(at), written.status) {
                 (Some(_), _) if written.started_ms > most_ms => {

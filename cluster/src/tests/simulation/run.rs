@@ -28,7 +28,7 @@ use super::Outcome;
 use super::counts::EventCounts;
 use super::dnode::Dnode;
 use super::driver::{Driver, STEP_MS, SimResult, TIMEOUT_MS};
-use super::ledger::{DATABASE, Ledger, METERS};
+use super::ledger::{DATABASE, Ledger, create_meters};
 use super::network::{SimulatedNetwork, endpoint};
 use super::store::SimulatedStore;
 use super::system;
@@ -145,7 +145,7 @@ impl Simulation {
     }
 
     fn run_phases(&mut self, seed: u64) -> SimResult {
-        self.create_cluster()?;
+        self.create_cluster(seed)?;
         if seed % 8 == 3 {
             self.test_cut_link()?;
         }
@@ -160,7 +160,7 @@ impl Simulation {
     }
 
     /// Creates the cluster, with a database and a super table.
-    fn create_cluster(&mut self) -> SimResult {
+    fn create_cluster(&mut self, seed: u64) -> SimResult {
         for at in 0..DNODES {
             self.dnodes[at].start();
             self.run_until("a dnode is ready", |own| own.dnodes[at].node().is_some())?;
@@ -181,10 +181,10 @@ impl Simulation {
             keep_minutes: [KEEP_DAYS * 24 * 60; 3],
             ..DatabaseOptions::default()
         };
-        self.run_on(0, "a database is made", |node| async move {
+        self.run_on(0, "a database is made", move |node| async move {
             let plane = node.plane();
             let database = crate::tests::dnode::create_database(&*plane, DATABASE, options).await;
-            create(&*plane, database, METERS, RelationKind::Super).await;
+            create_meters(&*plane, database, seed).await;
             create(&*plane, database, transactions::BOOK, RelationKind::Plain).await;
         })?;
         (0..DNODES).for_each(|at| self.start_writer(at));

@@ -15,7 +15,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use model::options::DatabaseOptions;
 use model::plane::Command;
-use model::schema::RelationKind;
 use model::{Catalog, DatabaseId};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -27,14 +26,14 @@ use super::counts::EventCounts;
 use super::dnode::{DirectoryCopy, Dnode};
 use super::driver::{Driver, STEP_MS, SimResult, TIMEOUT_MS};
 use super::editor::{Contents, keep_editing};
-use super::ledger::{DATABASE, Ledger, METERS, Row};
+use super::ledger::{DATABASE, Ledger, METERS, Row, create_meters};
 use super::link::{Dialer, Listeners};
 use super::network::{SimulatedNetwork, endpoint};
 use super::store::SimulatedStore;
 use super::system;
 use super::trace::Trace;
 use crate::node::StartError;
-use crate::tests::dnode::{create, create_database, try_read};
+use crate::tests::dnode::{create_database, try_read};
 use crate::{Node, Settings};
 
 const DAY_MS: i64 = 86_400_000;
@@ -101,6 +100,7 @@ pub(super) struct Sites {
     pub(super) trace: Trace,
     pub(super) ledger: Ledger,
     pub(super) counts: EventCounts,
+    seed: u64,
     directory: PathBuf,
     dnodes: Vec<Dnode>,
     listeners: Listeners,
@@ -134,6 +134,7 @@ pub(super) fn run(seed: u64, directory: &Path, history: fn(&mut Sites) -> SimRes
         trace: Trace::default(),
         ledger: Ledger::default(),
         counts: EventCounts { histories: 1, ..EventCounts::default() },
+        seed,
         directory: directory.to_owned(),
         dnodes: Vec::new(),
         listeners: Listeners::default(),
@@ -337,9 +338,10 @@ impl Sites {
             site,
             format!("creates a database with {} vgroups, WAL_LEVEL {}", options.vgroups, options.wal_level),
         );
-        self.run_on(site.first, "a database is created", |node| async move {
+        let seed = self.seed;
+        self.run_on(site.first, "a database is created", move |node| async move {
             let database = create_database(&*node.plane(), DATABASE, options).await;
-            create(&*node.plane(), database, METERS, RelationKind::Super).await;
+            create_meters(&*node.plane(), database, seed).await;
         })
     }
 

@@ -246,7 +246,10 @@ impl TestPair {
         self.request(sink, part);
         let Some((wish, mut given)) = self.sides[sink].delayed[part].take() else { return false };
         let (vnode, after) = (Arc::clone(self.sides[sink].bench.vnode()), wish.after);
-        let is_missing = |target: &Target| matches!(target, Target::Create(of) if vnode.find_ids(std::slice::from_ref(&of.name))[0].is_none());
+        let is_missing = |target: &Target| match target {
+            Target::Create(table) => vnode.find_ids(std::slice::from_ref(&table.name))[0].is_none(),
+            Target::Existing { .. } => false,
+        };
         if !wish.include_tables && given.rows.iter().flat_map(|chunk| &chunk.targets).any(is_missing) {
             given = self.read(sink, &PullRequest { include_tables: true, ..wish.clone() });
         }
