@@ -198,7 +198,7 @@ settings! {
     /// /health already fails, so that a load balancer can take it out first.
     stop_delay_ms: u64 = 0;
     /// The memory limit of the process, as a size (4GiB, 512MiB) or a percentage of the machine's or container's memory
-    /// (50%). Memtables, caches, queries and uncommitted writes each get a share of it.
+    /// (50%). Memtables, caches, queries and uncommitted writes each get a share of it, less 64 MiB.
     memory: Size = Size::Percent(50);
     /// The memory limit for all running queries together. Above it, sorts and aggregates spill to disk, and other
     /// operations fail with 53200 (out of memory). "auto" is 30% of memory.

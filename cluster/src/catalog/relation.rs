@@ -184,11 +184,7 @@ pub(super) fn alter(
         limits::check_name("table", name, limits::TABLE_NAME_BYTES)?;
         check_name_available(database, name)?;
         if next.kind != RelationKind::Super {
-            fail!(
-                FeatureNotSupported,
-                "cannot rename table \"{old_name}\": only super tables can be renamed, because a table's \
-                     name determines its vgroup"
-            );
+            fail!(FeatureNotSupported, "cannot rename table \"{old_name}\": its name determines its vgroup");
         }
         next.name.clone_from(name);
     } else {

@@ -76,7 +76,8 @@ pub(crate) enum BackupSubcommand {
 /// The arguments of `marigraph backup create`.
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// The object store: s3://bucket/prefix, or file:///folder inside the server's backup_dir. Defaults to backup_dir.
+    /// The object store: an s3://, gs:// or az:// URL, or file:///folder inside the server's backup_dir. Defaults to
+    /// backup_dir.
     url: Option<String>,
     /// The database to back up. May be repeated. Defaults to the whole cluster.
     #[arg(long, short)]

@@ -15,8 +15,8 @@ use super::{CommandOutput, progress_bar};
 /// The object store that a command works on, and its encryption key.
 #[derive(Debug, Args)]
 pub(crate) struct StoreArgs {
-    /// The object store: file:///folder, or s3://bucket/prefix with AWS_ACCESS_KEY_ID and the related variables in the
-    /// environment.
+    /// The object store: file:///folder, or an s3://, gs:// or az:// URL with credentials such as AWS_ACCESS_KEY_ID in
+    /// the environment.
     url: String,
     /// The encryption key file (backup_key_file) that the backups were written with.
     #[arg(long, value_name = "FILE", env = "MARIGRAPH_BACKUP_KEY_FILE")]

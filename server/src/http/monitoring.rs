@@ -129,7 +129,8 @@ const VNODE_GAUGES: [VnodeGauge; 7] = [
 ];
 
 const VNODES: (&str, &str) = ("marigraph_vnodes", "Number of vnodes that this dnode hosts.");
-const VNODES_BROKEN: (&str, &str) = ("marigraph_vnodes_broken", "Number of vnodes that could not be opened.");
+const VNODES_BROKEN: (&str, &str) =
+    ("marigraph_vnodes_broken", "Number of vnodes that cannot be opened, have stopped or are being rebuilt.");
 const RESTORES_STALLED: (&str, &str) =
     ("marigraph_restores_stalled", "Restores blocked by an unreachable dnode or object storage.");
 const SCHEDULES_FAILING: (&str, &str) =

@@ -64,7 +64,7 @@ pub(crate) struct ProxyArgs {
     #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
     server_timeout_ms: u32,
     /// Fail back to the primary once it has been healthy for this long. Use it only with an active-active pair. Without
-    /// it, the proxy fails back only on SIGUSR1 or when the secondary fails.
+    /// it, the proxy leaves a writable secondary only on SIGUSR1 or when that fails.
     #[arg(long, value_name = "MS", requires = "secondary")]
     failback_after_ms: Option<u64>,
     /// A password file in the format of .pgpass, used both to authenticate clients and to log in to servers. Without

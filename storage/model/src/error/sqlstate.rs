@@ -146,7 +146,7 @@ sql_states! {
     InvalidSchemaName = "3F000", Never;
     /// A savepoint does not exist.
     InvalidSavepoint = "3B001", Never;
-    /// The statement conflicted with a concurrent change of the catalog, or lost its locks in a failover.
+    /// The statement conflicted with a concurrent change or move, or lost its locks, its snapshot or a stage.
     SerializationFailure = "40001", Later;
     /// The outcome of a write is unknown, for example after a timeout or a failover. It may or may not have been
     /// applied.
