@@ -119,6 +119,23 @@ async fn fenced_owner_never_acknowledges_writes() {
 }
 
 #[tokio::test]
+async fn the_loser_of_two_concurrent_drops_waits_for_the_store() {
+    let site = Site::new();
+    let (server, one) = start_owner(&site, &["leader_wait_ms=3000"]).await;
+    run(&one, "CREATE STABLE d.m (ts TIMESTAMP, v INT) TAGS (k INT)").await;
+    run(&one, "CREATE TABLE d.child USING d.m TAGS (1)").await;
+    let other = server.connect("d").await;
+    std::fs::rename(site.path("store"), site.path("aside")).expect("the store is moved");
+    std::fs::write(site.path("store"), "no folder").expect("a file takes its place");
+
+    let statement = "DROP TABLE IF EXISTS d.child";
+    let (first, second) = tokio::join!(sqlstate(&one, statement), sqlstate(&other, statement));
+    for state in [first, second] {
+        assert!(["40003", "58030"].contains(&state.as_str()), "{state}");
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_acknowledged_during_store_outage() {
     let site = Site::new();
     let (mut server, client) = start_owner(&site, &["leader_wait_ms=3000"]).await;

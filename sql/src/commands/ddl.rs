@@ -441,7 +441,8 @@ async fn drop_children(
             return Err(error);
         }
     }
-    Ok(())
+    // An empty write waits until the other session's drops are durable too.
+    plane.write(WriteBatch { database, changes: Vec::new() }).await.map(drop)
 }
 
 /// Appends a change to the batch, merging it into the previous one if both create tables of the same relation.
