@@ -6,8 +6,9 @@ use std::ops::ControlFlow;
 use model::Result;
 use model::catalog::Database;
 use model::schema::Relation;
-use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Select, SelectItem};
+use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Select, SelectItem};
 use syntax::build::{self, fold_ident};
+use syntax::parser::markers::WindowClauses;
 use syntax::visit::visit_expressions_mut;
 
 use super::shape::find_named_item;
@@ -28,9 +29,14 @@ pub(super) fn bind_to_table(select: &mut Select, alias: &str, database: &Databas
         ControlFlow::<()>::Continue(())
     };
     if find_named_item(&select.projection, alias).is_some() {
-        // In the other clauses, the name means that result.
         select.projection.iter_mut().for_each(|item| _ = visit_expressions_mut(item, expand));
         let _ = visit_expressions_mut(&mut select.selection, expand);
+        // In the other clauses, the name means that result, unless it is the argument of a function.
+        let _ = visit_expressions_mut(select, |expr| {
+            let is_function =
+                matches!(expr, Expr::Function(_)) && WindowClauses::from_markers(std::slice::from_ref(expr)).is_none();
+            if is_function { expand(expr) } else { ControlFlow::Continue(()) }
+        });
     } else {
         let _ = visit_expressions_mut(select, expand);
     }
@@ -58,10 +64,9 @@ impl ViewRow {
 
     /// Spells out a use of the whole row. The operands of `expr` have been expanded already.
     fn expand(&self, expr: &mut Expr, alias: &str) {
+        let is_row = |name: &Ident| fold_ident(name) == alias && self.names.iter().all(|name| name != alias);
         match expr {
-            Expr::Identifier(name) if fold_ident(name) == alias && self.names.iter().all(|name| name != alias) => {
-                *expr = self.record.clone();
-            }
+            Expr::Identifier(name) if is_row(name) => *expr = self.record.clone(),
             Expr::IsNull(row) if **row == self.record => *expr = self.test_all(Expr::IsNull),
             Expr::IsNotNull(row) if **row == self.record => *expr = self.test_all(Expr::IsNotNull),
             Expr::Function(call) => {
@@ -71,6 +76,9 @@ impl ViewRow {
                 let expand = |argument| match argument {
                     FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)) => {
                         values.iter().map(|value| FunctionArg::Unnamed(FunctionArgExpr::Expr(value.clone()))).collect()
+                    }
+                    FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Identifier(name))) if is_row(&name) => {
+                        vec![FunctionArg::Unnamed(FunctionArgExpr::Expr(self.record.clone()))]
                     }
                     other => vec![other],
                 };
