@@ -58,8 +58,22 @@ impl Grammar {
         self.pick(&["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"])
     }
 
+    /// Generates a join with a key that reads two tables, which have no equality between them.
+    fn join_on_two_tables(&mut self) -> (String, Vec<String>) {
+        let [(first, a), (second, b), (third, c)] = [self.table(), self.table(), self.table()];
+        let pair = match self.below(2) {
+            0 => format!("{first} CROSS JOIN {second}"),
+            _ => format!("{first} JOIN {second} ON {b}.k BETWEEN {a}.k - 2 AND {a}.k + 2"),
+        };
+        let (kind, operator) = (self.pick(&["JOIN", "JOIN", "LEFT JOIN"]), self.pick(&["+", "-"]));
+        (format!("{pair} {kind} {third} ON {c}.b = {a}.b AND {c}.k = {a}.k {operator} {b}.k"), vec![a, b, c])
+    }
+
     /// Generates one to three joined tables, and returns them with their aliases.
     pub(super) fn from(&mut self) -> (String, Vec<String>) {
+        if self.below(20) == 0 {
+            return self.join_on_two_tables();
+        }
         let (mut from, name) = self.table();
         let mut names = vec![name];
         while names.len() < 3 && self.below(3) == 0 {

@@ -19,8 +19,8 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use super::asof_join;
 use super::runtime::planner_pool::CancellableRule;
 use super::workarounds::{
-    duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists, lost_orders,
-    merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
+    duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists, lost_keys,
+    lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
 };
 use rule_wrapper::{PhysicalRule, Rule};
 
@@ -107,6 +107,7 @@ impl RuleSet {
             .map(asof_join::preserve_outer_joins)
             .map(in_lists::prevent_unsafe_merges)
             .map(null_keys::spell_out_null_equality)
+            .map(lost_keys::keep_join_keys)
             .map(equal_literals::remove_metadata)
             .map(pinned_filters::pin_conditions)
             .map(|rule| if self == Self::Required { rule } else { widening_casts::narrow_literals(rule) });

@@ -11,6 +11,7 @@ pub(crate) mod false_orders;
 pub(crate) mod fence;
 pub(crate) mod filters;
 pub(crate) mod in_lists;
+pub(super) mod lost_keys;
 pub(crate) mod lost_orders;
 pub(crate) mod merge_joins;
 pub(crate) mod merges;
