@@ -13,7 +13,7 @@ use model::schema::{Relation, RelationKind};
 use model::stream::StreamDefinition;
 use model::{SqlState, feature_level};
 
-use super::dnode::{create, create_database, settings, start_when_released, stop};
+use super::dnode::{create, create_database, read, rows, settings, start_when_released, stop, write};
 use super::quiescence::{create_vgroup, is_quiescent};
 use crate::mnode::CatalogFile;
 use crate::node::StartError;
@@ -25,17 +25,25 @@ use crate::{Node, Settings, World};
 struct MixedCluster {
     network: LocalNetwork,
     directory: tempfile::TempDir,
+    mnodes: u8,
 }
 
 impl MixedCluster {
     fn new() -> Self {
-        Self { network: LocalNetwork::new(), directory: tempfile::tempdir().expect("a directory") }
+        Self { network: LocalNetwork::new(), directory: tempfile::tempdir().expect("a directory"), mnodes: 1 }
     }
 
     fn settings(&self, number: u32) -> Settings {
         let first_ep = if number == 1 { String::new() } else { "d1:6030".to_owned() };
         let own = settings(&self.directory.path().join(number.to_string()));
-        Settings { endpoint: format!("d{number}:6030"), first_ep, background_ms: 40, num_of_mnodes: 1, ..own }
+        Settings {
+            endpoint: format!("d{number}:6030"),
+            first_ep,
+            background_ms: 40,
+            num_of_mnodes: self.mnodes,
+            leader_wait_ms: if self.mnodes > 1 { 60_000 } else { own.leader_wait_ms },
+            ..own
+        }
     }
 
     async fn start(&self, number: u32, level: u32) -> Result<Arc<Node>, StartError> {
@@ -95,7 +103,7 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     let Err(refused) = versions.start(3, feature_level::FIRST).await else { panic!("an older dnode has joined") };
     let refused = refused.to_string();
     assert!(refused.contains("runs marigraph 0.1.0, which is too old"), "{refused}");
-    assert!(refused.contains("Install marigraph 1.0.0 or newer"), "{refused}");
+    assert!(refused.contains("Install marigraph 1.1.0 or newer"), "{refused}");
 
     // Send a request as an old version that does not know the new level yet.
     let caller = Caller {
@@ -230,4 +238,52 @@ async fn streams_are_refused_until_the_last_upgrade() {
     wait_for_level(&new, feature_level::NEWEST).await;
     new.plane().change_catalog(change).await.expect("created");
     wait_until("the other dnode has the stream", async || upgraded.catalog().streams().len() == 1).await;
+}
+
+/// Creates a table and writes to it through each dnode, and reads the tables of all rounds through every dnode.
+async fn write_and_read_everywhere(nodes: &[Arc<Node>], tables: &mut Vec<Arc<Relation>>) {
+    for node in nodes {
+        let database = node.catalog().database("d").expect("it exists").id;
+        let table = create(&*node.plane(), database, &format!("t{}", tables.len()), RelationKind::Super).await;
+        let children = ["a", "b", "c"].map(|child| format!("{}_{child}", table.name));
+        let change = rows(&table, &children.each_ref().map(String::as_str), node.context.wall_clock_ms(), 10);
+        write(&*node.plane(), database, change).await.expect("written");
+        tables.push(table);
+    }
+    for node in nodes {
+        node.plane().refresh().await.expect("the catalog is current");
+        for table in &*tables {
+            assert_eq!(read(&*node.plane(), table).await.len(), 30, "{} on {}", table.name, node.dnode());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_of_the_last_release_serves_through_crashes_and_upgrades() {
+    let last_release = feature_level::NEWEST - 1;
+    assert_ne!(feature_level::version(last_release), Some(env!("CARGO_PKG_VERSION")), "a release adds one level");
+    let versions = MixedCluster { mnodes: 3, ..MixedCluster::new() };
+    let mut nodes = Vec::new();
+    for number in 1..=3 {
+        nodes.push(versions.start(number, last_release).await.expect("starts"));
+    }
+    wait_until("all mnodes vote", async || {
+        nodes.iter().map(|node| node.mnode().membership()).all(|members| members.voters.len() == 3 && !members.joint)
+    })
+    .await;
+    let options = DatabaseOptions { replica: 3, vgroups: 3, ..DatabaseOptions::default() };
+    create_database(&*nodes[0].plane(), "d", options).await;
+    let mut tables = Vec::new();
+    // Every dnode crashes once, so every group fails over.
+    for number in 1..=3 {
+        write_and_read_everywhere(&nodes, &mut tables).await;
+        nodes.remove(0).simulate_crash().await;
+        wait_until("the mnodes have a leader", async || nodes.iter().any(|node| node.mnode().is_leader())).await;
+        write_and_read_everywhere(&nodes, &mut tables).await;
+        assert_eq!(nodes[0].catalog().level, last_release);
+        nodes.push(versions.start(number, feature_level::NEWEST).await.expect("is upgraded"));
+    }
+    wait_for_level(&nodes[0], feature_level::NEWEST).await;
+    write_and_read_everywhere(&nodes, &mut tables).await;
+    futures::future::join_all(nodes.into_iter().map(stop)).await;
 }

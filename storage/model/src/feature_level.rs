@@ -2,10 +2,10 @@
 //! cluster support.
 //!
 //! During an upgrade the dnodes run two versions, and an older dnode stops at a log entry, catalog change or request
-//! that it does not know. So every new one gets a line in `levels!` below, and is used only where `catalog.level >=
-//! feature_level::ITS_NAME`. Below that level, the code keeps its old behaviour or rejects the request. The level rises
-//! automatically once the last dnode is upgraded (`cluster/src/peer_status.rs`). After that, no dnode can be
-//! downgraded.
+//! that it does not know. So each release gets one line in `levels!` below, and what it adds is used only where
+//! `catalog.level >= feature_level::ITS_NAME`. Below that level, the code keeps its old behaviour or rejects the
+//! request. The level rises automatically once the last dnode is upgraded (`cluster/src/peer_status.rs`). After that,
+//! no dnode can be downgraded.
 
 use crate::{Error, error};
 
@@ -19,7 +19,7 @@ macro_rules! levels {
     };
 }
 
-// Add new lines at the end, with the version from `Cargo.toml`. Never change the lines of a released version.
+// Add one line for each release, with the version from `Cargo.toml`. Never change the lines of a released version.
 levels! {
     /// The features of the first release.
     FIRST "0.1.0",
@@ -128,6 +128,8 @@ levels! {
     DEFINITIONS "1.0.0",
     /// `WatchAction::IgnoreTagChange`, with log entry format 10.
     IGNORED_TAG_CHANGES "1.0.0",
+    /// Everything that version 1.1.0 adds.
+    RELEASE_1_1 "1.1.0",
 }
 
 /// The newest feature level that this version supports.
