@@ -22,17 +22,21 @@ const TYPE_LIMITS: [(&str, &str, usize, usize); 2] =
     [("Session", "sql/src/session", 50, 8), ("StatementContext", "sql/src/statement", 65, 10)];
 
 /// The workspace crates that each crate may depend on.
-const CRATE_DEPENDENCIES: [(&str, &[&str]); 13] = [
+const CRATE_DEPENDENCIES: [(&str, &[&str]); 14] = [
     ("model", &[]),
-    ("storage", &["model"]),
+    ("supervisor", &[]),
+    ("storage", &["model", "supervisor"]),
     ("archive", &["model"]),
-    ("cluster", &["model", "storage", "archive"]),
+    ("cluster", &["model", "supervisor", "storage", "archive"]),
     ("syntax", &["model"]),
     ("sql_context", &["model", "syntax"]),
     ("sql_functions", &["model", "syntax", "sql_context"]),
     ("sql_query", &["model", "syntax", "sql_context", "sql_functions"]),
-    ("sql", &["model", "syntax", "sql_context", "sql_functions", "sql_query"]),
-    ("marigraph", &["model", "storage", "archive", "cluster", "syntax", "sql_context", "sql_query", "sql"]),
+    ("sql", &["model", "supervisor", "syntax", "sql_context", "sql_functions", "sql_query"]),
+    (
+        "marigraph",
+        &["model", "supervisor", "storage", "archive", "cluster", "syntax", "sql_context", "sql_query", "sql"],
+    ),
     ("tests", &[]),
     ("sqllogictests", &["tests"]),
     ("benches", &["tests"]),

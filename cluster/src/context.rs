@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use crate::codec::encode;
 use crate::hlc::UidGenerator;
@@ -20,7 +21,7 @@ use crate::peers::{Caller, Request, Response};
 use crate::raft::group::{Group, ProposeError};
 use crate::raft::types::{ApplyResult, Member};
 use crate::readdress::AddressPlan;
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 use crate::{Settings, World, mnode};
 
 /// The starts of the messages with which a dnode outside the caller's cluster rejects it. Peers compare them.
@@ -186,11 +187,18 @@ impl DnodeContext {
         places.filter_map(|place| raft_member(&catalog, place)).collect()
     }
 
-    /// Spawns a task that shutdown waits for.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    /// Spawns a task that shutdown cancels. If it panics, the process exits.
+    pub(crate) fn spawn_service(self: &Arc<Self>, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let context = Arc::clone(self);
+        self.spawn_to_completion(name, async move { context.unless_stopping(task).await.unwrap_or_default() });
+    }
+
+    /// Like [`Self::spawn_service`], but shutdown waits for the task, which chooses where to stop with
+    /// [`Self::unless_stopping`].
+    pub(crate) fn spawn_to_completion(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock();
         tasks.retain(|task| !task.is_finished());
-        tasks.push(spawn_task(task));
+        tasks.push(spawn_critical(name, task.instrument(tracing::warn_span!(parent: None, "task", name))));
     }
 
     /// Sets the identity and the feature levels that this dnode sends with its requests to peers.

@@ -102,15 +102,7 @@ impl NotificationService {
     /// Creates the outbox of a peer and starts the task that sends it.
     fn open_outbox(&self, peer: DnodeId) -> watch::Sender<Outbox> {
         let outbox = watch::Sender::new(Outbox::default());
-        let (sending, mut stop) =
-            (send_outbox(Arc::clone(&self.context), peer, outbox.clone()), self.context.stop.subscribe());
-        self.context.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => {}
-                () = sending => {}
-            }
-        });
+        self.context.spawn_service("notifications", send_outbox(Arc::clone(&self.context), peer, outbox.clone()));
         outbox
     }
 }

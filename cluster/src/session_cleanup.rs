@@ -44,15 +44,6 @@ impl SessionCleaner {
 
     /// Runs until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|stop| *stop) => {}
-            () = self.clean_periodically() => {}
-        }
-    }
-
-    async fn clean_periodically(&self) {
         let (mut listed_index, mut owned) = (0, Vec::new());
         loop {
             tokio::time::sleep(Duration::from_millis(self.context.settings.background_ms)).await;

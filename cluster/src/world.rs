@@ -204,7 +204,13 @@ impl World {
     }
 }
 
-/// Spawns a task. Boxing the future lets all tasks with the same output type share one copy of tokio's task code.
+/// Spawns a task whose result nobody checks. If it panics, the process exits.
+pub(crate) fn spawn_critical(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(supervisor::run_critical(name, Box::pin(task) as BoxFuture<'static, ()>))
+}
+
+/// Spawns a task that the caller awaits. Boxing the future lets all tasks with the same output type share one copy of
+/// tokio's task code.
 pub(crate) fn spawn_task<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(Box::pin(task) as BoxFuture<'static, T>)
 }

@@ -79,6 +79,7 @@ impl Reclaimer {
         let mut reclaimer = Self { budget, last_purge: None };
         let work = move || {
             loop {
+                let _critical = supervisor::CriticalSection::enter("memory reclaimer");
                 let held = anonymous_bytes();
                 let calm = reclaimer.purge_if_due(held, Instant::now(), jemalloc::purge);
                 std::thread::park_timeout(if calm { reclaimer.check_interval(held) } else { PRESSURE_CHECK_INTERVAL });

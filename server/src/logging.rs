@@ -35,6 +35,7 @@ pub(crate) fn start(filter: &str, format: &str) {
         _ => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
     };
     tracing_subscriber::registry().with(lines).with(filter).with(HideStoppedGroups).init();
+    supervisor::abort_on_critical_panics();
     std::panic::set_hook(Box::new(|panic| {
         let trace = std::backtrace::Backtrace::force_capture();
         tracing::error!("{panic}\n{trace}");

@@ -7,6 +7,7 @@
 
 mod allocator;
 mod audit;
+mod background;
 mod backup;
 mod budget;
 mod cert;

@@ -15,6 +15,7 @@ use futures::future::LocalBoxFuture;
 use sql::statement::{Engine, EngineSettings};
 use sql_context::memory::{PlannerSettings, TempFiles};
 use sql_query::plan::Planner;
+use supervisor::run_critical;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::signal::unix::SignalKind;
@@ -22,13 +23,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::audit::AuditLog;
-use crate::budget::{MemoryBudget, report_excess_memory};
+use crate::budget::MemoryBudget;
 use crate::config::Config;
 use crate::signals::Signals;
 use crate::size::percent_of;
 use crate::wire::registry::SessionRegistry;
 use crate::wire::{self, Encryption, EngineBackend, ServerPhase, WireState};
-use crate::{http, prometheus, stdio, workers};
+use crate::{background, http, prometheus, stdio, workers};
 use syntax::pgvalue::tzdata;
 
 /// The signals that stop a server.
@@ -168,7 +169,7 @@ pub(crate) async fn run_with_task(
         return Err(other(why));
     }
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
-    let tasks = spawn_background_tasks(&engine, &shared.registry, &node, &budget);
+    let tasks = background::spawn_tasks(&engine, &shared.registry, &node, &budget);
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
         engine: Arc::clone(&engine),
@@ -177,7 +178,7 @@ pub(crate) async fn run_with_task(
         wire: Arc::clone(&shared),
         phase: watching.clone(),
     });
-    let serving = tokio::spawn(wire::serve(ports.pg, shared, watching));
+    let serving = tokio::spawn(run_critical("PostgreSQL listener", wire::serve(ports.pg, shared, watching)));
     let dismissed = tokio::select! {
         ended = task(&config, pg_address, http_address) => ended.map_err(other),
         why = node.wait_until_removed() => Err(other(why)),
@@ -207,42 +208,6 @@ fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> 
         settings.endpoint = bound.to_string();
     }
     settings
-}
-
-async fn report_refusals(engine: Arc<Engine>, sessions: Arc<SessionRegistry>, node: Arc<Node>) {
-    loop {
-        node.set_alert("connections", sessions.describe_pressure());
-        node.set_alert("staging", engine.memory().describe_pressure());
-        node.set_alert("ingest", engine.describe_rejected_points());
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
-/// Starts the tasks that validate plain tables, run streams and watch memory. They end when the result is dropped.
-fn spawn_background_tasks(
-    engine: &Arc<Engine>,
-    sessions: &Arc<SessionRegistry>,
-    node: &Arc<Node>,
-    budget: &MemoryBudget,
-) -> tokio::task::JoinSet<()> {
-    let (mut tasks, for_validator, for_streams) = (tokio::task::JoinSet::new(), Arc::clone(node), Arc::clone(node));
-    tasks.spawn(sql::background::run_validator(Arc::clone(engine), move |message| {
-        for_validator.set_alert("validation", message)
-    }));
-    tasks.spawn(sql::background::run_streams(Arc::clone(engine), move |health| {
-        publish_stream_health(&for_streams, &health)
-    }));
-    tasks.spawn(report_refusals(Arc::clone(engine), Arc::clone(sessions), Arc::clone(node)));
-    tasks.spawn(report_excess_memory(Arc::clone(node), budget.total));
-    tasks
-}
-
-fn publish_stream_health(node: &Node, health: &sql::background::StreamHealth) {
-    metrics::gauge!("marigraph_streams_unhealthy").set(health.problems.len() as f64);
-    metrics::gauge!("marigraph_stream_lag_seconds").set(health.stream_lag_ms as f64 / 1000.0);
-    metrics::gauge!("marigraph_consumer_lag_seconds").set(health.consumer_lag_ms as f64 / 1000.0);
-    metrics::counter!("marigraph_stream_results_total").absolute(health.results);
-    node.set_alert("streams", (!health.problems.is_empty()).then(|| health.problems.join("; ")));
 }
 
 /// Collects what the SQL engine needs to know about this process.
@@ -393,7 +358,8 @@ fn required_peer_uid(config: &Config) -> Option<u32> {
 
 /// Serves requests from other dnodes until the task is aborted.
 async fn serve_peers(network: Arc<WireNetwork>, listener: TcpListener, only_user: Option<u32>) {
-    if let Err(fault) = cluster::peers::wire::serve(network, listener, only_user, std::future::pending()).await {
+    let serving = cluster::peers::wire::serve(network, listener, only_user, std::future::pending());
+    if let Err(fault) = run_critical("peer listener", serving).await {
         tracing::error!(%fault, "the listener for other dnodes failed, so they can no longer reach this dnode");
     }
 }

@@ -13,7 +13,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) fn install_recorder() -> Result<PrometheusHandle, BuildError> {
     let handle = PrometheusBuilder::new().install_recorder()?;
     register_descriptions();
-    tokio::spawn(run_upkeep(handle.clone()));
+    let recorder = handle.clone();
+    tokio::spawn(supervisor::keep_running("metrics", move || run_upkeep(recorder.clone())));
     Ok(handle)
 }
 
@@ -24,8 +25,9 @@ async fn run_upkeep(handle: PrometheusHandle) {
     loop {
         round.tick().await;
         let handle = handle.clone();
-        if tokio::task::spawn_blocking(move || handle.run_upkeep()).await.is_err() {
-            return;
+        let upkeep = tokio::task::spawn_blocking(move || handle.run_upkeep());
+        if let Err(Ok(panic)) = upkeep.await.map_err(tokio::task::JoinError::try_into_panic) {
+            std::panic::resume_unwind(panic);
         }
     }
 }

@@ -105,7 +105,7 @@ pub fn binary() -> PathBuf {
     let binary = profile.join("marigraph");
     assert!(binary.exists(), "{} does not exist: run `make test`, or build the server first", binary.display());
     let built = std::fs::metadata(&binary).and_then(|binary| binary.modified()).expect("it has a time");
-    for folder in ["archive", "cluster", "server", "sql", "storage"] {
+    for folder in ["archive", "cluster", "server", "sql", "storage", "supervisor"] {
         if let Some(newer) = find_newer_source(&root().join(folder), built) {
             panic!("{} is newer than the server's binary: add `--test cli`, which builds it", newer.display());
         }

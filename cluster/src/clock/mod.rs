@@ -206,20 +206,11 @@ impl ClusterClock {
 
     /// Periodically reads the other dnodes' clocks and updates the time estimate, until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
         let mut round = tokio::time::interval(self.peers.poll_interval());
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                _ = round.tick() => {}
-            }
-            tokio::select! {
-                biased;
-                () = self.compare_with_peers() => {}
-                _ = stop.wait_for(|stop| *stop) => return,
-            }
+            round.tick().await;
+            self.compare_with_peers().await;
         }
     }
 

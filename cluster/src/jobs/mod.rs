@@ -17,12 +17,12 @@
 mod commands;
 mod tasks;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use model::{Catalog, DatabaseId};
-use tokio::task::{AbortHandle, JoinSet};
+use supervisor::TaskSet;
 use tracing::Instrument;
 
 use crate::backup::BackupService;
@@ -101,32 +101,29 @@ impl JobRunner {
     /// running.
     pub(crate) async fn run(self: Arc<Self>) {
         self.started.store(true, Ordering::Release);
-        let (mut stop, mut changes) = (self.context.stop.subscribe(), self.context.catalog.watch());
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<RecoveryJob, AbortHandle>::new());
+        let mut changes = self.context.catalog.watch();
+        let mut tasks = TaskSet::new("recovery job");
         loop {
             let catalog = changes.borrow_and_update().clone();
             let wanted = self.assigned_jobs(&catalog);
             // Do not abort a killed backup. It ends by itself and removes its lease from the object store.
             let tidies = |job: &RecoveryJob| matches!(job, RecoveryJob::Backup(id) if !catalog.work.transactions.contains_key(id));
-            running.iter().filter(|(job, _)| !wanted.contains(job) && !tidies(job)).for_each(|(_, task)| task.abort());
-            running.retain(|_, task| !task.is_finished());
-            while tasks.try_join_next().is_some() {}
+            tasks.cancel_unless(|job| wanted.contains(job) || tidies(job));
             for job in wanted {
                 let run = || Arc::clone(&self).run_job(job).instrument(tracing::warn_span!("job", kind = ?job));
-                running.entry(job).or_insert_with(|| tasks.spawn(run()));
+                tasks.start(job, run);
             }
             self.progress.forget_ended(&catalog);
             self.backups.forget_ended(&catalog);
             self.stores.forget_topics(&catalog);
             self.archiver.forget_ended(&catalog);
             self.remote_wal.forget_ended(&catalog);
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => break,
-                _ = tokio::time::timeout(self.context.job_interval(), changes.changed()) => {}
+            let change = tokio::time::timeout(self.context.job_interval(), changes.changed());
+            if self.context.unless_stopping(change).await.is_none() {
+                break;
             }
         }
-        tasks.shutdown().await;
+        tasks.shut_down().await;
     }
 
     fn assigned_jobs(&self, catalog: &Catalog) -> BTreeSet<RecoveryJob> {

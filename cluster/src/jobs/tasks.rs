@@ -15,12 +15,8 @@ impl JobRunner {
         if !self.started.load(Ordering::Acquire) {
             return Err(error!(CannotConnectNow, "the dnode is starting"));
         }
-        let mut stop = self.context.stop.subscribe();
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|stop| *stop) => Err(error!(AdminShutdown, "the dnode is shutting down")),
-            report = self.perform(task) => report,
-        }
+        let report = self.context.unless_stopping(self.perform(task)).await;
+        report.unwrap_or_else(|| Err(error!(AdminShutdown, "the dnode is shutting down")))
     }
 }
 

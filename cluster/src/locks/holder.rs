@@ -20,7 +20,7 @@ use super::{LockService, RENEWAL_INTERVAL};
 use crate::peers::locks::{LockAction, LockOutcome, LockOwner, LockReply, LockRequest};
 use crate::routing::find_database;
 use crate::vgroup::replica::locks_lost;
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 
 /// The wait after which an owner with locks in another vgroup assumes a deadlock, because no leader sees such a cycle.
 /// It exceeds the lease of a crashed owner.
@@ -97,7 +97,7 @@ impl LeasedLocks {
         let is_process_local = service.context.catalog().level < feature_level::ROW_LOCKS;
         let (state, acquiring, recovering) = Default::default();
         let client = Arc::new(LockClient { service, owner, is_process_local, state, acquiring, recovering });
-        Self { renewal: spawn_task(Arc::clone(&client).keep_renewing()), client }
+        Self { renewal: spawn_critical("lock renewal", Arc::clone(&client).keep_renewing()), client }
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{SqlState, VgroupId};
+use supervisor::TaskSet;
 use tokio::time::Instant;
 
 use crate::clock::ClusterClock;
@@ -24,7 +25,7 @@ use crate::status::StatusReporter;
 use crate::vgroup::Replica;
 use crate::vnodes::{PINNED_SEGMENTS_MAX, VnodeManager};
 use crate::wal_archive::log_shipping::LogShipper;
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 use orphan_cleanup::CleanupProgress;
 
 /// The number of mnode log entries after which the catalog file is rewritten.
@@ -61,21 +62,25 @@ pub(crate) struct MaintenanceService {
 impl MaintenanceService {
     /// Runs periodic maintenance until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
         let mut round = tokio::time::interval(Duration::from_millis(self.context.settings.background_ms));
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut ages, mut dropping) = (BTreeMap::new(), BTreeMap::new());
+        let mut ages = BTreeMap::new();
+        let mut dropping = TaskSet::new("table expiry");
         // Check for expired data as soon as the time is trusted.
         let mut rounds = RETENTION_ROUNDS;
         let mut looked = CleanupProgress::default();
         let mut revived = ReopenBackoffs::new();
         let mut stored = (self.context.catalog().index, self.context.catalog().level);
         loop {
-            let crowded = tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                _ = round.tick() => false,
-                () = self.storage.env.memtables().wait_for_flush_request() => true,
+            let next_round = async {
+                tokio::select! {
+                    biased;
+                    _ = round.tick() => false,
+                    () = self.storage.env.memtables().wait_for_flush_request() => true,
+                }
+            };
+            let Some(crowded) = self.context.unless_stopping(next_round).await else {
+                return dropping.shut_down().await;
             };
             if !crowded && self.reopen_halted_vnodes(&mut revived).await {
                 continue;
@@ -126,12 +131,7 @@ impl MaintenanceService {
 
     /// Enforces KEEP and TTL. Each vgroup leader expires its own rows and child tables, and the mnode leader drops the
     /// expired tables that are in the catalog.
-    async fn enforce_retention(
-        &self,
-        replicas: &[Arc<Replica>],
-        now_ms: i64,
-        dropping: &mut BTreeMap<VgroupId, tokio::task::JoinHandle<()>>,
-    ) {
+    async fn enforce_retention(&self, replicas: &[Arc<Replica>], now_ms: i64, dropping: &mut TaskSet<VgroupId>) {
         let catalog = self.context.catalog();
         for replica in replicas {
             log_failure(
@@ -141,15 +141,11 @@ impl MaintenanceService {
             );
         }
         // This can take long, and waits for a partner cluster, so it must not block flushes.
-        dropping.retain(|_, task| !task.is_finished());
         for replica in replicas {
-            let (context, retention, replica) =
-                (Arc::clone(&self.context), Arc::clone(&self.retention), Arc::clone(replica));
-            dropping.entry(replica.id()).or_insert_with(|| {
-                spawn_task(async move {
-                    let dropped = context.unless_stopping(retention.drop_expired_children(&replica, now_ms)).await;
-                    log_failure("drop expired child tables", replica.id(), dropped.unwrap_or(Ok(())));
-                })
+            let (retention, replica) = (Arc::clone(&self.retention), Arc::clone(replica));
+            dropping.start(replica.id(), || async move {
+                let dropped = retention.drop_expired_children(&replica, now_ms).await;
+                log_failure("drop expired child tables", replica.id(), dropped);
             });
         }
         for &database in catalog.presets.databases.keys() {
@@ -158,7 +154,7 @@ impl MaintenanceService {
             {
                 let retention = Arc::clone(&self.retention);
                 // This waits for other groups, so it must not block flushes.
-                spawn_task(async move {
+                spawn_critical("relation expiry", async move {
                     log_failure(
                         "drop expired tables",
                         VgroupId::MNODE,

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::MaintenanceService;
 use crate::vgroup::Replica;
 use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, split_into_entries};
-use crate::world::{run_blocking, spawn_task};
+use crate::world::{run_blocking, spawn_critical};
 
 /// Remembers when each vgroup that this dnode leads was last searched for leftover data, such as rows of dropped
 /// tables, so that the search is not repeated needlessly.
@@ -55,7 +55,7 @@ impl CleanupProgress {
             self.rows.insert(id, term);
             // This may read a lot of data, so it must not block flushes.
             let (service, replica, vgroup) = (Arc::clone(service), Arc::clone(replica), vgroup.clone());
-            spawn_task(async move {
+            spawn_critical("orphan cleanup", async move {
                 if let Err(error) = service.delete_torn_rows(&replica, &vgroup).await {
                     tracing::warn!(vgroup = %vgroup.id, %error, "could not delete incomplete rows of plain tables");
                 }

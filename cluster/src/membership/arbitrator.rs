@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::MembershipService;
 use crate::peers::{Caller, FollowerReadTarget, Request, Response, Service};
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 use crate::{Settings, World};
 
 /// The interval at which the mnode leader asks the configured arbitrator to join the cluster. It is also the timeout of
@@ -82,7 +82,7 @@ impl MembershipService {
         }
         *last = Some(Instant::now());
         let (network, first_ep) = (self.context.world.network.clone(), self.context.settings.endpoint.clone());
-        spawn_task(async move {
+        spawn_critical("arbitrator invitation", async move {
             let asked = network.call(&endpoint, Request::Invite { first_ep });
             if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_INTERVAL, asked).await {
                 tracing::warn!(endpoint, why = %model::Error::from(refusal), "the arbitrator rejected the invitation");

@@ -96,16 +96,11 @@ impl MembershipService {
 
     /// Manages the membership of the mnode group whenever this dnode leads it, until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
         let mut look = tokio::time::interval(CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut watch = MembershipState::default();
         loop {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                _ = look.tick() => {}
-            }
+            look.tick().await;
             if !self.context.mnode.is_leader() {
                 watch = MembershipState::default();
                 continue;
@@ -117,12 +112,8 @@ impl MembershipService {
                     Err(_) => Err(model::Error::internal("the membership change timed out")),
                 }
             };
-            tokio::select! {
-                biased;
-                minded = minding => if let Err(error) = minded {
-                    tracing::warn!(%error, "could not update the membership of the mnode group; will retry");
-                },
-                _ = stop.wait_for(|stop| *stop) => return,
+            if let Err(error) = minding.await {
+                tracing::warn!(%error, "could not update the membership of the mnode group; will retry");
             }
         }
     }

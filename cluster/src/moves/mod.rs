@@ -19,7 +19,7 @@ use std::time::Duration;
 use model::catalog::{CatalogChange, Replica as Place, is_witness};
 use model::plane::MoveStatus;
 use model::{Catalog, VgroupId, error};
-use tokio::task::JoinSet;
+use supervisor::TaskSet;
 
 use crate::catalog::moves::active_moves;
 use crate::changes::ChangeExecutor;
@@ -72,28 +72,11 @@ impl ReplicaMover {
 
     /// Drives the moves and splits of this dnode's vgroups until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
         let mut look = tokio::time::interval(CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut steps: JoinSet<VgroupId> = JoinSet::new();
-        let mut at_work = BTreeSet::new();
+        let mut steps = TaskSet::new("move step");
         let mut looks = 0_u32;
-        loop {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => break,
-                Some(done) = steps.join_next() => {
-                    match done {
-                        Ok(vgroup) => drop(at_work.remove(&vgroup)),
-                        Err(error) => {
-                            tracing::error!(%error, "a vgroup move or split task failed");
-                            at_work.clear();
-                        }
-                    }
-                    continue;
-                }
-                _ = look.tick() => {}
-            }
+        while self.context.unless_stopping(look.tick()).await.is_some() {
             looks = looks.wrapping_add(1);
             if self.context.catalog().work.moves.is_empty() && !looks.is_multiple_of(IDLE_INTERVALS) {
                 continue;
@@ -103,12 +86,11 @@ impl ReplicaMover {
             let works = |own: &Arc<Replica>| own.group.is_leader() || catalog.split_of(own.id()).is_some();
             let all: Vec<Arc<Replica>> = self.vnodes.replicas().into_iter().filter(works).collect();
             for replica in all {
-                if at_work.contains(&replica.id()) || self.matches_target(&replica) {
+                if steps.is_running(&replica.id()) || self.matches_target(&replica) {
                     continue;
                 }
-                at_work.insert(replica.id());
                 let mover = self.clone();
-                steps.spawn(async move {
+                steps.start(replica.id(), || async move {
                     match tokio::time::timeout(STEP_TIMEOUT, mover.run_move_step(&replica)).await {
                         Ok(Ok(())) => {}
                         Ok(Err(error)) => {
@@ -116,11 +98,10 @@ impl ReplicaMover {
                         }
                         Err(_) => tracing::warn!(vgroup = %replica.id(), "move or split step timed out; will retry"),
                     }
-                    replica.id()
                 });
             }
         }
-        steps.shutdown().await;
+        steps.shut_down().await;
     }
 
     /// Returns whether a vgroup already has the members, endpoints and leader zone that the local catalog prescribes,

@@ -316,20 +316,20 @@ impl Node {
     /// Starts the background tasks, which run until shutdown.
     fn spawn_services(&self) {
         self.storage.space.set_retry_when_full(true);
-        self.context.spawn(self.storage.clone().monitor_space());
-        self.context.spawn(self.handoff.clone().step_down_while_stalled());
-        self.context.spawn(self.vnodes.clone().follow_catalog());
-        self.context.spawn(self.maintenance.clone().run());
-        self.context.spawn(self.router.clone().monitor_mnode());
-        self.context.spawn(self.membership.clone().run());
-        self.context.spawn(self.mover.clone().run());
-        self.context.spawn(self.vnodes.clone().send_heartbeats());
-        self.context.spawn(self.jobs.clone().run());
-        self.context.spawn(self.vnodes.clone().rebuild_lost_replicas());
-        self.context.spawn(self.clock.clone().run());
-        self.context.spawn(self.storage.clone().watch_for_stalls());
-        self.context.spawn(self.status.clone().monitor_health());
-        self.context.spawn(self.status.clone().update_alerts());
-        self.context.spawn(self.session_cleaner.clone().run());
+        self.context.spawn_to_completion("disk space", self.storage.clone().monitor_space());
+        self.context.spawn_to_completion("leader handoff", self.handoff.clone().step_down_while_stalled());
+        self.context.spawn_to_completion("vnodes", self.vnodes.clone().follow_catalog());
+        self.context.spawn_to_completion("maintenance", self.maintenance.clone().run());
+        self.context.spawn_service("mnode health", self.router.clone().monitor_mnode());
+        self.context.spawn_service("membership", self.membership.clone().run());
+        self.context.spawn_to_completion("moves", self.mover.clone().run());
+        self.context.spawn_to_completion("heartbeats", self.vnodes.clone().send_heartbeats());
+        self.context.spawn_to_completion("recovery jobs", self.jobs.clone().run());
+        self.context.spawn_service("replica rebuilds", self.vnodes.clone().rebuild_lost_replicas());
+        self.context.spawn_service("clock", self.clock.clone().run());
+        self.context.spawn_to_completion("disk stalls", self.storage.clone().watch_for_stalls());
+        self.context.spawn_service("health", self.status.clone().monitor_health());
+        self.context.spawn_service("alerts", self.status.clone().update_alerts());
+        self.context.spawn_service("session cleanup", self.session_cleaner.clone().run());
     }
 }

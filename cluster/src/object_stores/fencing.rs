@@ -66,17 +66,9 @@ impl ObjectStores {
         if let Ok(Ok(())) = tokio::time::timeout(STORE_WAIT, archive.record_promotion(source, own)).await {
             return true;
         }
-        let mut stop = self.context.stop.subscribe();
-        self.context.spawn(async move {
-            let retries = async {
-                while archive.record_promotion(source, own).await.is_err() {
-                    tokio::time::sleep(CHECK_INTERVAL).await;
-                }
-            };
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => {}
-                () = retries => {}
+        self.context.spawn_service("fencing", async move {
+            while archive.record_promotion(source, own).await.is_err() {
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         });
         false

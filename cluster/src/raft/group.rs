@@ -33,7 +33,7 @@ use crate::Settings;
 use crate::peers::Network;
 use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::unsynced_marker::UnsyncedMarker;
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 
 /// The percentage of a lease for which the leader relies on it. The rest is a margin for clock drift.
 const LEASE_PERCENT: u32 = 80;
@@ -196,7 +196,7 @@ impl Group {
         });
         group.campaign_if_sole_voter().await?;
         group.wait_for_old_leases();
-        spawn_task(watch_leader(Arc::downgrade(&group), network, group.read_lease.subscribe()));
+        spawn_critical("failover", watch_leader(Arc::downgrade(&group), network, group.read_lease.subscribe()));
         Ok(group)
     }
 
@@ -208,7 +208,7 @@ impl Group {
         }
         self.quiescence.set_may_campaign(false);
         let (group, until) = (Arc::downgrade(self), self.votes_from);
-        spawn_task(async move {
+        spawn_critical("election", async move {
             tokio::time::sleep_until(until).await;
             if let Some(group) = group.upgrade()
                 && !group.unsynced.is_set()
@@ -240,7 +240,7 @@ impl Group {
             return Ok(());
         }
         let group = Arc::downgrade(self);
-        spawn_task(async move {
+        spawn_critical("election", async move {
             tokio::time::sleep(BOOTSTRAP_STAGGER * before).await;
             if let Some(group) = group.upgrade()
                 && group.last_position().is_none()
@@ -278,7 +278,7 @@ impl Group {
     /// replica that can win. It retries because the other replicas may not be open yet.
     pub(crate) fn campaign_first(self: &Arc<Self>) {
         let group = Arc::downgrade(self);
-        spawn_task(async move {
+        spawn_critical("election", async move {
             let mut pause = CAMPAIGN_PAUSE_MIN;
             loop {
                 let Some(group) = group.upgrade() else { return };
@@ -548,7 +548,7 @@ impl Group {
         Fut: Future<Output = ()> + Send + 'static,
     {
         let mut watch = self.raft.server_metrics();
-        spawn_task(async move {
+        spawn_critical("role changes", async move {
             let mut state = watch.borrow_watched().state;
             while watch.changed().await.is_ok() {
                 let now = watch.borrow_watched().state;

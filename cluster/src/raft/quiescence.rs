@@ -24,7 +24,7 @@ use super::types::{Member, Types, position};
 use crate::Settings;
 #[cfg(doc)]
 use crate::peers::QuiescentHeartbeat;
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 
 /// A group stops its Raft timers (becomes quiescent) after it has been idle for this multiple of `election_max_ms`.
 const IDLE_ELECTION_TIMEOUTS: u32 = 3;
@@ -137,7 +137,7 @@ impl Quiescence {
             }
             TimerMode::Following { last, heard, timeout } if settled == Some(last) => {
                 if heard + timeout < now + self.heartbeat {
-                    spawn_task(Arc::clone(self).wake_on_timeout(heard + timeout));
+                    spawn_critical("quiescence", Arc::clone(self).wake_on_timeout(heard + timeout));
                 }
             }
             _ => self.set_mode(state, TimerMode::Awake),

@@ -39,8 +39,9 @@ impl Default for MetaHealth {
 impl Router {
     /// Checks the health of the mnode group periodically until shutdown.
     pub(crate) async fn monitor_mnode(self: Arc<Self>) {
-        while self.context.unless_stopping(self.check_mnode()).await.is_some() {
-            self.context.sleep_unless_stopping(CHECK_INTERVAL).await;
+        loop {
+            self.check_mnode().await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Router;
 use crate::context::DnodeContext;
 use crate::peers::{FollowerReadTarget, ReadIndex, Request, Response};
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 
 /// Once a cached read index is this old, the next read starts a background refresh. It does so even if the index is
 /// still fresh enough for that read. The refresh also shows which replicas are keeping up with the leader.
@@ -159,7 +159,7 @@ impl ReadIndexCache {
         let Some((mark, renews)) = known else { return self.fetch_read_index(vgroup).await };
         if renews {
             let cache = self.clone();
-            spawn_task(async move {
+            spawn_critical("read index", async move {
                 if let Err(error) = cache.fetch_read_index(vgroup).await {
                     tracing::debug!(%vgroup, %error, "could not refresh the read index for follower reads");
                 }

@@ -105,11 +105,9 @@ impl StatusReporter {
 
     /// Recomputes the alerts after each poll of the other dnodes, until shutdown.
     pub(crate) async fn update_alerts(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
         loop {
             tokio::select! {
                 biased;
-                _ = stop.wait_for(|stop| *stop) => return,
                 () = self.clock.wait_for_comparison() => {}
                 () = self.health.polled.notified() => {}
             }

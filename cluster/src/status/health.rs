@@ -83,18 +83,16 @@ impl StatusReporter {
 
     /// Updates the [`HealthMonitor`] until shutdown.
     pub(crate) async fn monitor_health(self: Arc<Self>) {
-        let poll = || async {
+        loop {
             let redundancy = self.redundancy().await;
             self.storage.series.set_free_on_peers(ask_for_free_series(&self.context, &redundancy).await);
-            Poll { cut_links: find_cut_links(&self.context, &redundancy).await, redundancy }
-        };
-        while let Some(newest) = self.context.unless_stopping(poll()).await {
+            let newest = Poll { cut_links: find_cut_links(&self.context, &redundancy).await, redundancy };
             {
                 let [older, newer] = &mut *self.health.polls.lock();
                 *older = std::mem::replace(newer, newest);
             }
             self.health.polled.notify_one();
-            self.context.sleep_unless_stopping(self.context.job_interval() * POLL_ROUNDS).await;
+            tokio::time::sleep(self.context.job_interval() * POLL_ROUNDS).await;
         }
     }
 }

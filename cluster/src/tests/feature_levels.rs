@@ -25,7 +25,7 @@ use crate::{Node, Settings, World};
 struct MixedCluster {
     network: LocalNetwork,
     directory: tempfile::TempDir,
-    mnodes: u8,
+    mnodes: u32,
 }
 
 impl MixedCluster {

@@ -40,19 +40,14 @@ impl HeartbeatBatch {
 impl VnodeManager {
     /// Sends the heartbeats of quiescent groups until shutdown.
     pub(crate) async fn send_heartbeats(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
         let mut round = tokio::time::interval(Duration::from_millis(self.context.settings.heartbeat_ms.max(1)));
         round.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = JoinSet::new();
-        loop {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => break,
-                _ = round.tick() => {}
-            }
+        while self.context.unless_stopping(round.tick()).await.is_some() {
             while requests.try_join_next().is_some() {}
             for (endpoint, batch) in self.poll_groups() {
-                requests.spawn(batch.send(self.context.world.network.clone(), endpoint));
+                let request = batch.send(self.context.world.network.clone(), endpoint);
+                requests.spawn(supervisor::run_critical("heartbeats", request));
             }
         }
         requests.shutdown().await;

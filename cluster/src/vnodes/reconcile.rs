@@ -25,7 +25,7 @@ use crate::raft::snapshot_inbox::SnapshotInbox;
 use crate::raft::types::Member;
 use crate::unsynced_marker::UnsyncedMarker;
 use crate::vgroup::{Replica, Shard, VnodeMachine};
-use crate::world::{run_blocking, spawn_task};
+use crate::world::{run_blocking, spawn_critical};
 
 /// The time for which scans may keep a closed vnode in use before a warning is logged.
 const SCAN_WARNING_DELAY: Duration = Duration::from_secs(60);
@@ -245,7 +245,7 @@ impl VnodeManager {
         self.replicas.write().remove(&vgroup);
         self.compactions.stop_vgroup(vgroup);
         let manager = self.clone();
-        self.context.spawn(async move {
+        self.context.spawn_to_completion("vnode deletion", async move {
             let vnode = close_replica(&replica).await;
             drop(replica);
             // Drop the log now, even if scans are still reading the files, so that it does not pin WAL segments.
@@ -275,7 +275,7 @@ impl VnodeManager {
             return;
         }
         let manager = self.clone();
-        self.context.spawn(async move {
+        self.context.spawn_to_completion("vnode reopening", async move {
             tracing::warn!(%vgroup, "closing and reopening a vnode");
             if let Some(successor) = replica.group.list_successors().into_keys().next() {
                 // If the transfer fails, the group elects a leader as usual.
@@ -314,7 +314,6 @@ impl VnodeManager {
 
     /// Waits until the last reference to a closed vnode is dropped. Returns `false` if the dnode shuts down first.
     async fn wait_until_released(&self, vgroup: VgroupId, vnode: &Weak<Vnode>) -> bool {
-        let mut stop = self.context.stop.subscribe();
         let released = async {
             let begun = tokio::time::Instant::now();
             let mut told = false;
@@ -326,17 +325,12 @@ impl VnodeManager {
                 }
             }
         };
-        tokio::select! {
-            biased;
-            () = released => true,
-            _ = stop.wait_for(|stop| *stop) => false,
-        }
+        vnode.strong_count() == 0 || self.context.unless_stopping(released).await.is_some()
     }
 
     /// Reconciles the vnodes whenever the catalog changes, until shutdown.
     pub(crate) async fn follow_catalog(self: Arc<Self>) {
         let mut catalog = self.context.catalog.watch();
-        let mut stop = self.context.stop.subscribe();
         let (mut vgroups, mut level) = (None, None);
         let mut seen: BTreeMap<DatabaseId, Arc<Database>> = BTreeMap::new();
         loop {
@@ -362,11 +356,15 @@ impl VnodeManager {
                 tracing::error!(why, "stopping this dnode");
                 self.context.failure.send_replace(Some(why));
             }
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                changed = catalog.changed() => if changed.is_err() { return },
-                () = self.deletion_finished.notified() => vgroups = None,
+            let change = async {
+                tokio::select! {
+                    biased;
+                    Ok(()) = catalog.changed() => {}
+                    () = self.deletion_finished.notified() => vgroups = None,
+                }
+            };
+            if self.context.unless_stopping(change).await.is_none() {
+                return;
             }
         }
     }
@@ -402,7 +400,7 @@ impl VnodeManager {
                 }
             }
         });
-        spawn_task(forward_flushes(Arc::downgrade(replica)));
+        spawn_critical("log purge", forward_flushes(Arc::downgrade(replica)));
     }
 }
 

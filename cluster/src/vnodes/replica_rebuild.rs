@@ -75,33 +75,25 @@ impl From<&io::Error> for VnodeFault {
 impl VnodeManager {
     /// Rebuilds lost replicas and retries opening failed vnodes, until shutdown.
     pub(crate) async fn rebuild_lost_replicas(self: Arc<Self>) {
-        let mut stop = self.context.stop.subscribe();
         let mut opened = Instant::now();
         loop {
-            let look = async {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                let lost: Vec<VgroupId> = {
-                    let broken = self.broken.lock();
-                    broken.iter().filter(|(_, fault)| fault.is_permanent).map(|(vgroup, _)| *vgroup).collect()
-                };
-                let mut renewed = false;
-                for vgroup in lost {
-                    match self.try_start_rebuild(vgroup).await {
-                        Ok(begun) => renewed |= begun,
-                        Err(error) => tracing::warn!(%vgroup, %error, "could not start rebuilding a lost replica"),
-                    }
-                }
-                if renewed || (opened.elapsed() > REOPEN_INTERVAL && !self.broken.lock().is_empty()) {
-                    self.reconcile().await;
-                    opened = Instant::now();
-                }
-                self.finish_rebuilds().await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let lost: Vec<VgroupId> = {
+                let broken = self.broken.lock();
+                broken.iter().filter(|(_, fault)| fault.is_permanent).map(|(vgroup, _)| *vgroup).collect()
             };
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = look => {}
+            let mut renewed = false;
+            for vgroup in lost {
+                match self.try_start_rebuild(vgroup).await {
+                    Ok(begun) => renewed |= begun,
+                    Err(error) => tracing::warn!(%vgroup, %error, "could not start rebuilding a lost replica"),
+                }
             }
+            if renewed || (opened.elapsed() > REOPEN_INTERVAL && !self.broken.lock().is_empty()) {
+                self.reconcile().await;
+                opened = Instant::now();
+            }
+            self.finish_rebuilds().await;
         }
     }
 

@@ -22,7 +22,7 @@ use crate::tasks::not_leader_error;
 use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::VnodeManager;
 use crate::vnodes::files::run_disk_io;
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 
 /// The maximum number of log entries that a dnode keeps only because a WAL archive has not read them yet. Each takes
 /// about 100 bytes of memory.
@@ -259,8 +259,8 @@ impl LogShipper {
             if matches!(heard.reader, LogConsumer::Archive(number) if has_ended(number)) {
                 let (replica, deadline) = (Arc::clone(replica), self.context.deadline());
                 // If this fails, the next round retries it.
-                spawn_task(async move {
-                    replica.propose_reader_ack(ReaderAck { index: ReaderAck::ALL, ..heard }, deadline).await
+                spawn_critical("archive release", async move {
+                    let _ = replica.propose_reader_ack(ReaderAck { index: ReaderAck::ALL, ..heard }, deadline).await;
                 });
             }
         }

@@ -102,8 +102,12 @@ impl AuditLog {
         let (queue, requests) = sync_channel(QUEUED_RECORDS_MAX);
         let log = Arc::new(Self { level, is_required: config.audit_required == 1, queue, losses: Arc::default() });
         let writer = Writer::new(config.data_dir.join("audit"), Arc::clone(&log.losses));
-        std::thread::Builder::new().name("audit".to_owned()).spawn(move || writer.run(&requests))?;
-        tokio::spawn(Arc::clone(&log).monitor(Arc::downgrade(node), node.plane().catalog()));
+        std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
+            let _critical = supervisor::CriticalSection::enter("audit writer");
+            writer.run(&requests);
+        })?;
+        let monitor = Arc::clone(&log).monitor(Arc::downgrade(node), node.plane().catalog());
+        tokio::spawn(supervisor::run_critical("audit monitor", monitor));
         Ok(Some(log))
     }
 

@@ -89,7 +89,8 @@ pub(crate) fn spawn(socket: TcpListener, config: &Config) -> Result<(HttpState, 
         passwords: Arc::new(passwords::PasswordChecker::new()),
         requests: PreAuthPool::with_slots(config.http_requests_max),
     };
-    Ok((state.clone(), tokio::spawn(listener::serve(socket, tls.map(Arc::new), build_router(state)))))
+    let serving = listener::serve(socket, tls.map(Arc::new), build_router(state.clone()));
+    Ok((state, tokio::spawn(supervisor::run_critical("HTTP listener", serving))))
 }
 
 fn build_router(state: HttpState) -> Router {

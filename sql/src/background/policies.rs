@@ -1,6 +1,8 @@
 //! Runs the retention and refresh policies of hypertables, on the leader of each table's vgroup.
+//!
+//! Policies that use the same table run in the order in which they became due. The others run concurrently.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +10,10 @@ use model::schema::definition::Policy;
 use model::{Result, Suid};
 use parking_lot::Mutex;
 use sql_context::plain_table::PlainTable;
+use supervisor::TaskSet;
 use tokio::time::Instant;
 
+use crate::commands::objects::dependents::may_contain_name;
 use crate::commands::streams::now_ms;
 use crate::commands::streams::source::open_owner_session;
 use crate::commands::timescale::jobs;
@@ -17,12 +21,24 @@ use crate::statement::Engine;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The most jobs of each kind that run at a time on one dnode.
+const RUNNING_JOBS_MAX: usize = 2;
 
 /// A refresh runs first, while its rows still exist.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum JobKind {
     Refresh,
     Retention,
+}
+
+type JobId = (JobKind, Suid);
+
+/// A job that is due or running.
+struct QueuedJob {
+    id: JobId,
+    /// The tables that it may read or write.
+    tables: BTreeSet<Suid>,
+    has_started: bool,
 }
 
 struct LastRun {
@@ -33,7 +49,7 @@ struct LastRun {
 
 /// The state of the policies that this dnode runs.
 #[derive(Default)]
-pub(super) struct PolicyScheduler(Mutex<BTreeMap<(JobKind, Suid), LastRun>>);
+pub(super) struct PolicyScheduler(Mutex<BTreeMap<JobId, LastRun>>);
 
 impl PolicyScheduler {
     /// Returns an alert for each policy whose last run failed.
@@ -41,34 +57,72 @@ impl PolicyScheduler {
         self.0.lock().values().filter_map(|run| run.problem.clone()).collect()
     }
 
-    pub(super) async fn run(&self, engine: &Arc<Engine>) {
+    pub(super) async fn run(self: &Arc<Self>, engine: &Arc<Engine>) {
+        let mut tasks = TaskSet::new("policy");
+        let mut queue: Vec<QueuedJob> = Vec::new();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tasks.wait_for_any(POLL_INTERVAL).await;
             let jobs = list_own_jobs(engine);
-            self.0.lock().retain(|job, last| jobs.get(job).is_some_and(|(_, policy)| *policy == last.policy));
-            for (job, (table, policy)) in jobs {
-                let pause = |last: &LastRun| {
-                    if last.problem.is_some() { RETRY_DELAY } else { Duration::from_millis(policy.schedule_ms) }
-                };
-                if self.0.lock().get(&job).is_some_and(|last| last.ended_at.elapsed() < pause(last)) {
-                    continue;
-                }
-                // An error can quote values, so the alert leaves it out.
-                let problem = Box::pin(run_job(engine, job.0, &table, &policy)).await.err().map(|error| {
-                    format!(
-                        "a policy of {}.{} fails with SQLSTATE {}",
-                        table.database.name,
-                        table.relation.name,
-                        error.state().code()
-                    )
-                });
-                self.0.lock().insert(job, LastRun { policy, ended_at: Instant::now(), problem });
+            self.0.lock().retain(|id, last| jobs.get(id).is_some_and(|(_, policy)| *policy == last.policy));
+            queue.retain(|job| if job.has_started { tasks.is_running(&job.id) } else { jobs.contains_key(&job.id) });
+            let queued: BTreeSet<JobId> = queue.iter().map(|job| job.id).collect();
+            for (&id, (table, _)) in jobs.iter().filter(|(id, _)| !queued.contains(id) && self.is_due(id)) {
+                queue.push(QueuedJob { id, tables: list_used_tables(id.0, table), has_started: false });
+            }
+            for id in admit_jobs(&mut queue) {
+                let (table, policy) = jobs[&id].clone();
+                tasks.start(id, || Arc::clone(self).run_and_record(Arc::clone(engine), id, table, policy));
             }
         }
     }
+
+    fn is_due(&self, id: &JobId) -> bool {
+        self.0.lock().get(id).is_none_or(|last| {
+            let schedule = Duration::from_millis(last.policy.schedule_ms).max(POLL_INTERVAL);
+            last.ended_at.elapsed() >= if last.problem.is_some() { RETRY_DELAY } else { schedule }
+        })
+    }
+
+    async fn run_and_record(self: Arc<Self>, engine: Arc<Engine>, id: JobId, table: PlainTable, policy: Policy) {
+        // An error can quote values, so the alert leaves it out.
+        let problem = Box::pin(run_job(&engine, id.0, &table, &policy)).await.err().map(|error| {
+            let PlainTable { database, relation } = &table;
+            format!("a policy of {}.{} fails with SQLSTATE {}", database.name, relation.name, error.state().code())
+        });
+        self.0.lock().insert(id, LastRun { policy, ended_at: Instant::now(), problem });
+    }
 }
 
-fn list_own_jobs(engine: &Engine) -> BTreeMap<(JobKind, Suid), (PlainTable, Policy)> {
+/// Marks and returns the jobs that may start now, because no earlier job uses their tables.
+fn admit_jobs(queue: &mut [QueuedJob]) -> Vec<JobId> {
+    let mut running: Vec<JobKind> = queue.iter().filter(|job| job.has_started).map(|job| job.id.0).collect();
+    let mut used_tables = BTreeSet::new();
+    let mut admitted = Vec::new();
+    for job in queue {
+        let has_room = running.iter().filter(|kind| **kind == job.id.0).count() < RUNNING_JOBS_MAX;
+        if !job.has_started && has_room && job.tables.is_disjoint(&used_tables) {
+            job.has_started = true;
+            running.push(job.id.0);
+            admitted.push(job.id);
+        }
+        used_tables.extend(&job.tables);
+    }
+    admitted
+}
+
+/// Returns the table of a job, and all hypertables that a refresh may read. Through a view, it may read any.
+fn list_used_tables(kind: JobKind, table: &PlainTable) -> BTreeSet<Suid> {
+    let mut used = BTreeSet::from([table.relation.suid]);
+    if let (JobKind::Refresh, Some(query)) = (kind, table.relation.as_view()) {
+        let reads_view = table.database.views.values().any(|view| may_contain_name(&query, &view.name));
+        let hypertables = table.database.tables().filter(|source| source.hypertable().is_some());
+        let sources = hypertables.filter(|source| reads_view || may_contain_name(&query, &source.name));
+        used.extend(sources.map(|source| source.suid));
+    }
+    used
+}
+
+fn list_own_jobs(engine: &Engine) -> BTreeMap<JobId, (PlainTable, Policy)> {
     let (catalog, mut jobs) = (engine.plane.catalog(), BTreeMap::new());
     if catalog.is_standby() {
         return jobs;
@@ -112,4 +166,31 @@ async fn run_job(engine: &Arc<Engine>, kind: JobKind, table: &PlainTable, policy
     };
     context.release_transaction_locks();
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::JobKind::{Refresh, Retention};
+    use super::*;
+
+    #[test]
+    fn retention_waits_only_for_refreshes_of_its_table() {
+        let jobs = [
+            (Refresh, 11, 1),
+            (Refresh, 12, 2),
+            (Refresh, 13, 3),
+            (Retention, 1, 1),
+            (Retention, 3, 3),
+            (Retention, 4, 4),
+        ];
+        let mut queue = Vec::from(jobs.map(|(kind, table, source)| QueuedJob {
+            id: (kind, Suid(table)),
+            tables: [Suid(table), Suid(source)].into(),
+            has_started: false,
+        }));
+        assert_eq!(admit_jobs(&mut queue), [(Refresh, Suid(11)), (Refresh, Suid(12)), (Retention, Suid(4))]);
+        assert_eq!(admit_jobs(&mut queue), []);
+        queue.remove(0);
+        assert_eq!(admit_jobs(&mut queue), [(Refresh, Suid(13)), (Retention, Suid(1))]);
+    }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use model::stream::{Stream, StreamDefinition, Topic};
 use model::watch::WatchAction;
 use model::{Catalog, DataPlane, Result, Suid};
+use supervisor::{TaskSet, keep_running};
 use tokio::sync::Semaphore;
-use tokio::task::{AbortHandle, JoinSet};
 
 use super::runner::{Runner, RunnerPool};
 use crate::commands::streams::{bad_rows, now_ms};
@@ -41,10 +41,10 @@ pub struct StreamHealth {
 }
 
 /// Runs this dnode's streams until the future is dropped. `report` receives their health periodically.
-pub async fn run_streams(engine: Arc<Engine>, report: impl Fn(StreamHealth)) {
+pub async fn run_streams(engine: Arc<Engine>, report: impl Fn(StreamHealth) + Sync) {
     let pool = Arc::new(RunnerPool { engine, rounds: Semaphore::new(ROUNDS_MAX), results: 0.into() });
-    let policies = super::policies::PolicyScheduler::default();
-    let monitor = async {
+    let policies = Arc::new(super::policies::PolicyScheduler::default());
+    let monitor = || async {
         loop {
             let mut health = check_health(&pool).await;
             health.problems.extend(policies.list_problems());
@@ -53,10 +53,10 @@ pub async fn run_streams(engine: Arc<Engine>, report: impl Fn(StreamHealth)) {
         }
     };
     futures::future::join4(
-        supervise_runners(&pool),
-        monitor,
-        policies.run(&pool.engine),
-        clear_corrected_topics(&pool.engine),
+        keep_running("stream scheduler", || supervise_runners(&pool)),
+        keep_running("stream health", monitor),
+        keep_running("policy scheduler", || policies.run(&pool.engine)),
+        keep_running("topic checks", || clear_corrected_topics(&pool.engine)),
     )
     .await;
 }
@@ -67,8 +67,9 @@ fn is_responsible(plane: &dyn DataPlane, catalog: &Catalog, stream: &Stream) -> 
 
 async fn supervise_runners(pool: &Arc<RunnerPool>) {
     let plane = &pool.engine.plane;
-    let (mut tasks, mut streams, mut catalog_index) = (JoinSet::new(), Vec::new(), None);
-    let mut running: BTreeMap<Suid, (Arc<StreamDefinition>, AbortHandle)> = BTreeMap::new();
+    let mut runners = TaskSet::new("stream");
+    let (mut streams, mut catalog_index) = (Vec::new(), None);
+    let mut definitions: BTreeMap<Suid, Arc<StreamDefinition>> = BTreeMap::new();
     loop {
         let catalog = plane.catalog();
         if catalog_index.replace(catalog.index) != Some(catalog.index) {
@@ -77,19 +78,14 @@ async fn supervise_runners(pool: &Arc<RunnerPool>) {
                 !stream.definition.is_paused && !stream.definition.is_passive() && stream.check_source(&catalog).is_ok()
             });
         }
-        while tasks.try_join_next().is_some() {}
-        let mut obsolete = std::mem::take(&mut running);
-        for stream in streams.iter().filter(|stream| is_responsible(&**plane, &catalog, stream)) {
-            let suid = stream.target.suid;
-            let is_current = obsolete
-                .get(&suid)
-                .is_some_and(|(definition, task)| *definition == stream.definition && !task.is_finished());
-            let start =
-                || (Arc::clone(&stream.definition), tasks.spawn(Runner::new(Arc::clone(pool), stream.clone()).run()));
-            running.insert(suid, is_current.then(|| obsolete.remove(&suid)).flatten().unwrap_or_else(start));
+        let wanted: Vec<_> = streams.iter().filter(|stream| is_responsible(&**plane, &catalog, stream)).collect();
+        let previous = definitions;
+        definitions = wanted.iter().map(|stream| (stream.target.suid, Arc::clone(&stream.definition))).collect();
+        runners.cancel_unless(|suid| definitions.get(suid) == previous.get(suid));
+        for stream in wanted {
+            runners.start(stream.target.suid, || Runner::new(Arc::clone(pool), stream.clone()).run());
         }
-        obsolete.values().for_each(|(_, task)| task.abort());
-        tokio::time::sleep(RECONCILE_INTERVAL).await;
+        runners.wait_for_any(RECONCILE_INTERVAL).await;
     }
 }
 

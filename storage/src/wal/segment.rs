@@ -123,6 +123,8 @@ impl SegmentPool {
         }
         let pool = Arc::clone(self);
         let prepare = move || {
+            let _critical = supervisor::CriticalSection::enter("WAL segments");
+
             if let Err(halt) = pool.create(pool.segment_bytes).and_then(|file| pool.recycle(file)) {
                 tracing::warn!(%halt, "could not create a spare write-ahead log segment: will retry when needed");
             }

@@ -582,6 +582,7 @@ impl SharedWriter {
         let Some(mut writer) = self.writer.try_lock() else { return false };
         let (shared, now_ms) = (Arc::clone(&writer.shared), self.now_ms());
         let Some(op) = shared.take_single(|op| writer.can_write_inline(op, now_ms)) else { return false };
+        let _critical = supervisor::CriticalSection::enter("WAL writer");
         let outcome = writer.encode(op, now_ms).and_then(|()| writer.flush());
         writer.end_round(outcome);
         if let end_ms = self.now_ms()
@@ -600,6 +601,7 @@ pub(crate) fn run(writer: Writer) {
     state.writer.get_or_init(|| Arc::downgrade(&shared));
     loop {
         let mut writer = shared.writer.lock();
+        let _critical = supervisor::CriticalSection::enter("WAL writer");
         let due = writer.step(shared.now_ms());
         if writer.is_stopped() {
             return;

@@ -43,7 +43,7 @@ impl WireNetwork {
             }
         };
         if first && let Some(own) = self.weak_self.upgrade() {
-            tokio::spawn(own.send_heartbeat_batch(endpoint.to_owned()));
+            tokio::spawn(supervisor::run_critical("heartbeats", own.send_heartbeat_batch(endpoint.to_owned())));
         }
         answered.await.unwrap_or_else(|_| Err(unreachable_error(endpoint, "this dnode is shutting down", false)))
     }

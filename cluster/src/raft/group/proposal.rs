@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{Group, PendingProposal, ProposeError};
 use crate::raft::types::{ApplyResult, Command};
-use crate::world::spawn_task;
+use crate::world::spawn_critical;
 
 impl Group {
     /// Proposes a log entry. The proposals of one caller keep their order. An error means that nothing was proposed.
@@ -38,7 +38,7 @@ impl Group {
         let leader = LeaderId { term, node_id: self.replica };
         let request = self.raft.write(Command(command)).responder(responder).with_leader(leader);
         let answer = PendingProposal(answer);
-        spawn_task(async move {
+        spawn_critical("proposal", async move {
             let answer = answer.0.await;
             drop(guard);
             if let Ok(answer) = answer {

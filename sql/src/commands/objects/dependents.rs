@@ -248,7 +248,7 @@ impl DatabaseDrop {
 }
 
 /// Returns false if the text of a view lacks a stored name, which is much faster to tell than parsing it.
-pub(super) fn may_contain_name(view: &View, name: &str) -> bool {
+pub(crate) fn may_contain_name(view: &View, name: &str) -> bool {
     let text = view.query.to_ascii_lowercase();
     // Quoting changes a name only at a quote.
     split_name(name).1.to_ascii_lowercase().split(['"', '`', '\'']).all(|part| text.contains(part))

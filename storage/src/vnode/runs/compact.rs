@@ -153,6 +153,7 @@ impl Vnode {
     /// Runs the compactions that `task` calls for until none is left, and returns their number. It releases its locks
     /// after each one, so that other compactions get a turn.
     fn compact_until_done(&self, task: CompactionReason<'_>, background: bool) -> Result<usize, Halt> {
+        let _critical = supervisor::CriticalSection::enter("compaction");
         let _span = tracing::warn_span!("compaction", vnode = %self.dir.display()).entered();
         let scheduler = self.env.scheduler();
         let compaction = match task {

@@ -54,6 +54,7 @@ impl Vnode {
     pub(crate) fn flush_memtable(&self) -> Result<Option<Position>, Halt> {
         let _span = tracing::warn_span!("flush", vnode = %self.dir.display()).entered();
         let mut stalled = self.flushing.lock();
+        let _critical = supervisor::CriticalSection::enter("flush");
         // Check only after taking the lock. After a failed flush, its rows exist only in the log, and another flush
         // would move the watermark past them and lose them.
         self.check_running()?;

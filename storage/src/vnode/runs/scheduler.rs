@@ -68,7 +68,11 @@ impl Scheduler {
         let mut threads = Vec::new();
         let mut spawn = |name: String, run: fn(&SchedulerState)| {
             let shared = Arc::clone(&shared);
-            match std::thread::Builder::new().name(name).spawn(move || run(&shared)) {
+            let work = move || {
+                let _critical = supervisor::CriticalSection::enter("storage worker");
+                run(&shared);
+            };
+            match std::thread::Builder::new().name(name).spawn(work) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => tracing::error!(%error, "could not start flush or compaction thread: running without it"),
             }
