@@ -98,6 +98,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
             "stack",
             "visit",
             "build",
+            "function_class",
             "side_effects",
             "functions",
             "pgtype",

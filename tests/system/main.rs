@@ -23,6 +23,7 @@ mod import_options;
 mod lasting_plans;
 mod logins;
 mod manual;
+mod mutable_functions;
 mod panics;
 mod prepared_inserts;
 mod process;

@@ -2,17 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Expr, Function, Query, SelectItem, SetExpr, Value};
+use sqlparser::ast::{Expr, Query, SelectItem, SetExpr, Value};
 
 use crate::build::arguments;
+use crate::function_class::{FunctionClass, find_call};
 use crate::visit::{Visit, Visitor, visit_expressions};
-
-/// Functions that change something outside their session.
-const WRITING_FUNCTIONS: [&str; 5] = ["nextval", "pg_cancel_backend", "pg_notify", "pg_terminate_backend", "setval"];
-const SET_CONFIG: &str = "set_config";
-/// Functions that take an advisory lock for the session.
-const SESSION_LOCKS: [&str; 4] =
-    ["pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared"];
 
 /// The side effects of a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,9 +53,10 @@ pub fn side_effects(query: &Query) -> SideEffects {
     let mut effects = SideEffects { writes: query.visit(&mut WriteFinder).is_break(), ..SideEffects::default() };
     let _ = visit_expressions(query, |expr| {
         if let Expr::Function(function) = expr {
-            effects.writes |= WRITING_FUNCTIONS.iter().any(|name| is_named(function, name));
-            effects.locks_session |= SESSION_LOCKS.iter().any(|name| is_named(function, name));
-            if is_named(function, SET_CONFIG) {
+            let class = FunctionClass::of_call(function);
+            effects.writes |= class.writes();
+            effects.locks_session |= class == FunctionClass::SessionLock;
+            if class == FunctionClass::SetConfig {
                 let given = arguments(function).unwrap_or_default();
                 let [name, is_local] =
                     [0, 2].map(|at| given.get(at).map_or(Argument::Computed, |expr| classify_argument(expr)));
@@ -93,15 +88,7 @@ impl Visitor for WriteFinder {
 /// Returns whether `expr` calls any function with a side effect.
 #[must_use]
 pub fn has_side_effects(expr: &Expr) -> bool {
-    let found = visit_expressions(expr, |expr| match expr {
-        Expr::Function(function)
-            if WRITING_FUNCTIONS.iter().chain([&SET_CONFIG]).any(|name| is_named(function, name)) =>
-        {
-            ControlFlow::Break(())
-        }
-        _ => ControlFlow::Continue(()),
-    });
-    found.is_break()
+    find_call(expr, |_, class| class.writes() || class.is_called_for_effect()).is_some()
 }
 
 /// Returns the expression of a select list item, or `None` for a wildcard, after which column positions are unknown.
@@ -110,11 +97,6 @@ fn item_expr(item: &SelectItem) -> Option<&Expr> {
         SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
         _ => None,
     }
-}
-
-fn is_named(function: &Function, name: &str) -> bool {
-    let own = function.name.0.last().and_then(|part| part.as_ident());
-    own.is_some_and(|own| own.value.eq_ignore_ascii_case(name))
 }
 
 fn classify_argument(expr: &Expr) -> Argument {

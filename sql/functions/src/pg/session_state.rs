@@ -5,25 +5,12 @@ use std::sync::LazyLock;
 
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::logical_expr::{ScalarUDF, Volatility};
+use syntax::function_class::FunctionClass;
 use syntax::pgtype::PgType;
 
 use super::system::{
     acl, advisory, info, notify, objects, privileges, sequences, sleep, statistics_reset, system_values,
 };
-
-/// The functions outside [`system_functions`] that read the clock or the catalog.
-const OTHER_READERS: [&str; 10] = [
-    "now",
-    "today",
-    "age",
-    "current_date",
-    "current_time",
-    "localtimestamp",
-    "statement_timestamp",
-    "__timestamp_ns",
-    "__timestamp",
-    "pg_names",
-];
 
 /// Returns the functions that inspect or change the session and the catalog.
 pub(super) fn system_functions() -> Vec<ScalarUDF> {
@@ -43,7 +30,7 @@ pub(super) fn system_functions() -> Vec<ScalarUDF> {
 }
 
 /// Returns whether the function of this name is one of [`system_functions`].
-pub(crate) fn is_system_function(name: &str) -> bool {
+pub fn is_system_function(name: &str) -> bool {
     static SYSTEM: LazyLock<HashSet<String>> =
         LazyLock::new(|| system_functions().iter().map(|own| own.name().to_owned()).collect());
     SYSTEM.contains(name)
@@ -63,7 +50,7 @@ pub fn reads_session(function: &ScalarUDF, args: &[FieldRef], result: &FieldRef)
     let may_print = name != "to_char" && (result.data_type().is_string() || result.data_type().is_nested());
     function.signature().volatility != Volatility::Immutable
         && (is_system_function(name)
-            || OTHER_READERS.contains(&name)
+            || FunctionClass::of_name(name) != FunctionClass::Immutable
             || may_print && !args.iter().all(|arg| has_one_format(arg.data_type()))
             || args.iter().chain([result]).any(|field| names_objects(field)))
 }

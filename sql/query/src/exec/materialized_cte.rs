@@ -25,6 +25,7 @@ use datafusion::physical_plan::{
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::scan::cell_bytes;
+use syntax::function_class::FunctionClass;
 use tokio::sync::OnceCell;
 
 use crate::exec::boilerplate::plan_methods;
@@ -85,8 +86,10 @@ fn as_marked_cte(node: &LogicalPlan) -> Option<&SubqueryAlias> {
 
 /// Returns whether the select list of a subquery has a call that must happen even if nothing reads its result.
 fn has_side_effects(plan: &LogicalPlan) -> bool {
-    let is_such_call =
-        |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_called_for_effect(call.name())));
+    let is_such_call = |expr: &Expr| match expr {
+        Expr::ScalarFunction(call) => Ok(FunctionClass::of_name(call.name()).is_called_for_effect()),
+        _ => Ok(false),
+    };
     match plan {
         LogicalPlan::Projection(list) if list.expr.iter().any(|expr| expr.exists(is_such_call).unwrap_or(false)) => {
             true
@@ -94,11 +97,6 @@ fn has_side_effects(plan: &LogicalPlan) -> bool {
         LogicalPlan::SubqueryAlias(_) => false,
         _ => plan.inputs().into_iter().any(has_side_effects),
     }
-}
-
-/// Returns whether programs call the function with this name for its effect rather than its result.
-pub(crate) fn is_called_for_effect(name: &str) -> bool {
-    name.contains("_advisory_") || matches!(name, "setval" | "pg_notify")
 }
 
 /// Rows that are computed once, on first use, together with their memory reservation.

@@ -37,9 +37,10 @@ use model::{DataPlane, Result, error, fail};
 use sqlparser::ast::{
     Cte, Expr, Ident, LimitClause, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef,
 };
+use syntax::function_class::has_volatile_call;
 
 use crate::exec::fill::FillSpec;
-use crate::exec::materialized_cte::{MATERIALIZE_MARKER, is_called_for_effect};
+use crate::exec::materialized_cte::MATERIALIZE_MARKER;
 use crate::tables::PlanContext;
 use crate::tables::names::{ResolvedNames, SESSION_SCOPE};
 use crate::tables::table::RelationTable;
@@ -317,7 +318,7 @@ impl<'a> Lowering<'a> {
 
     fn lower_cte(&mut self, cte: &mut Cte, recursive: bool, env: &Env) -> Result<CteBinding> {
         let (mut inner, name) = (env.clone(), fold_ident(&cte.alias.name));
-        let once = is_volatile(&cte.query);
+        let once = has_volatile_call(&*cte.query);
         let mut called = name.clone();
         // A name with `#` could be the unique name of a table.
         if once || name.contains(['#', '.']) || env.ctes.iter().any(|known| known.name == name) {
@@ -378,22 +379,6 @@ fn reads_table(query: &Query, name: &str) -> bool {
 
 fn is_recursive(query: &Query) -> bool {
     matches!(query.body.as_ref(), SetExpr::SetOperation { op: SetOperator::Union, .. })
-}
-
-/// Returns whether a query may return different rows when it runs again.
-fn is_volatile(query: &Query) -> bool {
-    const NAMES: [&str; 9] =
-        ["nextval", "random", "rand", "sample", "uuid", "gen_random_uuid", "clock_timestamp", "timeofday", "pg_sleep"];
-    let volatile = visit_expressions(query, |expr: &Expr| match expr {
-        Expr::Function(call)
-            if expressions::function_name(call)
-                .is_some_and(|name| NAMES.contains(&name.as_str()) || is_called_for_effect(&name)) =>
-        {
-            ControlFlow::Break(())
-        }
-        _ => ControlFlow::Continue(()),
-    });
-    volatile.is_break()
 }
 
 /// Rejects ORDER BY, OFFSET, LIMIT and row locks on a recursive query with 0A000. They would apply to all its rows,

@@ -8,8 +8,9 @@ use model::schema::namespace::SearchPath;
 use model::{Result, error, fail};
 use sql_context::catalogs::pg::user_objects::resolve_mention;
 use sql_functions::pg::casts::enums;
-use sqlparser::ast::{self, ArrayElemTypeDef, DataType, Expr, Query};
+use sqlparser::ast::{self, ArrayElemTypeDef, DataType, Expr};
 use syntax::build;
+use syntax::function_class::{FunctionClass, has_volatile_call};
 use syntax::parser::{list_arguments, parse_expression};
 use syntax::statement::definitions::DefinitionKind;
 use syntax::visit::{VisitMut, visit_expressions, visit_expressions_mut};
@@ -23,12 +24,12 @@ const CALL_NODES_MAX: usize = 2000;
 /// The same for all calls of a query.
 const QUERY_NODES_MAX: usize = 200_000;
 
-/// Parts of the names of the functions that differ from call to call.
-const VOLATILE_NAMES: [&str; 8] =
-    ["rand", "uuid_generate", "nextval", "setval", "clock_timestamp", "advisory", "pg_notify", "pg_sleep"];
-
-/// Expands the functions and enums of `database` in a query.
-pub(super) fn expand(query: &mut Query, database: &Database, path: &SearchPath) -> Result<()> {
+/// Expands the functions and enums of `database` in a query or expression.
+///
+/// # Errors
+///
+/// If a call fits no function, or cannot be expanded.
+pub fn expand(query: &mut impl VisitMut, database: &Database, path: &SearchPath) -> Result<()> {
     let mut expander = Expander { database, path, depth: 0, nodes: 0 };
     query.visit(&mut expander).break_value().map_or_else(|| expander.expand_tree(query), Err)
 }
@@ -39,10 +40,10 @@ fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Resul
         .map_or(Ok(()), Err)
 }
 
-fn count_nodes(tree: &Expr, matches: impl Fn(&Expr) -> bool) -> usize {
+fn count_nodes(tree: &Expr) -> usize {
     let mut count = 0;
-    let _ = visit_expressions(tree, |expr| {
-        count += usize::from(matches(expr));
+    let _ = visit_expressions(tree, |_| {
+        count += 1;
         ControlFlow::<()>::Continue(())
     });
     count
@@ -110,18 +111,23 @@ impl Expander<'_> {
         let given = given.ok_or_else(|| error!(WrongObjectType, "{name} is not an aggregate or window function"))?;
         let mut matches =
             records.iter().filter_map(|record| Some((record.function()?, bind_arguments(record.function()?, &given)?)));
-        let mut body = match (matches.next(), matches.next()) {
-            (Some((function, arguments)), None) => inline_function(name, function, &arguments)?,
+        let (function, mut arguments) = match (matches.next(), matches.next()) {
+            (Some(found), None) => found,
             (None, _) => {
                 fail!(UndefinedFunction, "function {name} does not exist with these {} arguments", given.len())
             }
             _ => fail!(AmbiguousFunction, "function {name} is not unique with these {} arguments", given.len()),
         };
-        self.nodes += count_nodes(&body, |_| true);
         if self.depth == DEPTH_MAX || self.nodes > QUERY_NODES_MAX {
             fail!(StatementTooComplex, "function {name} is recursive, or the query calls too many functions");
         }
         self.depth += 1;
+        if given.len() < arguments.len() {
+            // A default may call a function that turns out to be volatile.
+            arguments.iter_mut().try_for_each(|argument| self.expand_tree(argument))?;
+        }
+        let mut body = inline_function(name, function, &arguments)?;
+        self.nodes += count_nodes(&body);
         self.expand_tree(&mut body)?;
         self.depth -= 1;
         Ok(Some(body))
@@ -161,6 +167,18 @@ fn bind_arguments(function: &SqlFunction, given: &[(Option<String>, Expr)]) -> O
         .collect()
 }
 
+/// Returns whether `expr` is a call such as `uuid()`, which is never NULL.
+fn is_random_value(expr: &Expr) -> bool {
+    match expr {
+        Expr::Nested(inner) | Expr::Cast { expr: inner, .. } => is_random_value(inner),
+        Expr::Function(call) => {
+            FunctionClass::of_call(call) == FunctionClass::Unrepeatable
+                && build::arguments(call).is_some_and(|arguments| arguments.is_empty())
+        }
+        _ => false,
+    }
+}
+
 /// Returns the expression that a call stands for, given one argument for each parameter.
 ///
 /// # Errors
@@ -168,14 +186,14 @@ fn bind_arguments(function: &SqlFunction, given: &[(Option<String>, Expr)]) -> O
 /// If the result is too large, or would evaluate a volatile argument twice.
 pub fn inline_function(name: &str, function: &SqlFunction, arguments: &[Expr]) -> Result<Expr> {
     let mut text = format!("CAST(({}) AS {})", function.body, function.returns);
-    if function.is_strict && !arguments.is_empty() {
-        let conditions: Vec<_> = (1..=arguments.len()).map(|number| format!("${number} IS NOT NULL")).collect();
+    let nullable = (1..).zip(arguments).filter(|(_, argument)| !is_random_value(argument));
+    let conditions: Vec<_> = nullable.map(|(number, _)| format!("${number} IS NOT NULL")).collect();
+    if function.is_strict && !conditions.is_empty() {
         text = format!("CASE WHEN {} THEN {text} END", conditions.join(" AND "));
     }
     let find_named = |given: &ast::Ident| {
         function.parameters.iter().position(|parameter| parameter.name == build::fold_ident(given))
     };
-    let is_volatile = |expr: &Expr| matches!(expr, Expr::Function(call) if VOLATILE_NAMES.iter().any(|part| call.name.to_string().to_lowercase().contains(part)));
     let (mut body, mut is_used, mut nodes) = (parse_expression(&text)?, vec![false; arguments.len()], 0);
     try_visit(&mut body, |expr| {
         let at = match &*expr {
@@ -196,11 +214,11 @@ pub fn inline_function(name: &str, function: &SqlFunction, arguments: &[Expr]) -
             _ => None,
         };
         let Some(at) = at else { return Ok(()) };
-        if std::mem::replace(&mut is_used[at], true) && count_nodes(&arguments[at], is_volatile) > 0 {
+        if std::mem::replace(&mut is_used[at], true) && has_volatile_call(&arguments[at]) {
             return Err(error!(FeatureNotSupported, "function {name} would evaluate a volatile argument twice")
                 .with_hint("Compute the argument in a subquery in FROM."));
         }
-        nodes += count_nodes(&arguments[at], |_| true);
+        nodes += count_nodes(&arguments[at]);
         if nodes > CALL_NODES_MAX {
             fail!(StatementTooComplex, "the arguments of function {name} are too large: compute them in a subquery");
         }

@@ -579,7 +579,9 @@ fn parameter_field(n: usize, pg: PgType) -> FieldRef {
     Arc::new(field.with_metadata([oid].into()))
 }
 
-fn register_functions(state: &mut datafusion::execution::context::SessionState) -> datafusion::common::Result<()> {
+pub(crate) fn register_functions(
+    state: &mut datafusion::execution::context::SessionState,
+) -> datafusion::common::Result<()> {
     use datafusion::execution::FunctionRegistry;
     for function in sql_functions::window::all()
         .into_iter()

@@ -2,5 +2,6 @@
 
 mod clients;
 mod fixture;
+mod function_classes;
 mod functions;
 mod show;

@@ -12,7 +12,7 @@ use model::schema::property::Property;
 use model::{Error, Result, SqlState, error, fail, feature_level};
 use sql_context::catalogs::names::{format_type, parse_ident, quote_ident, type_by_sql_name};
 use sql_context::catalogs::pg::user_objects::{EXTENSIONS, list_mentioned, list_required, resolve_mention};
-use sql_query::lower::user_objects::inline_function;
+use sql_query::lower::user_objects::{self, inline_function};
 use sqlparser::ast;
 use syntax::build;
 use syntax::parser::{mentions, parse_expression};
@@ -245,6 +245,15 @@ async fn check_body(context: &StatementContext, name: &str, function: &SqlFuncti
     let projection = vec![build::aliased_item(build::number(1), "checked")];
     let select = ast::Select { projection, selection: Some(build::not_null(call)), ..build::empty_select() };
     context.plan(&build::query(select), &[]).await.map(drop)
+}
+
+/// Replaces the calls of users' functions in `tree` with their bodies, as the planner would.
+pub(crate) fn expand_functions<T: syntax::visit::VisitMut>(context: &StatementContext, mut tree: T) -> Result<T> {
+    let planning = context.plan_context();
+    if let Some(database) = planning.catalog.database(&planning.database) {
+        user_objects::expand(&mut tree, database, &planning.search_path)?;
+    }
+    Ok(tree)
 }
 
 fn check_labels(labels: &[String]) -> Result<()> {

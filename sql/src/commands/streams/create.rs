@@ -78,7 +78,7 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         .await
 }
 
-async fn bind_source(context: &StatementContext, create: &CreateStream) -> Result<BoundSource> {
+async fn bind_source(context: &mut StatementContext, create: &CreateStream) -> Result<BoundSource> {
     let mut source = BoundSource::bind(context, &create.query).await?;
     let key_names = [source.table.columns[0].name.as_str(), "_rowts", "_c0"];
     if create.bounded_column.as_deref().is_some_and(|name| !key_names.contains(&name)) {

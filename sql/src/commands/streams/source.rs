@@ -12,8 +12,10 @@ use model::schema::{Relation, Table};
 use model::stream::SourceQuery;
 use model::{Error, Result, error};
 use sqlparser::ast::{self, Expr, SelectItem, SetExpr, TableFactor};
+use syntax::function_class::{FunctionClass, find_call};
 
 use super::{view_rows, zone_rules};
+use crate::commands::objects::definitions::expand_functions;
 use crate::statement::resolve::{self, TableOrView};
 use crate::statement::{Engine, Login, StatementContext};
 use sql_context::access::Need;
@@ -42,21 +44,6 @@ const STORED_SETTINGS: [&str; 8] = [
 /// Functions that read neighboring windows or the bounds of WHERE, or return several rows.
 const NONLOCAL_FUNCTIONS: [&str; 8] =
     ["twa", "rate", "increase", "elapsed", "histogram", "time_bucket_gapfill", "unnest", "generate_series"];
-/// Functions whose value changes between statements. Volatile ones and `now()` are found in the plan.
-const UNSTABLE_FUNCTIONS: [&str; 12] = [
-    "today",
-    "current_date",
-    "current_time",
-    "localtime",
-    "localtimestamp",
-    "statement_timestamp",
-    "current_setting",
-    "set_config",
-    "pg_backend_pid",
-    "pg_cancel_backend",
-    "pg_terminate_backend",
-    "txid_current",
-];
 
 pub(super) fn refuse(what: &str) -> Error {
     error!(FeatureNotSupported, "a stream, materialized view or topic cannot use {what}")
@@ -73,14 +60,14 @@ pub(super) struct BoundSource {
 
 impl BoundSource {
     /// Checks the query of a CREATE statement with the session's rights and settings.
-    pub(super) async fn bind(context: &StatementContext, text: &QueryText) -> Result<Self> {
+    pub(super) async fn bind(context: &mut StatementContext, text: &QueryText) -> Result<Self> {
         Self::bind_text(context, &text.text).await.map_err(|error| match context.text.contains(&text.text) {
             true => syntax::message::shift_position(error, text.position - 1),
             false => error.at(text.position),
         })
     }
 
-    async fn bind_text(context: &StatementContext, text: &str) -> Result<Self> {
+    async fn bind_text(context: &mut StatementContext, text: &str) -> Result<Self> {
         let select = parse_select(text)?;
         let found = resolve::table(
             context.plane(),
@@ -117,7 +104,7 @@ impl BoundSource {
         if zone_rules::are_outdated(&query, &catalog) {
             zone_rules::record(&mut query, &catalog, None);
         }
-        let planned = plan(context, select).await?;
+        let planned = plan(context, select.clone()).await?;
         let is_volatile = |node: &LogicalPlan| Ok(node.expressions().iter().any(|expr| expr.is_volatile()));
         if planned.context.embeds_now() || planned.plan.exists(is_volatile).unwrap_or(true) {
             return Err(refuse("now(), random() or another function whose value changes"));
@@ -125,12 +112,31 @@ impl BoundSource {
         if !planned.parameters.is_empty() {
             return Err(refuse("parameters"));
         }
+        check_stable_calls(context, select)?;
         Ok(Self { table: Arc::clone(table), database: found.database, query, planned })
     }
 
     pub(super) fn is_aggregate(&self) -> bool {
         self.planned.plan.exists(|node| Ok(matches!(node, LogicalPlan::Aggregate(_)))).unwrap_or(true)
     }
+}
+
+/// Checks that a new query reads neither the clock nor the session, also within users' functions.
+fn check_stable_calls(context: &mut StatementContext, select: ast::Select) -> Result<()> {
+    // Version 1.0.0 refused only the direct calls of these.
+    let refused = find_call(&select, |name, class| match class {
+        FunctionClass::Clock => name != "transaction_timestamp",
+        _ => matches!(name, "current_setting" | "pg_backend_pid" | "txid_current"),
+    });
+    if let Some(name) = refused {
+        return Err(refuse(&format!("{name}(), whose value changes")));
+    }
+    let expanded = expand_functions(context, build::query(select))?;
+    if let Some(name) = find_call(&expanded, |_, class| matches!(class, FunctionClass::Clock | FunctionClass::Session))
+    {
+        context.warn("01000", &format!("the value of {name}() changes, so results depend on when they are computed"));
+    }
+    Ok(())
 }
 
 /// Plans a query that reads committed rows from leaders, whatever the session's `max_staleness` is.
@@ -185,12 +191,8 @@ fn find_refusal(expr: &Expr) -> Option<String> {
             let name = fold_name_parts(&call.name).pop()?;
             let reads_other_rows = Function::lookup(&name)
                 .is_some_and(|known| known.returns_rows() || known.kind == FunctionKind::Interpolation);
-            if reads_other_rows || NONLOCAL_FUNCTIONS.contains(&name.as_str()) {
-                return Some(format!("{name}(), which reads neighboring rows or returns several"));
-            }
-            let is_age_today = name == "age" && build::arguments(call).is_some_and(|arguments| arguments.len() == 1);
-            (is_age_today || UNSTABLE_FUNCTIONS.contains(&name.as_str()))
-                .then(|| format!("{name}(), whose value changes"))
+            (reads_other_rows || NONLOCAL_FUNCTIONS.contains(&name.as_str()))
+                .then(|| format!("{name}(), which reads neighboring rows or returns several"))
         }
         _ => None,
     }

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 
 use model::schema::RelationKind;
 use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, Join, JoinConstraint, JoinOperator, TableFactor};
+use syntax::function_class::has_volatile_call;
 
 use super::aggregates_in;
 use crate::lower::expressions::called_name;
@@ -102,8 +103,8 @@ fn is_count(call: &Expr) -> bool {
     calls_any(call, &["count", "approx_distinct"])
 }
 
-/// Returns whether `expr` can differ between the rows of one table, because it reads a non-tag column or a random
-/// number. In subqueries of `expr`, only references of the form `table.column` are detected.
+/// Returns whether `expr` can differ between the rows of one table, because it reads a non-tag column or is
+/// volatile. In subqueries of `expr`, only references of the form `table.column` are detected.
 pub(crate) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
     let is_of_row = |expr: &Expr| {
         scope.resolve(expr).is_some_and(|(_, column)| {
@@ -112,10 +113,9 @@ pub(crate) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
     };
     let elsewhere = visit_expressions(expr, |part| match part {
         Expr::CompoundIdentifier(_) if is_of_row(part) => ControlFlow::Break(()),
-        _ if calls_any(part, &["random", "rand"]) => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     });
-    elsewhere.is_break() || columns_in(expr).iter().any(is_of_row)
+    elsewhere.is_break() || has_volatile_call(expr) || columns_in(expr).iter().any(is_of_row)
 }
 
 /// Returns a HAVING condition that drops groups without input rows. TDengine omits them unless the query has an

@@ -7,16 +7,14 @@ use model::schema::Column;
 use model::schema::property::Property;
 use model::{Result, error, fail};
 use sqlparser::ast::Expr;
+use syntax::function_class::{FunctionClass, find_call};
 
 use super::TableEditor;
-use syntax::build::{fold_name_parts, is_placeholder};
+use crate::commands::objects::definitions::expand_functions;
+use syntax::build::is_placeholder;
 use syntax::parser::parse_expression;
 use syntax::parser::table_expression::{referenced_columns, unqualify_columns};
 use syntax::visit::visit_expressions;
-
-/// The functions whose result does not depend on their arguments alone, besides those named `current_…` and `pg_…`.
-const MUTABLE_FUNCTIONS: &str = "clock_timestamp currval gen_random_uuid lastval localtime localtimestamp nextval now \
-    rand random session_user setval statement_timestamp timeofday today transaction_timestamp user uuid";
 
 /// The place of an expression in a table's definition.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,25 +27,28 @@ pub(super) enum ExpressionRole {
 }
 
 /// Rejects the parts of an expression that do not depend on the row alone.
-fn check_syntax(text: &str, place: &str, immutable: bool) -> Result<()> {
-    let is_mutable = |name: String| {
-        name.starts_with("current_")
-            || name.starts_with("pg_")
-            || MUTABLE_FUNCTIONS.split(' ').any(|known| known == name)
-    };
+fn check_syntax(text: &str, place: &str) -> Result<()> {
     let found = visit_expressions(&parse_expression(text)?, |expr| {
         ControlFlow::Break(match expr {
             Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } => {
                 error!(FeatureNotSupported, "cannot use subquery in {place}")
-            }
-            Expr::Function(call) if immutable && fold_name_parts(&call.name).pop().is_some_and(is_mutable) => {
-                error!(InvalidObjectDefinition, "cannot use {} in {place}, because it is not immutable", call.name)
             }
             _ if is_placeholder(expr) => error!(UndefinedParameter, "there is no parameter {expr}"),
             _ => return ControlFlow::Continue(()),
         })
     });
     found.break_value().map_or(Ok(()), Err)
+}
+
+/// Returns whether version 1.0.0 refused a direct call of this function in an index or a generated column.
+fn is_always_refused(name: &str, class: FunctionClass) -> bool {
+    match class {
+        FunctionClass::Immutable | FunctionClass::SetConfig => false,
+        FunctionClass::Session => ["current_", "currval", "lastval", "pg_", "session_user", "user"]
+            .iter()
+            .any(|start| name.starts_with(start)),
+        _ => name != "age",
+    }
 }
 
 /// Returns whether a property names `column`, by its id or in an expression.
@@ -59,7 +60,7 @@ pub(in crate::commands::ddl) fn uses_column(property: &Property, column: &Column
 
 impl TableEditor<'_> {
     /// Checks an expression over the table's columns, and returns the text to store.
-    pub(super) async fn check_expression(&self, text: &str, role: ExpressionRole) -> Result<String> {
+    pub(super) async fn check_expression(&mut self, text: &str, role: ExpressionRole) -> Result<String> {
         let (place, immutable) = match role {
             ExpressionRole::Check => ("check constraint", false),
             ExpressionRole::IndexKey => ("index expression", true),
@@ -67,7 +68,10 @@ impl TableEditor<'_> {
             ExpressionRole::Generated => ("generation expression", true),
             ExpressionRole::Conversion => ("USING", false),
         };
-        check_syntax(text, place, immutable)?;
+        check_syntax(text, place)?;
+        if immutable {
+            self.check_immutable(text, place)?;
+        }
         if referenced_columns(text)?.iter().any(|name| name == "_rowid") {
             fail!(InvalidColumnReference, "cannot use _rowid in {place}");
         }
@@ -81,10 +85,26 @@ impl TableEditor<'_> {
         unqualify_columns(text)
     }
 
+    /// Checks that an expression calls only immutable functions, also within users' functions.
+    fn check_immutable(&mut self, text: &str, place: &str) -> Result<()> {
+        let written = parse_expression(text)?;
+        let expanded = expand_functions(self.context, written.clone())?;
+        let Some(name) = find_call(&expanded, |_, class| class != FunctionClass::Immutable) else { return Ok(()) };
+        let refuse =
+            |name: String| error!(InvalidObjectDefinition, "cannot use {name} in {place}, because it is not immutable");
+        match find_call(&written, is_always_refused) {
+            Some(name) => Err(refuse(name)),
+            None => {
+                self.context.warn("01000", &format!("{place} uses {name}, which is not immutable"));
+                Ok(())
+            }
+        }
+    }
+
     /// Checks that the default of `column` reads no rows and, if it is a constant, fits the column.
     pub(super) fn check_default(&self, column: &Column) -> Result<()> {
         let Some(text) = &column.default else { return Ok(()) };
-        check_syntax(text, "DEFAULT expression", false)?;
+        check_syntax(text, "DEFAULT expression")?;
         if referenced_columns(text)?.iter().any(|name| self.table.column(name).is_some()) {
             fail!(FeatureNotSupported, "cannot use column reference in DEFAULT expression");
         }
