@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
 use model::catalog::Database;
-use model::recovery::ddl_log::{ArchivedDdl, DdlFilter, quote_name};
+use model::quote::quote_name;
+use model::recovery::ddl_log::{ArchivedDdl, DdlFilter};
 use model::recovery::{DdlEdit, TimelinePosition};
 use model::schema::{Column, Relation};
 use model::{Result, SqlState};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, RelationChange};
+use model::quote::quote_name;
 use model::recovery::RecoveryChange;
-use model::recovery::ddl_log::quote_name;
 use model::write::{Change, Tables};
 use model::{Catalog, DatabaseId, TimeRange, feature_level};
 

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use archive::{Archive, BackupCriteria, DatabaseBackup, ListedBackup, Manifest, choose_base_backups, format_time_ms};
+use model::quote::{quote_literal, quote_name};
 use model::recovery::backup::RestoreCommand;
-use model::recovery::ddl_log::quote_name;
 use model::{Result, error};
 
 use super::ObjectStores;
@@ -180,10 +180,10 @@ pub(crate) fn skipped_database_notices(found: &[ListedBackup], restored: &[BaseB
             false => "it belongs to another cluster or was dropped",
         };
         format!(
-            "database \"{name}\" was skipped because {why}: RESTORE DATABASE {} FROM '{}' WITH (CLUSTER = \
+            "database \"{name}\" was skipped because {why}: RESTORE DATABASE {} FROM {} WITH (CLUSTER = \
              '{cluster:016x}') restores it",
             quote_name(name),
-            url.replace('\'', "''")
+            quote_literal(url)
         )
     };
     rest.into_iter().map(describe).collect()

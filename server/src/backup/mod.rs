@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use archive::RetentionPolicy;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use model::quote::{double_quote, quote_literal};
 use model::{Error, Result, SqlState};
 
 use crate::{EXIT_CANNOT_START, EXIT_OUTCOME_UNKNOWN, stdio};
@@ -188,16 +189,8 @@ impl StandbySubcommand {
     }
 }
 
-pub(crate) fn quote_name(text: &str) -> String {
-    format!("\"{}\"", text.replace('"', "\"\""))
-}
-
-fn quote_literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
 fn scope_clause(databases: &[String]) -> String {
-    let names: Vec<String> = databases.iter().map(|database| quote_name(database)).collect();
+    let names: Vec<String> = databases.iter().map(|database| double_quote(database)).collect();
     if names.is_empty() { "CLUSTER".to_owned() } else { format!("DATABASE {}", names.join(", ")) }
 }
 
@@ -216,11 +209,11 @@ impl RestoreArgs {
             (Some(database), Some(table)) => {
                 let (into, new) = (self.into.as_ref().unwrap_or(database), self.name.as_ref().unwrap_or(table));
                 (
-                    format!("TABLE {}.{}", quote_name(database), quote_name(table)),
-                    Some(format!("{}.{}", quote_name(into), quote_name(new))),
+                    format!("TABLE {}.{}", double_quote(database), double_quote(table)),
+                    Some(format!("{}.{}", double_quote(into), double_quote(new))),
                 )
             }
-            _ => (scope_clause(self.database.as_slice()), self.name.as_deref().map(quote_name)),
+            _ => (scope_clause(self.database.as_slice()), self.name.as_deref().map(double_quote)),
         };
         let url = quote_literal(self.url.as_deref().unwrap_or_default());
         let clauses = [

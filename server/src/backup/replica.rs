@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand, ValueEnum};
 use model::Result;
+use model::quote::{double_quote, quote_literal};
 
+use super::CommandOutput;
 use super::remote::ServerArgs;
-use super::{CommandOutput, quote_literal, quote_name};
 use crate::client;
 
 /// The subcommands of `marigraph replica`.
@@ -269,7 +270,7 @@ fn with_hosts(server: &str, hosts: &str) -> String {
 
 /// Returns the quoted name of a replica, or `ALL`.
 fn name_or_all(id: Option<&String>) -> String {
-    id.map_or_else(|| "ALL".to_owned(), |id| quote_name(id))
+    id.map_or_else(|| "ALL".to_owned(), |id| double_quote(id))
 }
 
 /// Returns the clause ` DATABASE a, b`, or an empty string if there are no names.
@@ -286,7 +287,7 @@ fn in_condition(column: &str, values: &[String]) -> String {
 impl StartArgs {
     fn statement(&self) -> Result<String> {
         let (id, databases, mut options) =
-            (self.id.as_deref().map(quote_name), database_clause(&self.database), self.options.to_sql());
+            (self.id.as_deref().map(double_quote), database_clause(&self.database), self.options.to_sql());
         let id = id.unwrap_or_default();
         Ok(match &self.from {
             Some(from) => {
@@ -340,7 +341,7 @@ impl ReplicaSubcommand {
                         .with_hint("Run marigraph replica update --help to list the options"));
                 }
                 sink.run_at_owner(Some(&id), |_| {
-                    format!("ALTER REPLICA {} SET ({})", quote_name(&id), options.join(", "))
+                    format!("ALTER REPLICA {} SET ({})", double_quote(&id), options.join(", "))
                 })
                 .await
             }

@@ -2,12 +2,13 @@
 //! code.
 
 use clap::Args;
+use model::quote::double_quote;
 use model::replication::verification::FindingStatus;
 use model::{Result, error};
 use tokio_postgres::SimpleQueryMessage;
 
 use super::remote::{ServerArgs, format_results};
-use super::{CommandOutput, quote_name, scope_clause};
+use super::{CommandOutput, scope_clause};
 
 pub(super) const EXIT_CODES: &str = "Exit codes: 0 equal or repaired, 1 differences remain, 2 rejected or failed, 3 comparison incomplete (the \
      source is unreachable, or replication is lagging).";
@@ -27,7 +28,7 @@ pub(crate) struct VerifyOptions {
 
 impl VerifyOptions {
     fn statement(&self) -> String {
-        let replica = self.id.as_deref().map_or_else(|| "ALL".to_owned(), quote_name);
+        let replica = self.id.as_deref().map_or_else(|| "ALL".to_owned(), double_quote);
         let databases =
             if self.database.is_empty() { String::new() } else { format!(" {}", scope_clause(&self.database)) };
         format!("VERIFY REPLICA {replica}{databases}{}", if self.repair { " REPAIR" } else { "" })

@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, channel};
 use bytes::Bytes;
 use clap::Args;
 use futures::{SinkExt, Stream, TryStreamExt};
+use model::quote::quote_literal;
 use model::{Error, Result, error};
-use sql_context::catalogs::show::describe::quote_literal;
 use syntax::pgvalue::TimeZone;
 use tokio_postgres::{Client, CopyInSink, SimpleQueryMessage};
 

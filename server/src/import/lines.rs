@@ -5,9 +5,9 @@ use std::fs::File;
 use std::hash::BuildHasher;
 use std::io::Write;
 
+use model::quote::quote_literal;
 use model::{Error, Precision, Result, TimeRange, error, fail};
 use sql_context::catalogs::names::quote_ident;
-use sql_context::catalogs::show::describe::quote_literal;
 use syntax::pgvalue::TimeZone;
 use syntax::points::lines::{LineBatch, find_line_end, parse_precision};
 use syntax::points::{Point, PointSource, Position};

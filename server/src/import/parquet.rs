@@ -9,6 +9,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType as Arrow, Field};
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use model::quote::double_quote;
 use model::{DataType, Result, error};
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 use parquet::basic::{Compression, LogicalType};
@@ -81,7 +82,7 @@ impl Read for ParquetText {
 }
 
 fn quote(text: &str) -> String {
-    format!("\"{}\"", text.replace('"', "\"\""))
+    double_quote(text)
 }
 
 fn unsupported_type(field: &Field) -> model::Error {

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use model::quote::quote_literal;
 use model::schema::Column;
 use model::{DataType, Precision, Result, SqlState, error, fail};
 use serde::Serialize;
 use sql_context::catalogs::names::quote_ident;
-use sql_context::catalogs::show::describe::quote_literal;
 use syntax::parser::parse_statement;
 use syntax::statement::{ConstraintKind, CreateTable, Expiry, ParserOptions, Statement, TableName};
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use model::quote::quote_with_backticks;
 use model::{Error, SqlState, error};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use super::action::PreparedStatement;
 use super::host::Host;
 use super::login::Login;
-use super::state::{SessionState, quote_name};
+use super::state::SessionState;
 use crate::client::message::{Message, MessageReader, REPLY_BYTES_MAX, reply, request};
 use crate::client::stream::{Stream, open_stream, send_cancel_request};
 use crate::client::{ClientError, connection_error};
@@ -336,5 +337,5 @@ fn prepare_statement(name: &str, statement: &PreparedStatement) -> String {
     };
     let types = statement.types.iter().map(type_name).collect::<Vec<_>>().join(", ");
     let types = if types.is_empty() { types } else { format!("({types})") };
-    format!("PREPARE {} {types} AS {}", quote_name(name), statement.text)
+    format!("PREPARE {} {types} AS {}", quote_with_backticks(name), statement.text)
 }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use model::quote::{quote_literal, quote_with_backticks};
 use sql::values::TransactionStatus;
 use syntax::side_effects::{Argument, SetConfig};
 
@@ -246,14 +247,14 @@ impl SessionState {
     /// UTF-8.
     pub(super) fn restoring_statements(&self) -> (Vec<String>, String) {
         let (mut statements, mut encoding) = (Vec::new(), "RESET client_encoding".to_owned());
-        statements.extend(self.database.iter().map(|database| format!("USE {}", quote_name(database))));
+        statements.extend(self.database.iter().map(|database| format!("USE {}", quote_with_backticks(database))));
         for setting in self.committed.changes.iter() {
-            let name = setting.name.split('.').map(quote_name).collect::<Vec<_>>().join(".");
-            let values = setting.values.as_ref().map(|values| values.iter().map(|value| quote_text(value)));
+            let name = setting.name.split('.').map(quote_with_backticks).collect::<Vec<_>>().join(".");
+            let values = setting.values.as_ref().map(|values| values.iter().map(|value| quote_literal(value)));
             let statement = match values.map(|values| values.collect::<Vec<_>>().join(", ")) {
                 None => format!("RESET {name}"),
                 Some(value) if setting.joined => {
-                    format!("SELECT set_config({}, {value}, false)", quote_text(&setting.name))
+                    format!("SELECT set_config({}, {value}, false)", quote_literal(&setting.name))
                 }
                 Some(values) => format!("SET {name} = {values}"),
             };
@@ -285,14 +286,4 @@ fn parse_bool(argument: &Argument) -> Option<bool> {
         "f" | "false" | "off" | "0" | "\0" => Some(false),
         _ => None,
     }
-}
-
-/// Quotes a name with backticks, which denote an identifier in both the PostgreSQL and the TDengine dialect.
-pub(super) fn quote_name(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
-
-/// Quotes a string as `E'…'`, which is read the same way in the PostgreSQL and the TDengine dialect.
-fn quote_text(text: &str) -> String {
-    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }

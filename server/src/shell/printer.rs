@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use model::quote::double_quote;
 use syntax::pgtype::PgType;
 
 use super::args::OutputOptions;
@@ -112,9 +113,7 @@ fn read_row(fields: &mut FieldReader<'_>, columns: &[Column]) -> Option<Vec<Opti
 /// Quotes a value so that COPY reads it back unchanged.
 fn format_csv_field(value: Option<String>) -> String {
     match value {
-        Some(text) if text.is_empty() || text == r"\." || text.contains([',', '"', '\n', '\r']) => {
-            syntax::parser::quote_with(&text, "\"")
-        }
+        Some(text) if text.is_empty() || text == r"\." || text.contains([',', '"', '\n', '\r']) => double_quote(&text),
         value => value.unwrap_or_default(),
     }
 }

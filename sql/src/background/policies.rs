@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::quote::quote_standard_literal;
 use model::schema::definition::Policy;
 use model::{Result, Suid};
 use parking_lot::Mutex;
@@ -157,7 +158,7 @@ async fn run_job(engine: &Arc<Engine>, kind: JobKind, table: &PlainTable, policy
     let range = policy
         .offsets
         .each_ref()
-        .map(|offset| Some(format!("now() - {}::interval", syntax::parser::quote_with(offset.as_ref()?, "'"))));
+        .map(|offset| Some(format!("now() - {}::interval", quote_standard_literal(offset.as_ref()?))));
     let outcome = match (kind, relation.hypertable()) {
         (JobKind::Retention, Some(hypertable)) => {
             jobs::delete_rows(&mut context, database, relation, hypertable.time, range).await.map(drop)

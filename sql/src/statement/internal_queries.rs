@@ -8,6 +8,7 @@ use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::ScalarValue;
 use futures::TryStreamExt;
 use model::access::Privileges;
+use model::quote::double_quote;
 use model::scan::RowStream;
 use model::schema::{RelationKind, Table};
 use model::{Result, fail};
@@ -71,12 +72,12 @@ pub(crate) fn internal_select(text: &str) -> Result<ast::Select> {
 /// Formats a table name, quoted, for use in a query.
 pub(crate) fn quoted_name(table: &TableName) -> String {
     let parts = table.qualifier.iter().chain([&table.name]);
-    parts.map(|part| format!("\"{}\"", part.replace('"', "\"\""))).collect::<Vec<_>>().join(".")
+    parts.map(|part| double_quote(part)).collect::<Vec<_>>().join(".")
 }
 
 /// Formats the target table of an UPDATE or DELETE, with its alias, for a FROM clause.
 pub(crate) fn format_target_table(table: &TargetTable) -> String {
-    let alias = table.alias.as_ref().map(|alias| format!(" AS \"{}\"", alias.replace('"', "\"\"")));
+    let alias = table.alias.as_ref().map(|alias| format!(" AS {}", double_quote(alias)));
     quoted_name(&table.name) + alias.as_deref().unwrap_or_default()
 }
 
@@ -96,7 +97,7 @@ pub(crate) async fn table_query(
             _ => "*".to_owned(),
         },
         Some(columns) => {
-            let quoted = columns.iter().map(|column| format!("\"{}\"", column.name.replace('"', "\"\"")));
+            let quoted = columns.iter().map(|column| double_quote(&column.name));
             quoted.collect::<Vec<_>>().join(", ")
         }
     };
@@ -180,7 +181,7 @@ fn sql_type(pg_type: PgType) -> ast::DataType {
 /// Formats the stored name of a table as `"db"."schema"."table"`.
 pub(crate) fn quote_table_name(database: &str, stored: &str) -> String {
     let (schema, table) = model::schema::namespace::split_name(stored);
-    [database, schema, table].map(|part| syntax::parser::quote_with(part, "\"")).join(".")
+    [database, schema, table].map(double_quote).join(".")
 }
 
 /// Casts an array of timestamps or row ids to 64-bit integers.

@@ -22,6 +22,7 @@ pub mod multiset;
 pub mod notification;
 pub mod options;
 pub mod plane;
+pub mod quote;
 pub mod recovery;
 pub mod redundancy;
 pub mod replication;

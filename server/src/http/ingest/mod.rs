@@ -13,6 +13,7 @@ mod samples;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
+use model::quote::double_quote;
 use model::{Error, Precision, SqlState, error};
 use sql::commands::ingest::{IngestOptions, IngestReport, PointWriter};
 use syntax::points::quote_input;
@@ -21,7 +22,6 @@ use super::HttpState;
 use super::error::{HttpError, HttpResult};
 use super::login::Client;
 use super::session::HttpSession;
-use crate::backup::quote_name;
 
 /// The database for Prometheus and OpenTelemetry, unless the request names another.
 const METRICS_DATABASE: &str = "metrics";
@@ -75,7 +75,7 @@ impl Format {
             _ if is_degraded => format!("1 COMMENT '{}'", model::options::AWAITS_REPLICAS),
             _ => "1".to_owned(),
         };
-        let (name, precision) = (quote_name(database), self.precision.name());
+        let (name, precision) = (double_quote(database), self.precision.name());
         match session
             .run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' REPLICA {replica}"))
             .await

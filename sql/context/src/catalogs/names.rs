@@ -3,6 +3,7 @@
 //! Oids are derived from catalog ids, so they are the same on every dnode and after every restart.
 
 use model::access::{EVERYONE, ROOT};
+use model::quote::double_quote;
 use model::schema::{Column, Relation};
 use model::types::IntervalFields;
 use model::{ColumnId, DataType, DatabaseId, Result, Suid, error};
@@ -217,7 +218,7 @@ pub fn type_oid(name: &str) -> Option<u32> {
 pub fn quote_ident(name: &str) -> String {
     let plain = |c: char| c.is_ascii_lowercase() || c == '_';
     let safe = name.starts_with(plain) && name.chars().all(|c| plain(c) || c.is_ascii_digit() || c == '$');
-    if safe && !is_reserved(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+    if safe && !is_reserved(name) { name.to_owned() } else { double_quote(name) }
 }
 
 /// Returns whether PostgreSQL 15 reserves `word`, so that it must be quoted as an identifier.

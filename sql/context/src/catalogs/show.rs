@@ -5,10 +5,10 @@ pub mod describe;
 pub mod recovery;
 pub mod show_create;
 
+use model::quote::quote_literal;
 use model::{Result, error, fail};
 
 use super::CatalogContext;
-use describe::quote_literal;
 use syntax::statement::{Show, TableName};
 
 /// Returns the SELECT that is equivalent to a SHOW statement.

@@ -1,5 +1,6 @@
 //! Validates setting values, and converts them to the forms in which they are stored and shown, as PostgreSQL 15 does.
 
+use model::quote::quote_name;
 use model::{Error, Result, error, fail};
 
 use super::definitions::{MESSAGE_LEVELS, Setting};
@@ -154,13 +155,6 @@ pub(super) fn join_values(name: &str, setting: Option<&Setting>, values: &[Strin
         (_, [value]) => Ok(value.clone()),
         _ => Err(error!(InvalidParameterValue, "SET {name} takes only one argument")),
     }
-}
-
-/// Quotes a name if necessary.
-fn quote_name(name: &str) -> String {
-    let plain = name.starts_with(|first: char| first.is_ascii_lowercase() || first == '_')
-        && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
-    if plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
 /// Parses a boolean, which may be any unambiguous prefix of true, false, yes, no, on or off.

@@ -2,10 +2,10 @@
 
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
+use model::quote::quote_literal;
 
 use super::scalar::{Call, Cell, RowFunction, text};
 use sql_context::catalogs::names;
-use sql_context::catalogs::show::describe::quote_literal;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 

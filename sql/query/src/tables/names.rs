@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use model::catalog::{Catalog, Database, View};
+use model::quote::quote_standard_literal;
 use model::schema::namespace::{PUBLIC, SearchPath, split_name};
 use model::schema::sequence::Sequence;
 use model::schema::{ChildTable, Relation, Table};
@@ -330,8 +331,7 @@ fn lookup_in_database(database: &Arc<Database>, stored: &str) -> Option<CatalogM
 
 /// Returns a view of the single row that a query reads from a sequence.
 fn sequence_view(database: &Database, sequence: &Sequence) -> Arc<View> {
-    let name =
-        syntax::parser::quote_with(&format!("{}.{}", quote_ident(&database.name), qualified_name(&sequence.name)), "'");
+    let name = quote_standard_literal(&format!("{}.{}", quote_ident(&database.name), qualified_name(&sequence.name)));
     let query = format!(
         "SELECT pg_sequence_value({name}) AS last_value, 0::bigint AS log_cnt, \
          pg_sequence_last_value({name}) IS NOT NULL AS is_called"

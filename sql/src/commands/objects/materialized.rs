@@ -3,12 +3,12 @@
 use model::access::Object;
 use model::catalog::relations::RelationEdit;
 use model::lock::LockMode;
+use model::quote::double_quote;
 use model::schema::definition::{Hypertable, MaterializedQuery};
 use model::schema::property::Property;
 use model::write::{Change, Tables, WriteBatch};
 use model::{Result, TimeRange, error, fail};
 use sql_context::plain_table::PlainTable;
-use syntax::parser::quote_with;
 use syntax::statement::streams::{CreateStream, StreamAction};
 use syntax::statement::{ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName};
 
@@ -105,7 +105,7 @@ pub(crate) async fn refresh(context: &mut StatementContext, view: &PlainTable, c
         Some(condition) => _ = run_internal_write(context, &format!("DELETE FROM {table} WHERE {condition}")).await?,
         None => delete_all_rows(context, view).await?,
     }
-    let columns: Vec<_> = relation.columns.iter().map(|column| quote_with(&column.name, "\"")).collect();
+    let columns: Vec<_> = relation.columns.iter().map(|column| double_quote(&column.name)).collect();
     let (columns, condition) = (columns.join(", "), condition.unwrap_or("true"));
     let insert =
         format!("INSERT INTO {table} SELECT {columns} FROM ({query}\n) AS result ({columns}) WHERE {condition}");

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use model::access::{Object, Privileges};
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
+use model::quote::quote_standard_literal;
 use model::schema::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name, stored_name};
 use model::schema::sequence::{Sequence, SequenceDefinition};
 use model::schema::{Column, Relation, RelationKind};
@@ -32,7 +33,7 @@ use crate::statement::{StatementContext, resolve};
 use dependents::DropSet;
 use sql_context::access::Need;
 use sql_context::catalogs::names::parse_ident;
-use syntax::parser::{map_sequence_names, quote_with};
+use syntax::parser::map_sequence_names;
 use syntax::statement::{AlterTable, CreateTable, DropBehavior, ObjectAction, ObjectKind, ObjectStatement, TableName};
 
 /// A table, view or sequence of the catalog.
@@ -426,7 +427,7 @@ pub(crate) fn default_expression(
 ) -> Result<sqlparser::ast::Expr> {
     let qualify = |stored: &str| quote_table_name(&database.name, stored);
     syntax::parser::parse_expression(&match (own_sequence(database, table, column), &column.default) {
-        (Some(own), _) => format!("nextval({})", quote_with(&qualify(&own.name), "'")),
+        (Some(own), _) => format!("nextval({})", quote_standard_literal(&qualify(&own.name))),
         (None, Some(text)) => map_sequence_names(text, |name| Ok(referenced_sequence(name).as_deref().map(qualify)))?,
         (None, None) => "NULL".to_owned(),
     })

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use datafusion::common::ScalarValue;
+use model::quote::quote_standard_literal;
 use model::{Result, error, fail};
 use sqlparser::ast::{DataType, Expr};
 use syntax::build;
-use syntax::parser::quote_with;
 use syntax::statement::TableName;
 use syntax::statement::definitions::ProcedureCall;
 
@@ -75,7 +75,8 @@ impl Arguments {
         let mut range = [None, None];
         for (bound, name) in range.iter_mut().zip(names) {
             let value = evaluate(context, self.0.get(name).cloned().unwrap_or_else(build::null)).await?;
-            let text = syntax::pgvalue::scalar_text(&value, &Default::default())?.map(|text| quote_with(&text, "'"));
+            let text =
+                syntax::pgvalue::scalar_text(&value, &Default::default())?.map(|text| quote_standard_literal(&text));
             *bound = match value {
                 ScalarValue::IntervalMonthDayNano(_) => text.map(|text| format!("now() - {text}::interval")),
                 _ if value.data_type().is_numeric() => {

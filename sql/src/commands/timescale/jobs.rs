@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use model::catalog::Database;
+use model::quote::{double_quote, quote_standard_literal};
 use model::schema::Relation;
 use model::schema::definition::Hypertable;
 use model::{ColumnId, Result, error, fail};
 use sql_context::plain_table::PlainTable;
-use syntax::parser::quote_with;
 
 use crate::commands::completion::finish_statement;
 use crate::commands::dml::run_internal_write;
@@ -21,7 +21,7 @@ const DELETED_ROWS_MAX: u64 = 100_000;
 fn quote_column(table: &Relation, id: ColumnId) -> Result<String> {
     let column =
         table.column_by_id(id).ok_or_else(|| error!(UndefinedColumn, "\"{}\" has no time column", table.name))?;
-    Ok(quote_with(&column.name, "\""))
+    Ok(double_quote(&column.name))
 }
 
 fn join_conditions(bounds: [Option<String>; 2]) -> Option<String> {
@@ -72,7 +72,7 @@ pub(crate) async fn refresh_buckets(
     let time = quote_column(view, *time)?;
     let bounds = [
         start.map(|start| format!("{time} >= {start}")),
-        end.map(|end| format!("{time} + {}::interval <= {end}", quote_with(width, "'"))),
+        end.map(|end| format!("{time} + {}::interval <= {end}", quote_standard_literal(width))),
     ];
     Box::pin(materialized::refresh(context, &table, join_conditions(bounds).as_deref())).await
 }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
+use model::quote::quote_standard_literal;
 use model::schema::definition::{Hypertable, Policy};
 use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
 use model::{ColumnId, DataType, Result, error, fail};
 use sqlparser::ast;
 use syntax::build;
-use syntax::parser::quote_with;
 use syntax::pgtype::PgType;
 use syntax::statement::definitions::{CallForm, ProcedureCall};
 
@@ -41,8 +41,7 @@ pub(crate) async fn describe(
 
 /// Returns a query for what TimescaleDB would return.
 fn result_query(call: &ProcedureCall, table: &Relation, has_changed: bool) -> Result<Box<ast::Query>> {
-    let (id, [schema, name]) =
-        (table.suid.0, [table.schema_name(), table.local_name()].map(|part| quote_with(part, "'")));
+    let (id, [schema, name]) = (table.suid.0, [table.schema_name(), table.local_name()].map(quote_standard_literal));
     let list = match (call.name, call.form) {
         ("create_hypertable", CallForm::Table) => {
             format!("{id} AS hypertable_id, {schema} AS schema_name, {name} AS table_name, {has_changed} AS created")

@@ -12,6 +12,7 @@ use datafusion::arrow::array::RecordBatch;
 use futures::TryStreamExt;
 use model::catalog::counter::{Counter, CounterChange, CounterKey};
 use model::catalog::{CatalogChange, CatalogOutcome};
+use model::quote::double_quote;
 use model::replication::partner::TableRole;
 use model::schema::namespace::split_name;
 use model::schema::sequence::{Sequence, SequenceOptions};
@@ -194,8 +195,7 @@ impl SequenceAllocator {
         if starts_as_declared || options.increment < 0 || options.cycle || !is_number {
             return Ok(None);
         }
-        let (name, table) =
-            (syntax::parser::quote_with(&column.name, "\""), quote_table_name(&database.name, &table.name));
+        let (name, table) = (double_quote(&column.name), quote_table_name(&database.name, &table.name));
         let query = parse_internal_query(&format!("SELECT max({name}) FROM {table}"))?;
         let planned = self.planner.plan_query(&query, context.with_read_access(ReadAccess::Unchecked), &[]).await?;
         let batches: Vec<RecordBatch> = self.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;

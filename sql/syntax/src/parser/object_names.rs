@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use model::quote::{double_quote, quote_standard_literal};
 use model::{Result, fail};
 use sqlparser::ast::{ObjectNamePart, Query, TableFactor};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::preprocess::is_word;
 use super::requalify::quote_if_needed;
-use super::stored_text::{apply_edits, quote_with};
+use super::stored_text::apply_edits;
 use super::{cursor, lexer};
 use crate::build::{fold_ident, fold_name_parts};
 use crate::statement::{ParserOptions, Statement};
@@ -53,7 +54,7 @@ fn quote_qualifier(name: &str) -> String {
     if name == model::schema::namespace::PUBLIC || quote_if_needed(name) == name {
         name.to_owned()
     } else {
-        quote_with(name, "\"")
+        double_quote(name)
     }
 }
 
@@ -125,7 +126,11 @@ pub fn map_sequence_names(text: &str, mut rename: impl FnMut(&str) -> Result<Opt
             && let Some(new) = rename(name)?
         {
             let cast = if window[3].token == Token::DoubleColon { "" } else { "::regclass" };
-            edits.push((window[2].span.start.column - 1, window[2].span.end.column - 1, quote_with(&new, "'") + cast));
+            edits.push((
+                window[2].span.start.column - 1,
+                window[2].span.end.column - 1,
+                quote_standard_literal(&new) + cast,
+            ));
         }
     }
     Ok(apply_edits(text, edits))

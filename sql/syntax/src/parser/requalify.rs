@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use model::recovery::ddl_log::quote_name;
+use model::quote::{quote_name, quote_with_backticks};
 use model::{Result, fail};
 use sqlparser::ast::ObjectNamePart;
 use sqlparser::keywords::ALL_KEYWORDS;
@@ -57,5 +57,5 @@ pub fn requalify(query: &str, old: &str, new: &str, is_also_schema: bool) -> Res
 #[must_use]
 pub fn quote_if_needed(name: &str) -> String {
     let is_plain = quote_name(name) == name && !ALL_KEYWORDS.contains(&name.to_ascii_uppercase().as_str());
-    if is_plain { name.to_owned() } else { stored_text::quote_with(name, "`") }
+    if is_plain { name.to_owned() } else { quote_with_backticks(name) }
 }

@@ -4,6 +4,7 @@
 mod editor;
 
 use model::Result;
+use model::quote::{double_quote, quote_literal, quote_standard_literal, quote_with_backticks};
 use sqlparser::tokenizer::Token;
 
 use super::labels::Label;
@@ -25,7 +26,7 @@ pub(super) fn to_stored_text(text: &str, options: ParserOptions, labels: &[Label
     let extent = u64::from(position)..=u64::from(position) + text.chars().count() as u64;
     for label in labels.iter().filter(|label| extent.contains(&label.end)) {
         let at = label.end - u64::from(position);
-        edits.push((at, at, format!(" AS {}", quote_with(&label.text, "`"))));
+        edits.push((at, at, format!(" AS {}", quote_with_backticks(&label.text))));
     }
     Ok(apply_edits(text, edits))
 }
@@ -65,7 +66,7 @@ pub fn to_standard_quotes(stored: &str) -> String {
     }
     let edits = tokens.iter().filter_map(|token| match &token.token {
         Token::Word(word) if word.quote_style.is_some() => {
-            Some((token.span.start.column - 1, token.span.end.column - 1, quote_with(&word.value, "\"")))
+            Some((token.span.start.column - 1, token.span.end.column - 1, double_quote(&word.value)))
         }
         _ => None,
     });
@@ -92,10 +93,10 @@ fn neutral_quote_edits(text: &str, options: ParserOptions) -> Result<Vec<(u64, u
     for token in &tokens {
         let new = match &token.token {
             Token::SingleQuotedString(value) if value.contains('\\') => {
-                format!(" E{}", quote_with(&value.replace('\\', "\\\\"), "'"))
+                format!(" {}", quote_literal(value))
             }
-            Token::SingleQuotedString(value) => quote_with(value, "'"),
-            Token::Word(word) if word.quote_style.is_some() => quote_with(&word.value, "`"),
+            Token::SingleQuotedString(value) => quote_standard_literal(value),
+            Token::Word(word) if word.quote_style.is_some() => quote_with_backticks(&word.value),
             _ => continue,
         };
         edits.push((token.span.start.column - 1, token.span.end.column - 1, new));
@@ -115,12 +116,6 @@ pub(super) fn apply_edits(text: &str, mut edits: Vec<(u64, u64, String)>) -> Str
     }
     respelled.extend(&letters[done..]);
     respelled
-}
-
-/// Encloses `text` in `quote`, and doubles any occurrence of the quote inside it.
-#[must_use]
-pub fn quote_with(text: &str, quote: &str) -> String {
-    format!("{quote}{}{quote}", text.replace(quote, &quote.repeat(2)))
 }
 
 /// Makes the CREATE statement of a stream read `table`, in `database` if that is given. A statement that already

@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 
 use model::Result;
+use model::quote::double_quote;
 use sqlparser::ast::{Expr, Ident};
 
 use super::requalify::quote_if_needed;
-use super::stored_text::{apply_edits, quote_with};
+use super::stored_text::apply_edits;
 use super::{lexer, parse_expression};
 use crate::build::fold_ident;
 use crate::statement::ParserOptions;
@@ -71,7 +72,7 @@ pub fn unqualify_columns(text: &str) -> Result<String> {
 ///
 /// Fails if the text is not an expression.
 pub fn rename_column(text: &str, old: &str, new: &str) -> Result<String> {
-    let quoted = if quote_if_needed(new) == new { new.to_owned() } else { quote_with(new, "\"") };
+    let quoted = if quote_if_needed(new) == new { new.to_owned() } else { double_quote(new) };
     let references = find_references(text)?.into_iter().filter(|(_, column)| fold_ident(column) == old);
     let edit = |(_, name): (_, Ident)| (name.span.start.column - 1, name.span.end.column - 1, quoted.clone());
     Ok(apply_edits(text, references.map(edit).collect()))

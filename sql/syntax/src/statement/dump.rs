@@ -1,6 +1,7 @@
 //! The form in which a time series travels through pg_dump.
 
 use model::Precision;
+use model::quote::quote_standard_literal;
 use model::schema::Relation;
 use model::schema::property::Property;
 
@@ -38,7 +39,7 @@ pub fn encode_hypertable(table: &Relation) -> Option<String> {
     // The restored columns are numbered from 1.
     hypertable.time.0 = 1 + table.columns.iter().position(|column| column.id == hypertable.time)? as u16;
     let json = serde_json::to_string(&(hypertable, table.materialized_query())).ok()?;
-    Some(format!("'{}'::text IS NOT NULL", json.replace('\'', "''")))
+    Some(format!("{}::text IS NOT NULL", quote_standard_literal(&json)))
 }
 
 /// Returns the properties in the condition of that constraint.

@@ -54,13 +54,3 @@ pub struct ArchivedDdl {
     /// The id of the cluster that ran the statement.
     pub cluster: u64,
 }
-
-/// Formats a name as an SQL identifier, with double quotes if it needs them.
-#[must_use]
-pub fn quote_name(name: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    if name.bytes().all(plain) && name.starts_with(|first: char| !first.is_ascii_digit()) {
-        return name.to_owned();
-    }
-    format!("\"{}\"", name.replace('"', "\"\""))
-}

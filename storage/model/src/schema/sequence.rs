@@ -13,6 +13,7 @@ use super::namespace::{split_name, stored_name};
 use super::property::Property;
 use crate::catalog::Database;
 use crate::catalog::counter::CounterKey;
+use crate::quote::{double_quote, quote_standard_literal};
 use crate::schema::{Column, Relation};
 use crate::{ColumnId, DataType, Result, fail};
 
@@ -149,13 +150,13 @@ impl std::ops::Deref for Sequence {
 /// Returns the default of a column that takes its values from its own sequence `name`.
 #[must_use]
 pub fn serial_default(name: &str) -> String {
-    format!("nextval('{}'::regclass)", name.replace('\'', "''"))
+    format!("nextval({}::regclass)", quote_standard_literal(name))
 }
 
 /// Returns the text by which a stored default or view refers to the sequence with this stored name.
 #[must_use]
 pub fn sequence_reference(stored: &str) -> String {
-    <[&str; 2]>::from(split_name(stored)).map(|part| format!("\"{}\"", part.replace('"', "\"\""))).join(".")
+    <[&str; 2]>::from(split_name(stored)).map(double_quote).join(".")
 }
 
 impl Column {

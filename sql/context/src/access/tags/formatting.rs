@@ -2,9 +2,10 @@
 
 use datafusion::arrow::util::display::array_value_to_string;
 use model::access::{TagCondition, TagTest};
+use model::quote::{double_quote, quote_literal};
 use model::schema::{Column, Relation};
 use model::{DataType, Precision, Value};
-use syntax::parser::{quote_if_needed, quote_with};
+use syntax::parser::quote_if_needed;
 
 use super::evaluation::{build_array, find_tag};
 
@@ -38,10 +39,10 @@ fn format_test(tag: &Column, test: &TagTest, negated: bool, precision: Precision
         }
         TagTest::Less(value) => ("<", ">=", constant(value)),
         TagTest::Greater(value) => (">", "<=", constant(value)),
-        TagTest::Like(pattern) => ("LIKE", "NOT LIKE", quote_text(pattern)),
+        TagTest::Like(pattern) => ("LIKE", "NOT LIKE", quote_literal(pattern)),
         TagTest::IsNull => ("IS", "IS NOT", "NULL".to_owned()),
     };
-    let name = if quote_if_needed(&tag.name) == tag.name { tag.name.clone() } else { quote_with(&tag.name, "\"") };
+    let name = if quote_if_needed(&tag.name) == tag.name { tag.name.clone() } else { double_quote(&tag.name) };
     format!("{name} {} {operand}", if negated { negation } else { operator })
 }
 
@@ -50,14 +51,9 @@ fn format_constant(tag: &Column, value: &Value, precision: Precision) -> Option<
     let text = array_value_to_string(&build_array(tag, precision, [value]).ok()?, 0).ok()?;
     Some(match (value, tag.data_type) {
         (Value::Null, _) => return None,
-        (Value::Bytes(_), _) => quote_text(&format!("\\x{text}")),
-        (Value::Text(_), _) | (_, DataType::Timestamp | DataType::Date) => quote_text(&text),
-        (Value::Float(number), _) if !number.is_finite() => quote_text(&text),
+        (Value::Bytes(_), _) => quote_literal(&format!("\\x{text}")),
+        (Value::Text(_), _) | (_, DataType::Timestamp | DataType::Date) => quote_literal(&text),
+        (Value::Float(number), _) if !number.is_finite() => quote_literal(&text),
         _ => text,
     })
-}
-
-fn quote_text(text: &str) -> String {
-    let prefix = if text.contains('\\') { "E" } else { "" };
-    format!("{prefix}{}", quote_with(&text.replace('\\', "\\\\"), "'"))
 }

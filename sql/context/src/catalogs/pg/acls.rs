@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use model::DatabaseId;
 use model::access::{Acl, EVERYONE, Object, Privileges, ROOT};
+use model::quote::double_quote;
 
 use super::attributes::list_attributes;
 use super::information_schema::{name_cells, table_cells, yes_or_no};
@@ -164,7 +165,7 @@ impl<'a> ListedAcl<'a> {
 pub fn format_item(grantee: &str, letters: &str, grantor: &str) -> String {
     let quote = |name: &str| match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         true => name.to_owned(),
-        false => format!("\"{}\"", name.replace('"', "\"\"")),
+        false => double_quote(name),
     };
     format!("{}={letters}/{}", quote(grantee), quote(grantor))
 }

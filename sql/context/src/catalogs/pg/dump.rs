@@ -11,14 +11,13 @@ use datafusion::common::ScalarValue;
 use futures::TryStreamExt as _;
 use model::catalog::Database;
 use model::catalog::presets::Ttl;
+use model::quote::{quote_literal, quote_standard_literal, quote_with_backticks};
 use model::scan::{ScanRequest, Series, TagsRequest};
 use model::schema::{ChildTable, Relation, RelationKind};
 use model::{Result, Suid, error};
-use syntax::parser::quote_with;
 use syntax::pgvalue::scalar_text;
 use syntax::statement::DumpedTimeSeries;
 
-use crate::catalogs::show::describe::quote_literal;
 use crate::catalogs::show::show_create::DefinitionWriter;
 use crate::catalogs::{CatalogContext, latest_catalog};
 
@@ -45,7 +44,7 @@ pub async fn fetch_conditions(context: &CatalogContext) -> HashMap<Suid, Result<
     for table in database.relations.values() {
         if table.is_time_series() {
             let definition = write_definition(context, database, table).await;
-            let condition = definition.map(|text| format!("({}::text IS NOT NULL)", quote_with(&text, "'")));
+            let condition = definition.map(|text| format!("({}::text IS NOT NULL)", quote_standard_literal(&text)));
             conditions.insert(table.suid, condition);
         }
     }
@@ -65,7 +64,7 @@ async fn write_definition(context: &CatalogContext, database: &Arc<Database>, ta
     let of_stream =
         catalog.stream(table.suid).and_then(|stream| stream.lasting_border(&catalog, context.now_us / 1000));
     if let Some(border) = of_stream.or(table.final_before()) {
-        definition += &format!(";\nALTER STREAM {} SET (since = {border})", quote_with(&table.name, "`"));
+        definition += &format!(";\nALTER STREAM {} SET (since = {border})", quote_with_backticks(&table.name));
     }
     let tags: Vec<_> = ChildTable::hidden_tags().into_iter().chain(table.tags.iter().cloned()).collect();
     let request = TagsRequest {
@@ -108,8 +107,12 @@ fn format_child(parent: &Relation, children: &RecordBatch, row: usize) -> Result
         return Err(model::Error::internal("a tags scan returned a child table without a name"));
     };
     let tags: Vec<_> = tags.iter().map(|tag| tag.as_deref().map_or_else(|| "NULL".to_owned(), quote_literal)).collect();
-    let mut text =
-        format!("{} USING {} TAGS ({})", quote_with(name, "`"), quote_with(&parent.name, "`"), tags.join(", "));
+    let mut text = format!(
+        "{} USING {} TAGS ({})",
+        quote_with_backticks(name),
+        quote_with_backticks(&parent.name),
+        tags.join(", ")
+    );
     if let Some(bits) = ttl.as_ref().and_then(|bits| bits.parse().ok()) {
         text += &format!(" TTL {}", Ttl::from_bits(bits).days);
     }

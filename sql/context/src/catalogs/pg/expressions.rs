@@ -4,9 +4,10 @@
 
 use std::ops::ControlFlow;
 
+use model::quote::quote_standard_literal;
 use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
 use syntax::build::{arguments, as_string_literal, fold_ident, fold_name_parts};
-use syntax::parser::{parse_expression, quote_with, to_standard_quotes};
+use syntax::parser::{parse_expression, to_standard_quotes};
 use syntax::pgtype::PgType;
 use syntax::visit::visit_expressions;
 
@@ -44,7 +45,7 @@ pub(crate) fn format_default(stored: &str, of: PgType) -> String {
     match of {
         PgType::INT4 if text.parse::<u32>().is_ok() => text.to_owned(),
         PgType::BOOL if matches!(text, "true" | "false") => text.to_owned(),
-        _ => format!("{}::{}", quote_with(text, "'"), format_type(of.oid, Some(-1))),
+        _ => format!("{}::{}", quote_standard_literal(text), format_type(of.oid, Some(-1))),
     }
 }
 
@@ -72,7 +73,7 @@ fn format_operand(expr: &Expr, needed: Precedence, pretty: bool) -> Option<Strin
         Expr::Identifier(name) if name.quote_style.is_some() => (quote_ident(&name.value), Operand),
         Expr::Identifier(name) => (fold_ident(name), Operand),
         Expr::Value(value) => match &value.value {
-            Value::SingleQuotedString(text) => (quote_with(text, "'"), Operand),
+            Value::SingleQuotedString(text) => (quote_standard_literal(text), Operand),
             Value::Number(..) | Value::Boolean(_) | Value::Null => (value.to_string(), Operand),
             _ => return None,
         },

@@ -83,10 +83,3 @@ fn default_encode(of: DataType) -> &'static str {
         _ => "simple8b",
     }
 }
-
-/// Quotes text as an SQL string literal.
-#[must_use]
-pub fn quote_literal(text: &str) -> String {
-    let quoted = text.replace('\'', "''");
-    if quoted.contains('\\') { format!("E'{}'", quoted.replace('\\', "\\\\")) } else { format!("'{quoted}'") }
-}

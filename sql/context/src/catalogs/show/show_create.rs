@@ -10,14 +10,14 @@ use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{DataType as Arrow, Field, Schema};
 use model::catalog::presets::Lifetime;
 use model::catalog::{Database, View};
+use model::quote::{double_quote, quote_literal, quote_with_backticks};
 use model::schema::sequence::{Identity, SequenceOptions};
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::{DataType, Error, Result, Value};
 
-use super::describe::quote_literal;
 use crate::catalogs::names::quote_ident;
 use crate::catalogs::tdengine::format_minutes;
-use syntax::parser::{from_stored_text, quote_with};
+use syntax::parser::from_stored_text;
 use syntax::points::names::original_name;
 use syntax::statement::ParserOptions;
 
@@ -217,7 +217,7 @@ impl DefinitionWriter {
 
     fn quote_name(self, name: &str) -> String {
         if self.tdengine_results || self.parser_options.may_have_escapes(name) {
-            quote_with(name, "`")
+            quote_with_backticks(name)
         } else {
             quote_ident(name)
         }
@@ -225,7 +225,7 @@ impl DefinitionWriter {
 
     fn format_tag(self, data_type: DataType, value: &Value) -> String {
         match value {
-            Value::Text(text) if self.tdengine_results && !text.contains(['"', '\\']) => quote_with(text, "\""),
+            Value::Text(text) if self.tdengine_results && !text.contains(['"', '\\']) => double_quote(text),
             _ => format_literal(data_type, value),
         }
     }

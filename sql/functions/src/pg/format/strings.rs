@@ -1,10 +1,10 @@
 //! `format(template, …)`, whose specifiers are `%[position$][-][width]type`.
 
+use model::quote::quote_literal;
 use model::{Result, error, fail};
 
 use crate::pg::scalar::Cell;
 use sql_context::catalogs::names::quote_ident;
-use sql_context::catalogs::show::describe::quote_literal;
 
 /// Implements SQL's `format(template, …)`: replaces `%s`, `%I` and `%L` with `values`, which are strings or NULL.
 /// Excessive widths such as `%999999999s` are rejected beforehand by [`crate::size_limit`].

@@ -7,12 +7,12 @@ use std::mem::discriminant;
 
 use model::catalog::CatalogChange;
 use model::catalog::relations::RelationEdit;
+use model::quote::double_quote;
 use model::schema::property::Property;
 use model::schema::{COLUMN_NAME_BYTES, Column, Compression, Relation, RelationKind};
 use model::{ColumnId, DataType, Result, error, fail};
 
 use super::expressions::{ExpressionRole, uses_column};
-use super::rows::quote;
 use super::{TableEditor, naming, with_explicit_properties};
 use crate::commands::ddl::column_types::{resolve_column_types, type_rules};
 use crate::commands::objects::columns::SequenceBinder;
@@ -204,7 +204,8 @@ impl TableEditor<'_> {
                 self.set_enum(name, None)?;
             }
             AlterColumn::EnumType(type_name, using) => {
-                let using = format!("CAST(({}) AS {})", using.unwrap_or_else(|| quote(name)), quoted_name(&type_name));
+                let using =
+                    format!("CAST(({}) AS {})", using.unwrap_or_else(|| double_quote(name)), quoted_name(&type_name));
                 self.change_type(name, DataType::Text, Some(using)).await?;
                 self.set_enum(name, Some(&type_name))?;
             }
@@ -256,7 +257,7 @@ impl TableEditor<'_> {
                 return Err(error!(DatatypeMismatch, "column \"{name}\" cannot be cast automatically to type {to}")
                     .with_hint("Give the conversion in a USING clause."));
             }
-            None => quote(name),
+            None => double_quote(name),
         };
         self.check_default(&new)?;
         (new.id, new.compression.encode) = (self.allocate_column_id()?, None);

@@ -8,6 +8,7 @@ use datafusion::arrow::array::{ArrayRef, BooleanArray, new_empty_array};
 use datafusion::arrow::compute::filter;
 use futures::TryStreamExt;
 use model::catalog::Database;
+use model::quote::double_quote;
 use model::schema::property::{Check, ForeignKey, Index, IndexKey};
 use model::schema::{Column, Relation};
 use model::write::{Change, Keys, RowBatch, TableRef, UNCOMMITTED_ROW_ID, WriteBatch, WriteColumn};
@@ -21,15 +22,10 @@ use sql_context::plain_table::PlainTable;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::context::ReadAccess;
 
-/// Quotes an identifier.
-pub(super) fn quote(name: &str) -> String {
-    syntax::parser::quote_with(name, "\"")
-}
-
 impl TableEditor<'_> {
     /// Returns the FROM item for the table with this `number` among those given to [`Self::plan_over`].
     fn source(&self, number: usize, alias: &str) -> String {
-        format!("{} AS {}", quote_table_name(&self.database.name, &number.to_string()), quote(alias))
+        format!("{} AS {}", quote_table_name(&self.database.name, &number.to_string()), double_quote(alias))
     }
 
     /// Returns the FROM item of a query that reads only the edited table.
@@ -115,7 +111,7 @@ impl TableEditor<'_> {
         for column @ Column { name, nullable, .. } in &self.table.columns {
             if !nullable
                 && is_unchecked_column(column)
-                && self.has_row_where(&format!("{} IS NULL", quote(name))).await?
+                && self.has_row_where(&format!("{} IS NULL", double_quote(name))).await?
             {
                 fail!(NotNullViolation, "column \"{name}\" of relation \"{table}\" contains null values");
             }
@@ -143,7 +139,7 @@ impl TableEditor<'_> {
                 IndexKey::Column(id) => column_names(&self.table, &[*id]).concat(),
                 IndexKey::Expression(text) => text.clone(),
             };
-            let value = if matches!(key, IndexKey::Column(_)) { quote(&label) } else { format!("({label})") };
+            let value = if matches!(key, IndexKey::Column(_)) { double_quote(&label) } else { format!("({label})") };
             values.push(format!("{value} AS k{number}"));
             keys.push(format!("k{number}"));
             labels.push(label);
@@ -165,11 +161,11 @@ impl TableEditor<'_> {
             return Ok(());
         }
         let names = column_names(child, &key.columns);
-        let own: Vec<_> = names.iter().map(|name| format!("__child.{}", quote(name))).collect();
+        let own: Vec<_> = names.iter().map(|name| format!("__child.{}", double_quote(name))).collect();
         let equal: Vec<_> = own
             .iter()
             .zip(column_names(&parent, &referenced))
-            .map(|(own, other)| format!("{own} = __parent.{}", quote(&other)))
+            .map(|(own, other)| format!("{own} = __parent.{}", double_quote(&other)))
             .collect();
         let query = format!(
             "SELECT {} FROM {} WHERE ({} IS NOT NULL) AND NOT EXISTS (SELECT 1 FROM {} WHERE {})",

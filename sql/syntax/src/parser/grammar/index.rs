@@ -1,7 +1,7 @@
 //! Parses CREATE, ALTER and DROP INDEX.
 
 use model::Result;
-use model::recovery::ddl_log::quote_name;
+use model::quote::quote_name;
 use sqlparser::tokenizer::Token;
 
 use super::alter::with_drop_options;
