@@ -101,6 +101,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
             "function_class",
             "side_effects",
             "functions",
+            "scalar",
             "pgtype",
             "pgvalue",
             "statement",

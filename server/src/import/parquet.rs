@@ -40,7 +40,7 @@ impl ParquetText {
             } else {
                 convert_type(field.data_type()).ok_or_else(|| unsupported_type(field))?
             });
-            names.push(quote(field.name()));
+            names.push(double_quote(field.name()));
         }
         Ok(Self { types, batches: builder.build().map_err(invalid)?, unread: Cursor::new(names.join(",") + "\n") })
     }
@@ -58,7 +58,7 @@ impl ParquetText {
                 match data_type {
                     _ if column.is_null(row) => {}
                     DataType::Uuid => text.push_str(column.value(row).trim_start_matches("\\x")),
-                    DataType::Text => text.push_str(&quote(column.value(row))),
+                    DataType::Text => text.push_str(&double_quote(column.value(row))),
                     _ => text.push_str(column.value(row)),
                 }
                 text.push(',');
@@ -79,10 +79,6 @@ impl Read for ParquetText {
         }
         self.unread.read(buffer)
     }
-}
-
-fn quote(text: &str) -> String {
-    double_quote(text)
 }
 
 fn unsupported_type(field: &Field) -> model::Error {

@@ -281,9 +281,9 @@ fn is_untracked(call: &SetConfig) -> bool {
 /// Reads a boolean argument in text or binary format.
 fn parse_bool(argument: &Argument) -> Option<bool> {
     let Argument::Literal(text) = argument else { return None };
-    match text.to_ascii_lowercase().as_str() {
-        "t" | "true" | "on" | "1" | "\u{1}" => Some(true),
-        "f" | "false" | "off" | "0" | "\0" => Some(false),
-        _ => None,
+    match text.as_str() {
+        "\u{1}" => Some(true),
+        "\0" => Some(false),
+        text => syntax::scalar::InputRules::CAST.parse_bool(text).ok(),
     }
 }

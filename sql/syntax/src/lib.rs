@@ -20,6 +20,7 @@ pub mod parser;
 pub mod pgtype;
 pub mod pgvalue;
 pub mod points;
+pub mod scalar;
 pub mod side_effects;
 pub mod stack;
 pub mod statement;

@@ -2,6 +2,7 @@
 
 use model::quote::quote_name;
 use model::{Error, Result, error, fail};
+use syntax::scalar::InputRules;
 
 use super::definitions::{MESSAGE_LEVELS, Setting};
 use syntax::pgvalue::{DateOrder, DateStyle, TimeZone, canonical_encoding, parse_date_style};
@@ -159,15 +160,10 @@ pub(super) fn join_values(name: &str, setting: Option<&Setting>, values: &[Strin
 
 /// Parses a boolean, which may be any unambiguous prefix of true, false, yes, no, on or off.
 fn parse_boolean(name: &str, value: &str) -> Result<&'static str> {
-    let word = value.trim().to_ascii_lowercase();
-    let begins = |full: &str, least: usize| word.len() >= least && full.starts_with(word.as_str());
-    if word == "1" || begins("true", 1) || begins("yes", 1) || begins("on", 2) {
-        return Ok("on");
+    match InputRules::CAST.parse_bool(value) {
+        Ok(is_on) => Ok(if is_on { "on" } else { "off" }),
+        Err(_) => Err(error!(InvalidParameterValue, "parameter \"{name}\" requires a Boolean value")),
     }
-    if word == "0" || begins("false", 1) || begins("no", 1) || begins("off", 2) {
-        return Ok("off");
-    }
-    Err(error!(InvalidParameterValue, "parameter \"{name}\" requires a Boolean value"))
 }
 
 fn parse_enum(name: &str, words: &'static [&'static str], value: &str) -> Result<String> {

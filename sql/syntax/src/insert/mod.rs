@@ -9,7 +9,7 @@
 mod constants;
 mod fast;
 #[cfg(test)]
-mod fixtures;
+pub(crate) mod fixtures;
 mod general;
 mod key_range;
 pub mod stage;

@@ -6,6 +6,7 @@
 use model::{DataType, Precision, Result, Value, error};
 
 use super::pg_type_name;
+use crate::scalar::BinaryNumeric;
 
 /// Seconds from 1970-01-01 to 2000-01-01, PostgreSQL's epoch.
 pub const EPOCH_SECONDS: i64 = 946_684_800;
@@ -108,23 +109,16 @@ fn micros_to_ticks(micros: i64, precision: Precision) -> Result<i64> {
 /// Decodes a PostgreSQL numeric to an unscaled integer with `scale` fractional digits. Returns `None` if the bytes are
 /// malformed. With `exact`, additional digits are rejected instead of rounded.
 fn decode_numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> {
-    let word = |at: usize| Some(i16::from_be_bytes(to_array(bytes.get(at..at + 2)?)?));
-    let digits = usize::try_from(word(0)?).ok()?;
-    let weight = i32::from(word(2)?);
-    let sign = word(4)? as u16;
-    if bytes.len() != 8 + digits * 2 || !matches!(sign, 0 | 0x4000 | 0xc000 | 0xd000 | 0xf000) {
-        return None;
-    }
+    let number = BinaryNumeric::parse(bytes)?;
     let out_of_range = || Some(Err(error!(NumericValueOutOfRange, "numeric field overflow")));
-    if sign > 0x4000 {
+    if !number.is_finite {
         return Some(Err(error!(NumericValueOutOfRange, "NaN and infinity cannot be stored as numeric")));
     }
     // Each base-10000 digit holds four decimal digits. `exponent` counts the decimal digits that remain to be read up
     // to the target scale.
     let mut value = 0_i128;
-    let mut exponent = (weight + 1) * 4 + i32::from(scale);
-    for at in 0..digits {
-        let digit = word(8 + at * 2).filter(|digit| (0..10_000).contains(digit))?;
+    let mut exponent = (number.weight + 1) * 4 + i32::from(scale);
+    for digit in number.digits() {
         for power in [1000, 100, 10, 1] {
             let one = i128::from(digit / power % 10);
             if exponent > 0 {
@@ -135,7 +129,7 @@ fn decode_numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> 
             } else if exact && one != 0 {
                 return Some(Err(super::number::scale_overflow()));
             } else if exponent == 0 && one >= 5 {
-                value += 1;
+                value = value.saturating_add(1);
             }
             exponent -= 1;
         }
@@ -145,5 +139,5 @@ fn decode_numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> 
         value = next;
         exponent -= 1;
     }
-    Some(Ok(if sign == 0x4000 { -value } else { value }))
+    Some(Ok(if number.is_negative { -value } else { value }))
 }

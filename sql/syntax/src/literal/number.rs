@@ -1,8 +1,8 @@
-//! Parses numbers and booleans from text. The frequently used paths are hand-optimized.
+//! Fits numbers to the range and scale of a column, with fast paths for short integers.
 
 use model::{Result, error};
 
-use super::value_excerpt;
+use crate::scalar::{DecimalText, InputRules, invalid_syntax, out_of_range};
 
 /// Parses the integer at the start of `text` and returns it with its length. Returns `None` if it has so many digits
 /// that it could overflow.
@@ -71,38 +71,7 @@ pub(crate) fn normalize_number(digits: &str) -> Option<String> {
 ///
 /// 22P02 if the text is not an integer, and 22003 if the value is out of range.
 pub(crate) fn parse_integer(text: &str, min: i128, max: i128, type_name: &str) -> Result<i128> {
-    let bytes = text.trim_ascii().as_bytes();
-    let (negative, digits) = match bytes.first() {
-        Some(b'-') => (true, &bytes[1..]),
-        Some(b'+') => (false, &bytes[1..]),
-        _ => (false, bytes),
-    };
-    // Eighteen digits cannot overflow.
-    const SAFE_DIGITS: usize = 18;
-    let mut value = 0_i64;
-    for byte in digits.iter().take(SAFE_DIGITS) {
-        if !byte.is_ascii_digit() {
-            return Err(invalid_syntax(text, type_name));
-        }
-        value = value * 10 + i64::from(byte - b'0');
-    }
-    let mut value = i128::from(value);
-    for byte in digits.iter().skip(SAFE_DIGITS) {
-        if !byte.is_ascii_digit() {
-            return Err(invalid_syntax(text, type_name));
-        }
-        value = value.saturating_mul(10).saturating_add(i128::from(byte - b'0'));
-    }
-    if digits.is_empty() {
-        return Err(invalid_syntax(text, type_name));
-    }
-    if negative {
-        value = -value;
-    }
-    if value < min || value > max {
-        return Err(out_of_range(text, type_name));
-    }
-    Ok(value)
+    InputRules::COLUMN.parse_integer(text, type_name, |value| (min..=max).contains(&value).then_some(value))
 }
 
 /// Parses a decimal number to `scale` fractional digits, rounding halves away from zero. Returns the unscaled value.
@@ -111,58 +80,37 @@ pub(crate) fn parse_integer(text: &str, min: i128, max: i128, type_name: &str) -
 ///
 /// 22P02 if the text is not a number, and 22003 if it has more than 38 digits.
 pub(crate) fn parse_decimal(text: &str, scale: i8, type_name: &str) -> Result<i128> {
-    let bytes = text.trim_ascii().as_bytes();
-    let negative = bytes.first() == Some(&b'-');
-    let unsigned = if matches!(bytes.first(), Some(b'-' | b'+')) { &bytes[1..] } else { bytes };
-    let (mantissa, exponent) = match unsigned.iter().position(|byte| matches!(byte, b'e' | b'E')) {
-        Some(at) => {
-            let digits = std::str::from_utf8(&unsigned[at + 1..]).unwrap_or_default();
-            let exponent: i64 = digits.parse().map_err(|_| invalid_syntax(text, type_name))?;
-            (&unsigned[..at], exponent)
-        }
-        None => (unsigned, 0),
-    };
-    let point = mantissa.iter().position(|byte| *byte == b'.').unwrap_or(mantissa.len());
-    let fraction = mantissa.get(point + 1..).unwrap_or_default();
-    let digits = || mantissa[..point].iter().chain(fraction);
-    if digits().next().is_none() || !digits().all(u8::is_ascii_digit) {
-        return Err(invalid_syntax(text, type_name));
-    }
-    // Digits to keep: those before the point, shifted by the exponent, and `scale` more.
-    let keep = (point as i64).saturating_add(exponent).saturating_add(i64::from(scale));
+    let number = DecimalText::parse(text.trim_ascii()).ok_or_else(|| invalid_syntax(text, type_name))?;
+    let keep = number.count_digits_up_to(scale);
     let mut value = 0_i128;
     let too_large = || out_of_range(text, type_name);
-    for (place, byte) in digits().enumerate() {
+    for (place, byte) in number.digits().enumerate() {
         let place = place as i64;
         if place < keep {
             let next = value.checked_mul(10).and_then(|value| value.checked_add(i128::from(byte - b'0')));
             value = next.ok_or_else(too_large)?;
         } else {
-            if place == keep && *byte >= b'5' {
-                value += 1;
+            if place == keep && byte >= b'5' {
+                value = value.checked_add(1).ok_or_else(too_large)?;
             }
             break;
         }
     }
-    let given = (point + fraction.len()) as i64;
+    let given = (number.whole.len() + number.fraction.len()) as i64;
     if value != 0 {
         for _ in given..keep.min(given.saturating_add(60)) {
             value = value.checked_mul(10).ok_or_else(too_large)?;
         }
     }
-    Ok(if negative { -value } else { value })
+    Ok(if number.is_negative { -value } else { value })
 }
 
 /// Returns whether a number that [`parse_decimal`] accepted has nonzero digits beyond `scale` fractional places.
 pub(crate) fn exceeds_scale(text: &str, scale: i8) -> bool {
-    let text = text.trim_ascii();
-    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let fraction = mantissa.split_once('.').map_or("", |(_, fraction)| fraction).len() as i64;
-    let digits = mantissa.trim_end_matches(['0', '.']);
-    // Without a decimal point, trailing zeros of the integer part count too.
-    let zeros = mantissa.bytes().filter(u8::is_ascii_digit).count() - digits.bytes().filter(u8::is_ascii_digit).count();
-    let exponent = exponent.parse::<i64>().unwrap_or(0);
-    digits.bytes().any(|byte| matches!(byte, b'1'..=b'9')) && fraction - zeros as i64 - exponent > i64::from(scale)
+    DecimalText::parse(text.trim_ascii()).is_some_and(|number| {
+        let keep = number.count_digits_up_to(scale);
+        (0..).zip(number.digits()).any(|(place, digit)| place >= keep && digit != b'0')
+    })
 }
 
 /// Returns the error for a value with more than 19 fractional digits. That is the limit of a column declared as just
@@ -172,66 +120,53 @@ pub fn scale_overflow() -> model::Error {
         .with_hint("Round the value, or declare the column with a larger scale, such as NUMERIC(38, 28).")
 }
 
-/// Parses a double, including `NaN` and `Infinity`.
-///
-/// # Errors
-///
-/// 22P02 if the text is not a number, and 22003 if the value is out of range.
-pub(crate) fn parse_float(text: &str, type_name: &str) -> Result<f64> {
-    let trimmed = text.trim_ascii();
-    match fast_float2::parse::<f64, _>(trimmed) {
-        Ok(value) if value.is_finite() => Ok(value),
-        Ok(value) if is_non_finite_word(trimmed) => Ok(value),
-        Ok(_) => Err(float_out_of_range(text, type_name)),
-        Err(_) => Err(invalid_syntax(text, type_name)),
+#[cfg(test)]
+mod tests {
+    use datafusion_common::ScalarValue;
+    use model::{DataType, Precision};
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use crate::literal::{ColumnBuilder, Literal};
+    use crate::pgtype::PgType;
+
+    /// Returns the value or the SQLSTATE that a column makes of `text`, and then that of a cast.
+    fn store_and_cast(text: &str, column: DataType, cast: PgType) -> [Result<ScalarValue, &'static str>; 2] {
+        let mut builder = ColumnBuilder::new(column, Precision::Milli);
+        let stored = builder.append(Literal::Text(text), &crate::insert::fixtures::reading());
+        let stored = stored.map(|()| ScalarValue::try_from_array(&builder.finish().0, 0).unwrap());
+        let cast = crate::pgvalue::decode(cast, false, text.as_bytes(), &Default::default());
+        [stored, cast].map(|value| {
+            value
+                .map(|value| value.cast_to(&column.arrow(Precision::Milli)).unwrap())
+                .map_err(|error| error.state().code())
+        })
     }
-}
 
-/// Parses a single-precision float.
-///
-/// # Errors
-///
-/// The same as for [`parse_float`].
-pub(crate) fn parse_float4(text: &str) -> Result<f32> {
-    let trimmed = text.trim_ascii();
-    match fast_float2::parse::<f32, _>(trimmed) {
-        Ok(value) if value.is_finite() => Ok(value),
-        Ok(value) if is_non_finite_word(trimmed) => Ok(value),
-        Ok(_) => Err(float_out_of_range(text, "real")),
-        Err(_) => Err(invalid_syntax(text, "real")),
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 1000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn columns_and_casts_agree(text in r" ?[-+]?([0-9]{0,20}(\.[0-9]{0,9})?(e-?[0-9]?)?|t|NO|of?|0x1)\t?") {
+            for (column, cast) in [
+                (DataType::Bool, PgType::BOOL),
+                (DataType::SmallInt, PgType::INT2),
+                (DataType::BigInt, PgType::INT8),
+                (DataType::Float, PgType::FLOAT4),
+                (DataType::Double, PgType::FLOAT8),
+                (DataType::Decimal(38, 4), PgType::NUMERIC),
+            ] {
+                let [stored, cast] = store_and_cast(&text, column, cast);
+                prop_assert_eq!(stored, cast, "{}", column);
+            }
+        }
     }
-}
 
-/// Returns whether the text spells out infinity or NaN, as opposed to being a number that is too large.
-fn is_non_finite_word(text: &str) -> bool {
-    text.bytes().any(|byte| matches!(byte, b'i' | b'I' | b'n' | b'N'))
-}
-
-/// Parses a boolean as PostgreSQL does. It accepts any prefix of true, false, yes and no, as well as on, off, 1 and 0.
-pub(crate) fn parse_bool(text: &str) -> Result<bool> {
-    let word = text.trim_ascii();
-    let begins = |whole: &str, least: usize| {
-        word.len() >= least && word.len() <= whole.len() && whole[..word.len()].eq_ignore_ascii_case(word)
-    };
-    if begins("true", 1) || begins("yes", 1) || begins("on", 2) || word == "1" {
-        return Ok(true);
+    #[test]
+    fn columns_and_casts_keep_their_two_differences() {
+        let parse = |text| store_and_cast(text, DataType::Double, PgType::FLOAT8);
+        assert_eq!(parse("1e-400"), [Ok(0.0.into()), Err("22003")]);
+        assert_eq!(parse("\u{a0}1"), [Err("22P02"), Ok(1.0.into())]);
+        assert_eq!(parse("1e400"), [Err("22003"), Err("22003")]);
     }
-    if begins("false", 1) || begins("no", 1) || begins("off", 2) || word == "0" {
-        return Ok(false);
-    }
-    Err(invalid_syntax(text, "boolean"))
-}
-
-/// Returns the error (22P02) for text that is not a valid value of the type.
-pub(crate) fn invalid_syntax(text: &str, type_name: &str) -> model::Error {
-    error!(InvalidTextRepresentation, "invalid input syntax for type {type_name}: \"{}\"", value_excerpt(text))
-}
-
-/// Returns the error (22003) for an integer or decimal that is out of range for the type.
-pub(crate) fn out_of_range(text: &str, type_name: &str) -> model::Error {
-    error!(NumericValueOutOfRange, "value \"{}\" is out of range for type {type_name}", value_excerpt(text))
-}
-
-fn float_out_of_range(text: &str, type_name: &str) -> model::Error {
-    error!(NumericValueOutOfRange, "\"{}\" is out of range for type {type_name}", value_excerpt(text))
 }

@@ -2,7 +2,8 @@
 
 use model::{DataType, Precision, Result, SqlState, Value, timestamp_types};
 
-use super::{ColumnBuilder, Literal, LiteralContext, number};
+use super::{ColumnBuilder, Literal, LiteralContext};
+use crate::scalar::InputRules;
 
 /// The rules for reading literals in VALUES and TAGS. They are PostgreSQL's by default. Each flag turns on some of
 /// TDengine's rules.
@@ -85,9 +86,9 @@ fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &LiteralCo
     let digits = converted.as_deref().unwrap_or(trimmed);
     let literal = match builder.data_type() {
         data_type if is_string(data_type) => Literal::Text(text),
-        DataType::Bool => {
-            Literal::Bool(number::parse_float(digits, "boolean").ok().filter(|value| value.is_finite())? != 0.0)
-        }
+        DataType::Bool => Literal::Bool(
+            InputRules::COLUMN.parse_float::<f64>(digits, "boolean").ok().filter(|value| value.is_finite())? != 0.0,
+        ),
         // Other quoted digits were rejected because they look like a date or a timestamp in another unit.
         timestamp_types!() if converted.is_some() || digits.starts_with('+') => Literal::Number(digits),
         timestamp_types!() if trimmed.eq_ignore_ascii_case("now()") => Literal::Text("now"),

@@ -11,7 +11,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::chains::rebalance;
 use super::dialect::MarigraphDialect;
 use super::labels::Labels;
-use super::lexer::excerpt;
+use crate::scalar::excerpt;
 use crate::statement::{ColumnName, ParserOptions, TableName};
 use crate::visit::VisitMut;
 

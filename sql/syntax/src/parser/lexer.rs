@@ -10,6 +10,7 @@ use model::{Result, error, fail};
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan};
 
 use super::scan;
+use crate::scalar::excerpt;
 use crate::statement::ParserOptions;
 
 /// The maximum number of tokens in one statement. That many take about 100 MB.
@@ -294,15 +295,6 @@ impl Lexer<'_> {
         };
         self.push(at, at + length, token);
         Ok(())
-    }
-}
-
-/// Returns the text to quote in an error message. Unlike PostgreSQL, it truncates long text.
-pub fn excerpt(text: &str) -> String {
-    const CHARACTERS_MAX: usize = 80;
-    match text.char_indices().nth(CHARACTERS_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
     }
 }
 

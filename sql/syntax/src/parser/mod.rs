@@ -36,11 +36,11 @@ mod token_edits;
 
 use model::Result;
 
+pub use crate::scalar::excerpt;
 use crate::stack;
 use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
 use dialect::MarigraphDialect;
-pub use lexer::excerpt;
 pub use object_names::{map_sequence_names, nextval_argument, qualify_tables};
 pub use requalify::{quote_if_needed, requalify};
 pub use standard_clauses::WITH_TIES;

@@ -15,6 +15,7 @@ use super::numeric::NumericShape;
 use super::settings::ValueSettings;
 use super::time::{PG_EPOCH_DAYS, PG_EPOCH_US};
 use crate::pgtype::PgType;
+use crate::scalar::{BinaryNumeric, DecimalText, InputRules, invalid_syntax, out_of_range};
 
 /// Decodes a value of type `pg_type` from text or binary format.
 ///
@@ -43,17 +44,13 @@ fn utf8(bytes: &[u8]) -> Result<&str> {
 
 /// Returns the error (22P02) for text that is not a valid value of `pg_type`.
 pub(super) fn invalid_text(pg_type: PgType, text: &str) -> Error {
-    error!(InvalidTextRepresentation, "invalid input syntax for type {}: \"{text}\"", scalar_type_name(pg_type))
-}
-
-fn out_of_range(pg_type: PgType, text: &str) -> Error {
-    error!(NumericValueOutOfRange, "value \"{text}\" is out of range for type {}", scalar_type_name(pg_type))
+    invalid_syntax(text, scalar_type_name(pg_type))
 }
 
 fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<ScalarValue> {
     let word = text.trim();
     Ok(match pg_type {
-        PgType::BOOL => ScalarValue::Boolean(Some(parse_bool(text)?)),
+        PgType::BOOL => ScalarValue::Boolean(Some(InputRules::CAST.parse_bool(text)?)),
         PgType::INT2 => ScalarValue::Int16(Some(parse_integer(pg_type, text)?)),
         PgType::INT4 => ScalarValue::Int32(Some(parse_integer(pg_type, text)?)),
         PgType::INT8 => ScalarValue::Int64(Some(parse_integer(pg_type, text)?)),
@@ -69,20 +66,8 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
             };
             ScalarValue::Int32(Some(number.cast_signed()))
         }
-        PgType::FLOAT4 => {
-            let value: f32 = parse_float(pg_type, text)?;
-            if value.is_infinite() && !is_infinity(word) || value == 0.0 && !is_zero(word) {
-                fail!(NumericValueOutOfRange, "\"{word}\" is out of range for type real");
-            }
-            ScalarValue::Float32(Some(value))
-        }
-        PgType::FLOAT8 => {
-            let value: f64 = parse_float(pg_type, text)?;
-            if value.is_infinite() && !is_infinity(word) || value == 0.0 && !is_zero(word) {
-                fail!(NumericValueOutOfRange, "\"{word}\" is out of range for type double precision");
-            }
-            ScalarValue::Float64(Some(value))
-        }
+        PgType::FLOAT4 => ScalarValue::Float32(Some(InputRules::CAST.parse_float(text, "real")?)),
+        PgType::FLOAT8 => ScalarValue::Float64(Some(InputRules::CAST.parse_float(text, "double precision")?)),
         PgType::NUMERIC => parse_numeric(word).ok_or_else(|| numeric_error(word, text))?,
         PgType::BYTEA => ScalarValue::Binary(Some(parse_bytea(text)?)),
         PgType::DATE => ScalarValue::Date32(Some(when::parse_date(text, settings)?)),
@@ -107,26 +92,8 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
     })
 }
 
-fn parse_bool(text: &str) -> Result<bool> {
-    let word = text.trim().to_ascii_lowercase();
-    let starts = |of: &str| !word.is_empty() && of.starts_with(&word);
-    match word.as_str() {
-        "1" | "on" => Ok(true),
-        "0" | "off" | "of" => Ok(false),
-        _ if starts("true") || starts("yes") => Ok(true),
-        _ if starts("false") || starts("no") => Ok(false),
-        _ => Err(invalid_text(PgType::BOOL, text)),
-    }
-}
-
 fn parse_integer<N: TryFrom<i128>>(pg_type: PgType, text: &str) -> Result<N> {
-    let word = text.trim();
-    let digits = word.strip_prefix(['+', '-']).unwrap_or(word);
-    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(invalid_text(pg_type, text));
-    }
-    let value = word.parse::<i128>().ok().and_then(|value| N::try_from(value).ok());
-    value.ok_or_else(|| out_of_range(pg_type, text))
+    InputRules::CAST.parse_integer(text, scalar_type_name(pg_type), |value| N::try_from(value).ok())
 }
 
 /// Parses an OID. OIDs are unsigned, and negative numbers wrap around as in PostgreSQL.
@@ -134,25 +101,13 @@ fn parse_oid(pg_type: PgType, text: &str) -> Result<u32> {
     let value: i64 = parse_integer(pg_type, text)?;
     match u32::try_from(value) {
         Ok(oid) => Ok(oid),
-        Err(_) => Ok(i32::try_from(value).map_err(|_| out_of_range(pg_type, text))?.cast_unsigned()),
+        Err(_) => Ok(i32::try_from(value).map_err(|_| out_of_range(text, scalar_type_name(pg_type)))?.cast_unsigned()),
     }
 }
 
 fn is_infinity(word: &str) -> bool {
     let word = word.trim_start_matches(['+', '-']);
     word.eq_ignore_ascii_case("inf") || word.eq_ignore_ascii_case("infinity")
-}
-
-fn is_zero(word: &str) -> bool {
-    let mantissa = word.split(['e', 'E']).next().unwrap_or(word);
-    mantissa.bytes().all(|byte| matches!(byte, b'0' | b'.' | b'-' | b'+'))
-}
-
-fn parse_float<F: std::str::FromStr>(pg_type: PgType, text: &str) -> Result<F> {
-    // Rust parses the same floats as C, except hexadecimal ones. NaN must have no sign, because Arrow would compare the
-    // sign.
-    let word = if text.trim().eq_ignore_ascii_case("-nan") { "NaN" } else { text.trim() };
-    word.parse().map_err(|_| invalid_text(pg_type, text))
 }
 
 fn numeric_error(word: &str, text: &str) -> Error {
@@ -171,27 +126,15 @@ fn numeric_error(word: &str, text: &str) -> Error {
 /// Parses a numeric, keeping the scale it was written with. Returns `None` if the text is invalid or has more than 76
 /// digits.
 fn parse_numeric(word: &str) -> Option<ScalarValue> {
-    let (mantissa, exponent) = match word.split_once(['e', 'E']) {
-        Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
-        None => (word, 0),
-    };
-    let (negative, mantissa) = match mantissa.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, mantissa.strip_prefix('+').unwrap_or(mantissa)),
-    };
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let all_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    if whole.len() + fraction.len() == 0 || !all_digits(whole) || !all_digits(fraction) {
-        return None;
-    }
+    let DecimalText { is_negative, whole, fraction, exponent } = DecimalText::parse(word)?;
     let mut digits = format!("{whole}{fraction}");
-    let mut scale = i32::try_from(fraction.len()).ok()?.checked_sub(exponent)?;
+    let mut scale = i32::try_from(fraction.len()).ok()?.checked_sub(exponent.try_into().ok()?)?;
     if (-76..0).contains(&scale) {
         digits.extend(std::iter::repeat_n('0', scale.unsigned_abs() as usize));
         scale = 0;
     }
     let digits = digits.trim_start_matches('0');
-    numeric_from_digits(negative, if digits.is_empty() { "0" } else { digits }, scale)
+    numeric_from_digits(is_negative, if digits.is_empty() { "0" } else { digits }, scale)
 }
 
 /// Builds a decimal scalar from a sign, unscaled digits and a scale.
@@ -525,37 +468,25 @@ fn decode_interval(bytes: &[u8; 16]) -> Result<ScalarValue> {
 }
 
 fn decode_numeric(bytes: &[u8]) -> Result<ScalarValue> {
-    let bad = || invalid_binary(PgType::NUMERIC);
-    if bytes.len() < 8 || !bytes.len().is_multiple_of(2) {
-        return Err(bad());
-    }
-    let at = |word: usize| u16::from_be_bytes([bytes[word * 2], bytes[word * 2 + 1]]);
-    let (count, weight, sign, scale) = (usize::from(at(0)), at(1).cast_signed(), at(2), usize::from(at(3)));
-    if bytes.len() != 8 + count * 2 || (0..count).any(|digit| at(4 + digit) > 9999) {
-        return Err(bad());
-    }
-    let negative = match sign {
-        0 => false,
-        0x4000 => true,
-        0xC000 | 0xD000 | 0xF000 => return Err(numeric_error("NaN", "NaN")),
-        _ => return Err(bad()),
+    let number = BinaryNumeric::parse(bytes).ok_or_else(|| invalid_binary(PgType::NUMERIC))?;
+    let BinaryNumeric { is_negative, is_finite: true, weight, scale, .. } = number else {
+        return Err(numeric_error("NaN", "NaN"));
     };
     let too_long = || error!(NumericValueOutOfRange, "a numeric may have at most 76 digits");
     // Emit the base-10000 digits from the highest down to the last one that the scale needs.
     let lowest = -(scale.div_ceil(4) as i32);
-    let highest = i32::from(weight).max(0);
+    let highest = weight.max(0);
     if highest > 20 || scale > 76 {
         return Err(too_long());
     }
     let mut digits = String::new();
     for group in (lowest..=highest).rev() {
-        let index = i32::from(weight) - group;
-        let value = usize::try_from(index).ok().filter(|index| *index < count).map_or(0, |index| at(4 + index));
+        let value = usize::try_from(weight - group).ok().and_then(|index| number.digits().nth(index)).unwrap_or(0);
         digits += &format!("{value:04}");
     }
     digits.truncate(digits.len() - (scale.div_ceil(4) * 4 - scale));
     let digits = digits.trim_start_matches('0');
-    numeric_from_digits(negative, if digits.is_empty() { "0" } else { digits }, scale as i32).ok_or_else(too_long)
+    numeric_from_digits(is_negative, if digits.is_empty() { "0" } else { digits }, scale as i32).ok_or_else(too_long)
 }
 
 /// Decodes a binary array. Its header has the number of dimensions, flags and the element type, followed by the length

@@ -6,6 +6,7 @@ use super::ColumnBuilder;
 use crate::literal::{LiteralContext, number, pg_type_name, time, value_excerpt};
 use crate::pgvalue::json::normalize;
 use crate::pgvalue::parse_bytea;
+use crate::scalar::{InputRules, invalid_syntax, out_of_range};
 
 impl ColumnBuilder {
     /// Parses a string as the column's type and stores it.
@@ -21,11 +22,11 @@ impl ColumnBuilder {
                 self.push_integer(i128::from(days));
             }
             DataType::Bool => {
-                let value = number::parse_bool(text)?;
+                let value = InputRules::COLUMN.parse_bool(text)?;
                 self.push_integer(i128::from(value));
             }
-            DataType::Float => self.push_float4(number::parse_float4(text)?),
-            DataType::Double => self.push_float(number::parse_float(text, "double precision")?),
+            DataType::Float => self.push_float4(InputRules::COLUMN.parse_float(text, "real")?),
+            DataType::Double => self.push_float(InputRules::COLUMN.parse_float(text, "double precision")?),
             DataType::Decimal(..) => self.append_decimal(text)?,
             DataType::Varbinary(_) | DataType::Geometry(_) => {
                 let bytes = parse_bytea(text)?;
@@ -33,7 +34,7 @@ impl ColumnBuilder {
             }
             DataType::Json => {
                 if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() {
-                    return Err(number::invalid_syntax(text, "json"));
+                    return Err(invalid_syntax(text, "json"));
                 }
                 self.push_bytes(text.as_bytes())?;
             }
@@ -61,8 +62,8 @@ impl ColumnBuilder {
     pub(super) fn append_number(&mut self, digits: &str) -> Result<()> {
         let whole = digits.bytes().skip(usize::from(digits.starts_with(['-', '+']))).all(|byte| byte.is_ascii_digit());
         match self.data_type {
-            DataType::Float => self.push_float4(number::parse_float4(digits)?),
-            DataType::Double => self.push_float(number::parse_float(digits, "double precision")?),
+            DataType::Float => self.push_float4(InputRules::COLUMN.parse_float(digits, "real")?),
+            DataType::Double => self.push_float(InputRules::COLUMN.parse_float(digits, "double precision")?),
             DataType::Decimal(..) => self.append_decimal(digits)?,
             DataType::Bool if whole => self.push_integer(i128::from(digits.bytes().any(|b| matches!(b, b'1'..=b'9')))),
             DataType::Timestamp if whole => {
@@ -91,7 +92,7 @@ impl ColumnBuilder {
                 } else {
                     let value = number::parse_decimal(digits, 0, name)?;
                     if value < min || value > max {
-                        return Err(number::out_of_range(digits, name));
+                        return Err(out_of_range(digits, name));
                     }
                     value
                 };
@@ -154,7 +155,7 @@ impl ColumnBuilder {
     fn push_checked(&mut self, value: i128) -> Result<()> {
         let (min, max) = self.bounds();
         if value < min || value > max {
-            return Err(number::out_of_range(&value.to_string(), pg_type_name(self.data_type)));
+            return Err(out_of_range(&value.to_string(), pg_type_name(self.data_type)));
         }
         self.push_integer(value);
         Ok(())
