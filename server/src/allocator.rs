@@ -36,7 +36,7 @@ const GROWTH_PERCENT: u64 = 4;
 
 #[expect(unsafe_code, reason = "jemalloc is configured and called through its C interface")]
 mod jemalloc {
-    use std::ffi::{c_char, c_int, c_void};
+    use std::ffi::{CStr, c_char, c_int, c_void};
     use std::ptr::null_mut;
 
     /// jemalloc's options, read before `main`. Transparent huge pages are off, because a whole 2 MiB page stays
@@ -45,13 +45,24 @@ mod jemalloc {
     static OPTIONS: &[u8; 70] = b"thp:never,background_thread:true,dirty_decay_ms:5000,muzzy_decay_ms:0\0";
 
     unsafe extern "C" {
-        fn mallctl(
-            name: *const c_char,
-            old: *mut c_void,
-            old_bytes: *mut usize,
-            new: *mut c_void,
-            bytes: usize,
-        ) -> c_int;
+        fn mallctl(name: *const c_char, old: *mut c_void, old_len: *mut usize, new: *mut c_void, len: usize) -> c_int;
+    }
+
+    /// Makes the statistics current.
+    pub(super) fn refresh_statistics() {
+        let mut epoch = 1_u64;
+        // SAFETY: the input points to as many bytes as stated, and there is no output.
+        unsafe { mallctl(c"epoch".as_ptr(), null_mut(), null_mut(), (&raw mut epoch).cast(), size_of::<u64>()) };
+    }
+
+    /// Reads a statistic of 64 bits.
+    pub(super) fn read_statistic(name: &CStr) -> u64 {
+        let mut value = 0_u64;
+        let mut bytes = size_of::<u64>();
+        // SAFETY: jemalloc writes at most `bytes` bytes to the output, and there is no input.
+        let failed = unsafe { mallctl(name.as_ptr(), (&raw mut value).cast(), &raw mut bytes, null_mut(), 0) };
+        debug_assert_eq!(failed, 0, "jemalloc has no statistic {name:?}");
+        value
     }
 
     /// Returns all freed memory to the operating system. The arena index 4096 means all arenas.
@@ -60,6 +71,14 @@ mod jemalloc {
         let failed = unsafe { mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
         debug_assert_eq!(failed, 0, "jemalloc rejected the purge command");
     }
+}
+
+/// Updates the metrics of live memory and allocations.
+pub(crate) fn update_metrics() {
+    jemalloc::refresh_statistics();
+    metrics::gauge!("marigraph_allocated_bytes").set(jemalloc::read_statistic(c"stats.allocated") as f64);
+    let requests = [c"stats.arenas.4096.small.nrequests", c"stats.arenas.4096.large.nrequests"];
+    metrics::counter!("marigraph_allocations_total").absolute(requests.map(jemalloc::read_statistic).iter().sum());
 }
 
 /// Monitors the memory use of the process, and purges freed memory when it approaches the budget.

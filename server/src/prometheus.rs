@@ -64,7 +64,7 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 33] = [
+const COUNTERS: [(&str, &str); 37] = [
     ("marigraph_cold_read_requests_total", "Requests for pages of cold storage."),
     ("marigraph_cold_read_bytes_total", "Bytes requested from cold storage."),
     ("marigraph_cold_cache_hits_total", "Pages of cold storage that were read from the cache on disk."),
@@ -95,6 +95,10 @@ const COUNTERS: [(&str, &str); 33] = [
         "marigraph_plan_cache_misses_microseconds_total",
         "Total time from arrival to the start of execution, for queries that had to be planned.",
     ),
+    ("marigraph_optimizer_runs_total", "Runs of the query optimizer."),
+    ("marigraph_query_handoffs_total", "Plans that ran on the query threads, and not on their connection's task."),
+    ("marigraph_allocations_total", "Memory allocations of the process."),
+    ("storage_memtable_examined_rows_total", "Rows in memtables that scans have examined."),
     ("marigraph_spilled_bytes_total", "Bytes that queries have spilled to temporary files."),
     ("storage_ingested_bytes_total", "Bytes of rows flushed to disk, measured by their size in memory."),
     ("storage_flushes_total", "Completed memtable flushes."),
@@ -110,13 +114,14 @@ const COUNTERS: [(&str, &str); 33] = [
 ];
 
 /// The names and descriptions of the gauges.
-const GAUGES: [(&str, &str); 18] = [
+const GAUGES: [(&str, &str); 19] = [
     ("marigraph_cold_cache_bytes", "Disk space used by cached pages of cold storage."),
     ("marigraph_pg_connections", "Open connections of PostgreSQL clients."),
     ("marigraph_streams_unhealthy", "Streams and consumer groups of this dnode that need attention."),
     ("marigraph_stream_lag_seconds", "The longest that a due change has waited for a stream of this dnode."),
     ("marigraph_consumer_lag_seconds", "The longest that a row has waited for a consumer group of this dnode."),
     ("marigraph_memory_bytes", "Memory used by each component. The label part=resident is the whole process."),
+    ("marigraph_allocated_bytes", "Memory that is allocated and not freed. Steady growth indicates a leak."),
     ("marigraph_memory_limit_bytes", "Memory limit of each component."),
     ("marigraph_large_queries", "Memory-intensive queries that are running or waiting for admission."),
     ("marigraph_distributed_running", "Running queries that this dnode coordinates or runs stages of."),

@@ -9,6 +9,7 @@ mod memory_sampler;
 mod ports;
 pub mod postgres;
 pub mod raw;
+mod size;
 mod wait;
 
 use std::io::{BufRead, BufReader};
@@ -18,6 +19,7 @@ use std::time::SystemTime;
 
 pub use memory_sampler::MemorySampler;
 pub use ports::free_port;
+pub use size::{sample, scaled};
 use tokio_postgres::{Client, NoTls};
 pub use wait::{ensure, eventually, wait_for, wait_for_statement, wait_timeout, wait_until};
 

@@ -11,6 +11,7 @@ mod clients;
 mod cluster;
 mod cold_storage;
 mod command_fixture;
+mod costs;
 mod demo;
 mod dialect;
 mod durability;

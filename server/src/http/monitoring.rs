@@ -94,6 +94,7 @@ async fn metrics_page(site: &HttpState) -> Response {
     let Some(pages) = site.components.get() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "the server is starting").into_response();
     };
+    crate::allocator::update_metrics();
     let plans = pages.engine.plan_counts();
     metrics::counter!("marigraph_plan_cache_hits_total").absolute(plans.hits);
     metrics::counter!("marigraph_plan_cache_misses_total").absolute(plans.misses);

@@ -149,7 +149,8 @@ pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Ite
             put_chunk(&mut target, rows, head);
         }
     }
-    Bytes::from(target.finish())
+    // The cache of the WAL counts only the length of an entry, so it must have no spare capacity.
+    Bytes::from(target.finish().into_boxed_slice())
 }
 
 /// Decodes a log entry. Its columns are slices of `bytes` if these are aligned to 8 bytes (16 for DECIMAL), and copies

@@ -354,6 +354,7 @@ impl Writer {
         written.map_err(Halt::disk_at(format!("write {}", segment.name())))?;
         metrics::counter!("wal_written_bytes").increment(self.batch.bytes.len() as u64);
         metrics::counter!("wal_writes").increment(1);
+        metrics::counter!("marigraph_wal_entries_total").increment(self.batch.entries.len() as u64);
         let start = self.active.end;
         self.active.end += self.batch.bytes.len() as u64;
         self.batch.bytes.clear();

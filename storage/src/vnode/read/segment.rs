@@ -383,9 +383,15 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
     let find = |wanted: (u32, i64), after: bool| {
         partition_point(chunk.rows(), |at| if after { place(at) <= wanted } else { place(at) < wanted })
     };
+    let examined = metrics::counter!("storage_memtable_examined_rows_total");
     if let Some(sids) = wanted.series.few() {
         let ranges = sids.iter().map(|sid| find((*sid, wanted.range.min), false)..find((*sid, wanted.range.max), true));
-        return ranges.flatten().map(row_at).filter(alive).collect();
+        return ranges
+            .inspect(|range| examined.increment(range.len() as u64))
+            .flatten()
+            .map(row_at)
+            .filter(alive)
+            .collect();
     }
     let inside = |row: &u32| {
         let at = *row as usize;
@@ -393,10 +399,13 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
     };
     let is_wanted = |row: &u32| inside(row) && alive(row);
     if let Some(ranks) = chunk.ranks_in_narrow_range(wanted.range) {
+        examined.increment(ranks.len() as u64);
         return ranks.into_iter().map(|rank| row_at(rank as usize)).filter(is_wanted).collect();
     }
     let (first, last) = wanted.series.bounds();
-    (find((first, i64::MIN), false)..find((last, i64::MAX), true)).map(row_at).filter(is_wanted).collect()
+    let range = find((first, i64::MIN), false)..find((last, i64::MAX), true);
+    examined.increment(range.len() as u64);
+    range.map(row_at).filter(is_wanted).collect()
 }
 
 /// Returns the first index in `0..len` for which `before` is false.

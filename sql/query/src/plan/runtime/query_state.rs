@@ -205,6 +205,7 @@ impl Session for QueryState {
     }
 
     fn optimize(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
+        metrics::counter!("marigraph_optimizer_runs_total").increment(1);
         let plan = crate::plan::decorrelate::rewrite_as_joins(plan.clone(), &self.props.alias_generator)?;
         let plan = crate::plan::semantics::nested::split_deep_subqueries(plan, &self.props.alias_generator)?;
         let plan = crate::plan::semantics::range_frames::convert_keys(plan)?;

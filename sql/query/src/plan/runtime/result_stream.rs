@@ -102,6 +102,7 @@ pub(in crate::plan) fn spawn_stream(
     }
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     let (ending, turns) = (Arc::clone(&slot), Arc::new(Semaphore::new(1)));
+    metrics::counter!("marigraph_query_handoffs_total").increment(1);
     let task = threads.spawn(async move {
         loop {
             // The semaphore is never closed.

@@ -114,6 +114,7 @@ impl CachedPhysicalPlan {
             // Connect the dynamic filters of the new joins to the new scans.
             root = crate::plan::workarounds::dynamic_filters::connect_filters(root, self.state.config().options())?;
         }
+        debug_assert!(!has_metrics(&root), "an operator is shared between executions: {root:?}");
         Ok(Some(PlanInstance { root, tasks: Arc::clone(&self.tasks), runs_inline: self.runs_inline }))
     }
 
@@ -133,8 +134,11 @@ impl CachedPhysicalPlan {
             let Some(Some(places)) = places.get(leaf.number()) else { return Ok(None) };
             return Ok(leaf.with_targets(places).map(|leaf| Arc::new(leaf) as _));
         }
-        // Replacing a leaf causes all operators above it to be rebuilt.
+        // Every leaf is replaced, so that all operators above it are rebuilt.
         if let Some(leaf) = plan.downcast_ref::<EmptyExec>() {
+            return Ok(Some(Arc::new(leaf.clone())));
+        }
+        if let Some(leaf) = plan.downcast_ref::<PlaceholderRowExec>() {
             return Ok(Some(Arc::new(leaf.clone())));
         }
         let children = plan.children().into_iter().map(|child| self.rebuild(child, values, places));
@@ -155,6 +159,12 @@ impl CachedPhysicalPlan {
         let plan = if plan.is::<SortExec>() || plan.is::<HashJoinExec>() { plan.reset_state()? } else { plan };
         Ok(Some(plan))
     }
+}
+
+/// Returns whether an operator has run before. Each execution adds to its metrics, so reusing it would leak memory.
+fn has_metrics(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.metrics().is_some_and(|metrics| metrics.iter().next().is_some())
+        || plan.children().into_iter().any(has_metrics)
 }
 
 /// Returns the predicate of a lookup by key, if the plan's only filter applies it to the columns of the scan.
