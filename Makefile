@@ -24,14 +24,13 @@ NEXTEST    = $(DEV_CARGO) nextest run $(FEATURES)
 # nextest if it is installed, unless there are ARGS, which are arguments of `cargo test`.
 RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 2>/dev/null),$(NEXTEST),$(CARGO_TEST) --no-fail-fast))
 # A test of a default target is left to the extended suite if its name contains one of these.
-EXTENDED_NAMES = ::extended:: @3 function/generate_series replicas_move_while_rows_are_written_and_a_source_dies
+EXTENDED_NAMES = ::extended:: @3 @stages function/generate_series replicas_move_while_rows_are_written_and_a_source_dies
 BEYOND_CORE    = binary(extended) | binary(clients) | binary(modes) $(foreach name,$(EXTENDED_NAMES),| test($(name)))
-# These are too slow for CI, which runs one simulation seed of each kind and the LONG_SAMPLES.
-LONG_NAMES   = ::extended:: @3 random:: drills:: cached_plans_match_fresh_plans all_strategies_return_same_results \
-	compiled_inserts_agree time_functions::milliseconds eight_large_queries large_groups_spill_in_stages \
+# CI runs every other test, at the size that TEST_PERCENT has by default. Of these it runs only the LONG_SAMPLES.
+LONG_NAMES   = @3 drills:: with_more_seeds every_broken_rule eight_large_queries large_groups_spill_in_stages \
 	queries_larger_than_memory_spill spilling::process_memory_stays_bounded
-LONG_SAMPLES = select@3 insert@3 windows@3 random::edge_cases drills::standby drills::stateless drills::kafka \
-	every_drill_has_a_test suite_loads_every_form
+LONG_SAMPLES = select@3 insert@3 windows@3 drills::backup drills::standby drills::stateless drills::kafka \
+	drills::rolling_upgrade every_drill_has_a_test suite_loads_every_form
 LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
 .PHONY: manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
@@ -63,12 +62,13 @@ test-extended: setup-test ## Runs the rest of CI's tests; needs root, PostgreSQL
 	$(NEXTEST) $(ALL_TARGETS) -E '($(BEYOND_CORE)) - ($(LONG_TESTS))'
 	$(CARGO_TEST) --workspace --doc
 
-test-long: setup-test ## Runs the tests that are too slow for CI: more seeds, random queries, drills and benchmark modes.
+test-long: setup-test ## Runs all tests at full size, with every drill and benchmark mode, and compiles the fuzz targets.
 	@scripts/setup nextest
-	$(NEXTEST) $(ALL_TARGETS) -E '($(BEYOND_CORE)) & ($(LONG_TESTS))'
+	TEST_PERCENT=$(or $(TEST_PERCENT),100) $(NEXTEST) $(ALL_TARGETS) -E 'not binary(slow_clients)'
+	cp Cargo.lock fuzz/ && $(CARGO) check --manifest-path fuzz/Cargo.toml
 
-test-all:             ## Runs the core, extended and long suites, even if one fails.
-	@$(MAKE) --no-print-directory --keep-going --jobs=1 test test-extended test-long
+test-all: test-long   ## Runs all tests at full size, and the doctests.
+	$(CARGO_TEST) --workspace --doc
 
 # Cargo repeats the warnings of crates that it does not rebuild, so the second build lists all of them.
 lint: setup           ## Runs the lints of CI: formatting, Python, JavaScript, compiler and clippy warnings, and structure.
@@ -146,7 +146,7 @@ package: setup        ## Builds a .deb, a Python wheel and a tar archive in targ
 test-packages:        ## Installs, starts, queries and removes each package; the .deb needs root and debootstrap.
 	scripts/test-packages
 
-verify: lint          ## Runs the lints and all three test suites.
+verify: lint          ## Runs the lints and all tests.
 	@$(MAKE) --no-print-directory test-all
 
 fix:                  ## Formats the code and applies clippy's automatic fixes.

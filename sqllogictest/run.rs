@@ -1,6 +1,7 @@
 //! Runs every script under `cases/` against one server. Those under `cases/tdengine/` also run against three dnodes
 //! (`…@3`). `BLESS=1` writes the server's results into the scripts. `SETTINGS="a=1 b=2"` configures the one server.
-//! `STAGES=1` divides the plan of every query into stages, which are encoded and decoded even on one server.
+//! `STAGES=1` divides the plan of every query into stages, which are encoded and decoded even on one server. Some
+//! scripts always run that way too (`…@stages`).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -10,6 +11,8 @@ use sqllogictest::{Runner, default_column_validator, default_normalizer, default
 use sqllogictests::Connection;
 use tests::fixtures::cluster::start_three_dnodes;
 use tests::{Options, Server};
+
+const STAGED_SCRIPTS: [&str; 5] = ["query/grouping", "query/join", "query/over", "query/sets", "window/interval"];
 
 fn main() {
     let arguments = Arguments::from_args();
@@ -30,11 +33,15 @@ fn main() {
                 runtime.block_on(run_script(&dnodes[2], &script, &name, 3))
             }));
         }
-        let (server, runtime, data) = (server.clone(), runtime.clone(), folder.path().join("data"));
-        trials.push(Trial::test(name.clone(), move || {
-            let server = server.get_or_init(|| Arc::new(runtime.block_on(Server::start(&data, &read_options()))));
-            runtime.block_on(run_script(server, &script, &name, 1))
-        }));
+        let staged = STAGED_SCRIPTS.contains(&name.as_str()) && std::env::var_os("BLESS").is_none();
+        for name in staged.then(|| format!("{name}@stages")).into_iter().chain([name]) {
+            let script = script.clone();
+            let (server, runtime, data) = (server.clone(), runtime.clone(), folder.path().join("data"));
+            trials.push(Trial::test(name.clone(), move || {
+                let server = server.get_or_init(|| Arc::new(runtime.block_on(Server::start(&data, &read_options()))));
+                runtime.block_on(run_script(server, &script, &name, 1))
+            }));
+        }
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // The exit below runs no destructors: the server must be stopped first.
@@ -62,7 +69,7 @@ fn find_scripts(folder: &Path) -> Vec<PathBuf> {
 }
 
 async fn run_script(server: &Arc<Server>, script: &Path, name: &str, replicas: u8) -> Result<(), Failed> {
-    let database = format!("slt_{}", name.replace(['/', '-', '.'], "_"));
+    let database = format!("slt_{}", name.replace(['/', '-', '.', '@'], "_"));
     let admin = server.connect("postgres").await;
     // The scripts use old dates, so KEEP must be long.
     let create = format!(
@@ -70,7 +77,7 @@ async fn run_script(server: &Arc<Server>, script: &Path, name: &str, replicas: u
     );
     admin.batch_execute(&create).await.map_err(|error| format!("{error:?}\n{}", server.log()))?;
     let (kept, of) = (server.clone(), database.clone());
-    let has_stages = std::env::var_os("STAGES").is_some();
+    let has_stages = name.ends_with("@stages") || std::env::var_os("STAGES").is_some();
     let mut runner = Runner::new(move || {
         let (server, database) = (kept.clone(), of.clone());
         async move {

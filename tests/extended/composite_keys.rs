@@ -93,7 +93,7 @@ async fn random_writes_and_queries_equal_postgres() {
                 step if step % 3 == 0 => run(&client, "FLUSH DATABASE d").await,
                 _ => {}
             }
-            for (ours, theirs) in QUERIES {
+            for (ours, theirs) in tests::sample(QUERIES, step) {
                 let condition = generate_condition(&mut seed);
                 let [ours, theirs] =
                     [ours, if theirs.is_empty() { ours } else { theirs }].map(|sql| sql.replace("$w", &condition));

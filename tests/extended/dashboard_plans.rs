@@ -76,7 +76,7 @@ async fn compiled_inserts_agree_with_planned_ones() {
     let server = site.start("data", &[]).await;
     run(&server.connect("postgres").await, "CREATE DATABASE d PRECISION 'ns' KEEP 36500").await;
     let mut differences = Vec::new();
-    for line in INSERTS.lines() {
+    for line in tests::sample(INSERTS.lines(), 0) {
         let [column, parameter, expr, values] = line.split('|').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let mut outcomes = [Vec::new(), Vec::new()];
         for (is_cached, outcomes) in [true, false].into_iter().zip(&mut outcomes) {

@@ -181,7 +181,7 @@ fn insert_sql(child: &str, tags: &str) -> String {
 /// those. The next three rounds cover the rest.
 fn run_round(raw: &mut RawClient, number: usize, again: usize) -> Vec<String> {
     let mut answers = Vec::new();
-    for (at, text) in QUERIES.into_iter().enumerate() {
+    for (at, text) in tests::sample(QUERIES.into_iter().enumerate(), number) {
         let literals = LITERALS.into_iter().skip(number % 3).step_by(3).enumerate();
         for (_, literals) in literals.filter(|(turn, _)| again > 1 || (at + turn + number / 3).is_multiple_of(2)) {
             let sql = fill_literals(text, literals);
@@ -231,7 +231,7 @@ fn run_prepared(raw: &mut RawClient, round: usize) -> Vec<String> {
 /// EXECUTE.
 fn run_unnamed(raw: &mut RawClient, round: usize) -> Vec<String> {
     let mut answers = Vec::new();
-    for (name, types, text) in PREPARED {
+    for (name, types, text) in tests::sample(PREPARED, round) {
         for values in BIND_VALUES.iter().skip(round % 2).step_by(2) {
             let run = [parse("", text, types), bind("", "", values), describe(b'P', ""), execute("", 0), sync()];
             answers.push(format!("unnamed {name} {values:?}: {}", raw.exchange(&run.concat()).join(" | ")));
@@ -298,7 +298,7 @@ fn compare_sessions(server: &Server) {
     prepare(&mut warm);
     prepare_by_sql(&mut warm);
     prepare_by_sql(&mut plain);
-    (0..3).for_each(|number| drop(run_round(&mut warm, number, 2)));
+    (0..5).for_each(|number| drop(run_round(&mut warm, number, 2)));
     (0..2).for_each(|number| drop(run_prepared(&mut warm, number)));
     (0..6).for_each(|number| drop(run_unnamed(&mut warm, number)));
     let mut wrong = Vec::new();

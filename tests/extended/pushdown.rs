@@ -182,7 +182,7 @@ fn history() -> Vec<(&'static str, String)> {
 async fn compare_strategies(client: &Client, when: &str, step: usize) {
     let queries =
         QUERIES.iter().map(|sql| (sql, &STRATEGIES[..])).chain(JOINS.iter().map(|sql| (sql, &JOIN_STRATEGIES[..])));
-    for (sql, ways) in queries.skip(step % 2).step_by(2) {
+    for (sql, ways) in tests::sample(queries.skip(step % 2).step_by(2), step / 2) {
         let mut answers = Vec::new();
         for (way, set) in ways {
             client.batch_execute(set).await.expect("a setting");

@@ -117,7 +117,7 @@ async fn check_precision(precision: &str, per_second: i64, zones: &[&str]) {
 
 #[tokio::test]
 async fn milliseconds() {
-    check_precision("ms", 1000, &ZONES).await;
+    check_precision("ms", 1000, &Vec::from_iter(tests::sample(ZONES, 1))).await;
 }
 
 #[tokio::test]

@@ -240,7 +240,7 @@ mod extended {
             if name.starts_with("vnode") && !name.starts_with(format!("vnode/{}", vgroup.0)) {
                 continue;
             }
-            for _ in 0..FLIPS_PER_FILE {
+            for _ in 0..::tests::scaled(FLIPS_PER_FILE) {
                 let Some(at) = random_offset(&file, &mut chance) else { continue };
                 flips.push((name.clone(), at, chance.random_range(0..8)));
             }
@@ -254,6 +254,6 @@ mod extended {
             .await;
         let served = served.into_iter().filter(|served| *served).count();
         println!("{} were refused, {served} did no harm", flipped - served);
-        assert!(flipped - served > 10 && served > 0);
+        assert!(flipped - served > ::tests::scaled(10) && served > 0);
     }
 }

@@ -51,7 +51,7 @@ fn list_queries(round: usize) -> Vec<(String, bool)> {
         };
         (sql, line.starts_with('+'))
     };
-    lines.map(fill_in).collect()
+    tests::sample(lines, round).map(fill_in).collect()
 }
 
 async fn fetch_rows(client: &Client, sql: &str) -> Result<Vec<String>, String> {

@@ -142,9 +142,9 @@ fn read_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// Returns the seeds to check: `count` of them, unless the environment asks for others.
-fn read_seeds(count: u64) -> Range<u64> {
-    let (first, count) = (read_number("SEED", 0), read_number("STATEMENTS", count));
+/// Returns the seeds to check: a share of `full_count`, unless the environment asks for others.
+fn read_seeds(full_count: usize) -> Range<u64> {
+    let (first, count) = (read_number("SEED", 0), read_number("STATEMENTS", tests::scaled(full_count) as u64));
     println!("SEED={first} STATEMENTS={count}");
     first..first + count
 }
@@ -168,7 +168,7 @@ async fn dashboard_queries() {
 
 #[tokio::test]
 async fn edge_cases() {
-    check_queries(&with_partitions(2), read_seeds(300), grammar::generate_edge_case).await;
+    check_queries(&with_partitions(2), read_seeds(1000), grammar::generate_edge_case).await;
 }
 
 #[tokio::test]

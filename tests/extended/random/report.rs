@@ -67,6 +67,9 @@ impl Report {
         }
         println!("{}", self.summarize());
         assert_eq!(self.failed, 0, "queries gave wrong answers or internal errors");
-        assert!((self.rejected + self.skipped) * 50 <= self.queries, "more than 2% of the queries were not compared");
+        assert!(
+            self.rejected + self.skipped <= self.queries.div_ceil(50),
+            "more than 2% of the queries were not compared"
+        );
     }
 }

@@ -304,7 +304,7 @@ mod extended {
 
     #[test]
     fn same_seed_gives_same_history() {
-        for kind in Kind::ALL {
+        for kind in ::tests::sample(Kind::ALL, 0) {
             let (first, second) = std::thread::scope(|scope| {
                 let first = scope.spawn(|| simulate(kind, 1, None).text);
                 let second = simulate(kind, 1, None).text;

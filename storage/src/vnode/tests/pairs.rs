@@ -380,10 +380,9 @@ fn check_replica(bench: &TestVnode) -> Vec<Vec<String>> {
     all
 }
 
-/// Runs `history` for each seed, and reports the seed that fails. Set `PAIRS=200` to run more seeds.
-fn for_each_seed(seeds: std::ops::Range<u64>, history: impl Fn(TestPair) + std::panic::RefUnwindSafe) {
-    let seeds = std::env::var("PAIRS").ok().and_then(|all| all.parse().ok()).map_or(seeds, |all| 0..all);
-    for seed in seeds {
+/// Runs `history` for each seed, and reports the seed that fails.
+fn for_each_seed(full_seeds: usize, history: impl Fn(TestPair) + std::panic::RefUnwindSafe) {
+    for seed in 0..::tests::scaled(full_seeds) as u64 {
         assert!(std::panic::catch_unwind(|| history(TestPair::new(seed))).is_ok(), "seed {seed}");
     }
 }
@@ -528,7 +527,7 @@ mod extended {
 
     #[test]
     fn last_writer_wins_per_cell_and_deletes_persist() {
-        for_each_seed(0..8, |mut two| {
+        for_each_seed(8, |mut two| {
             two.start_link(0);
             two.start_link(1);
             two.converge();
@@ -539,7 +538,7 @@ mod extended {
 
     #[test]
     fn drop_discards_concurrent_changes() {
-        for_each_seed(0..6, |mut two| {
+        for_each_seed(6, |mut two| {
             two.start_link(0);
             two.start_link(1);
             two.converge();
@@ -550,7 +549,7 @@ mod extended {
 
     #[test]
     fn converges_with_recreated_tables_and_restarted_rounds() {
-        for_each_seed(0..8, |mut two| {
+        for_each_seed(8, |mut two| {
             two.start_link(0);
             two.start_link(1);
             two.run(200, true, true);
@@ -560,7 +559,7 @@ mod extended {
 
     #[test]
     fn initial_copy_merges_existing_data() {
-        for_each_seed(0..8, |mut two| {
+        for_each_seed(8, |mut two| {
             two.run(80, true, true);
             let first = two.random.random_range(0..2);
             two.start_link(first);

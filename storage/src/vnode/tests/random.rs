@@ -577,8 +577,14 @@ fn retention_removes_rows_from_last_cache() {
 mod extended {
     use super::*;
 
+    /// `PROPTEST_RNG_SEED` chooses other histories.
+    fn configure(full_cases: usize) -> ProptestConfig {
+        let rng_seed = proptest::test_runner::RngSeed::Fixed(1);
+        ProptestConfig { cases: ::tests::scaled(full_cases) as u32, rng_seed, ..ProptestConfig::default() }
+    }
+
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+        #![proptest_config(configure(64))]
 
         #[test]
         fn in_memory(
@@ -592,7 +598,7 @@ mod extended {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
+        #![proptest_config(configure(8))]
 
         #[test]
         fn on_rocksdb(
