@@ -33,7 +33,7 @@ LONG_SAMPLES = select@3 insert@3 windows@3 drills::backup drills::standby drills
 	drills::rolling_upgrade every_drill_has_a_test suite_loads_every_form
 LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
-.PHONY: manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: profile soak manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## Lists the targets.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -184,6 +184,14 @@ bench: bench-build    ## Compares ingest and query speed with PostgreSQL 15; ARG
 bench-build:
 	@scripts/setup test
 	$(CARGO) build --release -p marigraph -p benches
+
+profile: setup        ## Builds an optimized server incrementally. With ARGS="MODE …", also runs that benchmark under perf.
+	$(CARGO) build --release --config .cargo/profile.toml -p marigraph -p benches
+ifneq ($(ARGS),)
+	@scripts/setup test && scripts/setup perf
+	perf record $(PERF_ARGS) --output target/perf.data -- target/release/bench $(ARGS)
+	@perf report --input target/perf.data --stdio --quiet --no-children --call-graph none --dsos marigraph --sort symbol | head -40
+endif
 
 bench-cold: bench-build ## Measures cold storage on MinIO, which must be installed, with 30 ms added to each request.
 	target/venv/bin/python3 scripts/bench_cold.py $(ARGS)
