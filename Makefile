@@ -119,7 +119,7 @@ random: setup-test    ## Checks STATEMENTS (100000) random queries in each MODE;
 # cluster, pair, store, cold_store or stream; empty means all.
 KIND    ?=
 SEEDS   ?= 0..2000
-MINUTES ?= 600
+simulate chaos: MINUTES ?= 600
 # A single seed does not repay an optimized build.
 SIMULATE = $(CARGO_TEST) -q $(if $(SEED),,--config .cargo/simulate.toml) $(call UNIT_TESTS,cluster) simulation::nothing_is_lost_in_a_$(KIND) -- --nocapture
 
@@ -128,6 +128,9 @@ simulate: setup       ## Simulates failures with fixed seeds (SEEDS=0..2000, or 
 
 chaos: setup          ## Simulates failures with new seeds for MINUTES (600); a failure prints the command that reproduces it.
 	@from=$$(date +%s); SEEDS=$$from..$$((from + 1000000)) MINUTES=$(MINUTES) $(SIMULATE)
+
+soak: profile         ## Runs three dnodes under an everyday load for MINUTES (30), checks their answers and reports what grows.
+	SOAK_MINUTES=$(or $(MINUTES),30) SERVER_BINARY=$(CURDIR)/$(BIN) $(CARGO_TEST) --workspace --test extended -- soak:: --nocapture
 
 faults:               ## Crashes, hangs and restarts three dnodes under load, and reports lost rows, the longest waits and unnecessary elections.
 replicas:             ## Measures the cost of three replicas compared with one, and the cost of 200 idle vgroups.

@@ -65,6 +65,7 @@ mod series_queries;
 mod session;
 mod session_termination;
 mod snapshots;
+mod soak;
 mod spilling;
 mod stages;
 mod streams;

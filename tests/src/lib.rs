@@ -308,6 +308,16 @@ impl Server {
         self.wait().await
     }
 
+    /// Returns the number of entries in a folder of the process's `/proc`, such as `fd` or `task`.
+    ///
+    /// # Panics
+    ///
+    /// If the process has exited.
+    #[must_use]
+    pub fn count_proc_entries(&self, folder: &str) -> usize {
+        std::fs::read_dir(format!("/proc/{}/{folder}", self.pid())).expect("the server runs").count()
+    }
+
     /// Returns the resident memory in bytes.
     ///
     /// # Panics
