@@ -262,7 +262,8 @@ async fn successor_resumes_schedules_and_the_cluster_archive() {
     run(&client, &format!("ALTER CLUSTER WAL_ARCHIVE '{}'", site.url())).await;
     run(&client, "CREATE BACKUP SCHEDULE hourly FOR DATABASE d TO '' EVERY 1h WITH (KEEP_BACKUPS = 2)").await;
     let mut search = Command::new("grep");
-    search.args(["-rqs", "hourly"]).arg(site.path("store/policies"));
+    // The object is named by 16 digits. Its temporary file does not count.
+    search.args(["-rqs", "--include=????????????????", "hourly"]).arg(site.path("store/policies"));
     tests::wait_until("the schedule is saved", async || search.status().unwrap().success()).await;
     server.kill();
 
