@@ -32,6 +32,9 @@ pub(super) struct OutputOptions {
     /// Print rows as CSV, in which NULL is an empty field and empty text is "". Implies --quiet.
     #[arg(long)]
     pub(super) csv: bool,
+    /// Print each value on a line of its own.
+    #[arg(short = 'x', long, conflicts_with = "csv")]
+    pub(super) expanded: bool,
     /// Omit column names and row counts.
     #[arg(short, long)]
     pub(super) tuples_only: bool,

@@ -67,6 +67,10 @@ impl<'a> ResultPrinter<'a> {
         self.rows += 1;
         let (values, null) = (values.into_iter(), &self.options.null);
         match &mut self.table {
+            Some(_) if self.options.expanded => {
+                let values = values.map(|value| value.or_else(|| null.clone()).unwrap_or_default());
+                super::table::write_record(self.rows, &self.columns, values, self.out)
+            }
             Some(table) => {
                 table.push_row(values.map(|value| value.or_else(|| null.clone()).unwrap_or_default()), self.out)
             }
@@ -76,7 +80,9 @@ impl<'a> ResultPrinter<'a> {
 
     fn complete(&mut self, tag: &str) -> io::Result<()> {
         if let Some(mut table) = self.table.take() {
-            table.write_batch(self.out)?;
+            if !self.options.expanded {
+                table.write_batch(self.out)?;
+            }
             if !self.options.tuples_only {
                 writeln!(self.out, "({})\n", format_count(self.rows, "row"))?;
             }

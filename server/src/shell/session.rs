@@ -151,10 +151,22 @@ impl ShellSession {
         match ShellCommand::parse(&entry.text)? {
             ShellCommand::Quit => self.has_quit = true,
             ShellCommand::Help => stdio::print_status(HELP),
-            ShellCommand::List => {
+            ShellCommand::ListDatabases => self.run_statement("SHOW USER DATABASES", entry.line, input).await?,
+            ShellCommand::Expanded(value) => {
+                self.output.expanded = value.unwrap_or(!self.output.expanded);
+                if is_terminal {
+                    print_message(if self.output.expanded {
+                        "Expanded display is on."
+                    } else {
+                        "Expanded display is off."
+                    });
+                }
+            }
+            ShellCommand::List { only_tables } => {
                 // Unlike the catalogs, SHOW reports a database that has been dropped.
                 self.query_value("SHOW STABLES LIKE ''").await?;
-                self.run_statement(LIST_RELATIONS, entry.line, input).await?;
+                let condition = if only_tables { " AND c.relkind IN ('r', 'p')" } else { "" };
+                self.run_statement(&format!("{LIST_RELATIONS}{condition} ORDER BY 1, 2"), entry.line, input).await?;
             }
             ShellCommand::Describe(table) => {
                 self.run_statement(&format!("DESCRIBE {table}"), entry.line, input).await?

@@ -96,6 +96,23 @@ impl AlignedTable {
     }
 }
 
+/// Prints a row with one line for each column, like psql's expanded display.
+pub(super) fn write_record(
+    number: u64,
+    columns: &[Column],
+    values: impl Iterator<Item = String>,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let names: Vec<_> = columns.iter().map(|column| escape_controls(column.name.clone())).collect();
+    let width = names.iter().map(|name| measure_cell(name)).max().unwrap_or(0);
+    writeln!(out, "-[ RECORD {number} ]")?;
+    for (name, value) in names.iter().zip(values) {
+        let value = escape_controls(value).replace('\n', &format!("+\n{:width$} | ", ""));
+        writeln!(out, "{name}{} | {value}", " ".repeat(width - measure_cell(name)))?;
+    }
+    Ok(())
+}
+
 fn measure_line(line: &str) -> usize {
     if line.is_ascii() { line.len() } else { line.width() }
 }
