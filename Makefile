@@ -33,7 +33,7 @@ LONG_SAMPLES = select@3 insert@3 windows@3 drills::backup drills::standby drills
 	drills::rolling_upgrade every_drill_has_a_test suite_loads_every_form
 LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
-.PHONY: profile soak manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: serve profile soak manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
 
 help:                 ## Lists the targets.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -44,10 +44,13 @@ demo: setup           ## Builds an unoptimized server, starts it on sample data 
 	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
 	@exec target/debug/marigraph demo $(ARGS)
 
-run: setup            ## Builds the optimized server and starts it on 127.0.0.1:5433, with its data in ./data.
-	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it takes about 40 minutes; the next one is quick."
+serve:                ## Builds the optimized server and starts it with defaults = 2 on 127.0.0.1:5433, with its data in ./data.
+run:                  ## Does the same with the defaults of version 1.0.
+
+serve run: setup
+	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it takes 40 to 70 minutes; the next one is quick."
 	@$(CARGO) build --release -p marigraph
-	@exec $(BIN) serve $(ARGS)
+	@exec $(BIN) serve $(if $(filter serve,$@),--set defaults=2) $(ARGS)
 
 cluster: setup        ## Builds the server and starts three dnodes of one cluster on this machine, in ./data-cluster.
 	@$(CARGO) build --release -p marigraph

@@ -48,7 +48,6 @@ mod vnodes;
 mod wal_archive;
 pub mod world;
 
-pub use catalog::placement::count_replica_hosts;
 pub use local_storage::MemoryUse;
 pub use node::{Node, StartError, StartupStatus, force_metadata_recovery, readdress};
 pub use settings::Settings;

@@ -14,7 +14,6 @@ use model::{DnodeId, Error, Result, error, feature_level};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::catalog::has_joined;
 use crate::context::{AlertCondition, DnodeContext};
 use crate::identity::ABANDONED_UUID;
 use crate::peers::{Caller, Hello, Request, Response};
@@ -62,13 +61,13 @@ impl PeerInfo {
 
 /// Returns the dnodes other than `own` that have joined the cluster.
 pub(crate) fn joined_peers(catalog: &Catalog, own: DnodeId) -> impl Iterator<Item = &Dnode> {
-    catalog.dnodes.values().filter(move |dnode| dnode.id != own && has_joined(catalog, dnode.id))
+    catalog.dnodes.values().filter(move |dnode| dnode.id != own && catalog.has_joined(dnode.id))
 }
 
 /// Returns the dnodes that must support a feature level before it is enabled. Dnodes that were declared lost are
 /// excluded, because they never respond again.
 fn active_dnodes(catalog: &Catalog) -> impl Iterator<Item = DnodeId> {
-    let joined = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode));
+    let joined = catalog.dnodes.keys().filter(|dnode| catalog.has_joined(**dnode));
     joined.filter(|dnode| catalog.joined.get(dnode) != Some(&ABANDONED_UUID)).copied()
 }
 
@@ -194,7 +193,7 @@ impl PeerMonitor {
         let known = asked
             .map(|dnode| self.peer_info_since(dnode, Some(begun)).map_or(feature_level::FIRST, |hello| hello.level));
         let level = known.min()?;
-        let known_by = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode)).copied().collect();
+        let known_by = catalog.dnodes.keys().filter(|dnode| catalog.has_joined(**dnode)).copied().collect();
         (level > catalog.level).then_some(CatalogChange::RaiseLevel { level, known_by })
     }
 

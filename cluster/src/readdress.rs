@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use storage::files::{LogFiles, read_small, write_durably};
 use tokio::sync::watch;
 
-use crate::catalog::has_joined;
 use crate::peers::{Caller, FollowerReadTarget, Heartbeat, Network, Request, Response, Service, Unreachable};
 
 const FILE_NAME: &str = "addresses.json";
@@ -48,7 +47,7 @@ impl AddressPlan {
         is_copy: bool,
     ) -> Result<Self, String> {
         let current: BTreeMap<DnodeId, String> = endpoints.iter().cloned().collect();
-        let members: Vec<_> = catalog.dnodes.values().filter(|dnode| has_joined(catalog, dnode.id)).collect();
+        let members: Vec<_> = catalog.dnodes.values().filter(|dnode| catalog.has_joined(dnode.id)).collect();
         if current.len() < endpoints.len() || !current.keys().eq(members.iter().map(|dnode| &dnode.id)) {
             let flags: String =
                 members.iter().map(|dnode| format!(" --dnode {}={}", dnode.id.0, dnode.endpoint)).collect();

@@ -33,6 +33,8 @@ pub struct Settings {
     pub has_peer_certificates: bool,
     /// Whether this dnode accepts clients on an address other than loopback.
     pub has_remote_clients: bool,
+    /// Whether a cluster that this dnode creates has `defaults = 2`.
+    pub has_safe_defaults: bool,
     /// The checks of privileges in a cluster that this dnode creates.
     pub privileges: model::access::PrivilegeMode,
     /// The password of `root` in a cluster that this dnode creates, or the reason why it could not be read. An existing
@@ -140,6 +142,7 @@ impl Default for Settings {
             self_join: true,
             has_peer_certificates: false,
             has_remote_clients: false,
+            has_safe_defaults: false,
             privileges: model::access::PrivilegeMode::Open,
             root_password: None,
             num_of_mnodes: 3,

@@ -9,7 +9,7 @@ use crate::config::ConfigLayers;
 
 /// A time-series database that any PostgreSQL client can use.
 #[derive(Debug, Parser)]
-#[command(name = "marigraph", version, about, disable_help_subcommand = true, arg_required_else_help = true)]
+#[command(name = "marigraph", version, about, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -158,12 +158,19 @@ pub(crate) enum InspectSubcommand {
     },
 }
 
+fn refuse_backup_url(_: &str) -> Result<String, &'static str> {
+    Err("this command recovers lost metadata; to restore a backup, use `marigraph backup restore`")
+}
+
 /// The arguments of `marigraph restore`.
 #[derive(Args, Debug)]
 pub(crate) struct QuorumRecoveryArgs {
     /// The id of a dnode that is permanently lost. Repeat the option for each such dnode.
     #[arg(long, value_name = "DNODE", required = true)]
     pub(crate) gone: Vec<u32>,
+    /// Catches the URL of someone who wants to restore a backup.
+    #[arg(hide = true, value_parser = refuse_backup_url)]
+    url: Option<String>,
     #[command(flatten)]
     pub(crate) options: ConfigArgs,
 }

@@ -26,6 +26,19 @@ const CONFIG_VARIABLE: &str = "MARIGRAPH_CONFIG";
 /// `MARIGRAPH_*` variables, it does not override a setting.
 pub(crate) const URL_VARIABLE: &str = "MARIGRAPH_URL";
 
+/// The settings that are 0 or 1. They also take words such as `off` and `true`.
+const SWITCHES: [&str; 9] = [
+    "audit_required",
+    "balance",
+    "console",
+    "http_plain_logins",
+    "may_found",
+    "metrics_login",
+    "promotion_fences",
+    "recover_without_kafka",
+    "rest_local_times",
+];
+
 /// A type that a setting can have.
 trait Kind: Sized {
     /// Parses a value as it is written on the command line.
@@ -49,6 +62,17 @@ macro_rules! numbers {
     )+ };
 }
 numbers!(u32 u64 usize);
+
+/// `None` is written as "auto".
+impl Kind for Option<u32> {
+    fn parse(text: &str) -> Result<Self, String> {
+        (text != "auto").then(|| <u32 as Kind>::parse(text)).transpose()
+    }
+
+    fn to_toml(&self) -> String {
+        self.map_or_else(|| "\"auto\"".to_owned(), |number| number.to_string())
+    }
+}
 
 impl Kind for String {
     fn parse(text: &str) -> Result<Self, String> {
@@ -146,9 +170,12 @@ settings! {
     pg_tls_key: String = String::new();
     /// Whether clients must use TLS. "offered" also accepts unencrypted connections, and "required" refuses them.
     pg_tls: String = "offered".to_owned();
+    /// The defaults of a new cluster and its databases: 2 for the safe ones, or 1 for those of version 1.0. For an
+    /// existing cluster, use ALTER SYSTEM and ALTER DATABASE.
+    defaults: u32 = 1;
     /// The access of users in a new cluster. With "open", a user can read and change all data until its first GRANT or
     /// REVOKE. With "enforced", it has only what it is granted. "strict" also checks CONNECT, TEMPORARY and USAGE on
-    /// schemas. For an existing cluster, use ALTER SYSTEM.
+    /// schemas, and is the default with defaults = 2. For an existing cluster, use ALTER SYSTEM.
     privileges: String = "open".to_owned();
     /// The file whose first line becomes the password of root in a new cluster. An existing cluster ignores it.
     root_password_file: String = String::new();
@@ -170,8 +197,9 @@ settings! {
     http_requests_max: usize = 256;
     /// With 1, /metrics requires the login of a member of pg_monitor.
     metrics_login: u32 = 0;
-    /// With 1, a REST request without tz gets its timestamps in the zone of its conn_tz instead of UTC.
-    rest_local_times: u32 = 0;
+    /// With 1, a REST request without tz gets its timestamps in the zone of its conn_tz instead of UTC. "auto" means 1
+    /// with defaults = 2, and otherwise 0.
+    rest_local_times: Option<u32> = None;
     /// With 1, http_listen serves the web console. With 0, it does not.
     console: u32 = 1;
     /// The number of milliseconds from which a statement goes to the log and to perf_slow_queries. 0 disables both.
@@ -408,21 +436,12 @@ impl Config {
             matches!(self.privileges.as_str(), "open" | "enforced" | "strict"),
             "privileges must be open, enforced or strict",
         );
+        wrong(matches!(self.defaults, 1 | 2), "defaults must be 1 or 2");
         wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
         wrong(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
-        wrong(matches!(self.recover_without_kafka, 0 | 1), "recover_without_kafka must be 0 or 1");
-        wrong(matches!(self.audit_required, 0 | 1), "audit_required must be 0 or 1");
         wrong(self.audit_required == 0 || self.audit != "off", "audit must not be off when audit_required = 1");
-        for (name, switch) in [
-            ("balance", self.balance),
-            ("console", self.console),
-            ("http_plain_logins", self.http_plain_logins),
-            ("may_found", self.may_found),
-            ("metrics_login", self.metrics_login),
-            ("rest_local_times", self.rest_local_times),
-            ("promotion_fences", self.promotion_fences),
-        ] {
-            wrong(switch <= 1, &format!("{name} must be 0 or 1"));
+        for switch in DEFINITIONS.iter().filter(|definition| SWITCHES.contains(&definition.key)) {
+            wrong(!matches!((switch.show)(self).parse(), Ok(2_u32..)), &format!("{} must be 0 or 1", switch.key));
         }
         wrong(
             self.http_tls_cert.is_empty() == self.http_tls_key.is_empty(),
@@ -470,8 +489,13 @@ pub(crate) struct ConfigLayers {
 pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<String>> {
     let mut config = Config::default();
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    let mut has_privileges = false;
     let mut set = |from: &str, key: &str, text: &str, problems: &mut Vec<String>| {
         let key = canonical_key(key);
+        has_privileges |= key == "privileges";
+        let switch =
+            SWITCHES.contains(&&*key).then(|| syntax::scalar::InputRules::CAST.parse_bool(text).ok()).flatten();
+        let text = switch.map_or(text, |is_on| if is_on { "1" } else { "0" });
         match find_definition(&key) {
             Some(definition) => {
                 if let Err(fault) = (definition.set)(&mut config, text) {
@@ -508,6 +532,9 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
     }
     for (from, key, text) in &layers.flags {
         set(from, key, text, &mut problems);
+    }
+    if config.defaults == 2 && !has_privileges {
+        "strict".clone_into(&mut config.privileges);
     }
     config.validate(&mut problems);
     if problems.is_empty() { Ok((config, warnings)) } else { Err(problems) }

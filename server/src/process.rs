@@ -116,8 +116,14 @@ impl Listeners {
 pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle) -> Result<(), StartError> {
     let began = Instant::now();
     let signals = Signals::catch(&STOP_SIGNALS).map_err(StartError::Other)?;
-    let announce: ReadyTask = Box::new(move |config, pg, http| {
+    let is_new = !config.data_dir.join("mnode").exists();
+    let announce: ReadyTask = Box::new(move |config, node, pg, http| {
         announce_ready(config, pg, http, began.elapsed());
+        if is_new && node.dnode_id() == model::DnodeId(1) && !node.plane().catalog().has_safe_defaults() {
+            stdio::print_status(
+                "this new cluster has the defaults of 1.0; for safer ones, create it with --set defaults=2",
+            );
+        }
         Box::pin(std::future::pending())
     });
     run_with_task(config, data_mode, queries, signals, announce).await
@@ -125,7 +131,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
 
 /// A task that starts when a server accepts clients. It gets the addresses for PostgreSQL clients and for HTTP.
 pub(crate) type ReadyTask =
-    Box<dyn FnOnce(&Config, SocketAddr, SocketAddr) -> LocalBoxFuture<'static, Result<(), String>>>;
+    Box<dyn FnOnce(&Config, &Node, SocketAddr, SocketAddr) -> LocalBoxFuture<'static, Result<(), String>>>;
 
 /// Runs a server like [`run`], until one of `signals` arrives or `task` ends.
 pub(crate) async fn run_with_task(
@@ -180,7 +186,7 @@ pub(crate) async fn run_with_task(
     });
     let serving = tokio::spawn(run_critical("PostgreSQL listener", wire::serve(ports.pg, shared, watching)));
     let dismissed = tokio::select! {
-        ended = task(&config, pg_address, http_address) => ended.map_err(other),
+        ended = task(&config, &node, pg_address, http_address) => ended.map_err(other),
         why = node.wait_until_removed() => Err(other(why)),
         // Only a restart can fix this, and a supervisor notices the failure only if the process exits.
         why = node.wait_until_failed() => Err(other(why)),

@@ -64,7 +64,7 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 37] = [
+const COUNTERS: [(&str, &str); 38] = [
     ("marigraph_cold_read_requests_total", "Requests for pages of cold storage."),
     ("marigraph_cold_read_bytes_total", "Bytes requested from cold storage."),
     ("marigraph_cold_cache_hits_total", "Pages of cold storage that were read from the cache on disk."),
@@ -108,6 +108,7 @@ const COUNTERS: [(&str, &str); 37] = [
     ("storage_merged_rows_total", "Rows written by compactions."),
     ("storage_merged_bytes_total", "Bytes of data files (runs) written by compactions."),
     ("marigraph_stream_results_total", "Result rows that streams have computed, whether they changed or not."),
+    ("marigraph_wal_entries_total", "Raft log entries written to the write-ahead log (WAL)."),
     ("wal_writes", "Write operations on the write-ahead log (WAL)."),
     ("wal_written_bytes", "Bytes written to the write-ahead log (WAL)."),
     ("wal_segments_released", "WAL segments that were released for reuse."),

@@ -440,7 +440,7 @@ impl SpillFileReader {
         }
         let (suid, version) = (shape.suid, shape.version);
         let rows = RowBatch { suid, version, tables, ordinals, keys, columns: written };
-        Ok(Some(InsertBatch { database: shape.database, rows }))
+        Ok(Some(InsertBatch { database: shape.database, rows, losses: Default::default() }))
     }
 }
 

@@ -70,7 +70,7 @@ async fn a_super_table_that_is_too_large_fails_the_dump() {
 }
 
 #[tokio::test]
-async fn a_restore_warns_about_tags_that_it_cannot_apply() {
+async fn a_restore_reports_tags_that_it_cannot_apply() {
     let database = ClientDatabase::marigraph("").await;
     database.query("CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g FLOAT); CREATE TABLE c USING s TAGS (0.1)");
     database.query("INSERT INTO c VALUES (now, 2)");
@@ -78,7 +78,7 @@ async fn a_restore_warns_about_tags_that_it_cannot_apply() {
         let dump = database.dump(options);
         let restore = || String::from_utf8_lossy(&database.try_run("psql", &["-Xf", &dump]).stderr).into_owned();
         database.query("ALTER TABLE c SET TAG g = 55");
-        assert!(restore().contains("kept the existing tags of child table \"c\""));
+        assert!(restore().contains("child table \"c\" has other tags"));
         database.query("ALTER TABLE c SET TAG g = 0.1");
         assert_eq!(restore(), "");
     }

@@ -6,6 +6,7 @@ const ROLES: &str = r#"CREATE USER ann; CREATE USER "b=""c"; CREATE ROLE staff; 
 
 async fn start_with_tenants() -> ClientDatabase {
     let database = ClientDatabase::marigraph("").await;
+    database.query("ALTER SYSTEM SET privileges = 'open'");
     database.run_script(&client_file("tenants.sql"));
     database
 }

@@ -73,5 +73,6 @@ mod switchover;
 mod tenants;
 mod time_functions;
 mod topics;
+mod traps;
 mod uncommitted_rows;
 mod write_rules;

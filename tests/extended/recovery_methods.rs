@@ -112,12 +112,15 @@ async fn check_method(method: Method) {
     let site = Site::new();
     let store = std::env::var("STORE_URL").unwrap_or_else(|_| site.url());
     let steps = std::env::var("STEP").map_or(STEPS, |at| &STEPS[at.parse().expect("an index")..][..1]);
-    let mut server = site.start("first", &[&site.write_key()]).await;
+    let mut server = site.start("first", &[&site.write_key(), "defaults=2"]).await;
     create_database(&server, 1).await;
     for (at, step) in steps.iter().enumerate() {
         let name = format!("{method:?}{at}");
         server = Drill { site: &site, method, url: format!("{store}/{name}"), name }.run(server, step).await;
         verify(&server, &steps[..=at]).await;
+        assert_eq!(tests::column(&server.connect("d").await, "SHOW defaults").await, ["2"]);
+        let risks = tests::fixtures::statements::query_lines(&server.connect("d").await, "SHOW RISKS").await.concat();
+        assert!(risks.contains("The server's account and root"), "{risks}");
     }
 }
 

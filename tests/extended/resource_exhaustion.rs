@@ -97,7 +97,10 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
         }
     }
     client.batch_execute("COMPACT DATABASE full").await.expect("there is room");
+    let disk_alerts = "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'disk'";
+    assert_eq!(column(&client, disk_alerts).await, ["0"]);
     let ballast = disk.fill(20 << 10);
+    wait_for(&client, disk_alerts, "1").await;
     let began = Instant::now();
     let mut acknowledged = 0;
     let error = loop {

@@ -18,11 +18,11 @@ pub struct ClientDatabase {
 }
 
 impl ClientDatabase {
-    /// Starts Marigraph, and creates the database with these options and with `postgres_tables` on.
+    /// Starts Marigraph with `defaults = 2`, and creates the database with these options.
     pub async fn marigraph(options: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let server = Server::start(&folder.path().join("data"), &Options::default()).await;
-        let create = format!("CREATE DATABASE app {options}; ALTER DATABASE app SET postgres_tables = on");
+        let server = Server::start(&folder.path().join("data"), &Options::default().set("defaults=2")).await;
+        let create = format!("CREATE DATABASE app {options}");
         server.connect("postgres").await.batch_execute(&create).await.expect("the database can be created");
         Self { port: server.port, _server: Box::new(server), folder }
     }

@@ -12,6 +12,7 @@ mod cluster;
 mod cold_storage;
 mod command_fixture;
 mod costs;
+mod defaults;
 mod demo;
 mod dialect;
 mod durability;

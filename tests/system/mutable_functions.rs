@@ -25,7 +25,10 @@ async fn definitions_that_a_release_accepts_warn_and_keep_running() {
     let site = Site::new();
     let mut server = site.start("data", &[]).await;
     run_each(&server.connect("postgres").await, SCHEMA).await;
+    let strict = server.connect("postgres").await;
+    run(&strict, "SET defaults = 2").await;
     for (sql, function) in DEFINITIONS {
+        assert_eq!(sqlstate(&strict, sql).await, if sql.contains("FROM m") { "0A000" } else { "42P17" });
         let messages = notices(&server, sql);
         assert!(
             messages.lines().any(|line| line.starts_with("warning") && line.contains(function)),

@@ -11,12 +11,6 @@ use super::quorum_recovery::format_dnode;
 use super::{limits, mnode_replica, moves, placement};
 use crate::identity::FIRST_DNODE;
 
-/// Returns whether a dnode is a member of the cluster, because it created or joined it. A dnode that CREATE DNODE has
-/// only authorized is not a member yet.
-pub(crate) fn has_joined(catalog: &Catalog, dnode: DnodeId) -> bool {
-    dnode == FIRST_DNODE || catalog.joined.contains_key(&dnode)
-}
-
 /// Returns error 42704 for a dnode that does not exist.
 pub(super) fn unknown_dnode_error(dnode: DnodeId) -> Error {
     error!(UndefinedObject, "dnode {} does not exist", dnode.0)
@@ -136,7 +130,7 @@ pub(super) fn set_zone(catalog: &mut Catalog, id: DnodeId, zone: &str) -> Result
     if catalog.work.zones.insert(id, zone.to_owned()).as_deref() == Some(zone) {
         return Ok(CatalogOutcome::Existed);
     }
-    if has_joined(catalog, id) {
+    if catalog.has_joined(id) {
         catalog.work.new_dnodes.insert(id);
     }
     Ok(CatalogOutcome::Done)
@@ -147,7 +141,7 @@ pub(super) fn create_mnode(catalog: &mut Catalog, dnode: DnodeId, stamp_ms: i64)
     if !catalog.dnodes.contains_key(&dnode) {
         return Err(unknown_dnode_error(dnode));
     }
-    if !has_joined(catalog, dnode) {
+    if !catalog.has_joined(dnode) {
         return Err(not_joined_error(dnode));
     }
     if catalog.work.drain_transaction(dnode).is_some() {
@@ -195,7 +189,7 @@ pub(super) fn begin_drop(
     stamp_ms: i64,
 ) -> Result<CatalogOutcome> {
     let Some(dnode) = catalog.dnodes.get(&id) else { return Err(unknown_dnode_error(id)) };
-    if !has_joined(catalog, id) {
+    if !catalog.has_joined(id) {
         catalog.dnodes.remove(&id);
         return Ok(CatalogOutcome::Done);
     }
@@ -205,7 +199,7 @@ pub(super) fn begin_drop(
             .with_hint("Use SHOW TRANSACTIONS to see the progress"));
     }
     let endpoint = dnode.endpoint.clone();
-    let joined = catalog.dnodes.keys().filter(|other| has_joined(catalog, **other)).count();
+    let joined = catalog.dnodes.keys().filter(|other| catalog.has_joined(**other)).count();
     if joined == 1 {
         fail!(ObjectNotInPrerequisiteState, "cannot drop dnode {}: it is the only dnode of the cluster", id.0);
     }
@@ -361,7 +355,7 @@ pub(super) fn raise_feature_level(
     if level <= catalog.level {
         return Ok(CatalogOutcome::Existed);
     }
-    let mut joined = catalog.dnodes.keys().filter(|dnode| has_joined(catalog, **dnode));
+    let mut joined = catalog.dnodes.keys().filter(|dnode| catalog.has_joined(**dnode));
     if let Some(other) = joined.find(|dnode| !known_by.contains(dnode)) {
         fail!(
             ObjectNotInPrerequisiteState,

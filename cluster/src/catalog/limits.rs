@@ -48,7 +48,7 @@ pub(super) fn check_comment_length(comment: Option<&String>) -> Result<()> {
 
 /// Checks that database options are valid. Most invalid values never get here: the SQL parser rejects them first,
 /// because it can point to their place in the statement.
-pub(super) fn check_options(options: &DatabaseOptions) -> Result<()> {
+pub(super) fn check_options(options: &DatabaseOptions, level: u32) -> Result<()> {
     if !(1..=VGROUPS_MAX).contains(&options.vgroups) {
         fail!(InvalidParameterValue, "VGROUPS must be between 1 and {VGROUPS_MAX}, not {}", options.vgroups);
     }
@@ -62,7 +62,7 @@ pub(super) fn check_options(options: &DatabaseOptions) -> Result<()> {
     if first > second || second > third {
         fail!(InvalidParameterValue, "each KEEP value must be at least the previous one: {first}m,{second}m,{third}m");
     }
-    if third < options.duration_minutes {
+    if third < options.duration_minutes && level < model::feature_level::RELEASE_1_1 {
         let duration = options.duration_minutes;
         fail!(InvalidParameterValue, "KEEP ({third}m) must not be shorter than DURATION ({duration}m)");
     }

@@ -26,21 +26,18 @@ mod users;
 
 use std::sync::Arc;
 
+pub(crate) use model::catalog::defaults::FIRST_DATABASE;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, Dnode, Mnode, User, Vgroup, View};
 use model::options::DatabaseOptions;
 use model::{Catalog, DatabaseId, DnodeId, Result, VgroupId, error, fail};
 
 use crate::identity::FIRST_DNODE;
 
-pub(crate) use dnodes::has_joined;
 use dnodes::{not_joined_error, unknown_dnode_error};
 pub use model::access::ROOT;
 
 /// The names of the databases that consist of system tables.
 pub const SYSTEM_DATABASES: [&str; 3] = ["information_schema", "performance_schema", "pg_catalog"];
-
-/// The database that every new cluster has, because PostgreSQL clients expect it.
-pub(crate) const FIRST_DATABASE: &str = "postgres";
 
 /// Applies `change` and returns the new catalog and the result of the change. `stamp_ms` is the leader's time. The new
 /// catalog keeps the index of `catalog`; the caller, which knows the log position, must update it.
@@ -49,6 +46,7 @@ pub(crate) const FIRST_DATABASE: &str = "postgres";
 ///
 /// The error to report to the client if the change is rejected. The catalog is then unchanged.
 pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, CatalogOutcome)> {
+    let has_safe_defaults = change.has_safe_defaults();
     let (creator, change) = change.split_creator();
     if let Some(dropped) = creator.filter(|creator| !catalog.has_role(creator)) {
         fail!(UndefinedObject, "role \"{dropped}\" does not exist");
@@ -57,6 +55,9 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
     recovery::archival::check_drop_lock(catalog, change)?;
     let mut next = catalog.clone();
     let defined = dispatch_change(&mut next, change, stamp_ms)?;
+    if has_safe_defaults && defined == CatalogOutcome::Done {
+        presets::give_safe_defaults(&mut next, catalog.next.database);
+    }
     access::adopt_new_objects(catalog, &mut next, change, creator);
     after_change(catalog, &mut next, change, stamp_ms)?;
     Ok((next, defined))
@@ -124,7 +125,9 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
         CatalogChange::Integrity(change) => integrity::apply(next, change),
         CatalogChange::Replication(change) => replication::apply(next, change, stamp_ms)?,
         CatalogChange::Access(changes) => next.change_access(changes).map(|()| CatalogOutcome::Done)?,
-        CatalogChange::As(..) => fail!(InternalError, "a catalog change names its creator twice"),
+        CatalogChange::As(..) | CatalogChange::WithSafeDefaults(_) => {
+            fail!(InternalError, "a catalog change names its creator twice")
+        }
     })
 }
 
@@ -205,7 +208,7 @@ fn create_database(
         return Ok(CatalogOutcome::Existed);
     }
     check_database_name(catalog, name, false)?;
-    limits::check_options(options)?;
+    limits::check_options(options, catalog.level)?;
     let id = catalog.next.database;
     catalog.next.database = id.next();
     let mut vgroups = Vec::new();
@@ -259,7 +262,7 @@ fn alter_database(
     stamp_ms: i64,
 ) -> Result<CatalogOutcome> {
     let old = database(catalog, id)?.options.clone();
-    limits::check_options(options)?;
+    limits::check_options(options, catalog.level)?;
     limits::check_alterable(&old, options)?;
     if options.replica != old.replica {
         moves::set_replica_count(catalog, id, old.replica, options.replica, stamp_ms)?;

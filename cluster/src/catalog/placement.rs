@@ -11,30 +11,11 @@ use std::collections::BTreeMap;
 use model::catalog::{Dnode, Replica, Vgroup};
 use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail, feature_level};
 
-use super::has_joined;
-
-/// Returns the dnodes that are available for placement: those that have joined and are not being dropped.
-fn available_dnodes(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
-    let stays = |dnode: &&Dnode| has_joined(catalog, dnode.id) && catalog.work.drain_transaction(dnode.id).is_none();
-    catalog.dnodes.values().filter(stays)
-}
-
-/// Returns the available dnodes that can hold data, which excludes arbitrators.
-pub(crate) fn replica_hosts(catalog: &Catalog) -> impl Iterator<Item = &Dnode> {
-    available_dnodes(catalog).filter(|dnode| !dnode.is_arbitrator())
-}
-
-/// Returns the number of dnodes on which a new database can have replicas.
-#[must_use]
-pub fn count_replica_hosts(catalog: &Catalog) -> usize {
-    replica_hosts(catalog).count()
-}
-
 /// Checks that the cluster has a dnode for each of `replica` replicas, and one more for the witness if the number is
 /// even.
 pub(super) fn check_enough_dnodes(catalog: &Catalog, replica: u8) -> Result<()> {
-    let (dnodes, wanted) = (available_dnodes(catalog).count(), usize::from(replica));
-    let carriers = replica_hosts(catalog).count();
+    let (dnodes, wanted) = (catalog.available_dnodes().count(), usize::from(replica));
+    let carriers = catalog.replica_hosts().count();
     let witness = wanted.is_multiple_of(2);
     if carriers >= wanted && dnodes >= wanted + usize::from(witness) {
         return Ok(());
@@ -76,7 +57,7 @@ pub(super) fn choose_witness_host(catalog: &Catalog, id: VgroupId, dnodes: &[Dno
             if catalog.level >= feature_level::ZONED_VOTES { count_in_zone(catalog, dnode.id, dnodes) } else { 0 };
         (silent, company, !dnode.is_arbitrator(), !here(dnode.id), watches(dnode.id), dnode.id)
     };
-    available_dnodes(catalog).filter(|dnode| !dnodes.contains(&dnode.id)).map(rank).min().map(|(.., dnode)| dnode)
+    catalog.available_dnodes().filter(|dnode| !dnodes.contains(&dnode.id)).map(rank).min().map(|(.., dnode)| dnode)
 }
 
 fn vnodes_exhausted_error() -> Error {
@@ -139,7 +120,7 @@ pub(super) fn new_replica(catalog: &mut Catalog, dnode: DnodeId, witness: bool) 
 
 /// Returns the dnodes that can host another vnode, each with its current number of vnodes.
 fn hosts_with_capacity(catalog: &Catalog) -> Vec<(usize, DnodeId)> {
-    let loads = available_dnodes(catalog).map(|dnode| (count_vnodes(catalog, dnode.id), dnode));
+    let loads = catalog.available_dnodes().map(|dnode| (count_vnodes(catalog, dnode.id), dnode));
     let room = loads.filter(|(vnodes, dnode)| *vnodes < dnode.support_vnodes as usize);
     room.map(|(vnodes, dnode)| (vnodes, dnode.id)).collect()
 }
@@ -149,7 +130,7 @@ pub(super) fn check_capacity(catalog: &Catalog, id: DnodeId) -> Result<()> {
     let Some(dnode) = catalog.dnodes.get(&id) else {
         return Err(super::unknown_dnode_error(id));
     };
-    if !has_joined(catalog, id) {
+    if !catalog.has_joined(id) {
         return Err(super::not_joined_error(id));
     }
     if catalog.work.drain_transaction(id).is_some() {
@@ -218,7 +199,8 @@ pub(super) fn plan_resize(catalog: &Catalog, id: VgroupId, replica: usize) -> Re
 /// dnodes after the move.
 pub(super) fn plan_move_by_count(catalog: &Catalog) -> Option<(VgroupId, Vec<DnodeId>)> {
     let answers = |dnode: &&Dnode| !catalog.work.unreachable.contains_key(&dnode.id);
-    let mut loads: Vec<(usize, DnodeId)> = available_dnodes(catalog)
+    let mut loads: Vec<(usize, DnodeId)> = catalog
+        .available_dnodes()
         .filter(answers)
         .map(|dnode| (count_target_vnodes(catalog, dnode.id), dnode.id))
         .collect();
@@ -266,7 +248,7 @@ pub(crate) fn plan_move_by_size(
         let own = catalog.vgroups.values().filter(|vgroup| vgroup.vnodes().any(|replica| replica.dnode == dnode));
         own.map(size).sum::<u64>()
     };
-    let carriers = replica_hosts(catalog);
+    let carriers = catalog.replica_hosts();
     let mut loads: Vec<(u64, DnodeId)> = carriers.map(|dnode| (held(dnode.id), dnode.id)).collect();
     loads.sort_unstable();
     let (most, from) = *loads.last()?;

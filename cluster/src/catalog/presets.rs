@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use model::catalog::attributes::Attribute;
+use model::catalog::defaults::{DEFAULTS, SAFE};
 use model::catalog::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::recovery::RecoveryChange;
@@ -30,7 +31,23 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
     if new && catalog.level < feature_level::PRESETS {
         return Err(feature_level::upgrade_required("does not support stored settings"));
     }
+    let sets_defaults = match change {
+        CatalogChange::Preset(PresetChange::Set(_, name, _)) => name == DEFAULTS,
+        CatalogChange::Recovery(change) => {
+            matches!(&**change, RestoreWithPresets(_, presets) | DatabasePresets(_, presets) if presets.has_safe_defaults())
+        }
+        other => other.has_safe_defaults(),
+    };
+    if sets_defaults && catalog.level < feature_level::RELEASE_1_1 {
+        return Err(feature_level::upgrade_required("would ignore the setting defaults"));
+    }
     Ok(())
+}
+
+/// Gives a database `defaults = 2`, unless it has a value.
+pub(super) fn give_safe_defaults(catalog: &mut Catalog, database: model::DatabaseId) {
+    let settings = &mut catalog.presets.databases.entry(database).or_default().settings;
+    settings.entry(DEFAULTS.to_owned()).or_insert_with(|| SAFE.to_owned());
 }
 
 /// Sets or resets a setting of a user or database, or the TTL or KEEP of a relation.
@@ -51,7 +68,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Cata
         PresetChange::Reset(owner, Some(name)) => drop(settings_mut(catalog, owner)?.remove(name)),
         PresetChange::Reset(owner, None) => {
             let keeps_attributes = catalog.level >= feature_level::ATTRIBUTES;
-            settings_mut(catalog, owner)?.retain(|name, _| keeps_attributes && Attribute::is_key(name));
+            let keeps_defaults =
+                catalog.level >= feature_level::RELEASE_1_1 && matches!(owner, PresetOwner::Database(_));
+            settings_mut(catalog, owner)?
+                .retain(|name, _| keeps_attributes && Attribute::is_key(name) || keeps_defaults && name == DEFAULTS);
         }
         PresetChange::Attributes(owner, attributes) => {
             let values = settings_mut(catalog, owner)?;

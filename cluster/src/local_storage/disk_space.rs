@@ -42,6 +42,19 @@ impl LocalStorage {
         }
     }
 
+    /// Returns an alert if less than 2% of the disk is free, or less than both 10% and 5 GiB.
+    pub(crate) fn describe_low_space(&self) -> Option<String> {
+        let (free, total) = self.space.free_and_total_bytes()?;
+        (self.space.is_full() || free < (total / 10).min(5 << 30).max(total / 50)).then(|| {
+            format!(
+                "the disk of the data has {} of {} MiB free, and refuses writes when it is full. Enlarge it, lower \
+                 KEEP, or move old rows to cold storage",
+                free >> 20,
+                total >> 20
+            )
+        })
+    }
+
     /// Checks that the disk is not full if `steps` add rows or tables.
     ///
     /// # Errors

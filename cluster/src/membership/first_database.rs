@@ -6,7 +6,6 @@ use model::catalog::{Catalog, CatalogChange, Database};
 use model::options::{AWAITS_REPLICAS, DatabaseOptions};
 
 use crate::catalog::FIRST_DATABASE;
-use crate::catalog::placement::replica_hosts;
 
 const REPLICAS: u8 = 3;
 
@@ -28,7 +27,7 @@ impl InitialDatabase {
     /// `upgraded` is true during an upgrade from the first release. That release never added replicas to the initial
     /// database, even in a large cluster.
     pub(super) fn update(&mut self, catalog: &Catalog, upgraded: bool) {
-        let old = replica_hosts(catalog).filter(|dnode| !catalog.work.new_dnodes.contains(&dnode.id));
+        let old = catalog.replica_hosts().filter(|dnode| !catalog.work.new_dnodes.contains(&dnode.id));
         self.needs_replicas = unreplicated_database(catalog).is_some()
             && (self.needs_replicas || upgraded || old.count() < usize::from(REPLICAS));
     }
@@ -43,7 +42,7 @@ impl InitialDatabase {
         let comment = database.options.comment.clone().filter(|_| !awaits(&database));
         let options = DatabaseOptions { replica: REPLICAS, comment, ..database.options.clone() };
         let change = CatalogChange::AlterDatabase { database: database.id, options };
-        (replica_hosts(catalog).count() >= usize::from(REPLICAS)).then_some(change)
+        (catalog.replica_hosts().count() >= usize::from(REPLICAS)).then_some(change)
     }
 
     /// Records that adding replicas to the initial database was rejected, so that it is not proposed again.

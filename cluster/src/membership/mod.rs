@@ -20,7 +20,7 @@ use model::plane::VnodeStatus;
 use model::{DnodeId, Result, VgroupId, feature_level};
 use tokio::time::Instant;
 
-use crate::catalog::{FIRST_DATABASE, has_joined, mnode_replica, mnodes, moves, placement};
+use crate::catalog::{FIRST_DATABASE, mnode_replica, mnodes, moves, placement};
 use crate::context::DnodeContext;
 use crate::identity::ABANDONED_UUID;
 use crate::moves::ReplicaMover;
@@ -124,7 +124,7 @@ impl MembershipService {
         let catalog = self.context.catalog();
         let members = self.context.mnode.membership();
         self.invite_arbitrator(&catalog, &mut watch.invited_at);
-        let belongs = |of: &&Dnode| has_joined(&catalog, of.id) && catalog.joined.get(&of.id) != Some(&ABANDONED_UUID);
+        let belongs = |of: &&Dnode| catalog.has_joined(of.id) && catalog.joined.get(&of.id) != Some(&ABANDONED_UUID);
         for dnode in catalog.dnodes.values().filter(belongs) {
             let replica = mnode_replica(dnode.id);
             if !members.all.contains(&replica) {
@@ -277,7 +277,7 @@ impl MembershipService {
         let threshold = Duration::from_secs(self.context.settings.offline_threshold_s);
         let mut changes = Vec::new();
         let others =
-            catalog.dnodes.keys().filter(|dnode| **dnode != self.context.dnode() && has_joined(catalog, **dnode));
+            catalog.dnodes.keys().filter(|dnode| **dnode != self.context.dnode() && catalog.has_joined(**dnode));
         for dnode in others {
             let last = watch.last_response.entry(*dnode).or_insert(now);
             if let Some(age) = ages.get(&mnode_replica(*dnode)) {

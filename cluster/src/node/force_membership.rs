@@ -17,7 +17,7 @@ use model::options::FsyncPolicy;
 use storage::files::LogFiles;
 use storage::wal::Wal;
 
-use crate::catalog::{has_joined, mnode_replica};
+use crate::catalog::mnode_replica;
 use crate::mnode;
 use crate::raft::log_store::LogStore;
 use crate::raft::types::{LogId, Member, Membership, StoredMembership, log_id, position};
@@ -89,7 +89,7 @@ pub(super) async fn update_endpoint(
     }
     let metadata = OfflineMnode::open(files, wal)?;
     let catalog = metadata.catalog();
-    let others = catalog.dnodes.keys().any(|dnode| *dnode != own.dnode && has_joined(&catalog, *dnode));
+    let others = catalog.dnodes.keys().any(|dnode| *dnode != own.dnode && catalog.has_joined(*dnode));
     let Some(known) = catalog.dnodes.get(&own.dnode).filter(|known| known.endpoint != own.endpoint) else {
         return Ok(());
     };

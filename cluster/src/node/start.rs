@@ -126,12 +126,16 @@ impl Node {
         }
     }
 
-    /// Sets the feature level, the enforcement of privileges and root's password, before any client or dnode is served.
+    /// Sets the feature level, the defaults, the privileges and root's password, before any client or dnode is served.
     async fn configure_new_cluster(&self) -> Result<(), StartError> {
         let (level, known_by) = (self.context.world.feature_level, BTreeSet::from([FIRST_DNODE]));
         self.define_at_startup(CatalogChange::RaiseLevel { level, known_by }).await?;
         if self.context.settings.privileges > PrivilegeMode::Open {
             self.define_at_startup(CatalogChange::Access(self.context.settings.privileges.changes())).await?;
+        }
+        if self.context.settings.has_safe_defaults {
+            let [rule_for_logins, _] = model::catalog::defaults::set_cluster_defaults(true);
+            self.define_at_startup(rule_for_logins).await?;
         }
         if let Some(password) = self.context.settings.root_password.clone() {
             let password = Some(password.map_err(StartError::Setting)?);
@@ -301,9 +305,9 @@ impl Node {
         if catalog.next.database != model::DatabaseId(1) {
             return Ok(());
         }
-        let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() };
+        let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::for_defaults(catalog.has_safe_defaults()) };
         let create = CatalogChange::CreateDatabase { name: FIRST_DATABASE.to_owned(), options, if_not_exists: true };
-        match self.define_at_startup(create).await {
+        match self.define_at_startup(create.with_safe_defaults(catalog.has_safe_defaults())).await {
             // The database exists in the catalog, so startup need not wait for its vgroup to elect a leader.
             Err(StartError::NoLeader(why)) if self.context.catalog().database(FIRST_DATABASE).is_some() => {
                 tracing::warn!(why, database = FIRST_DATABASE, "a new database has no leader yet");

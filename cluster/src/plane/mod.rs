@@ -141,6 +141,7 @@ impl DataPlane for Plane {
                 Command::BalanceLeaders(database) => self.membership.balance_leaders(database).await,
                 Command::Status => Ok(Reply::Status(self.status.cluster_status().await)),
                 Command::Versions => Ok(Reply::Versions(self.peers.versions())),
+                Command::LocalStores => self.status.list_local_stores().await.map(Reply::LocalStores),
                 Command::Redundancy => Ok(Reply::Redundancy(self.status.redundancy().await)),
                 Command::Alerts => Ok(Reply::Alerts(self.status.alerts())),
                 Command::Recovery(order) => self.jobs.execute_backup_command(order).await,

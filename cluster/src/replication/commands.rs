@@ -257,7 +257,7 @@ impl ReplicationService {
     ) -> Result<Vec<String>> {
         let rehearsal = self.dry_run_link(talk, database).await?;
         let theirs = Arc::clone(&rehearsal.schema.database);
-        let own = self.ensure_sink_database(&theirs).await?;
+        let own = self.ensure_sink_database(talk, &theirs).await?;
         let (link, note) = self.start_link(talk, (name, replica), &own, rehearsal).await?;
         let (here, there) = (&own.options, &theirs.options);
         let mut notes = Vec::from_iter(note);
@@ -290,10 +290,14 @@ impl ReplicationService {
 
     /// Returns the local database that receives the source database `theirs`, creating it with the same name and
     /// options if needed. Uses `REPLICA 1` if this cluster cannot host as many replicas as the source.
-    async fn ensure_sink_database(&self, theirs: &Database) -> Result<Arc<Database>> {
+    async fn ensure_sink_database(&self, talk: &SourceClient, theirs: &Database) -> Result<Arc<Database>> {
+        // Clients that fail over must find the same behavior. An older source has the old defaults.
+        let request = super::partner::PartnerRequest::SafeDefaults(theirs.name.clone());
+        let has_safe_defaults = self.partner.send_partner_request(talk, request).await?.unwrap_or(false);
         let create = |replica| {
             let options = DatabaseOptions { replica, ..theirs.options.clone() };
             CatalogChange::CreateDatabase { name: theirs.name.clone(), options, if_not_exists: true }
+                .with_safe_defaults(has_safe_defaults)
         };
         if self.context.catalog().database(&theirs.name).is_none() {
             match self.changes.define(create(theirs.options.replica)).await {

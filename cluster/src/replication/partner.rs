@@ -63,6 +63,8 @@ pub(super) enum PartnerRequest {
     Access(u64),
     /// Requests the views of this link's database whose owners may read everything. The response is a `BTreeSet<Suid>`.
     UnrestrictedViews(u64),
+    /// Asks whether the named database has `defaults = 2`. The response is a `bool`.
+    SafeDefaults(String),
 }
 
 /// A source's description of itself: its identity, databases, replicas and users.
@@ -136,6 +138,7 @@ impl ReplicationService {
                 let (sink, database) = linked(&catalog, link)?;
                 encode(&has_news.then(|| SourceDefinitions::for_sink(&catalog, &database, sink)))
             }
+            PartnerRequest::SafeDefaults(name) => encode(&catalog.database_has_safe_defaults(&name)),
             PartnerRequest::Access(sink) => encode(&access::export(catalog, sink)),
             PartnerRequest::UnrestrictedViews(link) => {
                 encode(&access::unrestricted_views(catalog, &linked(catalog, link)?.1))

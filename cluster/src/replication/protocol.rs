@@ -112,6 +112,7 @@ pub(crate) fn check_role_request(bytes: &[u8]) -> Result<()> {
             | P::RowHashes { .. }
             | P::Rows { .. }
             | P::Level { .. }
+            | P::SafeDefaults(_)
             | P::UnrestrictedViews(_) => return Ok(()),
         },
     };

@@ -93,6 +93,8 @@ pub(crate) fn describe_import(before: &Catalog, after: &Catalog, named: &BTreeSe
         list_names(before.users.keys().filter(has_lost)).map(|names| format!("default access has ended for {names}")),
         (before.access.enforced != after.access.enforced)
             .then(|| format!("privileges are {mode} enforced, as in the source")),
+        (!before.has_safe_defaults() && after.has_safe_defaults())
+            .then(|| "the cluster now has defaults = 2, as the source had".to_owned()),
     ];
     notes.into_iter().flatten().collect()
 }

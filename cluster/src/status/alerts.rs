@@ -120,6 +120,7 @@ impl StatusReporter {
             problems.extend(lost_quorums.map(|message| (self.context.dnode(), "quorum", message)));
             problems.extend(self.health.alerts(self.context.dnode()));
             problems.extend(self.lock_alert());
+            problems.extend(self.storage.describe_low_space().map(|message| (self.context.dnode(), "disk", message)));
             problems.extend(
                 catalog
                     .fenced_error()

@@ -52,6 +52,8 @@ pub struct Gauges {
     pub replica_lags: Vec<(String, i64)>,
     /// The fatal error that requires a restart of this dnode, if one has occurred.
     pub failure: Option<String>,
+    /// The free bytes and the size of the disk of the data.
+    pub disk_bytes: Option<(u64, u64)>,
 }
 
 /// The metrics of one vnode.
@@ -108,6 +110,7 @@ impl StatusReporter {
             standby_stuck: self.standby_problem().is_some(),
             replica_lags: self.sink.replica_lags(),
             failure: self.context.failure.borrow().clone(),
+            disk_bytes: self.storage.space.free_and_total_bytes(),
         }
     }
 

@@ -13,7 +13,6 @@ use tokio::sync::Notify;
 
 use super::StatusReporter;
 use super::quorum::list_voting_mnodes;
-use crate::catalog::has_joined;
 use crate::context::{AlertCondition, DnodeContext};
 use crate::peers::{Request, Response};
 
@@ -140,7 +139,7 @@ async fn find_cut_links(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<D
 /// Compares the reported status with the replicas that the catalog prescribes.
 fn assess_redundancy(context: &DnodeContext, status: &Status) -> Redundancy {
     let catalog = context.catalog();
-    let joined = status.dnodes.iter().filter(|dnode| has_joined(&catalog, dnode.dnode));
+    let joined = status.dnodes.iter().filter(|dnode| catalog.has_joined(dnode.dnode));
     let dnodes: BTreeMap<DnodeId, String> = joined.map(|dnode| (dnode.dnode, dnode.status.clone())).collect();
     let is_up = |dnode: DnodeId| dnodes.get(&dnode).is_some_and(|status| status == "ready");
     let (mut led, mut ready) = (BTreeSet::new(), BTreeSet::new());

@@ -1,6 +1,9 @@
 //! Reports how well the databases are protected against a disaster, for alerts and metrics. The inputs are in the
 //! catalog, so every dnode can report them.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
 use model::Catalog;
 use model::recovery::{ArchiveHealth, ArchiveState};
 
@@ -35,6 +38,21 @@ fn describe_archive_problem(own: &ArchiveState, now_ms: i64) -> Option<String> {
 }
 
 impl StatusReporter {
+    /// Returns the URLs of the stores that are on the file system of this dnode's data, and so would be lost with it.
+    pub(crate) async fn list_local_stores(&self) -> model::Result<Vec<String>> {
+        let catalog = self.context.catalog();
+        let data_dir = self.context.settings.data_dir.clone();
+        let list = move || {
+            let find_device = |path: &Path| path.ancestors().find_map(|folder| Some(folder.metadata().ok()?.dev()));
+            let is_local = |url: &&String| {
+                url.strip_prefix("file://").is_some_and(|path| find_device(Path::new(path)) == find_device(&data_dir))
+            };
+            let archives = catalog.recovery.archives.values().map(|archive| &archive.url);
+            catalog.stores.marked.iter().map(|store| &store.url).chain(archives).filter(is_local).cloned().collect()
+        };
+        crate::world::run_blocking(list).await.map_err(model::Error::internal)
+    }
+
     /// Returns the milliseconds since each database's last backup, or since its creation if it has none.
     pub(super) fn backup_ages(&self) -> Vec<(String, i64)> {
         let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());

@@ -20,13 +20,18 @@ pub(super) fn security_alerts(context: &DnodeContext, catalog: &Catalog) -> Vec<
         && let Some(users) = list_users(catalog, has_default_access)
     {
         let message = format!(
-            "pg_listen is not a loopback address, and these users have default access to all data: {users}. Grant them \
+            "other machines can connect, and these users have default access to all data: {users}. Grant them \
              what they need, or run ALTER SYSTEM SET privileges = 'enforced'"
         );
         alerts.push((context.dnode(), "access", message));
     }
+    if context.settings.has_safe_defaults && !catalog.has_safe_defaults() {
+        let message = "the cluster has the old defaults, because the server setting applies only to a new cluster. Run \
+                       ALTER SYSTEM SET defaults = 2, and ALTER DATABASE … SET defaults = 2 for each database";
+        alerts.push((context.dnode(), "defaults", message.to_owned()));
+    }
     if context.settings.privileges > catalog.access.mode() {
-        let mode = context.settings.privileges.keyword().to_lowercase();
+        let mode = context.settings.privileges.name();
         let message = format!(
             "privileges are not {mode}, because the server setting applies only to a new cluster. Run \
              ALTER SYSTEM SET privileges = '{mode}'"

@@ -16,7 +16,6 @@ use tokio::task::JoinHandle;
 
 use super::dnode::{create, create_database, read, rows, settings, start_when_released, stop, write};
 use crate::catalog::FIRST_DATABASE;
-use crate::catalog::placement::replica_hosts;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 use crate::peers::wire::{self, WireNetwork};
@@ -189,7 +188,7 @@ impl Cluster {
         wait_until("the initial database is replicated", async || {
             let catalog = self.plane(0).catalog();
             let database = catalog.database(FIRST_DATABASE).expect("the founder has created it");
-            database.options.replica == 3 || !self.settings[0].balance || replica_hosts(&catalog).count() < 3
+            database.options.replica == 3 || !self.settings[0].balance || catalog.replica_hosts().count() < 3
         })
         .await;
         self.wait_for_moves(0).await;

@@ -281,6 +281,8 @@ async fn cluster_of_the_last_release_serves_through_crashes_and_upgrades() {
         wait_until("the mnodes have a leader", async || nodes.iter().any(|node| node.mnode().is_leader())).await;
         write_and_read_everywhere(&nodes, &mut tables).await;
         assert_eq!(nodes[0].catalog().level, last_release);
+        let [_, set_defaults] = model::catalog::defaults::set_cluster_defaults(true);
+        assert_eq!(nodes[0].plane().change_catalog(set_defaults).await.unwrap_err().state().code(), "55000");
         nodes.push(versions.start(number, feature_level::NEWEST).await.expect("is upgraded"));
     }
     wait_for_level(&nodes[0], feature_level::NEWEST).await;

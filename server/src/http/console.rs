@@ -48,15 +48,7 @@ async fn log_in(State(state): State<HttpState>, client: Client) -> HttpResult {
     Ok(respond_json(&json!({
         "token": token, "user": user, "version": VERSION, "expires_in": TOKEN_LIFETIME_S,
         "pg_port": state.config.pg_listen.port(), "may_monitor": may_monitor, "is_superuser": principal.is_superuser(),
-        "backups_share_disk": may_monitor && backups_share_disk(&state.config),
     })))
-}
-
-/// Returns whether `backup_dir`, which may not exist yet, is on the file system of the data.
-fn backups_share_disk(config: &crate::config::Config) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    let find_device = |path: &std::path::Path| path.ancestors().find_map(|folder| Some(folder.metadata().ok()?.dev()));
-    find_device(config.backup_dir.as_ref()) == find_device(&config.data_dir)
 }
 
 /// Sends a superuser the latest records of this dnode.

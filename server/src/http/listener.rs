@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::wire::ACCEPT_PAUSE;
+use crate::wire::local_account::LocalAccount;
 use crate::wire::pre_auth::{PendingConnection, PreAuthPool};
 
 /// The maximum number of connections. A low open file limit reduces it.
@@ -39,7 +40,16 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
     pub(super) is_encrypted: bool,
+    server_address: Option<SocketAddr>,
+    account: Arc<tokio::sync::OnceCell<LocalAccount>>,
     _busy: watch::Receiver<()>,
+}
+
+impl Peer {
+    /// Returns the account of a client on this machine. It is looked up once for each connection.
+    pub(super) async fn find_account(&self) -> LocalAccount {
+        *self.account.get_or_init(|| LocalAccount::find(self.address, self.server_address)).await
+    }
 }
 
 /// Serves connections until the task is dropped. At the limit, a new connection replaces the one that is idle longest.
@@ -50,7 +60,12 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Arc<ServerTls>>, ro
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
-                let connection = HttpConnection { slot: slots.acquire_slot().await, address, router: router.clone() };
+                let connection = HttpConnection {
+                    slot: slots.acquire_slot().await,
+                    server_address: stream.local_addr().ok(),
+                    address,
+                    router: router.clone(),
+                };
                 while connections.try_join_next().is_some() {}
                 connections.spawn(connection.negotiate_tls(stream, tls.clone()));
             }
@@ -65,6 +80,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Arc<ServerTls>>, ro
 struct HttpConnection {
     slot: PendingConnection,
     address: SocketAddr,
+    server_address: Option<SocketAddr>,
     router: Router,
 }
 
@@ -92,8 +108,15 @@ impl HttpConnection {
     async fn serve_requests(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin + Send, is_encrypted: bool) {
         let (busy, started) = (watch::Sender::new(()), tokio::sync::Notify::new());
         let router = TowerToHyperService::new(self.router.clone());
+        let account = Arc::default();
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
-            let peer = Peer { address: self.address, is_encrypted, _busy: busy.subscribe() };
+            let peer = Peer {
+                address: self.address,
+                server_address: self.server_address,
+                account: Arc::clone(&account),
+                is_encrypted,
+                _busy: busy.subscribe(),
+            };
             started.notify_one();
             request.extensions_mut().insert(peer.clone());
             let handling = router.call(request);

@@ -185,7 +185,7 @@ impl LoginAttempt<'_> {
         // An unknown user takes as long as a wrong password.
         let verifier = user.as_ref().map_or_else(|| Some(mock_verifier(name)), |user| user.password.clone());
         let key = match (&verifier, credentials) {
-            (None, _) => self.check_passwordless(name).map(|()| None)?,
+            (None, _) => self.check_passwordless(name).await.map(|()| None)?,
             (Some(verifier), Credentials::Password { password, .. }) => {
                 Some(self.state.passwords.check(verifier, password).await.ok_or_else(|| wrong_password(name))?)
             }
@@ -200,7 +200,7 @@ impl LoginAttempt<'_> {
     }
 
     /// Admits a user without a password only if the request cannot come from another machine or web site.
-    fn check_passwordless(&self, name: &str) -> Result<()> {
+    async fn check_passwordless(&self, name: &str) -> Result<()> {
         let headers = &self.parts.headers;
         let reason = if self.server.engine.plane().catalog().founding_level < feature_level::HTTP_LOGINS {
             "on a cluster that an older version created"
@@ -209,6 +209,8 @@ impl LoginAttempt<'_> {
         } else if read_header(headers, "authorization").is_none_or(|value| !value.contains(' ')) {
             // Any web page can make a browser request a URL, but it cannot add this header.
             "for credentials in the URL"
+        } else if self.server.engine.plane().catalog().has_safe_defaults() {
+            return self.peer.find_account().await.check_login(name);
         } else {
             return Ok(());
         };

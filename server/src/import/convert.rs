@@ -33,6 +33,8 @@ pub(crate) struct RowConverter<'a> {
     cells: Vec<Cell>,
     /// The number of times that have more digits than their column.
     pub(super) rounded_times: u64,
+    /// The shortest time that a row has left until KEEP removes it.
+    lifetime_ms_min: i64,
     /// The number of local times that daylight saving time skips or repeats.
     unclear_times: u64,
     /// The number of keys in a repeated hour that the order of the rows has placed.
@@ -71,6 +73,7 @@ impl<'a> RowConverter<'a> {
                 .map_or(0, |last| last + 1),
             cells: validators.map(|validator| Cell { text: String::new(), is_null: true, validator }).collect(),
             rounded_times: 0,
+            lifetime_ms_min: i64::MAX,
             unclear_times: 0,
             ordered_times: 0,
             repeated_hours: RepeatedHours::default(),
@@ -239,15 +242,18 @@ impl<'a> RowConverter<'a> {
         self.rounded_times += u64::from(nanos % data_type.precision(self.plan.limits.precision).nanos_per_tick() != 0);
     }
 
-    fn check_retention(&self, at: usize) -> Result<()> {
+    fn check_retention(&mut self, at: usize) -> Result<()> {
         let (limits, cell) = (self.plan.limits, &self.cells[at]);
         let oldest_ms = self.context.now_nanos / 1_000_000 - limits.keep_minutes * 60_000;
-        if cell.validator.integer(0).is_some_and(|ticks| limits.precision.ticks_to_ms(ticks) < oldest_ms) {
+        let Some(ticks) = cell.validator.integer(0) else { return Ok(()) };
+        let lifetime_ms = limits.precision.ticks_to_ms(ticks).saturating_sub(oldest_ms);
+        if lifetime_ms < 0 {
             let days = limits.keep_minutes / DAY_MINUTES;
             let error =
                 error!(DatetimeFieldOverflow, "{} is older than the retention period (KEEP) of {days} days", cell.text);
             return Err(error.with_hint("Extend the period with ALTER DATABASE … KEEP or ALTER STABLE … KEEP."));
         }
+        self.lifetime_ms_min = self.lifetime_ms_min.min(lifetime_ms);
         Ok(())
     }
 
@@ -315,6 +321,7 @@ impl<'a> RowConverter<'a> {
                 self.rounded_line
                     .map(|line| format!("numbers are rounded to their column's type, first in line {line}")),
             )
+            .chain(self.plan.limits.describe_expiry(self.lifetime_ms_min / 60_000))
             .chain(self.zeros_line.map(|line| format!("numbers lose their leading zeros, first in line {line}")))
             .chain(
                 self.meridiem_line

@@ -60,7 +60,11 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     let limits = look_up_database(&mut session, &database.name).await?;
     let (is_new, name) = (limits.is_none(), quote_ident(&database.name));
     if is_new {
-        let limits = TimeLimits { precision: Precision::Nano, keep_minutes: propose_keep_minutes(check.earliest_day) };
+        let has_safe_defaults = super::table::look_up_defaults(&mut session).await?;
+        let limits = TimeLimits {
+            precision: Precision::Nano,
+            keep_minutes: propose_keep_minutes(check.earliest_day, has_safe_defaults),
+        };
         let create = format_create_database(&database.name, limits);
         print_status(&create);
         args.confirm_creation(&format!("database {name}"))?;

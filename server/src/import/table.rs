@@ -31,6 +31,8 @@ pub(crate) struct TablePath {
 pub(crate) struct Destination {
     pub(crate) path: TablePath,
     pub(crate) limits: Option<TimeLimits>,
+    /// Whether the database is missing, and would be created with `defaults = 2`.
+    pub(super) has_safe_defaults: bool,
     /// The columns that COPY accepts, in its order: `tbname`, columns, tags. Empty if the table does not exist.
     pub(crate) columns: Vec<TableColumn>,
     /// The statements that define the existing table.
@@ -106,6 +108,17 @@ impl TablePath {
     }
 }
 
+impl TimeLimits {
+    /// Returns a warning if the oldest row has only `minutes` left, which is under a year and under half of KEEP.
+    pub(super) fn describe_expiry(self, minutes: i64) -> Option<String> {
+        (minutes < (self.keep_minutes / 2).min(365 * DAY_MINUTES)).then(|| {
+            let time = chrono::Utc::now() + chrono::Duration::minutes(minutes);
+            let days = self.keep_minutes / DAY_MINUTES;
+            format!("the oldest rows expire at {}, because KEEP is {days} days", time.format("%Y-%m-%d %H:%M UTC"))
+        })
+    }
+}
+
 impl fmt::Display for TablePath {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [&self.database].into_iter().chain(&self.schema).chain([&self.name]);
@@ -128,11 +141,17 @@ pub(super) async fn look_up_database(runner: &mut impl QueryRunner, name: &str) 
     Ok(Some(TimeLimits { precision: precision.unwrap_or(Precision::Milli), keep_minutes }))
 }
 
+/// Returns whether a database that the session creates gets `defaults = 2`. An older server lacks the setting.
+pub(super) async fn look_up_defaults(runner: &mut impl QueryRunner) -> Result<bool> {
+    Ok(runner.query_row("SELECT 'safe' WHERE current_setting('defaults', true) = '2'").await?.is_some())
+}
+
 impl Destination {
     /// Looks up a table and its database.
     pub(crate) async fn look_up(runner: &mut impl QueryRunner, path: TablePath) -> Result<Self> {
         let limits = look_up_database(runner, &path.database).await?;
-        let mut destination = Self { path, limits, columns: Vec::new(), definition: String::new() };
+        let has_safe_defaults = limits.is_none() && look_up_defaults(runner).await?;
+        let mut destination = Self { path, limits, has_safe_defaults, columns: Vec::new(), definition: String::new() };
         // A database that is hidden from the user must give a permission error, so ask even if it seems to be missing.
         match destination.read_definition(runner).await {
             Err(error) if !matches!(error.state(), SqlState::UndefinedTable | SqlState::InvalidCatalogName) => {

@@ -23,6 +23,7 @@ use crate::client::passfile::{Passfile, Passwords};
 use crate::wire::encryption::PendingClient;
 use crate::wire::frame::{Input, MESSAGE_BYTES_MAX};
 use crate::wire::guard::WireError;
+use crate::wire::local_account::LocalAccount;
 use crate::wire::output::Output;
 use crate::wire::pre_auth::PendingConnection;
 use crate::wire::{self, FIRST_PACKET_TIMEOUT, STARTUP_TIMEOUT, startup};
@@ -31,7 +32,7 @@ use crate::wire::{self, FIRST_PACKET_TIMEOUT, STARTUP_TIMEOUT, startup};
 pub(super) struct Login {
     pub(super) user: String,
     database: String,
-    /// The client's startup parameters, which every server gets unchanged.
+    /// The client's startup parameters and local account, which every server gets.
     pub(super) parameters: Vec<(String, String)>,
     /// The client connects from loopback.
     pub(super) is_local: bool,
@@ -65,9 +66,10 @@ fn read_passwords(passfile: &Passfile) -> Result<Passwords> {
 /// Handles one client of the proxy: authenticates it, connects to a server, and relays messages until the session ends.
 pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketAddr, guest: PendingConnection) {
     let _ = stream.set_nodelay(true);
+    let server_address = stream.local_addr().ok();
     let (reader, writer) = stream.into_split();
     let (mut input, mut output) = (Input::new(reader), Output::new(writer));
-    let caller = PendingClient { address, pending: guest, server_chain: None };
+    let caller = PendingClient { address, server_address, pending: guest, server_chain: None };
     let admitted = timeout(STARTUP_TIMEOUT, authenticate_client(&proxy, &caller, &mut input, &mut output)).await;
     // Release the pre-authentication slot, so that waiting for a server does not block clients that have yet to log in.
     drop(caller);
@@ -121,6 +123,9 @@ async fn authenticate_client(
     let account = user_from_passfile(proxy, &database, &user)?;
     startup::authenticate(|_| Some(account.clone()), &proxy.throttle, caller, &user, input, output).await?;
     let (is_local, has_password) = (caller.address.ip().to_canonical().is_loopback(), account.password.is_some());
+    if is_local {
+        parameters.extend(LocalAccount::find(caller.address, caller.server_address).await.to_parameter());
+    }
     Ok(Some(Login { user, database, parameters, is_local, has_password, passfile: proxy.passfile.clone() }))
 }
 

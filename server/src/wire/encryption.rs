@@ -31,6 +31,7 @@ pub(crate) struct Encryption {
 /// A client that has not logged in yet: its address, its pre-authentication slot and its TLS state.
 pub(crate) struct PendingClient {
     pub(crate) address: SocketAddr,
+    pub(crate) server_address: Option<SocketAddr>,
     /// The client's place among the limited number of connections that may be logging in at the same time.
     pub(crate) pending: PendingConnection,
     /// The certificate chain (PEM) that the server presented, if the connection is encrypted.

@@ -18,6 +18,7 @@ mod engine;
 mod extended;
 pub(crate) mod frame;
 pub(crate) mod guard;
+pub(crate) mod local_account;
 mod not_ready;
 pub(crate) mod output;
 pub(crate) mod pre_auth;
@@ -134,7 +135,12 @@ pub(crate) async fn serve<B: Backend>(
         };
         let _ = stream.set_nodelay(true);
         let (shared, phase) = (Arc::clone(&shared), phase.clone());
-        let caller = PendingClient { address: peer, server_chain: None, pending: guest };
+        let caller = PendingClient {
+            address: peer,
+            server_address: stream.local_addr().ok(),
+            server_chain: None,
+            pending: guest,
+        };
         connections.spawn(async move { negotiate_and_serve(&shared, stream, caller, phase).await });
     }
     drop(listener);

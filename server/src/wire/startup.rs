@@ -20,6 +20,7 @@ use super::output::Output;
 use super::registry::ConnectionSlot;
 use super::throttle::LoginThrottle;
 use super::{WireState, auth};
+use crate::wire::local_account::LocalAccount;
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 /// The newest supported protocol version, 3.0, in the encoding of the startup packet.
@@ -80,6 +81,11 @@ where
         authenticate(|name| shared.backend.user(name), &shared.throttle, caller, &login.user, input, output).await?;
     let catalog = shared.backend.catalog();
     catalog.check_password_expiry(&user.name, chrono::Utc::now().timestamp_millis()).map_err(fatal)?;
+    let proxied = LocalAccount::take_proxied(&mut login.parameters);
+    if user.password.is_none() && catalog.has_safe_defaults() {
+        let direct = LocalAccount::find(caller.address, caller.server_address).await;
+        proxied.into_iter().chain([direct]).try_for_each(|account| account.check_login(&user.name)).map_err(fatal)?;
+    }
     let applicant = super::connection_limits::Applicant::new(&catalog, &user, &login.database);
     // Take a slot only after authentication, so that unauthenticated clients cannot use up the connection limit.
     let seat = shared.registry.register(applicant, caller.pending.check_file_limit()).map_err(fatal)?;

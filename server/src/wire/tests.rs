@@ -248,7 +248,12 @@ impl Backend for MockBackend {
 
 async fn caller(shared: &WireState<MockBackend>, address: &str) -> PendingClient {
     let guest = shared.pre_auth.acquire(&std::io::stdin()).await;
-    PendingClient { address: format!("{address}:1").parse().unwrap(), server_chain: None, pending: guest }
+    PendingClient {
+        address: format!("{address}:1").parse().unwrap(),
+        server_chain: None,
+        server_address: None,
+        pending: guest,
+    }
 }
 
 /// A client that writes bytes and reads messages.

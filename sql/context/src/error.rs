@@ -200,6 +200,9 @@ pub fn undefined_column(column: &Column) -> Error {
         return error!(UndefinedColumn, "column {}.{name} does not exist", strip_name_suffix(relation.table()));
     }
     let error = error!(UndefinedColumn, "column \"{name}\" does not exist");
+    if name == "tbname" {
+        return error.with_hint(format!("Only a time series has tbname. {}", model::schema::TIME_SERIES_HINT));
+    }
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_' || !byte.is_ascii();
     if name.bytes().all(plain) {
         return error;

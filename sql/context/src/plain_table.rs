@@ -85,7 +85,7 @@ impl PlainTable {
         let (suid, version) = (self.relation.suid, self.relation.version);
         let tables = vec![TableRef { name: self.relation.series().into(), create: None }];
         let rows = RowBatch { suid, version, tables, ordinals: Vec::new(), keys, columns };
-        InsertBatch { database: self.database.id, rows }
+        InsertBatch { database: self.database.id, rows, losses: Default::default() }
     }
 
     /// Returns `rows` with other values in some columns.

@@ -44,9 +44,8 @@ pub(super) async fn create_database(
     given: &[DatabaseOption],
     if_not_exists: bool,
 ) -> Result<String> {
-    let mut options = DatabaseOptions::default();
-    apply_options(context, &mut options, given);
-    check_options(&options)?;
+    let options = choose_options(context, given);
+    check_options(context, &options, given)?;
     super::admin::attributes::check_cardinality_options(context, given)?;
     check_leader_zone(context, given).await?;
     let cold = super::admin::cold::ColdSettings::check(context, given, None).await?;
@@ -54,7 +53,7 @@ pub(super) async fn create_database(
     check_archive(context, given, context.plane().catalog().archival.cluster.is_some()).await?;
     let owner = super::admin::grants::owners::choose_database_owner(context, given).await?;
     let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
-    let defined = context.create_objects(change).await?;
+    let defined = context.create_objects(change.with_safe_defaults(context.settings().has_safe_defaults())).await?;
     if let CatalogOutcome::NotReady(reason) = &defined {
         let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
         context.notices.push(Notice { severity: "WARNING", code: "01000", message });
@@ -75,6 +74,35 @@ pub(super) async fn create_database(
         await_cluster_archive(context, name, given).await?;
     }
     Ok("CREATE DATABASE".to_owned())
+}
+
+/// Returns the options of a new database.
+fn choose_options(context: &mut StatementContext, given: &[DatabaseOption]) -> DatabaseOptions {
+    let settings = context.settings();
+    let mut options = DatabaseOptions::for_defaults(settings.has_safe_defaults());
+    let decides_replicas = |option: &DatabaseOption| match option {
+        DatabaseOption::WalRemote(url) => !url.is_empty(),
+        other => matches!(other, DatabaseOption::Replica(_)),
+    };
+    if settings.has_safe_defaults() && !given.iter().any(decides_replicas) {
+        options = options.with_replicas_for(&context.plane().catalog());
+    }
+    apply_options(context, &mut options, given);
+    if allows_short_keep(context) && !has_duration(given) {
+        // Files expire by whole buckets, so a short KEEP gets short buckets, of whole days or hours.
+        let third = options.keep_minutes[0] / 3;
+        options.duration_minutes = options.duration_minutes.min(third - third % if third < 1440 { 60 } else { 1440 });
+    }
+    options
+}
+
+/// Returns whether KEEP may be less than three times a DURATION that the statement does not give.
+fn allows_short_keep(context: &StatementContext) -> bool {
+    context.settings().has_safe_defaults() && !context.settings().is_tdengine_dialect()
+}
+
+fn has_duration(given: &[DatabaseOption]) -> bool {
+    given.iter().any(|option| matches!(option, DatabaseOption::DurationMinutes(_)))
 }
 
 /// Runs ALTER DATABASE. Rejects options that are fixed at creation.
@@ -101,12 +129,16 @@ pub(super) async fn alter_database(
     }
     let mut options = database.options.clone();
     apply_options(context, &mut options, given);
-    check_options(&options)?;
+    check_options(context, &options, given)?;
     super::admin::attributes::check_cardinality_options(context, given)?;
     check_leader_zone(context, given).await?;
     let cold = super::admin::cold::ColdSettings::check(context, given, Some(database.id)).await?;
     check_remote_wal(context, given, &options, Some(database.id)).await?;
     check_archive(context, given, context.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
+    if options.keep_minutes[2] < database.options.keep_minutes[2] {
+        let tables = database.tables().filter(|table| table.is_time_series()).cloned().collect();
+        Box::pin(lifetime::warn_of_expired_rows(context, &database, tables, options.keep_minutes[2])).await;
+    }
     if !super::admin::remote_wal::sets_only_remote_wal(given) {
         context.engine.plane.change_catalog(CatalogChange::AlterDatabase { database: database.id, options }).await?;
     }
@@ -203,6 +235,11 @@ async fn create_table_in(
         return Ok(tag.to_owned());
     }
     check_enum_columns(context, &database, kind, &create.constraints)?;
+    if create.is_hypertable && kind != RelationKind::Plain {
+        let error =
+            error!(InvalidTableDefinition, "a time series is not a hypertable: it merges rows with equal times");
+        super::defaults::warn_or_refuse(context, error)?;
+    }
     send_table_notices(context, kind, &create, database.options.precision);
     for option in &create.ignored {
         context.notice("00000", format!("option {option} is accepted but has no effect"));
@@ -344,7 +381,9 @@ async fn resolve_stable(context: &StatementContext, name: &TableName) -> Result<
         TableOrView::Table(Table::Child(_)) => {
             Err(error!(WrongObjectType, "\"{}\" is a child table, not a super table", name.name).at(name.position))
         }
-        _ => Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position)),
+        _ => Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name)
+            .with_hint("Create one with CREATE STABLE … TAGS (…).")
+            .at(name.position)),
     }
 }
 
@@ -473,12 +512,14 @@ fn leader_zone(given: &[DatabaseOption]) -> Option<&String> {
 }
 
 /// Checks the constraints between database options.
-fn check_options(options: &DatabaseOptions) -> Result<()> {
+fn check_options(context: &StatementContext, options: &DatabaseOptions, given: &[DatabaseOption]) -> Result<()> {
     let [tier0, tier1, tier2] = options.keep_minutes;
     if tier0 > tier1 || tier1 > tier2 {
         fail!(InvalidParameterValue, "each duration in the KEEP list must be at least as long as the one before it");
     }
-    if tier0 < options.duration_minutes.saturating_mul(3) {
+    let has_keep = given.iter().any(|option| matches!(option, DatabaseOption::KeepMinutes(_)));
+    let needs_three_buckets = has_duration(given) || has_keep && !allows_short_keep(context);
+    if needs_three_buckets && tier0 < options.duration_minutes.saturating_mul(3) {
         return Err(error!(
             InvalidParameterValue,
             "KEEP ({} minutes) must be at least three times DURATION ({} minutes)", tier0, options.duration_minutes

@@ -5,6 +5,7 @@
 pub(crate) mod admin;
 pub(crate) mod completion;
 pub(crate) mod ddl;
+pub(crate) mod defaults;
 pub(crate) mod dml;
 pub(crate) mod explain;
 pub mod ingest;

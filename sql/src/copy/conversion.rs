@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use model::{DataType, Result, Value, error, fail};
+use model::{DataType, Result, error, fail};
 
 use super::time_format::write_iso_time;
 use super::{CopyRows, TimeFormat};
@@ -67,28 +67,6 @@ impl CopyRows {
             return Ok(Some(text.replace(',', ".").into()));
         }
         Ok(Some(text.into()))
-    }
-
-    /// Sends the current row to the child table that line protocol would use for its tags.
-    #[inline(never)]
-    pub(super) fn put_name_from_tags(&mut self) -> Result<()> {
-        let mut tags = Vec::new();
-        for (tag, value) in self.stage.current_tags(&self.target) {
-            let text = match value {
-                Value::Null => continue,
-                Value::Text(text) => text,
-                Value::Bool(value) => value.to_string(),
-                Value::Int(value) => value.to_string(),
-                Value::UInt(value) => value.to_string(),
-                Value::Float(value) => value.to_string(),
-                Value::Decimal(value) => value.to_string(),
-                Value::Bytes(bytes) => bytes.escape_ascii().to_string(),
-            };
-            tags.push((tag.name.as_str(), text));
-        }
-        let tags: Vec<(&str, &str)> = tags.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let name = syntax::points::child_table_name(&self.stage.relation(&self.target).name, &tags);
-        self.stage.put(&self.target, Slot::TableName, Literal::Text(&name))
     }
 
     /// Removes the slot of `tbname`, which is the last one, because the data has no such column.

@@ -371,9 +371,6 @@ impl CopyRows {
             let error = self.add_line_context(error!(BadCopyFileFormat, "missing data for column \"{column}\""), line);
             return Err(self.add_line_hint(self.add_delimiter_hint(error, 0, &String::from_utf8_lossy(line)), line));
         }
-        if self.conversions.as_ref().is_some_and(|conversions| conversions.names_from_tags) {
-            self.put_name_from_tags()?;
-        }
         self.stage.end_row(&self.target).map_err(|error| self.add_line_context(error, line))
     }
 

@@ -130,6 +130,7 @@ impl Session {
         self.context.check_role(&parsed.statement)?;
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
+        crate::commands::defaults::check_duration_units(&mut self.context, &parsed.text)?;
         let parsed = match &parsed.statement {
             Statement::CachedQuery => match self.context.plans.match_cached_plan(&self.context).await? {
                 Some(matched) => {

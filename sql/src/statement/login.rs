@@ -28,6 +28,11 @@ pub struct Login {
 }
 
 impl Login {
+    /// Returns whether this is a client's login, and not that of background work.
+    pub(crate) fn is_client(&self) -> bool {
+        !self.address.is_empty()
+    }
+
     /// Returns the requested database. As in libpq, it defaults to the user's name.
     fn requested_database(&self) -> &str {
         if self.database.is_empty() { &self.user } else { &self.database }
@@ -68,6 +73,7 @@ impl StatementContext {
             apply_at_login(settings, &engine.plane.catalog(), &login, &database)
         })?;
         settings.set_read_only_reason(restraint);
+        settings.follow_database(&database, &*engine.plane);
         Ok(Self {
             engine: engine.clone(),
             locks: SessionLocks::new(&engine.plane, login.backend, &settings),
@@ -92,6 +98,7 @@ impl StatementContext {
             objects: Arc::default(),
             notices: notices.collect(),
             now_us: None,
+            has_warned_of_rounding: false,
             text: Arc::from(""),
             schema_auditor: OnceLock::new(),
             implied_objects: Default::default(),
@@ -122,7 +129,10 @@ fn cached_login_database(plane: &dyn DataPlane, login: &Login) -> Option<String>
 /// database's.
 fn apply_at_login(settings: &mut Settings, catalog: &Catalog, login: &Login, database: &str) -> Result<()> {
     let of_database = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
-    for values in of_database.map(|own| &own.settings).into_iter().chain(catalog.presets.users.get(&login.user)) {
+    let mut of_database = of_database.map(|presets| presets.settings.clone()).unwrap_or_default();
+    // Unlike the other settings, this one follows USE.
+    of_database.remove(model::catalog::defaults::DEFAULTS);
+    for values in std::iter::once(&of_database).chain(catalog.presets.users.get(&login.user)) {
         // Skip revoked roles and the settings of other server versions, so that they cannot prevent logins.
         let before = settings.clone();
         let known = |(name, value): &(&String, &String)| before.clone().set_at_startup(name, value).is_ok();

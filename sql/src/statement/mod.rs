@@ -80,6 +80,7 @@ pub struct StatementContext {
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
     pub(crate) objects: Arc<sql_context::catalogs::session_objects::SessionObjects>,
     pub(crate) notices: Vec<Notice>,
+    pub(crate) has_warned_of_rounding: bool,
     /// The value of `now()` in the current transaction.
     pub(crate) now_us: Option<i64>,
     /// The text of the running statement, for error positions.
@@ -216,6 +217,8 @@ impl StatementContext {
             now_nanos,
             date_order: settings.date_order(),
             interval_style: settings.values().interval_style,
+            has_safe_defaults: settings.has_safe_defaults(),
+            checks_tags: !settings.is_tdengine_dialect() && self.login.is_client(),
         }
     }
 

@@ -281,6 +281,14 @@ fn type_mismatch(values: &ArrayRef, column: &Column) -> model::Error {
 fn convert_timestamps(values: &ArrayRef, column: &Column, converter: TimestampConverter<'_>) -> Result<ArrayRef> {
     let to = column.data_type.arrow(converter.precision);
     let cast = |values: &dyn Array, to| datafusion::arrow::compute::cast(values, to).map_err(model::Error::internal);
+    if let Some(numbers) = values.as_primitive_opt::<Int64Type>()
+        && (column.id == model::ColumnId::KEY || column.data_type != DataType::Timestamp)
+    {
+        numbers
+            .iter()
+            .flatten()
+            .try_for_each(|ticks| literal::check_epoch_number(ticks, converter.precision, converter.context))?;
+    }
     let (unit_nanos, has_zone, infinity) = match values.data_type() {
         from if column.data_type == DataType::Timestamp && (*from == to || *from == Arrow::Int64) => {
             return cast(values, &to);

@@ -17,7 +17,7 @@ pub use results::{Notice, Outcome, Rows, TransactionStatus};
 /// Groups batches into one write for each database, preserving their order.
 pub(crate) fn group_by_database(batches: Vec<InsertBatch>) -> Vec<WriteBatch> {
     let mut writes: Vec<WriteBatch> = Vec::new();
-    for InsertBatch { database, rows } in batches {
+    for InsertBatch { database, rows, .. } in batches {
         let change = Change::Rows(rows);
         match writes.iter_mut().find(|write| write.database == database) {
             Some(write) => write.changes.push(change),

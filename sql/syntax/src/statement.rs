@@ -525,6 +525,10 @@ pub struct CreateTable {
     /// The table kind requested by `WITH (kind = …)`: `plain` for a relational table, or `series` for a time series.
     /// With `None`, it is inferred from the definition.
     pub kind: Option<String>,
+    /// `WITH (tsdb.hypertable)`.
+    pub is_hypertable: bool,
+    /// `WITH (tsdb.partition_column = …)`: the time column of a hypertable.
+    pub partition_column: Option<String>,
     /// The ON COMMIT clause of a temporary table. The name of such a table has the qualifier `pg_temp`.
     pub on_commit: Option<OnCommit>,
     /// The text of the table's COMMENT option, if given.

@@ -146,6 +146,6 @@ impl DatabaseOptions {
     }
 }
 
-/// The comment of a database that a collector created while dnodes were missing. It gets three replicas once that is
+/// The comment of a database that was created while dnodes were missing. It gets three replicas once that is
 /// possible, unless its comment has been changed.
 pub const AWAITS_REPLICAS: &str = "gets REPLICA 3 once the cluster has three dnodes again";

@@ -162,6 +162,8 @@ pub enum Command {
     Status,
     /// Returns the version that each dnode runs.
     Versions,
+    /// Lists the object stores in use that are folders on the disk of this dnode's data.
+    LocalStores,
     /// Reports how many failures each Raft group survives.
     Redundancy,
     /// Returns alerts for the problems that this dnode sees right now. They supplement the past alerts stored in the
@@ -209,6 +211,8 @@ pub enum Reply {
     Status(Status),
     /// The reply to [`Command::Versions`], for the reachable dnodes.
     Versions(Vec<DnodeVersion>),
+    /// The reply to [`Command::LocalStores`], with their URLs.
+    LocalStores(Vec<String>),
     /// The reply to [`Command::Redundancy`].
     Redundancy(crate::redundancy::Redundancy),
     /// The reply to [`crate::cold::ColdCommand::Status`].

@@ -238,6 +238,10 @@ pub enum Table {
     Child(ChildTable),
 }
 
+/// The hint for a statement that needs a time series and gets a plain table.
+pub const TIME_SERIES_HINT: &str =
+    "To create a time series, use CREATE STABLE … TAGS (…), or CREATE TABLE … WITH (kind = 'series').";
+
 /// The definition of a child table, as stored in its vgroup.
 #[derive(Clone, Debug)]
 pub struct ChildTable {

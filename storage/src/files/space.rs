@@ -102,6 +102,12 @@ impl DiskSpace {
         free_and_total_bytes(self.directory.as_ref()?).map(|(free, _)| free)
     }
 
+    /// Returns the free bytes and the size of the disk, or `None` if space is unlimited or unknown.
+    #[must_use]
+    pub fn free_and_total_bytes(&self) -> Option<(u64, u64)> {
+        free_and_total_bytes(self.directory.as_ref()?)
+    }
+
     /// Sets whether log writes on a full disk wait and retry (`true`) or fail (`false`).
     pub fn set_retry_when_full(&self, patient: bool) {
         self.retry_when_full.store(patient, Ordering::Release);

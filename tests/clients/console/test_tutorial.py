@@ -52,7 +52,7 @@ class FirstStepsTest(ConsoleTest):
         self.find_button("gauges").hover()
         self.click("Show details of gauges")
         expect(self.page.get_by_role("dialog")).to_contain_text(re.compile("3,027.*CREATE STABLE"))
-        expect(self.page.get_by_role("dialog")).to_contain_text("3,650 days")
+        expect(self.page.get_by_role("dialog")).to_contain_text("36,500 days")
         self.save_screenshots("details")
         self.click("Close", "Help")
         expect(self.page.get_by_role("dialog")).to_contain_text(re.compile(r"postgresql://root@127.0.0.1:\d"))

@@ -42,19 +42,35 @@ pub(super) fn import(catalog: &mut Catalog, users: Option<&[User]>, saved: &Clus
     if let Some(users) = users {
         import_users(catalog, users, time_ms);
     }
+    let knows_defaults = catalog.level >= model::feature_level::RELEASE_1_1;
+    let had_safe_defaults = knows_defaults && catalog.has_safe_defaults();
     if !catalog.is_standby() {
-        catalog.access.enforced = saved.enforced;
+        // A restore never weakens the rule for logins, or the privileges that come with it.
+        let kept = if knows_defaults { Privileges::SAFE_DEFAULTS.with(Privileges::STRICT) } else { Privileges::NONE };
+        catalog.access.enforced = saved.enforced || catalog.access.enforced && had_safe_defaults;
         for (name, role) in saved.roles.iter() {
             let own = catalog.access.role_mut(name);
             if own.member_of.is_empty() && !own.everywhere.overlaps(Privileges::ALL) {
-                (own.member_of, own.everywhere) = (role.member_of.clone(), role.everywhere);
+                own.member_of.clone_from(&role.member_of);
+                own.everywhere = role.everywhere.with(own.everywhere.within(kept));
             }
-            own.everywhere = own.everywhere.with(role.everywhere.within(Privileges::STRICT));
+            own.everywhere = own.everywhere.with(role.everywhere.within(kept.with(Privileges::STRICT)));
         }
     } else if time_ms >= catalog.access_times.standby_ms {
         let followed = standby_access(catalog, saved, users.is_some());
         (catalog.access.enforced, catalog.access.roles) = (followed.enforced, followed.roles);
         catalog.access_times.standby_ms = time_ms;
+    }
+    if knows_defaults
+        && !had_safe_defaults
+        && catalog.has_safe_defaults()
+        && let Some(first) = catalog
+            .databases
+            .values()
+            .find(|database| super::is_empty_initial_database(database))
+            .map(|database| database.id)
+    {
+        crate::catalog::presets::give_safe_defaults(catalog, first);
     }
     saved.restricted_users().for_each(|name| catalog.access.role_mut(name).restricted = true);
 }

@@ -52,7 +52,7 @@ pub(super) fn begin(
     options.replica = restore.options.replica.unwrap_or(options.replica);
     options.keep_minutes = restore.options.keep_minutes.unwrap_or(options.keep_minutes);
     options.vgroups = u32::try_from(vgroups.len()).unwrap_or(u32::MAX);
-    limits::check_options(options)?;
+    limits::check_options(options, catalog.level)?;
     database.id = catalog.next.database;
     catalog.next.database = database.id.next();
     // The epoch must exceed all that the vnodes have seen. It must not be 1, which would initialize an empty group.

@@ -19,8 +19,13 @@ const ESTABLISHED: &str = "01";
 ///
 /// # Errors
 ///
-/// `NotFound` if this machine has no such open socket, or does not show its sockets.
-pub(super) fn find_owner(client: SocketAddr, server: SocketAddr) -> io::Result<u32> {
+/// `NotFound` if this machine has no such open socket, and `Unsupported` if it does not show its sockets.
+pub fn find_owner(client: SocketAddr, server: SocketAddr) -> io::Result<u32> {
+    if File::open(TABLES[0])
+        .is_err_and(|error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied))
+    {
+        return Err(io::Error::new(io::ErrorKind::Unsupported, format!("{} cannot be read", TABLES[0])));
+    }
     let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
     let wanted = (canonical(client), canonical(server));
     for table in TABLES.iter().cycle().take(TABLES.len() * READS_MAX) {

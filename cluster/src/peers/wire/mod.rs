@@ -8,7 +8,7 @@
 mod client;
 mod frames;
 mod heartbeats;
-mod local_user;
+pub mod local_user;
 mod resolver;
 mod server;
 mod workers;

@@ -13,6 +13,7 @@ mod samples;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
+use model::options::DatabaseOptions;
 use model::quote::double_quote;
 use model::{Error, Precision, SqlState, error};
 use sql::commands::ingest::{IngestOptions, IngestReport, PointWriter};
@@ -68,16 +69,12 @@ impl Format {
         if plane.catalog().database(database).is_some() || plane.refresh().await?.database(database).is_some() {
             return Ok(session);
         }
-        let dnodes = cluster::count_replica_hosts(&plane.catalog());
-        let is_degraded = plane.catalog().databases.values().any(|other| other.options.replica >= 3);
-        let replica = match dnodes {
-            3.. => "3".to_owned(),
-            _ if is_degraded => format!("1 COMMENT '{}'", model::options::AWAITS_REPLICAS),
-            _ => "1".to_owned(),
-        };
+        // A collector's database is replicated with any defaults.
+        let DatabaseOptions { replica, comment, .. } = DatabaseOptions::default().with_replicas_for(&plane.catalog());
+        let comment = comment.map(|comment| format!(" COMMENT '{comment}'")).unwrap_or_default();
         let (name, precision) = (double_quote(database), self.precision.name());
         match session
-            .run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' REPLICA {replica}"))
+            .run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' REPLICA {replica}{comment}"))
             .await
         {
             Ok(_) => Ok(session),
@@ -95,19 +92,23 @@ impl Format {
     }
 
     async fn begin_write(&self, client: &Client, database: &str) -> HttpResult<(HttpSession, PointWriter)> {
-        let is_chosen = |name: &str, choice: &str| match client.parameter(name) {
-            Some(other) if other != choice => {
-                Err(error!(InvalidParameterValue, "{name} must be {choice}, not {}", quote_input(other)))
-            }
-            given => Ok(given.is_some()),
+        let read_choice = |name: &str, choices: &[&str]| match client.parameter(name) {
+            Some(other) if !choices.contains(&other) => Err(error!(
+                InvalidParameterValue,
+                "{name} must be {}, not {}",
+                choices.join(" or "),
+                quote_input(other)
+            )),
+            given => Ok(given),
         };
-        let (integers_as_double, distinct_dots) = (is_chosen("integers", "double")?, is_chosen("dots", "distinct")?);
+        let integers_as_double = read_choice("integers", &["double"])?.is_some();
+        let dots = read_choice("dots", &["distinct", "merged"])?;
         let mut session = self.open_database(client, database).await?;
         let options = IngestOptions {
             database: database.to_owned(),
             table_name_key: client.parameter("table_name_key").map(str::to_owned),
             integers_as_double,
-            distinct_dots,
+            distinct_dots: dots.map_or(session.sql.context.settings().has_safe_defaults(), |dots| dots == "distinct"),
         };
         let writer = PointWriter::begin(&mut session.sql.context, options)?;
         session.start_write(self.action).await?;

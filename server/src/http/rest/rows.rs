@@ -89,7 +89,14 @@ impl RowFormat {
                 (values.as_primitive::<TimestampNanosecondType>().value_as_datetime(row), SecondsFormat::Nanos)
             }
         };
-        Some(time?.and_utc().with_timezone(&self.zone).to_rfc3339_opts(digits, true))
+        let mut time = time?.and_utc();
+        if let DataType::Timestamp(_, None) = values.data_type() {
+            time = chrono::DateTime::from_timestamp(
+                self.zone.local_to_epoch(time.timestamp()),
+                time.timestamp_subsec_nanos(),
+            )?;
+        }
+        Some(time.with_timezone(&self.zone).to_rfc3339_opts(digits, true))
     }
 }
 

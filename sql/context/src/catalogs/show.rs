@@ -195,7 +195,7 @@ fn system_table_query(thing: &str) -> Result<String> {
     let table = match thing {
         "dnodes" | "mnodes" | "vnodes" | "users" | "cluster" | "qnodes" | "snodes" | "arbgroups" | "topics"
         | "subscriptions" | "streams" | "indexes" | "compacts" | "vgroups" | "alerts" | "versions" | "replicas"
-        | "health" | "redundancy" | "cold_storage" => {
+        | "health" | "redundancy" | "risks" | "cold_storage" => {
             format!("information_schema.ins_{thing}")
         }
         "functions" => return Ok("SELECT name FROM information_schema.ins_functions".into()),

@@ -4,6 +4,7 @@ pub(crate) mod children;
 pub(crate) mod grants;
 pub(crate) mod monitoring;
 pub(crate) mod replicas;
+mod risks;
 pub mod stream_status;
 pub(crate) mod streams;
 
@@ -62,7 +63,8 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
         "ins_arbgroups" => arbgroups(context, rows).await?,
         "perf_connections" => connections(context, rows).await?,
         "perf_slow_queries" => super::statements::add_slow(context, rows).await?,
-        "ins_backups" => monitoring::add_last_backups(context, rows),
+        "ins_backups" => risks::add_last_backups(context, rows).await?,
+        "ins_risks" => risks::add_risks(context, rows).await?,
         "perf_keywords" => keywords(rows),
         "perf_queries" => queries(context, rows).await?,
         _ => {}

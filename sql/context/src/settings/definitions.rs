@@ -52,6 +52,7 @@ settings! {
     "default_transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
     "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. REPEATABLE READ needs READ ONLY or `postgres_isolation`.";
     "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions are read-only.";
+    "defaults" = "1", Check::OneOf(&["1", "2"]), false, "2 selects the safe defaults, and 1 those of version 1.0. Unless it is set, the current database decides.";
     "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine", "tdengine3"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together. tdengine3 also sets `results`.";
     "distributed" = "on", Check::Bool, false, "Whether dnodes filter, sort and aggregate the rows of their vgroups, and run stages of large queries. Off is for comparisons: they then \
          send all rows of the requested time range and tables, or the first rows of a LIMIT without ORDER BY.";
@@ -95,6 +96,7 @@ settings! {
     "postgres_isolation" = "off", Check::Bool, false, "Whether writing transactions get REPEATABLE READ, which can fail with 40001, and FOR UPDATE blocks new referencing rows.";
     "postgres_tables" = "off", Check::Bool, false, "Whether plain tables follow PostgreSQL where earlier releases differ. Turn on for ORMs and dumps.";
     "postgres_values" = "off", Check::Bool, false, "Whether `char(n)` is returned with its padding, `char = varchar` ignores trailing spaces, and new `numeric` columns of plain tables hold 76 digits.";
+    "privileges" = "open", Check::ReadOnly, false, "The checks of privileges in the cluster: open, enforced or strict. ALTER SYSTEM changes it.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate numeric conditions themselves. Turn off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups skip tables and time ranges that have no match on the other side of a join. Turn off to \

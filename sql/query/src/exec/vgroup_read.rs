@@ -30,19 +30,22 @@ pub(super) fn read_vgroup(
 ) -> impl Stream<Item = Result<RecordBatch>> + Send + 'static {
     let bytes = MetricBuilder::new(metrics).counter(BYTES_METRIC, partition);
     let waited = MetricBuilder::new(metrics).subset_time(WAIT_METRIC, partition);
+    // EXPLAIN shows this as the time of the operator, whose work the vgroup does.
+    let elapsed = MetricBuilder::new(metrics).elapsed_compute(partition);
     let begun = async move {
         let Some(request) = request.await? else { return Ok(futures::stream::empty().boxed()) };
         let batches = plane.scan(vgroup, request).await.map_err(to_datafusion)?;
         Ok::<_, DataFusionError>(batches.map_err(to_datafusion).boxed())
     };
     let batches = futures::stream::once(begun).try_flatten().boxed();
-    futures::stream::unfold((batches, bytes, waited), |(mut batches, bytes, waited)| async move {
+    futures::stream::unfold((batches, bytes, [waited, elapsed]), |(mut batches, bytes, times)| async move {
         let since = Instant::now();
         let batch = batches.next().await;
-        waited.add_duration(since.elapsed());
+        let duration = since.elapsed();
+        times.iter().for_each(|time| time.add_duration(duration));
         let batch = batch?;
         bytes.add(batch.as_ref().map_or(0, model::scan::cell_bytes));
-        Some((batch, (batches, bytes, waited)))
+        Some((batch, (batches, bytes, times)))
     })
 }
 

@@ -204,10 +204,10 @@ pub(super) fn require_time_column(scope: &Scope, at: &Expr) -> Result<Expr> {
 }
 
 fn no_time_column_error(at: &Expr) -> Error {
-    at_expr(error!(InvalidColumnReference, "could not find a time column to order the rows by"), at).with_hint(
-        "FROM must be a super table, child table or normal table, or a subquery that returns its timestamp \
-             key or exactly one timestamp column",
-    )
+    at_expr(error!(InvalidColumnReference, "could not find a time column to order the rows by"), at).with_hint(format!(
+        "FROM must be a time series, or a subquery that returns its timestamp key or exactly one timestamp column. {}",
+        model::schema::TIME_SERIES_HINT
+    ))
 }
 
 /// Sets the position of `error` to that of `expr` in the SQL text, if it has one.

@@ -128,6 +128,9 @@ impl<'s> Aggregation<'s> {
                     GroupingError,
                     "column \"{name}\" must appear in the GROUP BY clause or be used in an aggregate function"
                 );
+                let is_time = of.is_time || self.scope.is_key(&column);
+                let error =
+                    if is_time { error.with_hint("With INTERVAL or another window, select _wstart.") } else { error };
                 return Err(super::expressions::at_expr(error, &column));
             }
         }
@@ -231,7 +234,7 @@ impl Lowering<'_> {
             return Ok(());
         }
         if scope.key().is_none() && windowing.partition.is_empty() {
-            return Ok(());
+            return lower_range_columns(list, parts, scope, &|key| build::call("min", vec![key]));
         }
         let mut groups: Vec<Expr> = keys.iter().map(|key| resolve_group_key(key, list, scope)).collect();
         groups.extend(windowing.partition.iter().cloned());

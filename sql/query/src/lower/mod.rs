@@ -34,9 +34,7 @@ use std::sync::Arc;
 
 use datafusion::datasource::TableProvider;
 use model::{DataPlane, Result, error, fail};
-use sqlparser::ast::{
-    Cte, Expr, Ident, LimitClause, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef,
-};
+use sqlparser::ast::{Cte, Ident, LimitClause, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef};
 use syntax::function_class::has_volatile_call;
 
 use crate::exec::fill::FillSpec;
@@ -51,7 +49,7 @@ use scope::FromItem;
 use subquery_order::SortKey;
 
 use scope::{aliases, schemas};
-use syntax::visit::{visit_expressions, visit_relations};
+use syntax::visit::visit_relations;
 
 /// The separator between a generated or duplicate name and the suffix that makes it unique. Clients never see the
 /// suffix.

@@ -51,12 +51,13 @@ struct FillNode {
     constants: Vec<Expr>,
 }
 
-/// Inserts a FILL node above each derived table that is named in `fills`.
+/// Inserts a FILL node above each derived table that is named in `fills`. `now` is the time of a query that
+/// mentions it, and ends a range without an upper bound.
 ///
 /// # Errors
 ///
 /// 22023 if the time range of the query is unbounded.
-pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Result<LogicalPlan> {
+pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>, now: Option<&Expr>) -> Result<LogicalPlan> {
     if fills.is_empty() {
         return Ok(plan);
     }
@@ -64,7 +65,7 @@ pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Res
         LogicalPlan::SubqueryAlias(alias) if fills.contains_key(alias.alias.table()) => {
             let spec = fills[alias.alias.table()].clone();
             let input = Arc::unwrap_or_clone(alias.input);
-            let node = FillNode::new(input, spec)?;
+            let node = FillNode::new(input, spec, now)?;
             let plan = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(node) }));
             Ok(Transformed::yes(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(plan, alias.alias)?)))
         }
@@ -75,10 +76,13 @@ pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>) -> Res
 }
 
 impl FillNode {
-    fn new(input: LogicalPlan, spec: FillSpec) -> Result<Self> {
+    fn new(input: LogicalPlan, spec: FillSpec, now: Option<&Expr>) -> Result<Self> {
         let (input, constants) = split_constants(input, spec.constants)?;
         let (mut bounds, mut alternatives) = (Vec::new(), Vec::new());
-        for alternative in find_time_bounds(&input, spec.gap_fills.is_some())? {
+        for mut alternative in find_time_bounds(&input, spec.gap_fills.is_some())? {
+            if !is_bounded(&alternative) && spec.gap_fills.is_none() {
+                alternative.extend(now.map(|now| (Operator::LtEq, now.clone())));
+            }
             alternatives.push(bounds.len()..bounds.len() + alternative.len());
             bounds.extend(alternative);
         }

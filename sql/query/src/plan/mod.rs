@@ -327,7 +327,11 @@ impl Planner {
             .and_then(decorrelate::expand_predicates)
             .map_err(place)?;
         let plan = coerce_with_references(plan, context).map_err(place)?;
-        fill::insert_nodes(plan, &lowered.fills).and_then(sequence_calls::preserve_calls).map_err(from_datafusion)
+        let now =
+            context.embeds_now().then(|| ScalarValue::TimestampMicrosecond(Some(context.now()), Some("UTC".into())));
+        fill::insert_nodes(plan, &lowered.fills, now.map(datafusion::logical_expr::lit).as_ref())
+            .and_then(sequence_calls::preserve_calls)
+            .map_err(from_datafusion)
     }
 
     /// Infers the parameter types that are still unknown. Builds a trial plan with those parameters untyped, and takes

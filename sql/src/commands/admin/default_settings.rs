@@ -3,6 +3,7 @@
 use model::Result;
 use model::catalog::CatalogChange;
 use model::catalog::attributes::Attribute;
+use model::catalog::defaults::{DEFAULTS, SAFE};
 use model::catalog::presets::{PresetChange, PresetOwner};
 
 use crate::statement::StatementContext;
@@ -12,7 +13,7 @@ use sql_context::settings::Settings;
 /// Runs ALTER USER or ALTER DATABASE with SET or RESET. `owner` is the user or database whose default settings
 /// change, or `None` for the current user.
 pub(crate) async fn set_default_setting(
-    context: &StatementContext,
+    context: &mut StatementContext,
     owner: Option<PresetOwner>,
     name: Option<String>,
     values: Option<Vec<String>>,
@@ -31,6 +32,12 @@ pub(crate) async fn set_default_setting(
             PresetChange::Reset(owner, name)
         }
     };
-    context.plane().change_catalog(CatalogChange::Preset(change)).await?;
+    context.plane().change_catalog(CatalogChange::Preset(change.clone())).await?;
+    if let PresetChange::Set(PresetOwner::Database(database), name, value) = change
+        && name == DEFAULTS
+        && value == SAFE
+    {
+        crate::commands::defaults::report_differences(context, &database);
+    }
     Ok(tag.to_owned())
 }

@@ -47,7 +47,7 @@ impl TypeRules {
                 return error!(FeatureNotSupported, "type {declared} cannot be used until all dnodes are upgraded");
             }
             error!(FeatureNotSupported, "type {declared} is not supported in a time series")
-                .with_hint("Use a plain table: CREATE TABLE … WITH (kind = 'plain'), or SET postgres_tables = on.")
+                .with_hint("Use a plain table: CREATE TABLE … WITH (kind = 'plain').")
         })
     }
 
@@ -69,7 +69,7 @@ pub(crate) fn type_rules(context: &StatementContext, kind: RelationKind) -> Type
     TypeRules {
         is_plain: kind == RelationKind::Plain,
         feature_level: context.plane().catalog().level,
-        is_tdengine_dialect: settings.get("dialect") != Some("postgresql"),
+        is_tdengine_dialect: settings.is_tdengine_dialect(),
         postgres_tables: settings.postgres_tables(),
         postgres_values: settings.values().postgres_values,
     }
@@ -126,7 +126,11 @@ pub(super) fn send_table_notices(
     create: &CreateTable,
     precision: Precision,
 ) {
-    if kind == RelationKind::Normal && create.columns.iter().all(|column| column.id != model::ColumnId::SECOND_KEY) {
+    let is_deliberate = context.settings().has_safe_defaults();
+    if kind == RelationKind::Normal
+        && !is_deliberate
+        && create.columns.iter().all(|column| column.id != model::ColumnId::SECOND_KEY)
+    {
         let message = format!(
             "\"{}\" is a time series: a second row at the same time replaces the first; WITH (kind = 'plain') or \
              SET postgres_tables = on makes an ordinary relational table, which keeps both",

@@ -10,9 +10,9 @@ use sqlparser::ast;
 
 use super::defaults::fill_defaults;
 use super::duplicates::{duplicate_counter, report_duplicates};
+use super::ignored_input;
 use super::insert::InsertTables;
 use super::query_rows::convert_query_rows;
-use super::restored_tags;
 use crate::staging::{StagedRows, StagingBuffer};
 use crate::statement::StatementContext;
 use crate::statement::constraints::{CheckTime, check_new_rows};
@@ -75,6 +75,16 @@ pub(crate) async fn write_staged(context: &mut StatementContext, mut whole: Stag
         report_duplicates(context, twice);
         return Ok(effective);
     }
+    if !replaced
+        && context.settings().has_safe_defaults()
+        && !whole.relations().all(|suid| is_plain_table(context, suid))
+    {
+        // A refusal must come before the first group is written.
+        let mut reader = whole.read_spilled();
+        while let Some(batches) = reader.next().await? {
+            Box::pin(ignored_input::check_tags(context, &batches)).await?;
+        }
+    }
     let mut reader = whole.read_spilled();
     let mut group = reader.next().await?;
     let (mut written, mut effective) = (0, 0);
@@ -111,8 +121,9 @@ fn partial_write_error(context: &StatementContext, error: model::Error, written:
 /// written or, in a transaction, the number buffered for COMMIT.
 pub(super) async fn write_checked(context: &mut StatementContext, batches: Vec<InsertBatch>) -> Result<u64> {
     let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
-    if restored_tags::is_restore(context) {
-        Box::pin(restored_tags::warn_if_different(context, &batches)).await?;
+    ignored_input::warn_of_rounding(context, &batches);
+    if batches.iter().any(ignored_input::has_tags) {
+        Box::pin(ignored_input::check_tags(context, &batches)).await?;
     }
     let mut written = 0;
     for write in group_by_database(batches) {

@@ -219,7 +219,7 @@ impl<'a> RowChanges<'a> {
             keys: Keys::Given(keys),
             columns,
         };
-        self.updated.push(InsertBatch { database: table.database.id, rows }).await
+        self.updated.push(InsertBatch { database: table.database.id, rows, losses: Default::default() }).await
     }
 
     /// Passes the rows of `batch` to RETURNING, with the `assigned` values in place of the old ones.

@@ -7,6 +7,8 @@ use datafusion::arrow::datatypes::Int64Type;
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, Result, Value, error, fail};
+use syntax::insert::{InputLosses, name_child_table};
+use syntax::literal::LiteralContext;
 
 use super::identity;
 use super::insert::InsertTables;
@@ -40,10 +42,7 @@ pub(super) fn convert_query_rows(
             let what = if batch.num_columns() > places.len() { "more" } else { "fewer" };
             fail!(SyntaxError, "INSERT has {what} expressions than target columns");
         }
-        all.push(InsertBatch {
-            database: resolved.database,
-            rows: convert_batch(context, &batch, &places, target.overriding, resolved, relation)?,
-        });
+        all.push(convert_batch(context, &batch, &places, target.overriding, resolved, relation)?);
     }
     Ok(all)
 }
@@ -55,7 +54,7 @@ fn convert_batch(
     overriding: Option<Overriding>,
     resolved: &ResolvedTable,
     relation: &Relation,
-) -> Result<RowBatch> {
+) -> Result<InsertBatch> {
     let mut keys = Keys::Assigned(batch.num_rows());
     let mut columns = Vec::new();
     let mut tags: Vec<(ColumnId, ArrayRef)> = Vec::new();
@@ -78,15 +77,19 @@ fn convert_batch(
     if relation.is_time_series() && matches!(keys, Keys::Assigned(_)) {
         return Err(not_null_violation(&relation.columns[0].name, &relation.name));
     }
+    let mut losses = InputLosses::default();
     let (tables, ordinals) = match (&resolved.table, names) {
         (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
         (Table::Relation(of), _) if of.kind != RelationKind::Super => {
             (vec![TableRef { name: of.series().into(), create: None }], Vec::new())
         }
-        (Table::Relation(_), Some(names)) => distinct_tables(&names, &tags)?,
-        (Table::Relation(_), None) => unreachable!("the target columns of a super table always include tbname"),
+        (Table::Relation(_), names) => {
+            let names = names.map_or_else(|| name_tables_by_tags(relation, &tags, batch.num_rows()), Ok)?;
+            distinct_tables(&names, &tags, &context.literal_context(), &mut losses)?
+        }
     };
-    Ok(RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns })
+    let rows = RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns };
+    Ok(InsertBatch { database: resolved.database, rows, losses })
 }
 
 fn resolve_target<'t>(target: &InsertTarget, tables: &'t InsertTables) -> Result<(&'t ResolvedTable, &'t Relation)> {
@@ -149,7 +152,12 @@ fn resolve_destinations<'a>(
             .at(name.position));
         });
     }
-    if is_super && !places.iter().any(|place| matches!(place, Destination::TableName)) {
+    let names_table = |place: &Destination<'_>| match place {
+        Destination::TableName => true,
+        Destination::Tag(_) => !resolved.rules.is_lenient,
+        Destination::Column(_) => false,
+    };
+    if is_super && !places.iter().any(names_table) {
         return Err(missing_tbname(relation).at(target.table.position));
     }
     Ok(places)
@@ -184,9 +192,27 @@ fn checked_keys(values: &ArrayRef, column: &Column, resolved: &ResolvedTable) ->
     Ok(ticks.values().to_vec())
 }
 
+/// Returns the tags of one row that are not NULL.
+fn read_tags(tags: &[(ColumnId, ArrayRef)], row: usize) -> Result<Vec<(ColumnId, Value)>> {
+    let values = tags.iter().map(|(id, values)| Ok((*id, crate::values::coerce::value_at(values, row)?)));
+    values.filter(|tag| !matches!(tag, Ok((_, Value::Null)))).collect()
+}
+
+fn name_tables_by_tags(relation: &Relation, tags: &[(ColumnId, ArrayRef)], rows: usize) -> Result<ArrayRef> {
+    let find_tag = |(id, value)| Some((relation.tags.iter().find(|tag| tag.id == id)?, value));
+    let names = (0..rows)
+        .map(|row| Ok(Some(name_child_table(relation, read_tags(tags, row)?.into_iter().filter_map(find_tag)))));
+    Ok(std::sync::Arc::new(names.collect::<Result<datafusion::arrow::array::StringArray>>()?))
+}
+
 /// Groups rows by their `tbname` values in `names`. Returns the distinct child tables, and each row's index into that
 /// list. A table that does not exist will be created with the `tags` of its first row.
-fn distinct_tables(names: &ArrayRef, tags: &[(ColumnId, ArrayRef)]) -> Result<(Vec<TableRef>, Vec<u32>)> {
+fn distinct_tables(
+    names: &ArrayRef,
+    tags: &[(ColumnId, ArrayRef)],
+    context: &LiteralContext,
+    losses: &mut InputLosses,
+) -> Result<(Vec<TableRef>, Vec<u32>)> {
     let names = datafusion::arrow::compute::cast(names, &datafusion::arrow::datatypes::DataType::Utf8)
         .map_err(model::Error::internal)?;
     if names.null_count() > 0 {
@@ -199,9 +225,9 @@ fn distinct_tables(names: &ArrayRef, tags: &[(ColumnId, ArrayRef)]) -> Result<(V
         let next = tables.len() as u32;
         let ordinal = *index.entry(name).or_insert(next);
         if ordinal == next {
-            let create = tags.iter().map(|(id, values)| Ok((*id, crate::values::coerce::value_at(values, row)?)));
-            let create = create.filter(|tag| !matches!(tag, Ok((_, Value::Null)))).collect::<Result<_>>()?;
-            tables.push(TableRef { name: name.into(), create: Some(create) });
+            tables.push(TableRef { name: name.into(), create: Some(read_tags(tags, row)?) });
+        } else if let Some(first) = tables[ordinal as usize].create.as_ref().filter(|_| context.checks_tags) {
+            losses.compare_tags(name, first, &read_tags(tags, row)?, context)?;
         }
         ordinals.push(ordinal);
     }

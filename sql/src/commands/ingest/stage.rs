@@ -309,6 +309,8 @@ impl PointStage {
         let (nanos, unit) = (time_ns.unwrap_or(context.now_nanos.into()), i128::from(precision.nanos_per_tick()));
         let ticks = nanos.div_euclid(unit);
         if let Some(key) = i64::try_from(ticks).ok().filter(|key| keep.contains(*key)) {
+            syntax::literal::check_epoch_number(key, *precision, context)
+                .map_err(|_| error!(DatetimeFieldOverflow, "the timestamp falls in 1970: check precision"))?;
             return Ok((key, time_ns.is_some() && ticks * unit != nanos));
         }
         let time = i64::try_from(nanos / 1_000_000).ok().and_then(chrono::DateTime::from_timestamp_millis);

@@ -214,7 +214,7 @@ async fn store_rows(context: &StatementContext, round: Round) -> Result<IngestRe
         new_series.extend(table.new_series.iter().map(|(hash, child)| {
             (*hash, CachedSeries { suid, version, child: table.children[*child as usize].name.clone() })
         }));
-        batches.push(InsertBatch { database: round.database.id, rows: table.into_rows() });
+        batches.push(InsertBatch { database: round.database.id, rows: table.into_rows(), losses: Default::default() });
     }
     context.authorizer().check_inserted_tags(&batches).await?;
     for batch in group_by_database(batches) {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use datafusion::logical_expr::LogicalPlan;
 use model::access::{Object, Privileges, ROOT};
 use model::catalog::Database;
+use model::schema::TIME_SERIES_HINT;
 use model::schema::{Relation, Table};
 use model::stream::SourceQuery;
 use model::{Error, Result, error};
@@ -15,6 +16,7 @@ use sqlparser::ast::{self, Expr, SelectItem, SetExpr, TableFactor};
 use syntax::function_class::{FunctionClass, find_call};
 
 use super::{view_rows, zone_rules};
+use crate::commands::defaults::warn_or_refuse;
 use crate::commands::objects::definitions::expand_functions;
 use crate::statement::resolve::{self, TableOrView};
 use crate::statement::{Engine, Login, StatementContext};
@@ -79,7 +81,9 @@ impl BoundSource {
         let (table, child) = match &found.object {
             TableOrView::Table(Table::Relation(table)) if table.is_time_series() => (table, None),
             TableOrView::Table(Table::Relation(_)) => {
-                return Err(refuse("a plain table").with_hint("Use a view, or CREATE TABLE … AS."));
+                return Err(
+                    refuse("a plain table").with_hint(format!("Use a view, or a time series. {TIME_SERIES_HINT}"))
+                );
             }
             TableOrView::Table(Table::Child(child)) => (&child.parent, Some(child.name.clone())),
             TableOrView::View(view) => {
@@ -134,7 +138,8 @@ fn check_stable_calls(context: &mut StatementContext, select: ast::Select) -> Re
     let expanded = expand_functions(context, build::query(select))?;
     if let Some(name) = find_call(&expanded, |_, class| matches!(class, FunctionClass::Clock | FunctionClass::Session))
     {
-        context.warn("01000", &format!("the value of {name}() changes, so results depend on when they are computed"));
+        let message = format!("the value of {name}() changes, so results depend on when they are computed");
+        warn_or_refuse(context, error!(FeatureNotSupported, "{message}"))?;
     }
     Ok(())
 }

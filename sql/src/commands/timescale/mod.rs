@@ -39,6 +39,32 @@ pub(crate) async fn describe(
     Ok((parameters, (call.form != CallForm::Call).then_some(result.columns)))
 }
 
+fn find_time_column(table: &Relation, name: &str) -> Result<ColumnId> {
+    let column = table.column(name).ok_or_else(|| error!(UndefinedColumn, "column \"{name}\" does not exist"))?;
+    if !is_time(column) && !column.data_type.is_integer() {
+        fail!(InvalidParameterValue, "invalid type for dimension \"{name}\"");
+    }
+    Ok(column.id)
+}
+
+/// Applies `WITH (tsdb.hypertable)` to a new plain table. Its time column defaults to the first timestamp.
+pub(super) fn declare_hypertable(
+    context: &mut StatementContext,
+    table: &mut Relation,
+    time: Option<&str>,
+) -> Result<()> {
+    let first_timestamp = table.columns.iter().find(|column| column.data_type.is_timestamp());
+    let time = match time.or(first_timestamp.map(|column| column.name.as_str())) {
+        Some(name) => find_time_column(table, name),
+        None => Err(error!(InvalidTableDefinition, "a hypertable needs a timestamp column, or tsdb.partition_column")),
+    };
+    match time {
+        Ok(time) => table.replace_property(Property::Hypertable(Hypertable { time, ..Hypertable::default() })),
+        Err(error) => super::defaults::warn_or_refuse(context, error)?,
+    }
+    Ok(())
+}
+
 /// Returns a query for what TimescaleDB would return.
 fn result_query(call: &ProcedureCall, table: &Relation, has_changed: bool) -> Result<Box<ast::Query>> {
     let (id, [schema, name]) = (table.suid.0, [table.schema_name(), table.local_name()].map(quote_standard_literal));
@@ -183,17 +209,15 @@ impl Procedure<'_> {
     async fn create_hypertable(&mut self) -> Result<bool> {
         let (table, name) =
             (Arc::clone(&self.table), self.arguments.required_text(self.context, "time_column_name").await?);
-        let time = table.column(&name).ok_or_else(|| error!(UndefinedColumn, "column \"{name}\" does not exist"))?;
+        let time = find_time_column(&table, &name)?;
         if table.hypertable().is_some() {
             return self.skip(error!(DuplicateObject, "table \"{}\" is already a hypertable", table.name)).await;
-        } else if !is_time(time) && !time.data_type.is_integer() {
-            fail!(InvalidParameterValue, "invalid type for dimension \"{name}\"");
         } else if table.is_materialized_view() {
             fail!(WrongObjectType, "\"{}\" is a materialized view", table.name);
         } else if table.is_time_series() {
             self.replace_time_series(&name).await?;
         } else {
-            self.store(Hypertable { time: time.id, ..Hypertable::default() }).await?;
+            self.store(Hypertable { time, ..Hypertable::default() }).await?;
         }
         let reason = "a time series would merge rows with equal times, and has other rules for precision, old rows and constraints";
         self.context.notice("00000", format!("hypertable \"{}\" is a plain table in one vgroup: {reason}", table.name));

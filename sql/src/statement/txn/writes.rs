@@ -154,15 +154,20 @@ impl StatementContext {
         if changes.is_empty() {
             return Ok(());
         }
-        let made = self.engine.plane.write(WriteBatch { database: batch.database, changes }).await?.total()?;
-        if made.created > 0 && self.transaction.is_block() {
-            self.notice(
-                "00000",
-                format!("{} child tables were created immediately and are not removed by ROLLBACK", made.created),
-            );
-        }
-        Ok(())
+        create_children(self, WriteBatch { database: batch.database, changes }).await.map(drop)
     }
+}
+
+/// Writes a batch that creates child tables at once, also in a transaction. Returns how many of them are new.
+pub(crate) async fn create_children(context: &mut StatementContext, batch: WriteBatch) -> Result<u64> {
+    let created = context.engine.plane.write(batch).await?.total()?.created;
+    if created > 0 && context.transaction.is_block() {
+        context.notice(
+            "00000",
+            format!("{created} child tables were created immediately and are not removed by ROLLBACK"),
+        );
+    }
+    Ok(created)
 }
 
 /// Returns whether a batch writes rows to the target of a stream.

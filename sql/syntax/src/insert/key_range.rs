@@ -25,8 +25,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
             "timestamp {} is outside the retention period (KEEP) of the database",
             format_ticks(tick, precision)
         );
-        let first_year = 0..365 * 86_400 * precision.ticks_per_second();
-        return Err(if tick >= 1_000_000_000 && first_year.contains(&tick) {
+        return Err(if tick >= 1_000_000_000 && crate::literal::is_in_1970(tick, precision) {
             error.with_hint(precision_hint())
         } else {
             error.with_hint(

@@ -12,6 +12,7 @@ mod fast;
 pub(crate) mod fixtures;
 mod general;
 mod key_range;
+mod losses;
 pub mod stage;
 mod tags;
 pub mod template;
@@ -28,6 +29,8 @@ use sqlparser::ast;
 use crate::literal::{ColumnBuilder, LiteralContext, LiteralRules};
 use crate::statement::{Insert, TableName};
 pub use constants::{ConstantReader, is_literal};
+pub use losses::{InputLosses, differs_from_tag, ignored_tags_error};
+pub use tags::name_child_table;
 
 /// A resolved table, with the properties of its database that apply to inserted rows.
 #[derive(Clone, Debug)]
@@ -64,6 +67,8 @@ pub struct InsertBatch {
     pub database: DatabaseId,
     /// The rows.
     pub rows: RowBatch,
+    /// What the rows lack of the statement's input.
+    pub losses: InputLosses,
 }
 
 /// The result of evaluating one non-literal expression in VALUES or TAGS, such as a parameter. The session passes it to

@@ -6,6 +6,7 @@
 //! [`RowStage::undo_row`] before using the stage again.
 
 mod current_row;
+mod slots;
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, DatabaseId, Precision, Result, Suid, TimeRange, Value, error};
 
 use super::key_range::check_key;
-use super::{InsertBatch, ResolvedTable};
-use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules};
+use super::{InputLosses, InsertBatch, ResolvedTable};
+use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules, is_in_1970, is_rounded};
 use crate::statement::{ColumnName, TableName};
 
 /// The maximum number of rows for which memory is allocated in advance.
@@ -96,6 +97,7 @@ struct StagedRows {
     keeps_tables: bool,
     /// The approximate memory used by the table names, in bytes.
     table_bytes: usize,
+    losses: InputLosses,
 }
 
 /// The table that the current row has specified through `tbname`.
@@ -183,6 +185,7 @@ impl StagedRows {
             last_table: 0,
             keeps_tables: false,
             table_bytes: 0,
+            losses: InputLosses::default(),
         }
     }
 
@@ -254,7 +257,7 @@ impl StagedRows {
     fn push_tick(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (tick, length) = crate::literal::leading_integer(text)?;
         let ended = text.get(length).is_some_and(|byte| ends.contains(byte));
-        if !ended || check_key(tick, self.precision, self.keep).is_err() {
+        if !ended || is_in_1970(tick, self.precision) || check_key(tick, self.precision, self.keep).is_err() {
             return None;
         }
         self.keys.push(tick);
@@ -333,21 +336,26 @@ impl RowStage {
             (Table::Relation(relation), None) => (relation, Some(relation.series().to_owned())),
             (Table::Child(child), _) => (&child.parent, Some(child.name.clone())),
         };
-        let slots = map_slots(relation, columns, name.is_none(), table)?;
+        let slots =
+            slots::map_slots(relation, columns, name.is_none(), !resolved.rules.is_lenient && !self.needs_tags, table)?;
         let at = *self.positions.entry(relation.suid).or_insert_with(|| {
             self.relations.push(StagedRows::new(resolved, relation));
             self.relations.len() - 1
         });
         let rows = &mut self.relations[at];
         rows.keeps_tables |= name.is_some();
-        let ordinal = name.map(|name| {
-            let ordinal = rows.intern_table(&name).0;
-            let table = &mut rows.tables[ordinal as usize];
-            if table.create.is_none() {
-                table.create = child.map(|(_, tags)| tags);
-            }
-            ordinal
-        });
+        let ordinal = name
+            .map(|name| -> Result<u32> {
+                let ordinal = rows.intern_table(&name).0;
+                let table = &mut rows.tables[ordinal as usize];
+                match (&table.create, child) {
+                    (None, child) => table.create = child.map(|(_, tags)| tags),
+                    (Some(first), Some((_, tags))) => rows.losses.compare_tags(&name, first, &tags, &self.context)?,
+                    (Some(_), None) => {}
+                }
+                Ok(ordinal)
+            })
+            .transpose()?;
         let given = |index: usize, column: &Column| {
             slots.contains(&Slot::Column(index)) || (column.id == ColumnId::KEY && slots.contains(&Slot::Key))
         };
@@ -498,6 +506,7 @@ impl RowStage {
                 };
                 check_key(tick, rows.precision, rows.keep)?;
                 rows.keys.push(tick);
+                rows.losses.has_rounded_keys |= self.context.has_safe_defaults && is_rounded(literal, rows.precision);
             }
             Slot::Column(index) => {
                 let column = &rows.relation.columns[index];
@@ -523,12 +532,16 @@ impl RowStage {
     ///
     /// 23502 if the row has no value for a NOT NULL column.
     pub fn end_row(&mut self, target: &RowTarget) -> Result<()> {
+        if target.table.is_none() && matches!(self.relations[target.relation].name, RowTable::Missing) {
+            self.put_name_from_tags(target);
+        }
         let rows = &mut self.relations[target.relation];
         if let Some(column) = &target.missing_not_null {
             return Err(not_null_violation(column, &rows.relation.name));
         }
         let ordinal = match (target.table, rows.name) {
-            (Some(ordinal), _) | (None, RowTable::Existing(ordinal)) => ordinal,
+            (Some(ordinal), _) => ordinal,
+            (None, RowTable::Existing(ordinal)) => rows.compare_row_tags(ordinal, &self.context).map(|()| ordinal)?,
             (None, RowTable::New(ordinal)) => {
                 rows.tables[ordinal as usize].create = (rows.has_tags || !self.needs_tags).then(|| rows.row_tags());
                 ordinal
@@ -588,71 +601,12 @@ impl StagedRows {
         let ordinals = std::mem::take(&mut self.ordinals);
         let ordinals = if tables.len() > 1 { ordinals } else { Vec::new() };
         let (suid, version) = (self.relation.suid, self.relation.version);
-        InsertBatch { database: self.database, rows: RowBatch { suid, version, tables, ordinals, keys, columns } }
-    }
-}
-
-/// Resolves a statement's column list to the destination of each value in a row. No list means all columns.
-fn map_slots(
-    relation: &Relation,
-    columns: Option<&[ColumnName]>,
-    by_name: bool,
-    table: &TableName,
-) -> Result<Vec<Slot>> {
-    let column = |index: usize| if relation.is_time_series() && index == 0 { Slot::Key } else { Slot::Column(index) };
-    let Some(columns) = columns else {
-        if by_name {
-            return Err(missing_tbname(relation, table));
+        InsertBatch {
+            database: self.database,
+            losses: std::mem::take(&mut self.losses),
+            rows: RowBatch { suid, version, tables, ordinals, keys, columns },
         }
-        return Ok((0..relation.columns.len()).map(column).collect());
-    };
-    let mut slots = Vec::with_capacity(columns.len());
-    for name in columns {
-        let found = relation.columns.iter().position(|column| column.name == name.name).map(column);
-        let tag = || relation.tags.iter().position(|tag| tag.name == name.name).map(Slot::Tag);
-        let slot = match found {
-            Some(slot) => slot,
-            None if by_name && name.name == "tbname" => Slot::TableName,
-            None => match tag() {
-                Some(slot) if by_name => slot,
-                Some(_) => {
-                    return Err(error!(
-                        WrongObjectType,
-                        "cannot insert into \"{}\" because it is a tag of \"{}\"", name.name, relation.name
-                    )
-                    .with_hint(
-                        "set tags with USING … TAGS (…) when the table is created, or change them with ALTER \
-                             TABLE … SET TAG",
-                    )
-                    .at(name.position));
-                }
-                None => {
-                    return Err(error!(
-                        UndefinedColumn,
-                        "column \"{}\" of relation \"{}\" does not exist", name.name, table.name
-                    )
-                    .at(name.position));
-                }
-            },
-        };
-        if slots.contains(&slot) {
-            return Err(error!(DuplicateColumn, "column \"{}\" specified more than once", name.name).at(name.position));
-        }
-        slots.push(slot);
     }
-    if by_name && !slots.contains(&Slot::TableName) {
-        return Err(missing_tbname(relation, table));
-    }
-    Ok(slots)
-}
-
-fn missing_tbname(relation: &Relation, table: &TableName) -> model::Error {
-    let name = &relation.name;
-    error!(WrongObjectType, "\"{name}\" is a super table: each row needs the name of its child table")
-        .with_hint(format!(
-            "include the column tbname, as in INSERT INTO {name} (tbname, ts, …), or insert into a child table"
-        ))
-        .at(table.position)
 }
 
 /// Returns PostgreSQL's error (23502) for a NULL in a NOT NULL column.

@@ -1,7 +1,7 @@
 //! Name resolution shared by both paths of INSERT: the target table, the super table of USING, and its tags.
 
 use model::schema::{Relation, RelationKind, Table};
-use model::{Error, Result, error};
+use model::{Error, Result, Value, error};
 
 use super::{ResolvedTable, TableResolver};
 use crate::statement::{ColumnName, TableName};
@@ -95,4 +95,28 @@ pub(super) fn too_few_tags() -> Error {
 fn qualified_name(table: &TableName) -> String {
     let parts = table.qualifier.iter().chain([&table.name]);
     parts.map(String::as_str).collect::<Vec<_>>().join(".")
+}
+
+/// Returns the name that line protocol would give the child table of `parent` with these tags.
+pub fn name_child_table<'a>(
+    parent: &model::schema::Relation,
+    tags: impl Iterator<Item = (&'a model::schema::Column, Value)>,
+) -> String {
+    let format = |value| {
+        Some(match value {
+            Value::Null => return None,
+            // Unlike line protocol, SQL tells an empty text from NULL.
+            Value::Text(text) if text.is_empty() => "\0".to_owned(),
+            Value::Text(text) => text,
+            Value::Bool(value) => value.to_string(),
+            Value::Int(value) => value.to_string(),
+            Value::UInt(value) => value.to_string(),
+            Value::Float(value) => value.to_string(),
+            Value::Decimal(value) => value.to_string(),
+            Value::Bytes(bytes) => bytes.escape_ascii().to_string(),
+        })
+    };
+    let texts: Vec<_> = tags.filter_map(|(tag, value)| Some((tag.name.as_str(), format(value)?))).collect();
+    let tags: Vec<_> = texts.iter().map(|(name, text)| (*name, text.as_str())).collect();
+    crate::points::child_table_name(&parent.name, &tags)
 }

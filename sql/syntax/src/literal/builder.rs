@@ -113,6 +113,16 @@ impl ColumnBuilder {
         Self { is_key: column.id == ColumnId::KEY, ..Self::new(column.data_type, precision) }
     }
 
+    /// Returns whether the value in `row` is `other`, without copying a text.
+    pub(crate) fn has_value(&self, row: usize, other: &Value) -> bool {
+        match (&self.store, other) {
+            (Store::Bytes { offsets, data }, Value::Text(text)) => {
+                data[offsets[row] as usize..offsets[row + 1] as usize] == *text.as_bytes()
+            }
+            _ => self.value(row) == *other,
+        }
+    }
+
     /// Preallocates memory for `rows` rows.
     #[must_use]
     pub fn with_capacity(mut self, rows: usize) -> Self {
@@ -159,6 +169,9 @@ impl ColumnBuilder {
         if self.push_plain(literal) {
             self.finish_row();
             return Ok(());
+        }
+        if reading.has_safe_defaults {
+            self.check_epoch_number(literal, reading)?;
         }
         match literal {
             Literal::Null => self.push_empty(true, false),

@@ -26,7 +26,8 @@ pub use nan::normalize_nan;
 pub use number::{leading_integer, scale_overflow};
 pub(crate) use rules::is_string;
 pub use rules::{LiteralRules, radix_to_decimal};
-pub use time::{TimestampConverter, midnight, now, parse_timestamp, today};
+pub use time::{TimestampConverter, check_epoch_number, midnight, now, parse_timestamp, today};
+pub(crate) use time::{is_in_1970, is_rounded};
 
 /// The session and statement state that affects how a literal is interpreted.
 #[derive(Clone, Copy, Debug)]
@@ -40,13 +41,24 @@ pub struct LiteralContext {
     pub date_order: Option<DateOrder>,
     /// The session's IntervalStyle, which decides whether a leading minus sign applies to all fields of an interval.
     pub interval_style: IntervalStyle,
+    /// Whether the session has `defaults = 2`.
+    pub has_safe_defaults: bool,
+    /// Whether the tags that a row gives are compared with those of its child table.
+    pub checks_tags: bool,
 }
 
 impl LiteralContext {
     /// Creates the context of a session that has not set DateStyle or IntervalStyle.
     #[must_use]
     pub const fn new(timezone: TimeZone, now_nanos: i64) -> Self {
-        Self { timezone, now_nanos, date_order: None, interval_style: IntervalStyle::Postgres }
+        Self {
+            timezone,
+            now_nanos,
+            date_order: None,
+            interval_style: IntervalStyle::Postgres,
+            has_safe_defaults: false,
+            checks_tags: false,
+        }
     }
 }
 

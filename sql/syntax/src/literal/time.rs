@@ -138,6 +138,39 @@ pub(super) fn parse_non_key_timestamp(text: &str, precision: Precision, reading:
     }
 }
 
+pub(crate) fn is_in_1970(ticks: i64, precision: Precision) -> bool {
+    (0..365 * DAY_SECONDS * precision.ticks_per_second()).contains(&ticks)
+}
+
+/// Checks a time that was given as a number. If it falls in 1970, it was most likely counted in another unit.
+///
+/// # Errors
+///
+/// 22008 in that case, with `defaults = 2`.
+pub fn check_epoch_number(ticks: i64, precision: Precision, reading: &LiteralContext) -> Result<()> {
+    if reading.has_safe_defaults && is_in_1970(ticks, precision) {
+        let unit = precision.name();
+        return Err(error!(DatetimeFieldOverflow, "timestamp {ticks} falls in 1970, because a number counts {unit}")
+            .with_hint("Convert seconds with to_timestamp(). If you mean 1970, write the time as text."));
+    }
+    Ok(())
+}
+
+/// Returns whether a timestamp has more digits than `precision` keeps.
+pub(crate) fn is_rounded(literal: super::Literal<'_>, precision: Precision) -> bool {
+    match literal {
+        super::Literal::Text(text) => text.rsplit_once('.').is_some_and(|(before, fraction)| {
+            let kept = precision.ticks_per_second().ilog10() as usize;
+            before.contains(':')
+                && fraction.bytes().take_while(u8::is_ascii_digit).skip(kept).any(|digit| digit != b'0')
+        }),
+        super::Literal::Binary(bytes) => {
+            precision == Precision::Milli && bytes.try_into().is_ok_and(|micros| i64::from_be_bytes(micros) % 1000 != 0)
+        }
+        _ => false,
+    }
+}
+
 fn implausible_ticks(text: &str, meaning: &str, precision: Precision) -> model::Error {
     invalid_syntax(PgType::TIMESTAMPTZ, text).with_hint(format!(
         "a string of digits is read as {} since 1970, but this value looks like {meaning}; convert it first, \
@@ -157,7 +190,7 @@ fn guess_digits_meaning(digits: &str, ticks: i64, precision: Precision) -> Optio
     if digits.len() == 12 && digits.starts_with("20") && field(4, 12) && field(6, 31) && field(8, 23) && field(10, 59) {
         return Some("a date");
     }
-    let first_year = ticks.abs() < 365 * DAY_SECONDS * precision.ticks_per_second();
+    let first_year = is_in_1970(ticks.saturating_abs(), precision);
     (digits.len() >= 10 && first_year).then_some(if digits.len() == 10 {
         "seconds or a date"
     } else {

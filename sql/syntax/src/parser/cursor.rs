@@ -437,7 +437,13 @@ fn syntax_error_between(text: &str, from: u64, to: u64) -> Error {
     if found.is_empty() {
         return syntax_error_near(text, None);
     }
-    error!(SyntaxError, "syntax error at or near \"{}\"", excerpt(found)).at(from as u32)
+    let error = error!(SyntaxError, "syntax error at or near \"{}\"", excerpt(found)).at(from as u32);
+    let words_before = text[..byte_offset(text, from)].split_whitespace().rev().take(2);
+    if words_before.chain([found]).any(|word| word.eq_ignore_ascii_case("sample")) {
+        return error
+            .with_hint("In place of SAMPLE BY 1h, select _wstart and write INTERVAL(1h), or group by time_bucket().");
+    }
+    error
 }
 
 /// Returns the byte offset of the character at a 1-based position.

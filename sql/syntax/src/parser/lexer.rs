@@ -13,6 +13,9 @@ use super::scan;
 use crate::scalar::excerpt;
 use crate::statement::ParserOptions;
 
+const DURATION_HINT: &str = "A duration is a whole number and one letter: b (nanoseconds), u (microseconds), \
+    a (milliseconds), s, m (minutes), h, d, w, n (months) or y. For example, 500a is half a second.";
+
 /// The maximum number of tokens in one statement. That many take about 100 MB.
 pub(crate) const TOKENS_MAX: usize = 1_000_000;
 
@@ -204,7 +207,9 @@ impl Lexer<'_> {
         let unit = &self.text[end..end + tail];
         let whole = self.bytes[at..end].iter().all(u8::is_ascii_digit);
         if tail > 0 && (!whole || super::markers::Unit::from_letter(unit).is_none()) {
-            return self.trailing_junk("trailing junk after numeric literal", at, end + 1);
+            return self
+                .trailing_junk("trailing junk after numeric literal", at, end + 1)
+                .map_err(|error| error.with_hint(DURATION_HINT));
         }
         self.push(at, end, Token::Number(self.text[at..end].to_owned(), false));
         if tail > 0 {

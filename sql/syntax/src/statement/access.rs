@@ -42,6 +42,8 @@ pub enum AccessStatement {
     DropOwned(Vec<RoleName>),
     /// `ALTER SYSTEM SET privileges`.
     Enforce(model::access::PrivilegeMode),
+    /// `ALTER SYSTEM SET defaults`, with whether the value is 2.
+    SafeDefaults(bool),
 }
 
 /// OWNER TO of a schema, table, view or sequence.
@@ -154,7 +156,7 @@ impl AccessStatement {
             Self::SetDatabaseOwner(..) => "ALTER DATABASE",
             Self::ReassignOwned(..) => "REASSIGN OWNED",
             Self::DropOwned(_) => "DROP OWNED",
-            Self::Enforce(_) => "ALTER SYSTEM",
+            Self::Enforce(_) | Self::SafeDefaults(_) => "ALTER SYSTEM",
         }
     }
 }

@@ -56,6 +56,8 @@ impl Privileges {
 
     /// Marks `privileges = 'strict'` in the grant on `*.*` to everyone.
     pub const STRICT: Self = Self(1 << 15);
+    /// Marks the cluster's `defaults = 2` in the same grant.
+    pub const SAFE_DEFAULTS: Self = Self(1 << 14);
     const REVOKED_SHIFT: u32 = 16;
 
     /// Returns the bits that record that these initial privileges were revoked from everyone.

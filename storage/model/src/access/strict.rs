@@ -25,6 +25,16 @@ impl PrivilegeMode {
         [Self::Open, Self::Enforced, Self::Strict].into_iter().find(|mode| mode.keyword().eq_ignore_ascii_case(name))
     }
 
+    /// Returns the value of the setting.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Enforced => "enforced",
+            Self::Strict => "strict",
+        }
+    }
+
     /// Returns the name in upper case.
     #[must_use]
     pub const fn keyword(self) -> &'static str {

@@ -28,6 +28,8 @@ pub struct DefinitionWriter {
     pub parser_options: ParserOptions,
     /// Whether names, tags and durations are formatted as TDengine prints them.
     pub tdengine_results: bool,
+    /// Whether the session makes a plain table of a CREATE TABLE that names no kind.
+    pub postgres_tables: bool,
 }
 
 impl DefinitionWriter {
@@ -75,7 +77,8 @@ impl DefinitionWriter {
             of.cachesize_mb,
             of.cachemodel.name(),
             of.comp,
-            format_minutes(of.duration_minutes, self.tdengine_results),
+            // ALTER DATABASE may have made KEEP shorter than CREATE DATABASE accepts with this DURATION.
+            format_minutes(of.duration_minutes.min(of.keep_minutes[0] / 3), self.tdengine_results),
             of.wal_fsync_period_ms,
             of.maxrows,
             of.minrows,
@@ -147,10 +150,21 @@ impl DefinitionWriter {
             let _ = write!(text, " TAGS ({})", tags.join(", "));
         }
         let first_is_time = relation.columns.first().is_some_and(|of| of.data_type.is_timestamp());
+        let mut options = Vec::new();
         if relation.series().starts_with('.') {
-            text.push_str(" WITH (kind = 'plain', placement = 'spread')");
+            options.push("kind = 'plain', placement = 'spread'".to_owned());
         } else if relation.kind == RelationKind::Plain && relation.primary_key.is_empty() && first_is_time {
-            text.push_str(" WITH (kind = 'plain')");
+            options.push("kind = 'plain'".to_owned());
+        } else if relation.kind == RelationKind::Normal && self.postgres_tables {
+            options.push("kind = 'series'".to_owned());
+        }
+        if let Some(hypertable) = relation.hypertable().filter(|of| self.postgres_tables && of.bucket_width.is_none())
+            && let Some(time) = relation.columns.iter().find(|column| column.id == hypertable.time)
+        {
+            options.push(format!("tsdb.hypertable, tsdb.partition_column = {}", quote_literal(&time.name)));
+        }
+        if !options.is_empty() {
+            let _ = write!(text, " WITH ({})", options.join(", "));
         }
         if let Some(comment) = &relation.comment {
             let _ = write!(text, " COMMENT {}", quote_literal(comment));

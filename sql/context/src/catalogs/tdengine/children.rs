@@ -213,6 +213,7 @@ fn table_cells(
         ttl.map_or(0, |ttl| ttl.days).into(),
         comment.into(),
         if child.is_some() { "CHILD_TABLE" } else { "NORMAL_TABLE" }.into(),
+        if relation.is_time_series() { "series" } else { "plain" }.into(),
     ]
 }
 

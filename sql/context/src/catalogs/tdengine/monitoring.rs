@@ -1,5 +1,5 @@
 //! Generates the system tables that operators use to watch the cluster: `ins_transactions`, `ins_alerts`,
-//! `ins_health`, `ins_redundancy`, `ins_cold_storage`, `ins_backups` and `ins_versions`.
+//! `ins_health`, `ins_redundancy`, `ins_cold_storage` and `ins_versions`.
 
 use model::Result;
 use model::catalog::moves::{Split, Transaction, TransactionKind};
@@ -212,17 +212,4 @@ pub(crate) async fn add_cold_storage(context: &CatalogContext, rows: &mut RowsBu
         ]);
     }
     Ok(())
-}
-
-/// Adds the time of each database's last backup to `ins_backups`. Unlike SHOW BACKUPS, it reads no object store.
-pub(crate) fn add_last_backups(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for database in context.catalog.databases.values() {
-        let time_ms = context.catalog.recovery.backed_up.get(&database.id).copied();
-        let age = time_ms.map(|time_ms| Cell::Float((context.now_us / 1000 - time_ms).max(0) as f64 / 1000.0));
-        rows.add([
-            ("db_name", (&database.name).into()),
-            ("last_backup", time_ms.map(timestamp_cell).into()),
-            ("age_seconds", age.into()),
-        ]);
-    }
 }

@@ -34,8 +34,10 @@ pub(in crate::lower) fn lower_call(function: &Function, name: &str, args: &[Expr
         ));
     }
     let (time, series) = find_series(scope).ok_or_else(|| {
-        error!(FeatureNotSupported, "{name} needs exactly one time series in FROM")
-            .with_hint("A subquery or view must select the timestamp and tbname.")
+        error!(FeatureNotSupported, "{name} needs exactly one time series in FROM").with_hint(format!(
+            "A subquery or view must select the timestamp and tbname. {}",
+            model::schema::TIME_SERIES_HINT
+        ))
     })?;
     Ok(build::call(&format!("__{name}"), vec![collect(number(0), time, series)]))
 }

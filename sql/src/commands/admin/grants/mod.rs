@@ -28,6 +28,10 @@ pub(crate) async fn run(context: &mut StatementContext, statement: AccessStateme
         AccessStatement::SetDatabaseOwner(name, owner) => owners::plan_database_owner(context, &name, &owner).await?,
         AccessStatement::ReassignOwned(old, new) => owners::plan_reassignment(context, &old, &new).await?,
         AccessStatement::DropOwned(roles) => owners::plan_drop_owned(context, &roles).await?,
+        AccessStatement::SafeDefaults(are_safe) => {
+            check_alter_system(context)?;
+            return crate::commands::defaults::alter_system(context, are_safe).await.map(|()| tag.to_owned());
+        }
         AccessStatement::Enforce(mode) => return set_enforcement(context, mode).await.map(|()| tag.to_owned()),
     };
     let grantees: BTreeSet<String> = changes.iter().filter_map(find_grantee).cloned().collect();
@@ -125,11 +129,15 @@ fn plan_memberships(
     Ok(changes)
 }
 
-async fn set_enforcement(context: &StatementContext, mode: PrivilegeMode) -> Result<()> {
+fn check_alter_system(context: &StatementContext) -> Result<()> {
     if context.transaction.is_block() {
         fail!(ActiveSqlTransaction, "ALTER SYSTEM cannot run inside a transaction block");
     }
-    require_superuser(context, "run ALTER SYSTEM")?;
+    require_superuser(context, "run ALTER SYSTEM")
+}
+
+async fn set_enforcement(context: &StatementContext, mode: PrivilegeMode) -> Result<()> {
+    check_alter_system(context)?;
     if mode == PrivilegeMode::Strict {
         super::attributes::check_supported(&context.plane().catalog())?;
     }

@@ -68,6 +68,13 @@ pub(in crate::commands::ddl) async fn create_table(
         model::fail!(DuplicateTable, "relation \"{}\" already exists", name.name);
     }
     editor.add_constraints(constraints).await?;
+    if create.is_hypertable {
+        crate::commands::timescale::declare_hypertable(
+            editor.context,
+            &mut editor.table,
+            create.partition_column.as_deref(),
+        )?;
+    }
     match editor.finish().await {
         Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !context.defers_ddl() => {
             resolve::table(context.plane(), &context.name_scope(), &name, Need::Nothing)

@@ -8,6 +8,13 @@ use super::{RowStage, RowTable, RowTarget, TableNameIndex};
 use crate::literal::ticks_to_array;
 
 impl RowStage {
+    /// Sends the current row to the child table that line protocol would use for its tags.
+    #[inline(never)]
+    pub(super) fn put_name_from_tags(&mut self, target: &RowTarget) {
+        let name = crate::insert::name_child_table(self.relation(target), self.current_tags(target));
+        self.relations[target.relation].put_name(&name);
+    }
+
     /// Returns the tags that the current row has specified, with their values.
     pub fn current_tags(&self, target: &RowTarget) -> impl Iterator<Item = (&Column, Value)> {
         let rows = &self.relations[target.relation];
@@ -54,6 +61,25 @@ impl TableNameIndex {
 }
 
 impl super::StagedRows {
+    /// Compares the tags of the current row with those that an earlier row gave its table.
+    pub(super) fn compare_row_tags(
+        &mut self,
+        ordinal: u32,
+        context: &crate::literal::LiteralContext,
+    ) -> model::Result<()> {
+        let table = &self.tables[ordinal as usize];
+        let Some(first) = table.create.as_ref().filter(|_| self.has_tags && context.checks_tags) else { return Ok(()) };
+        let mut expected = first.iter();
+        let mut given = self.relation.tags.iter().zip(&self.tags).filter(|(_, builder)| !builder.is_empty());
+        if given.all(|(tag, builder)| {
+            expected.next().is_some_and(|(id, value)| *id == tag.id && builder.has_value(0, value))
+        }) {
+            return Ok(());
+        }
+        let tags = self.row_tags();
+        self.losses.compare_tags(&table.name, first, &tags, context)
+    }
+
     /// Returns the tags of the current row that are not NULL.
     pub(super) fn row_tags(&self) -> Vec<(ColumnId, Value)> {
         let given =

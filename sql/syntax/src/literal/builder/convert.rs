@@ -3,7 +3,7 @@
 use model::{DataType, Result, Value, error};
 
 use super::ColumnBuilder;
-use crate::literal::{LiteralContext, number, pg_type_name, time, value_excerpt};
+use crate::literal::{Literal, LiteralContext, number, pg_type_name, time, value_excerpt};
 use crate::pgvalue::json::normalize;
 use crate::pgvalue::parse_bytea;
 use crate::scalar::{InputRules, invalid_syntax, out_of_range};
@@ -56,6 +56,17 @@ impl ColumnBuilder {
             }
         }
         Ok(())
+    }
+
+    /// Checks a number for the key of a time series, or for a timestamp of a plain table.
+    pub(super) fn check_epoch_number(&self, literal: Literal<'_>, reading: &LiteralContext) -> Result<()> {
+        let ticks = match literal {
+            _ if !self.data_type.is_timestamp() || self.data_type == DataType::Timestamp && !self.is_key => None,
+            Literal::Number(text) | Literal::Text(text) => text.trim_ascii().parse().ok(),
+            Literal::Value(Value::Int(ticks)) => Some(*ticks),
+            _ => None,
+        };
+        ticks.map_or(Ok(()), |ticks| time::check_epoch_number(ticks, self.precision, reading))
     }
 
     /// Stores a number literal.

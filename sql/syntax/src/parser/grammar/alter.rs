@@ -23,6 +23,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("INDEX") => super::index::alter(cursor),
         Some("REPLICA") => replica::alter(cursor),
         Some("DEFAULT") if cursor.eat_all(&["DEFAULT", "PRIVILEGES"]) => grant::default_privileges(cursor),
+        Some("SYSTEM") if cursor.eat_all(&["SYSTEM", "SET", "DEFAULTS"]) => grant::cluster_defaults(cursor),
         Some("SYSTEM") if cursor.eat_all(&["SYSTEM", "SET", "PRIVILEGES"]) => grant::enforcement(cursor),
         Some("CLUSTER") if cursor.is(1, "WAL_ARCHIVE") || cursor.is(1, "ARCHIVE_INTERVAL") => {
             super::backup::archive_cluster(cursor)

@@ -96,6 +96,18 @@ pub(super) fn dumped_policy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(AccessStatement::Privileges(GrantStatement { grants: true, privileges, targets, condition, grantees }).into())
 }
 
+/// Parses the part of `ALTER SYSTEM SET defaults` that follows these words.
+pub(super) fn cluster_defaults(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    if !cursor.eat_token(&Token::Eq) {
+        cursor.expect("TO")?;
+    }
+    match cursor.option_value()?.as_str() {
+        value @ ("1" | "2") => Ok(AccessStatement::SafeDefaults(value == "2").into()),
+        other => Err(error!(InvalidParameterValue, "invalid value for parameter \"defaults\": \"{other}\"")
+            .with_hint("Available values: 1, 2.")),
+    }
+}
+
 /// Parses the part of `ALTER SYSTEM SET privileges` that follows these words.
 pub(super) fn enforcement(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if !cursor.eat_token(&Token::Eq) {

@@ -23,6 +23,7 @@ const SIMPLE_FORMS: &[&str] = &[
     "ALERTS",
     "HEALTH",
     "REDUNDANCY",
+    "RISKS",
     "REPLICAS",
     "VERSIONS",
     "COMPACTS",

@@ -248,8 +248,18 @@ fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()>
             ("kind", _) => return invalid("'plain' or 'series'"),
             ("placement", Some(placement @ ("home" | "spread"))) => create.spread = placement == "spread",
             ("placement", _) => return invalid("'home' or 'spread'"),
+            ("tsdb.hypertable" | "timescaledb.hypertable", flag) => {
+                match crate::scalar::InputRules::CAST.parse_bool(flag.unwrap_or("true")) {
+                    Ok(flag) => create.is_hypertable = flag,
+                    Err(_) => return invalid("true or false"),
+                }
+            }
+            ("tsdb.partition_column" | "timescaledb.partition_column", _) => create.partition_column = value,
             _ => create.ignored.push(name.name.to_ascii_uppercase()),
         }
+    }
+    if create.is_hypertable {
+        create.kind.get_or_insert_with(|| "plain".to_owned());
     }
     Ok(())
 }

@@ -1,0 +1,68 @@
+//! The rule of `defaults = 2` for users without a password: only the server's own account and root may log in.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Once;
+
+use model::{Result, error};
+
+/// The startup parameter in which the proxy names the account of its client. It can only restrict a login, so it needs
+/// no proof. Older servers take it for a custom setting.
+pub(crate) const PROXIED_ACCOUNT: &str = "marigraph.client_uid";
+
+/// The operating-system account of a client on this machine.
+#[derive(Clone, Copy)]
+pub(crate) enum LocalAccount {
+    Uid(u32),
+    /// The connection's owner was not found.
+    Unknown,
+    /// The system does not show who owns its connections.
+    Hidden,
+}
+
+impl LocalAccount {
+    /// Finds the owner of a loopback connection.
+    pub(crate) async fn find(client: SocketAddr, server: Option<SocketAddr>) -> Self {
+        static WARNING: Once = Once::new();
+        let Some(server) = server else { return Self::Unknown };
+        match tokio::task::spawn_blocking(move || cluster::peers::wire::local_user::find_owner(client, server)).await {
+            Ok(Ok(uid)) => Self::Uid(uid),
+            Ok(Err(fault)) if fault.kind() == ErrorKind::Unsupported => {
+                WARNING.call_once(|| {
+                    tracing::warn!("{fault}, so any local account can log in as a user without a password")
+                });
+                Self::Hidden
+            }
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Returns the startup parameter for this account.
+    pub(crate) fn to_parameter(self) -> Option<(String, String)> {
+        let value = match self {
+            Self::Uid(uid) => uid.to_string(),
+            Self::Unknown => "unknown".to_owned(),
+            Self::Hidden => return None,
+        };
+        Some((PROXIED_ACCOUNT.to_owned(), value))
+    }
+
+    /// Removes the accounts that proxies have named from startup parameters.
+    pub(crate) fn take_proxied(parameters: &mut Vec<(String, String)>) -> Vec<Self> {
+        let named = parameters.extract_if(.., |(name, _)| name == PROXIED_ACCOUNT);
+        named.map(|(_, value)| value.parse().map_or(Self::Unknown, Self::Uid)).collect()
+    }
+
+    /// Checks that this account may log in as `user`, who has no password.
+    pub(crate) fn check_login(self, user: &str) -> Result<()> {
+        match self {
+            Self::Hidden | Self::Uid(0) => Ok(()),
+            Self::Uid(uid) if uid == rustix::process::geteuid().as_raw() => Ok(()),
+            _ => Err(error!(
+                InvalidAuthorizationSpecification,
+                "user \"{user}\" has no password, so only the server's own account and root can log in as that user"
+            )
+            .with_hint("Log in from one of these accounts, and run ALTER USER … PASSWORD '…'.")),
+        }
+    }
+}

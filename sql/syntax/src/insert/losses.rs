@@ -1,0 +1,55 @@
+//! Notices the parts of a statement's rows that a time series does not store.
+
+use model::{ColumnId, Error, Result, Value, error};
+
+use crate::literal::LiteralContext;
+
+/// The input that was lost while a batch of rows was collected.
+#[derive(Clone, Debug, Default)]
+pub struct InputLosses {
+    /// Whether a timestamp key was rounded to the database's precision.
+    pub has_rounded_keys: bool,
+    /// A child table whose rows disagree about its tags.
+    pub table_with_other_tags: Option<String>,
+}
+
+impl InputLosses {
+    /// Compares the tags of a `later` row of a child table with those of its `first` one.
+    ///
+    /// # Errors
+    ///
+    /// 23514 if they differ, with `defaults = 2`.
+    pub fn compare_tags(
+        &mut self,
+        table: &str,
+        first: &[(ColumnId, Value)],
+        later: &[(ColumnId, Value)],
+        context: &LiteralContext,
+    ) -> Result<()> {
+        let find_first = |id| first.iter().find(|(tag, _)| *tag == id).map_or(&Value::Null, |(_, value)| value);
+        if context.checks_tags && later.iter().any(|(id, value)| differs_from_tag(value, find_first(*id))) {
+            if context.has_safe_defaults {
+                return Err(ignored_tags_error(table));
+            }
+            self.table_with_other_tags.get_or_insert_with(|| table.to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a row gives a tag another value than the `stored` one. NULL gives none, and NaN equals NaN.
+#[must_use]
+pub fn differs_from_tag(given: &Value, stored: &Value) -> bool {
+    match (given, stored) {
+        (Value::Null, _) => false,
+        (Value::Float(given), Value::Float(stored)) if given.is_nan() => !stored.is_nan(),
+        _ => given != stored,
+    }
+}
+
+/// Returns the error for rows whose tags would be ignored.
+#[must_use]
+pub fn ignored_tags_error(table: &str) -> Error {
+    error!(CheckViolation, "child table \"{table}\" has other tags than the rows for it")
+        .with_hint("Write to another child table, or change the tags of all its rows with ALTER TABLE … SET TAG.")
+}
