@@ -30,7 +30,7 @@ use model::{TimeRange, error};
 use super::grid::{IntervalWindows, parse_duration_ticks};
 use super::to_numbers;
 use sql_context::error::to_datafusion;
-use syntax::pgvalue::{instant_nanos, unit_nanos};
+use syntax::pgvalue::unit_nanos;
 
 /// INTERP groups each row under the last interpolation time at or before it. This sentinel is the group key of the rows
 /// that precede the first interpolation time.
@@ -297,7 +297,14 @@ fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Op
         let (correction, value) = (constant_argument(&pair[0])?, constant_argument(&pair[1])?);
         let correction = correction.cast_to(&DataType::Int64)?;
         let ScalarValue::Int64(Some(correction)) = correction else { continue };
-        let ticks = match (instant_nanos(&value), value.cast_to(&DataType::Int64)) {
+        let number = value.cast_to(&DataType::Int64);
+        let nanos = match (value.data_type(), &number) {
+            (DataType::Timestamp(unit, _), Ok(ScalarValue::Int64(Some(ticks)))) => {
+                Some(i128::from(*ticks) * i128::from(unit_nanos(unit)))
+            }
+            _ => None,
+        };
+        let ticks = match (nanos, number) {
             // A bound between two ticks is rounded inward, so it needs no correction.
             (Some(nanos), _) if nanos.rem_euclid(tick) != 0 => {
                 let below = nanos.div_euclid(tick);

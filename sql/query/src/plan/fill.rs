@@ -21,12 +21,14 @@ use datafusion::logical_expr::utils::{split_binary, split_conjunction};
 
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Expr, Extension, LogicalPlan, Operator, Projection, SubqueryAlias, UserDefinedLogicalNode,
-    UserDefinedLogicalNodeCore,
+    Between, BinaryExpr, Cast, Expr, Extension, LogicalPlan, Operator, Projection, SubqueryAlias,
+    UserDefinedLogicalNode, UserDefinedLogicalNodeCore, lit,
 };
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use model::{TimeRange, error};
+use sql_functions::pg::zone_function;
+use syntax::pgvalue::TimeZone;
 
 use crate::exec::fill::{FillExec, FillGrid, FillSpec};
 use crate::exec::time_bounds::comparison_to_range;
@@ -191,6 +193,25 @@ fn split_alternatives(condition: &Expr, key: &Expr, common: &Bounds) -> Option<V
     alternatives.map(bound).collect()
 }
 
+/// Returns whether `expr` is `key`, or the instant that a key without a time zone becomes when it is compared with one.
+fn is_key(expr: &Expr, key: &Expr) -> bool {
+    let is_local_key =
+        |cast: &Cast| *cast.expr == *key && matches!(cast.field.data_type(), DataType::Timestamp(_, None));
+    expr == key
+        || matches!(expr, Expr::ScalarFunction(call) if call.name() == "timezone"
+            && matches!(&call.args[1], Expr::Cast(cast) if is_local_key(cast)))
+}
+
+/// Converts a bound of a column without a time zone to the instant that has the same clock time in UTC.
+fn to_clock_time(bound: ScalarValue, session_zone: TimeZone) -> Expr {
+    let at_zone = |zone: &str, time| zone_function().call(vec![lit(zone), time]);
+    match bound.data_type() {
+        DataType::Timestamp(_, Some(_)) => at_zone("UTC", at_zone(&session_zone.at_time_zone_name(), lit(bound))),
+        DataType::Timestamp(_, None) => at_zone("UTC", lit(bound)),
+        _ => lit(bound),
+    }
+}
+
 fn collect_bounds(expr: &Expr, key: &Expr, found: &mut Vec<(Operator, Expr)>) {
     let constant = |expr: &Expr| expr.column_refs().is_empty() && !matches!(expr, Expr::ScalarSubquery(_));
     match expr {
@@ -198,14 +219,14 @@ fn collect_bounds(expr: &Expr, key: &Expr, found: &mut Vec<(Operator, Expr)>) {
             collect_bounds(left, key, found);
             collect_bounds(right, key, found);
         }
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) if left.as_ref() == key && constant(right) => {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_key(left, key) && constant(right) => {
             found.push((*op, right.as_ref().clone()));
         }
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) if right.as_ref() == key && constant(left) => {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_key(right, key) && constant(left) => {
             found.extend(op.swap().map(|op| (op, left.as_ref().clone())));
         }
         Expr::Between(Between { expr, negated: false, low, high })
-            if expr.as_ref() == key && constant(low) && constant(high) =>
+            if is_key(expr, key) && constant(low) && constant(high) =>
         {
             found.push((Operator::GtEq, low.as_ref().clone()));
             found.push((Operator::LtEq, high.as_ref().clone()));
@@ -294,7 +315,7 @@ impl FillPlanner {
         let input = Arc::clone(&inputs[0]);
         let schema = input.schema();
         let time = schema.field(0).data_type();
-        let DataType::Timestamp(unit, _) = time else {
+        let DataType::Timestamp(unit, zone) = time else {
             return Err(to_datafusion(error!(FeatureNotSupported, "gap filling requires a timestamp column")));
         };
         let empty = DFSchema::empty();
@@ -304,10 +325,17 @@ impl FillPlanner {
             let batch = RecordBatch::try_new_with_options(Arc::clone(empty.inner()), Vec::new(), &one_row)?;
             ScalarValue::try_from_array(&expr.evaluate(&batch)?.into_array(1)?, 0)
         };
+        let mut spec = fill.spec.clone();
+        let local_zone = zone.is_none().then(|| std::mem::replace(&mut spec.zone, "UTC".to_owned()));
+        let local_zone = local_zone.map(|name| TimeZone::parse(&name)).transpose().map_err(to_datafusion)?;
+        let to_bound = |value: ScalarValue| match local_zone {
+            Some(zone) => evaluate(&to_clock_time(value, zone)),
+            None => Ok(value),
+        };
         let constants = fill.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
         let narrow = |range: TimeRange, (op, expr): &(Operator, Expr)| -> Result<TimeRange> {
             let value = evaluate(expr)?;
-            let value = if value.data_type().is_integer() { value.cast_to(time)? } else { value };
+            let value = to_bound(if value.data_type().is_integer() { value.cast_to(time)? } else { value })?;
             let bound = match op {
                 // The first point of INTERP is the tick that contains the start of RANGE.
                 Operator::GtEq if fill.spec.calls > 0 && !value.is_null() => {
@@ -316,13 +344,9 @@ impl FillPlanner {
                 }
                 op => comparison_to_range(*op, &value, unit_nanos(*unit)),
             };
-            Ok(range.intersect(bound.ok_or_else(|| {
-                to_datafusion(error!(
-                    DatatypeMismatch,
-                    "time bound of FILL must be a timestamp, not {}",
-                    value.data_type()
-                ))
-            })?))
+            let not_a_time =
+                || error!(DatatypeMismatch, "time bound of FILL must be a timestamp, not {}", value.data_type());
+            Ok(range.intersect(bound.ok_or_else(not_a_time).map_err(to_datafusion)?))
         };
         let mut range = TimeRange::NONE;
         for alternative in &fill.alternatives {
@@ -338,11 +362,12 @@ impl FillPlanner {
         }
         let (grid, values) = match &fill.spec.gap_fills {
             Some(methods) => {
-                (FillGrid::Buckets(buckets::plan_buckets(&constants, methods, time, &mut range, session)?), &[][..])
+                let arguments = constants.iter().cloned().map(to_bound).collect::<Result<Vec<_>>>()?;
+                (FillGrid::Buckets(buckets::plan_buckets(&arguments, methods, time, &mut range, session)?), &[][..])
             }
-            None => (FillGrid::Windows(fill.spec.parse_windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
+            None => (FillGrid::Windows(spec.parse_windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
         };
-        let filling = fill.spec.resolve(grid, values, range, *unit, fill.schema.fields())?;
+        let filling = spec.resolve(grid, values, range, *unit, fill.schema.fields())?;
         let schema = Arc::new(fill.schema.as_arrow().clone());
         Ok(Some(Arc::new(FillExec::try_new(input, schema, filling)?)))
     }

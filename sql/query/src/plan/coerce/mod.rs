@@ -255,7 +255,9 @@ impl Coercer<'_> {
                 Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
                 Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
                 Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
-                Expr::ScalarFunction(call) => Transformed::yes(self.coerce_call(self.coerce_tick_arguments(call))?),
+                Expr::ScalarFunction(call) => {
+                    Transformed::yes(self.coerce_call(self.coerce_local_times(self.coerce_tick_arguments(call)))?)
+                }
                 // DataFusion assumes that a scalar subquery always returns a row, and so is never NULL.
                 Expr::ScalarSubquery(query) if may_appear_non_null(&query) => {
                     let query = vec![Expr::ScalarSubquery(query)];

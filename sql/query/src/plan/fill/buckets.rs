@@ -24,7 +24,7 @@ pub(super) fn plan_buckets(
 ) -> Result<Buckets> {
     let (
         [interval @ ScalarValue::IntervalMonthDayNano(Some(width)), zone, start, finish],
-        DataType::Timestamp(unit, time_zone),
+        DataType::Timestamp(unit, _),
     ) = (arguments, time)
     else {
         return Err(to_datafusion(error!(InvalidParameterValue, "bucket width of time_bucket_gapfill cannot be NULL")));
@@ -33,8 +33,7 @@ pub(super) fn plan_buckets(
     for (op, bound) in
         [(Operator::GtEq, start), (Operator::Lt, finish)].into_iter().filter(|(_, bound)| !bound.is_null())
     {
-        let fits = matches!(bound.data_type(), DataType::Timestamp(_, zone) if zone.is_some() == time_zone.is_some());
-        let Some(bound) = comparison_to_range(op, bound, tick_nanos).filter(|_| fits) else {
+        let Some(bound) = comparison_to_range(op, bound, tick_nanos) else {
             let error = error!(
                 DatatypeMismatch,
                 "start and finish of time_bucket_gapfill must have the same type as its time argument"

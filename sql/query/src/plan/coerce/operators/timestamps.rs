@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::config::ConfigOptions;
-use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
@@ -145,6 +145,32 @@ impl Coercer<'_> {
         // Do not use a cast here, because Arrow has its own rules, and rejects skipped or repeated local times.
         let wall = cast_to(expr, DataType::Timestamp(unit, None));
         self.at_session_zone(wall)
+    }
+
+    /// Adapts `to_iso8601`, and the calls that implement INTERVAL, INTERP and `_qstart`, to their time column. A column
+    /// without a time zone is local already, so no zone applies to its windows.
+    pub(in crate::plan::coerce) fn coerce_local_times(&self, mut call: ScalarFunction) -> ScalarFunction {
+        const ZONE_ARGUMENT: usize = 4;
+        if call.name().starts_with("to_iso8601")
+            && let Some(time) = call.args.first_mut()
+            && let Some(DataType::Timestamp(_, None)) = self.arrow_type(time)
+        {
+            *time = self.at_session_zone(std::mem::take(time));
+        }
+        let is_bound = matches!(call.name(), "__query_start" | "__query_end");
+        let column = call.args.first().filter(|_| is_bound || call.name().starts_with("__window_"));
+        let Some(DataType::Timestamp(_, zone)) = column.and_then(|column| self.arrow_type(column)) else { return call };
+        if is_bound {
+            for bound in &mut call.args[1..] {
+                if matches!(self.arrow_type(bound), Some(DataType::Timestamp(_, own)) if own.is_some() != zone.is_some())
+                {
+                    *bound = self.at_session_zone(std::mem::take(bound));
+                }
+            }
+        } else if let (None, Some(name)) = (zone, call.args.get_mut(ZONE_ARGUMENT)) {
+            *name = Expr::Literal("UTC".into(), None);
+        }
+        call
     }
 
     /// Converts a timestamp with time zone to local time in the session's zone, or the reverse.
