@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { formatBytes, formatCount, formatCsv, formatMillis } from "../../server/console/lib/format.js";
 import * as sql from "../../server/console/lib/sql.js";
 import { buildSeries, parseTime } from "../../server/console/query/series.js";
-import { estimateLoss } from "../../server/console/views/data-loss.js";
+import { describeLoss } from "../../server/console/views/data-loss.js";
 
 test("names and values are quoted", () => {
   assert.deepEqual(["ts", "Ts", "order", "a`b", "a\n"].map(sql.quoteIdentifier), [
@@ -100,21 +100,11 @@ test("a chart reports everything that it leaves out", () => {
   assert.equal(warnings.filter((warning) => warning.endsWith("(1).")).length, 4);
 });
 
-test("the estimated loss follows the best working copy", () => {
-  const backup = { last_backup: "2024-01-01", age_seconds: "7200" };
-  const archive = (/** @type {string} */ state) => ({ state, until: "2024-01-01", lag_seconds: "8" });
-  /** @type {[string, ...Parameters<typeof estimateLoss>][]} */
-  const cases = [
-    ["Everything", {}, undefined, undefined],
-    ["Everything", {}, archive("no base yet"), { mode: "sync", note: "taken over" }],
-    ["The last 2 h", backup, undefined, undefined],
-    ["The last 8 s", backup, archive("archiving"), undefined],
-    ["The last 8 s or more", backup, archive("failing"), undefined],
-    ["Unknown", backup, { ...archive("failing"), until: null }, undefined],
-    ["Nothing", backup, archive("remote"), undefined],
-    ["Nothing", {}, archive("following"), undefined],
-    ["Nothing", {}, undefined, { mode: "sync", note: "" }],
-    ["The replication lag", backup, undefined, { mode: "sync-or-async", note: "" }],
-  ];
-  for (const [loss, ...sources] of cases) assert.equal(estimateLoss(...sources).loss, loss);
+test("a loss is shown with its period and its severity", () => {
+  assert.deepEqual(describeLoss({ loss: "since backup", loss_seconds: "7200" }), {
+    text: "The last 2 h",
+    tone: "warning",
+  });
+  assert.deepEqual(describeLoss({ loss: "archive lag", loss_seconds: "0" }), { text: "The last 1 s", tone: "good" });
+  assert.deepEqual(describeLoss({ loss: "everything", loss_seconds: null }), { text: "Everything", tone: "bad" });
 });

@@ -1,7 +1,7 @@
 // The client of the server's HTTP API. Values stay PostgreSQL's text, because numbers would lose digits.
 
 /**
- * @typedef {{ pg_port: number, may_monitor: boolean, is_superuser: boolean, backups_share_disk: boolean }} ServerFacts
+ * @typedef {{ pg_port: number, may_monitor: boolean, is_superuser: boolean }} ServerFacts
  * @typedef {{ token: string, user: string, version: string } & Partial<ServerFacts>} Login
  * @typedef {{ name: string, type: string }} Column
  * @typedef {(string | null)[]} Row

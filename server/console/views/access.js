@@ -5,9 +5,11 @@ import { loadLogin, post } from "../lib/api.js";
 import { useLoaded, usePolling } from "../lib/hooks.js";
 import { ErrorMessage } from "../ui/controls.js";
 import { Card, Page, Table, TableCard, renderState } from "../ui/panels.js";
+import { RISK_COLUMNS } from "./data-loss.js";
 
 const STATEMENTS = {
   users: "SELECT * FROM pg_catalog.pg_roles WHERE rolname !~ '^(pg|marigraph)_' ORDER BY rolname",
+  risks: "SELECT * FROM information_schema.ins_risks WHERE kind = 'user'",
   grants: "SELECT * FROM information_schema.ins_user_privileges ORDER BY user_name, db_name, table_name",
 };
 
@@ -55,10 +57,16 @@ function AuditCard({ revision }) {
 /** @param {import("../app.js").ViewProps} props */
 export function AccessView({ timezone }) {
   const polling = usePolling(STATEMENTS, timezone);
-  const { users, grants } = polling.queries;
+  const { users, risks, grants } = polling.queries;
   return html`
     <${Page} title="Access" subtitle="Who may do what, and who has done what." polling=${polling}>
       <${TableCard} title="Users and roles" query=${users} columns=${COLUMNS.users} empty="There are no users." />
+      <${TableCard}
+        title="Risks"
+        query=${risks}
+        columns=${RISK_COLUMNS}
+        empty="Every user has a password, and none has default access."
+      />
       <${TableCard} title="Grants" query=${grants} columns=${COLUMNS.grants} empty="There are no grants." />
       ${loadLogin()?.is_superuser && html`<${AuditCard} revision=${grants} />`}
     <//>

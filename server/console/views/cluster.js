@@ -5,6 +5,7 @@ import { formatBytes, formatCount, formatSeconds, formatTime } from "../lib/form
 import { usePolling } from "../lib/hooks.js";
 import { ErrorMessage, Message } from "../ui/controls.js";
 import { Card, Page, Statistic, TableCard, renderProgress, renderState } from "../ui/panels.js";
+import { RISK_COLUMNS } from "./data-loss.js";
 
 /**
  * @import { NamedRow } from "../lib/api.js"
@@ -26,6 +27,7 @@ FROM information_schema.ins_vgroups g
 LEFT JOIN (SELECT vgroup_id, sum(data1) AS bytes FROM information_schema.ins_disk_usage GROUP BY vgroup_id) u
   ON u.vgroup_id = g.vgroup_id
 ORDER BY g.db_name, g.vgroup_id`,
+  risks: "SELECT * FROM information_schema.ins_risks WHERE kind = 'database'",
   alerts: "SELECT * FROM information_schema.ins_alerts",
   transactions: "SELECT * FROM information_schema.ins_transactions ORDER BY id",
   compactions: "SELECT * FROM information_schema.ins_compact_details ORDER BY compact_id, vgroup_id",
@@ -145,7 +147,7 @@ function HealthCount({ label, rows, isHealthy }) {
 }
 
 /** @param {Record<keyof typeof STATEMENTS, PolledQuery>} queries */
-function ClusterPanels({ dnodes, vgroups, alerts, transactions, compactions }) {
+function ClusterPanels({ dnodes, vgroups, risks, alerts, transactions, compactions }) {
   if (dnodes.error?.code === "42501") return html`<${ErrorMessage} error=${dnodes.error} />`;
   const isReady = (/** @type {NamedRow} */ dnode) => dnode.status === "ready";
   const hasLeader = (/** @type {NamedRow} */ vgroup) => listReplicas(vgroup).some(({ role }) => role === "leader");
@@ -157,10 +159,17 @@ function ClusterPanels({ dnodes, vgroups, alerts, transactions, compactions }) {
       <${HealthCount} label="Dnodes ready" rows=${dnodes.rows} isHealthy=${isReady} />
       <${HealthCount} label="Vgroups with a leader" rows=${vgroups.rows} isHealthy=${hasLeader} />
       <${Statistic} label="On disk, with replicas" value=${size} />
+      <${Statistic} label="Risks" value=${risks.rows?.length} tone=${risks.rows?.length ? "warning" : "good"} />
       <${Statistic} label="Alerts" value=${alerts.rows?.length} tone=${alerts.rows?.length ? "warning" : "good"} />
     </div>
     <${Card} title="Dnodes" query=${dnodes}><${Zones} dnodes=${dnodes.rows} vgroups=${vgroups.rows} /><//>
     <${TableCard} title="Alerts" query=${alerts} columns=${COLUMNS.alerts} empty="There are no alerts." />
+    <${TableCard}
+      title="Risks"
+      query=${risks}
+      columns=${RISK_COLUMNS}
+      empty="Every database survives the loss of a dnode, a disk or the power."
+    />
     <${TableCard} title="Vgroups" query=${vgroups} columns=${COLUMNS.vgroups} empty="There are no vgroups." />
     <${TableCard}
       title="Transactions"

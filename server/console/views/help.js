@@ -12,7 +12,7 @@ export function HelpButton({ login }) {
     "psql, psycopg, marigraph sql": `postgresql://${user}@${address}/postgres`,
     JDBC: `jdbc:postgresql://${address}/postgres?user=${user}`,
     "Grafana, as PostgreSQL": address,
-    "Telegraf and InfluxDB clients": toUrl("write?db=telegraf"),
+    "Telegraf and InfluxDB clients": toUrl(".").slice(0, -1),
     "Prometheus remote write": toUrl("api/v1/write"),
     "Prometheus remote read": toUrl("api/v1/read"),
     OpenTelemetry: toUrl("v1/metrics"),

@@ -1,15 +1,12 @@
 // The recovery view: the data that a disaster would cost, and the state of archives and replication links.
 
 import { html } from "../vendor/bundle.js";
-import { loadLogin } from "../lib/api.js";
 import { buildQueryLink } from "../lib/browser.js";
 import { formatBytes, formatCount, formatSeconds, formatTime } from "../lib/format.js";
 import { usePolling } from "../lib/hooks.js";
 import { quoteIdentifier } from "../lib/sql.js";
 import { Page, TableCard, renderState } from "../ui/panels.js";
-import { estimateLoss } from "./data-loss.js";
-
-/** @import { PolledQuery } from "../lib/hooks.js" */
+import { describeLoss } from "./data-loss.js";
 
 /** Longer than in other views, because SHOW WAL ARCHIVE lists the object store. */
 const REFRESH_SECONDS = 30;
@@ -58,9 +55,9 @@ const COLUMNS = {
     {
       title: "Would be lost",
       field: "loss",
-      render: (loss, row) => html`<span class="badge large ${row.tone}">${loss}</span>`,
+      render: (_, row) => html`<span class="badge large ${describeLoss(row).tone}">${describeLoss(row).text}</span>`,
     },
-    { title: "Reason", field: "reason", kind: "wide" },
+    { title: "Reason", field: "loss_reason", kind: "wide" },
     { title: "Last backup", field: "last_backup", render: formatTime },
     { title: "Action", field: "db_name", render: renderBackupLink },
   ],
@@ -93,34 +90,16 @@ const COLUMNS = {
   ],
 };
 
-/**
- * Adds the estimated loss to each database. Without all three sources, an estimate could be wrong and none is made.
- * @param {Record<keyof typeof STATEMENTS, PolledQuery>} queries
- * @returns {PolledQuery}
- */
-function listLosses({ backups, archives, links }) {
-  if (!archives.error && !links.error && !(archives.rows && links.rows)) return { sql: backups.sql };
-  const rows = backups.rows?.map((backup) => {
-    if (!archives.rows || !links.rows) {
-      return { ...backup, loss: "Unknown", tone: "neutral", reason: "The state of archives or links cannot be read." };
-    }
-    const archive = archives.rows.findLast((row) => row.db_name === backup.db_name && row.state !== "gap");
-    const link = links.rows.find((row) => row.db_name === backup.db_name && row.status === "subscribed");
-    return { ...backup, ...estimateLoss(backup, archive, link, loadLogin()?.backups_share_disk) };
-  });
-  return { ...backups, rows };
-}
-
 /** @param {import("../app.js").ViewProps} props */
 export function RecoveryView({ timezone }) {
   const polling = usePolling(STATEMENTS, timezone, REFRESH_SECONDS);
-  const { archives, cold, links } = polling.queries;
+  const { backups, archives, cold, links } = polling.queries;
   const subtitle = "If every dnode and its disk were lost, only the copies outside this cluster would remain.";
   return html`
     <${Page} title="Recovery" subtitle=${subtitle} polling=${polling}>
       <${TableCard}
         title="What would be lost now"
-        query=${listLosses(polling.queries)}
+        query=${backups}
         columns=${COLUMNS.losses}
         empty="No database has a table."
       />
