@@ -14,6 +14,9 @@ x-settings: &settings
   ROOT_PASSWORD: ${ROOT_PASSWORD:?choose a password for root}
   PEERS: dnode1 dnode2 dnode3
   MARIGRAPH_MAY_FOUND: ${MARIGRAPH_MAY_FOUND:-1}
+  MARIGRAPH_DEFAULTS: "2"
+  # The image sets "enforced", which would override the defaults.
+  MARIGRAPH_PRIVILEGES: strict
   MARIGRAPH_MEMORY: 1GiB
   # Requests through a published port do not come from the container's loopback address.
   MARIGRAPH_HTTP_PLAIN_LOGINS: "1"
