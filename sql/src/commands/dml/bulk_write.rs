@@ -75,10 +75,10 @@ pub(crate) async fn write_staged(context: &mut StatementContext, mut whole: Stag
         report_duplicates(context, twice);
         return Ok(effective);
     }
-    if !replaced
+    let checks_tags_first = !replaced
         && context.settings().has_safe_defaults()
-        && !whole.relations().all(|suid| is_plain_table(context, suid))
-    {
+        && !whole.relations().all(|suid| is_plain_table(context, suid));
+    if checks_tags_first {
         // A refusal must come before the first group is written.
         let mut reader = whole.read_spilled();
         while let Some(batches) = reader.next().await? {
@@ -91,7 +91,7 @@ pub(crate) async fn write_staged(context: &mut StatementContext, mut whole: Stag
     while let Some(batches) = group {
         let rows: u64 = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
         twice.iter_mut().for_each(|twice| twice.add(&batches));
-        let (done, next) = futures::join!(write_checked(context, batches), reader.next());
+        let (done, next) = futures::join!(write_batches(context, batches, !checks_tags_first), reader.next());
         let partly = |error| partial_write_error(context, error, written, whole.rows());
         effective += done.map_err(partly)?;
         written += rows;
@@ -120,9 +120,13 @@ fn partial_write_error(context: &StatementContext, error: model::Error, written:
 /// Writes rows whose constraints have been checked, with one write for each database. Returns the number of rows
 /// written or, in a transaction, the number buffered for COMMIT.
 pub(super) async fn write_checked(context: &mut StatementContext, batches: Vec<InsertBatch>) -> Result<u64> {
+    write_batches(context, batches, true).await
+}
+
+async fn write_batches(context: &mut StatementContext, batches: Vec<InsertBatch>, checks_tags: bool) -> Result<u64> {
     let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
     ignored_input::warn_of_rounding(context, &batches);
-    if batches.iter().any(ignored_input::has_tags) {
+    if checks_tags && batches.iter().any(ignored_input::has_tags) {
         Box::pin(ignored_input::check_tags(context, &batches)).await?;
     }
     let mut written = 0;

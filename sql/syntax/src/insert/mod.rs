@@ -67,7 +67,7 @@ pub struct InsertBatch {
     pub database: DatabaseId,
     /// The rows.
     pub rows: RowBatch,
-    /// What the rows lack of the statement's input.
+    /// The rounded keys and ignored tags of these rows.
     pub losses: InputLosses,
 }
 

@@ -3,16 +3,16 @@
 use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
+use model::schema::Column;
 use model::schema::property::Property;
-use model::schema::{Column, Relation};
 use model::{Result, error, fail};
-use sqlparser::ast::{DataType as SqlType, DateTimeField, Expr, TimezoneInfo};
+use sqlparser::ast::Expr;
 use syntax::function_class::{FunctionClass, find_call};
 
 use super::TableEditor;
 use crate::commands::defaults::warn_or_refuse;
 use crate::commands::objects::definitions::expand_functions;
-use syntax::build::{arguments, fold_ident, fold_name_parts, is_placeholder};
+use syntax::build::is_placeholder;
 use syntax::parser::parse_expression;
 use syntax::parser::table_expression::{referenced_columns, unqualify_columns};
 use syntax::visit::visit_expressions;
@@ -70,9 +70,7 @@ impl TableEditor<'_> {
             ExpressionRole::Conversion => ("USING", false),
         };
         check_syntax(text, place)?;
-        if immutable {
-            self.check_immutable(text, place)?;
-        }
+        let expanded = if immutable { self.check_immutable(text, place)? } else { None };
         if referenced_columns(text)?.iter().any(|name| name == "_rowid") {
             fail!(InvalidColumnReference, "cannot use _rowid in {place}");
         }
@@ -83,27 +81,28 @@ impl TableEditor<'_> {
         if matches!(role, ExpressionRole::Check | ExpressionRole::IndexPredicate) && !is_boolean {
             fail!(DatatypeMismatch, "{place} must be type boolean, not type {}", planned.columns[0].pg_type.name);
         }
+        if let Some(expanded) = expanded
+            && self.reads_session_zone(&expanded).await
+        {
+            let error = error!(InvalidObjectDefinition, "{place} depends on the session's time zone");
+            warn_or_refuse(self.context, error.with_hint("Name the zone, as in (ts AT TIME ZONE 'UTC')::date."))?;
+        }
         unqualify_columns(text)
     }
 
-    /// Checks that an expression calls only immutable functions, also within users' functions.
-    fn check_immutable(&mut self, text: &str, place: &str) -> Result<()> {
+    /// Checks that an expression calls only immutable functions, also within users' functions. If so, returns it with
+    /// those expanded.
+    fn check_immutable(&mut self, text: &str, place: &str) -> Result<Option<Expr>> {
         let written = parse_expression(text)?;
         let expanded = expand_functions(self.context, written.clone())?;
         let Some(name) = find_call(&expanded, |_, class| class != FunctionClass::Immutable) else {
-            if !reads_session_zone(&expanded, &self.table) {
-                return Ok(());
-            }
-            let error = error!(InvalidObjectDefinition, "{place} depends on the session's time zone");
-            return warn_or_refuse(
-                self.context,
-                error.with_hint("Name the zone, as in (ts AT TIME ZONE 'UTC')::date."),
-            );
+            return Ok(Some(expanded));
         };
         if let Some(name) = find_call(&written, is_always_refused) {
             fail!(InvalidObjectDefinition, "cannot use {name} in {place}, because it is not immutable");
         }
-        warn_or_refuse(self.context, error!(InvalidObjectDefinition, "{place} uses {name}, which is not immutable"))
+        warn_or_refuse(self.context, error!(InvalidObjectDefinition, "{place} uses {name}, which is not immutable"))?;
+        Ok(None)
     }
 
     /// Checks that the default of `column` reads no rows and, if it is a constant, fits the column.
@@ -116,34 +115,4 @@ impl TableEditor<'_> {
         let (precision, context) = (self.database.options.precision, self.context.literal_context());
         syntax::insert::constant_array(&parse_expression(text)?, column, precision, &context).map(drop)
     }
-}
-
-/// Returns whether `expr` converts a column between an instant and a local time, without naming a zone.
-fn reads_session_zone(expr: &Expr, table: &Relation) -> bool {
-    let column_type = |mut expr: &Expr| {
-        while let Expr::Nested(inner) = expr {
-            expr = inner;
-        }
-        let Expr::Identifier(name) = expr else { return None };
-        Some(table.column(&fold_ident(name))?.data_type.arrow(model::Precision::Micro))
-    };
-    let is_instant = |expr: &Expr| matches!(column_type(expr), Some(Arrow::Timestamp(_, Some(_))));
-    let converts = |part: &Expr| match part {
-        Expr::Cast {
-            expr, data_type: SqlType::Timestamp(_, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone), ..
-        } => !is_instant(expr) && column_type(expr).is_some_and(|from| !from.is_numeric()),
-        Expr::Cast { data_type: SqlType::BigInt(_) | SqlType::Int8(_), .. }
-        | Expr::Extract { field: DateTimeField::Epoch, .. } => false,
-        Expr::Cast { expr, .. } | Expr::Extract { expr, .. } => is_instant(expr),
-        Expr::Function(call) => match (fold_name_parts(&call.name).pop().as_deref(), arguments(call).as_deref()) {
-            (Some("date_part" | "date_trunc"), Some([field, time])) => {
-                is_instant(time) && field.to_string() != "'epoch'"
-            }
-            (Some("date" | "to_char"), Some([time, ..])) => is_instant(time),
-            _ => false,
-        },
-        _ => false,
-    };
-    visit_expressions(expr, |part| if converts(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        .is_break()
 }

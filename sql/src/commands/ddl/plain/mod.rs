@@ -10,6 +10,7 @@ pub(super) mod expressions;
 pub(crate) mod index;
 pub(crate) mod naming;
 mod rows;
+mod session_zone;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
