@@ -43,10 +43,6 @@ fn owner_object_name(number: u64) -> String {
     format!("owner/{number:08x}")
 }
 
-fn promotion_object_name(source: u64) -> String {
-    format!("promoted/{source:016x}")
-}
-
 impl Archive {
     /// Returns the records of all clusters that have claimed the remote WAL, oldest first. Fails with XX001 (data
     /// corrupted) if a record in the sequence is missing.
@@ -101,21 +97,6 @@ impl Archive {
                 "cluster {:016x} has just taken over the remote WAL in {}", first.cluster, self.url
             )),
         }
-    }
-
-    /// Records that the promoted standby `successor` has replaced the cluster `source`. The record is not encrypted, so
-    /// that the source can read it with any key.
-    pub async fn record_promotion(&self, source: u64, successor: u64) -> Result<()> {
-        // An unmounted folder would accept the record, and lose it.
-        if self.list("backup", "").await?.is_empty() {
-            return Err(self.missing_store_error("a backup"));
-        }
-        self.unencrypted().write(&promotion_object_name(source), &successor).await
-    }
-
-    /// Returns the promoted standby that has replaced the cluster `source`, if there is one.
-    pub async fn find_promotion(&self, source: u64) -> Result<Option<u64>> {
-        self.unencrypted().read(&promotion_object_name(source)).await
     }
 
     /// Stops other clusters from appending to a WAL archive, and returns the archive's last segment.

@@ -97,7 +97,7 @@ impl Archive {
     /// Pins a backup and its log, so that [`Archive::delete`] keeps them while they are being restored. Never fails,
     /// because a restore must also work from a read-only object store.
     pub async fn pin(&self, backup: &str, random: u64, now_ms: i64) -> Lease {
-        let (archive, name) = (self.unencrypted(), format!("{PINS}/{backup}/{random:016x}"));
+        let (archive, name) = (self.unencrypted().as_guest(), format!("{PINS}/{backup}/{random:016x}"));
         let mut lease = Lease::start(&archive, &name, now_ms);
         if !matches!(timeout(REQUEST_TIMEOUT, archive.write(&name, &now_ms)).await, Ok(Ok(()))) {
             lease.renewal.abort();

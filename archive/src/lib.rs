@@ -5,7 +5,7 @@
 //! layout:
 //!
 //! ```text
-//! cluster/<id>                            marker: this cluster has written here, so an empty store is an error for it
+//! cluster/<id>                            marker: this cluster has written here, with the token of its owning copy
 //! piece/<2 hex>/<hash>                    a blob with up to 8 MiB of a file; backups share blobs of equal content
 //! backup/<id>/begun                       lease of a backup that is in progress or was interrupted
 //! backup/<id>/manifest                    lists the blobs of a backup; written last, which marks the backup complete
@@ -44,6 +44,7 @@ mod read_ahead;
 mod restore_plan;
 mod saved_access;
 mod status;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -72,9 +73,10 @@ pub use manifest::{
     BackupRank, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, RunBackup, TableBackup, VgroupBackup,
     backup_id,
 };
+pub use marker::{Marker, OwnerCheck};
 pub use objects::{MemoryObjectStore, ObjectStorage};
 pub use read_ahead::ReadAhead;
-pub use restore_plan::{BackupCriteria, ReplayRange, RestorePlan, choose_base_backups};
+pub use restore_plan::{BackupCriteria, CatalogVersion, ReplayRange, RestorePlan, choose_base_backups};
 pub use timeline::{ArchiveSegment, LogRange};
 
 /// The maximum number of concurrent requests for small objects from one reader.
@@ -92,6 +94,8 @@ pub struct Archive {
     url: String,
     key: Option<Arc<EncryptionKey>>,
     marker: Option<marker::ExpectedMarker>,
+    /// Asked before each write, unless this handle only adds objects of its own.
+    owner_check: Option<std::sync::Weak<dyn OwnerCheck>>,
     /// Whether the last check found the cluster's marker, the object that shows that the store is mounted and has not
     /// been emptied.
     marker_seen: Arc<AtomicBool>,
@@ -120,6 +124,7 @@ impl Archive {
             url: url.to_owned(),
             key,
             marker: None,
+            owner_check: None,
             marker_seen: Arc::default(),
             format: envelope::FORMAT_PLAIN,
             topic: None,

@@ -37,6 +37,9 @@ pub struct Manifest {
     /// if necessary to exceed that of all earlier backups. It is 0 in manifests of older versions.
     #[serde(default)]
     pub order_ms: i64,
+    /// The log index of the catalog that the backup has. It is 0 up to version 1.0.0.
+    #[serde(default)]
+    pub catalog_index: u64,
     /// Whether the backup contains every database that the cluster had.
     pub whole: bool,
     /// Whether the blobs of the backup are encrypted.

@@ -1,12 +1,18 @@
 //! Distinguishes an unavailable object store from a new one.
 //!
 //! An unmounted network share looks like an empty folder and accepts every write. A cluster therefore writes a marker
-//! object to each object store that it uses, and its later requests fail if the marker is missing.
+//! object to each object store that it uses, and its later requests fail if the marker is missing. The marker also holds
+//! the token that tells the cluster from its copies.
 
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use model::recovery::ownership::OwnerToken;
 use model::recovery::stores::KeyId;
 use model::{Error, Result, SqlState, error};
+use serde::{Deserialize, Serialize};
 
 use crate::Archive;
 
@@ -21,14 +27,63 @@ pub(crate) struct ExpectedMarker {
     key: Option<KeyId>,
 }
 
+/// The content of a marker. Up to version 1.0.0 it was only the id of the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Marker {
+    /// The last token of the copy that owns the store.
+    pub token: OwnerToken,
+    /// The URL under which it was written. It differs in a copy of the store.
+    pub url: String,
+    /// The time at which it was written.
+    pub time_ms: i64,
+    /// A hash of the writer's running machine and the path of its data directory.
+    pub place: u32,
+    /// If the writer is a standby, the cluster that it follows.
+    pub follows: Option<u64>,
+}
+
+/// Decides whether this process may write to a store.
+pub trait OwnerCheck: Send + Sync {
+    /// Fails unless it may, given the token that was just read from the store.
+    fn check_owner<'a>(&'a self, url: &'a str, token: Option<OwnerToken>) -> BoxFuture<'a, Result<()>>;
+}
+
 fn marker_name(cluster: u64) -> String {
     format!("cluster/{cluster:016x}")
 }
 
 impl Archive {
-    /// Writes the marker which records that `cluster` uses this object store.
-    pub async fn write_marker(&self, cluster: u64) -> Result<()> {
-        self.write(&marker_name(cluster), &cluster).await
+    /// Writes the marker which records that `cluster` uses this object store. Any key can read it.
+    pub async fn write_marker(&self, cluster: u64, marker: Option<&Marker>) -> Result<()> {
+        match marker {
+            Some(marker) => self.unencrypted().write(&marker_name(cluster), marker).await,
+            None => self.write(&marker_name(cluster), &cluster).await,
+        }
+    }
+
+    /// Returns the marker of `cluster`, if it has one with a token.
+    pub async fn read_marker(&self, cluster: u64) -> Result<Option<Marker>> {
+        Ok(self.get_marker(cluster).await?.and_then(|sealed| self.decode_marker(cluster, sealed)))
+    }
+
+    async fn get_marker(&self, cluster: u64) -> Result<Option<Bytes>> {
+        self.objects.get(&marker_name(cluster)).await.map_err(self.store_error("read from"))
+    }
+
+    fn decode_marker(&self, cluster: u64, sealed: Bytes) -> Option<Marker> {
+        serde_json::from_slice(&self.unseal(&marker_name(cluster), sealed).ok()?).ok()
+    }
+
+    /// Returns a handle whose writes fail unless `check` allows them.
+    #[must_use]
+    pub fn with_owner_check(self, check: Weak<dyn OwnerCheck>) -> Self {
+        Self { owner_check: Some(check), ..self }
+    }
+
+    /// Returns a handle that need not own the store. It must write only objects that no other cluster uses.
+    #[must_use]
+    pub fn as_guest(&self) -> Self {
+        Self { owner_check: None, marker_seen: Default::default(), ..self.clone() }
     }
 
     /// Returns a handle whose writes fail if the marker object of `cluster` is missing, which means that the store is
@@ -47,9 +102,7 @@ impl Archive {
     /// expects no marker.
     pub async fn lacks_marker(&self) -> Result<bool> {
         let Some(mark) = self.marker else { return Ok(false) };
-        let found = self.objects.get(&marker_name(mark.cluster)).await;
-        self.marker_seen.store(matches!(found, Ok(Some(_))), Ordering::Relaxed);
-        Ok(found.map_err(self.store_error("read from"))?.is_none())
+        Ok(self.get_marker(mark.cluster).await?.is_none())
     }
 
     /// Checks that this process may write to the object store.
@@ -57,10 +110,28 @@ impl Archive {
     /// # Errors
     ///
     /// 55000 if the process lacks the key that the cluster has used there. 58030 if the object store lacks the
-    /// cluster's marker.
+    /// cluster's marker. 55006 if the cluster does not own it.
     pub async fn check_writable(&self) -> Result<()> {
         self.check_key()?;
-        if self.lacks_marker().await? { Err(self.missing_store_error("this cluster's marker")) } else { Ok(()) }
+        let checked = self.check_marker().await;
+        self.marker_seen.store(checked.is_ok(), Ordering::Relaxed);
+        checked
+    }
+
+    /// Like [`Self::check_writable`], but with any key.
+    pub async fn check_marker(&self) -> Result<()> {
+        let mut token = None;
+        if let Some(ExpectedMarker { cluster, .. }) = self.marker {
+            let sealed =
+                self.get_marker(cluster).await?.ok_or_else(|| self.missing_store_error("this cluster's marker"))?;
+            token = self.decode_marker(cluster, sealed).map(|marker| marker.token);
+        }
+        let Some(check) = &self.owner_check else { return Ok(()) };
+        check
+            .upgrade()
+            .ok_or_else(|| error!(AdminShutdown, "the dnode is shutting down"))?
+            .check_owner(&self.url, token)
+            .await
     }
 
     /// Fails if the store looks unmounted or emptied: it has neither the cluster's marker object nor any backup. Call
@@ -80,6 +151,9 @@ impl Archive {
     pub(crate) async fn write_checked<T>(&self, write: impl Future<Output = std::io::Result<T>>) -> Result<T> {
         let write = async { write.await.map_err(self.store_error("write to")) };
         self.check_key()?;
+        if let Some(check) = self.owner_check.as_ref().and_then(Weak::upgrade) {
+            check.check_owner(&self.url, None).await?;
+        }
         // Checking concurrently saves a round trip. At worst it leaves one object in a bucket that was just emptied.
         if !self.objects.is_file_system() && self.marker_seen.load(Ordering::Relaxed) {
             return tokio::try_join!(biased; write, self.check_writable()).map(|(written, ())| written);

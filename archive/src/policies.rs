@@ -22,7 +22,19 @@ impl From<&Catalog> for RecoveryPolicies {
     fn from(catalog: &Catalog) -> Self {
         let mut schedules = catalog.backup_schedules.clone();
         schedules.values_mut().for_each(|schedule| schedule.status = ScheduleStatus::default());
-        Self { schedules, archive: catalog.archival.cluster.clone() }
+        // A successor must not inherit the stores that this cluster does not own.
+        let owns = |url: &String| !catalog.store_ownership.withheld.contains_key(url);
+        schedules.retain(|_, schedule| owns(&schedule.options.url));
+        Self { schedules, archive: catalog.archival.cluster.clone().filter(|archive| owns(&archive.url)) }
+    }
+}
+
+impl RecoveryPolicies {
+    /// Returns the URLs that the policies write to.
+    #[must_use]
+    pub fn list_urls(&self) -> std::collections::BTreeSet<String> {
+        let schedules = self.schedules.values().map(|schedule| &schedule.options.url);
+        schedules.chain(self.archive.as_ref().map(|archive| &archive.url)).cloned().collect()
     }
 }
 

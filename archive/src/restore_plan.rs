@@ -86,11 +86,35 @@ pub fn choose_base_backups<'a>(
     Ok(chosen.into_values().collect())
 }
 
+/// Orders the saved states of one cluster's catalog, whatever its clock has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CatalogVersion {
+    /// The log index, or 0 if an older version has not recorded it.
+    pub index: u64,
+    /// The time.
+    pub time_ms: i64,
+}
+
+impl From<&Manifest> for CatalogVersion {
+    fn from(manifest: &Manifest) -> Self {
+        let index = if manifest.catalog_index == 0 { manifest.index } else { manifest.catalog_index };
+        Self { index, time_ms: manifest.moment.ended_ms }
+    }
+}
+
+impl From<&ArchiveSegment> for CatalogVersion {
+    fn from(segment: &ArchiveSegment) -> Self {
+        Self { index: segment.catalog_index, time_ms: segment.moment.ended_ms }
+    }
+}
+
 /// The plan for restoring one database: a base backup and the archive segments to replay after it.
 #[derive(Clone, Debug)]
 pub struct RestorePlan {
     backup: String,
     moment: ConsistentPoint,
+    /// The [`Manifest::catalog_index`] and [`Manifest::index`] of the base backup. The second is never lower.
+    indexes: (u64, u64),
     users: Option<Vec<User>>,
     base: DatabaseBackup,
     segments: Vec<ArchiveSegment>,
@@ -122,7 +146,17 @@ impl RestorePlan {
     #[must_use]
     pub fn new(manifest: &Manifest, base: &DatabaseBackup, time_ms: Option<i64>) -> Self {
         let (backup, moment, users) = (manifest.id.clone(), manifest.moment, manifest.users.clone());
-        Self { backup, moment, users, base: base.clone(), segments: Vec::new(), time_ms, idle_ms: None, damage: None }
+        Self {
+            backup,
+            moment,
+            users,
+            indexes: (manifest.catalog_index, manifest.index),
+            base: base.clone(),
+            segments: Vec::new(),
+            time_ms,
+            idle_ms: None,
+            damage: None,
+        }
     }
 
     /// Returns a short reference to this plan. Another dnode passes it to [`Archive::load_plan`] to get the same plan.
@@ -204,7 +238,24 @@ impl RestorePlan {
 
     /// Returns the last segment that is newer than the base backup and is replayed in full.
     fn last_full_segment(&self) -> Option<&ArchiveSegment> {
-        self.segments.iter().rfind(|cut| self.is_fully_replayed(cut) && cut.moment.ended_ms > self.moment.ended_ms)
+        let is_newer = |cut: &ArchiveSegment| match self.indexes {
+            (0, bound) => cut.catalog_index > bound || cut.moment.ended_ms > self.moment.ended_ms,
+            _ if cut.catalog_index == 0 => cut.moment.ended_ms > self.moment.ended_ms,
+            (index, _) => cut.catalog_index >= index,
+        };
+        self.segments.iter().rfind(|cut| self.is_fully_replayed(cut) && is_newer(cut))
+    }
+
+    /// Returns the version of the users and privileges that the plan restores.
+    #[must_use]
+    pub fn catalog_version(&self) -> CatalogVersion {
+        let base = if self.indexes.0 == 0 { self.indexes.1 } else { self.indexes.0 };
+        CatalogVersion {
+            index: self
+                .last_full_segment()
+                .map_or(base, |cut| if cut.catalog_index == 0 { base } else { cut.catalog_index }),
+            time_ms: self.reached_ms(),
+        }
     }
 
     /// Estimates the oldest row timestamp in the restored database, in the database's precision. Rows that are only in

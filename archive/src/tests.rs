@@ -53,6 +53,7 @@ async fn archive_day(archive: &Archive, name: &str, day: u64) -> Manifest {
     let (id, version, databases, new_bytes) =
         (backup_id(now_ms, 0), String::new(), vec![saved], known.uploaded_bytes());
     let manifest = Manifest {
+        catalog_index: 0,
         tables: Vec::new(),
         id,
         version,

@@ -128,6 +128,7 @@ impl WalTopic {
     /// Reads the topic to its end, or starts there. `own` is the attempt that this process has just appended.
     async fn advance(&self, store: &Archive, tail: Option<Tail>, own: Option<u64>) -> Result<Tail> {
         let Some(mut tail) = tail else {
+            store.check_writable().await?;
             let offset = self.topic.find_offset(OffsetAt::Latest).await?;
             // This finds any owner that was appended before the offset, and any loss of records.
             self.copy(store).await?;

@@ -142,7 +142,7 @@ fn completion_change(transaction: u64, manifest: &Manifest, url: &str) -> Recove
 impl BackupCoordinator<'_> {
     async fn try_backup(&self) -> Result<Manifest> {
         let Self { service, backup, .. } = self;
-        let archive = service.stores.open_writable_store(&backup.options.url).await?;
+        let archive = service.stores.open_backup_store(&backup.options.url).await?;
         archive.begin_backup(&backup.id, service.context.wall_clock_ms()).await?;
         let found = archive.list_backups(Vec::new()).await?;
         if let Some(made) = found.iter().filter_map(ListedBackup::complete).find(|of| of.id == backup.id) {
@@ -246,8 +246,7 @@ impl BackupCoordinator<'_> {
 
     /// Returns whether a restore can replay the stored WAL archive on top of the backup `saved`.
     ///
-    /// Returns `false` if the archive is lost or has segments from an unknown writer. Such segments appear when a copy
-    /// of the cluster has run, or when the data directory was replaced by an older copy.
+    /// Returns `false` if the archive is lost. Fails if it has segments of a copy that renews no token, as in 1.0.0.
     async fn archive_continues_from(&self, archive: &Archive, saved: &DatabaseBackup) -> Result<bool> {
         let Some(link) = saved.link else { return Ok(false) };
         let last = *archive.segments_after(link).await?.end();
@@ -264,6 +263,7 @@ impl BackupCoordinator<'_> {
         for number in own.segments.min(last)..=last {
             match archive.read_segment(link.timeline, number).await {
                 Ok(cut) if is_own(&cut) => {}
+                Ok(_) => return self.service.stores.ownership.yield_to_copy(archive.url()).await.map(|()| false),
                 Err(error) if error.state() != SqlState::DataCorrupted => return Err(error),
                 _ => return Ok(false),
             }
@@ -307,6 +307,7 @@ impl BackupCoordinator<'_> {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: catalog.cluster_id,
             index: catalog.index.max(rank.index),
+            catalog_index: catalog.index,
             order_ms: fixed.point.ended_ms.max(rank.order_ms),
             // A database may have been created during the backup.
             whole: self.backup.databases.is_empty() && databases.len() == catalog.databases.len(),

@@ -49,6 +49,7 @@ impl BackupService {
     /// Starts a backup of the databases in `named`, or of all databases if it is empty, and waits for it to end.
     /// Returns the notices for the client.
     pub(crate) async fn execute_backup(&self, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
+        let notes = self.archiver.claim_after_rollback(&options.url).await?;
         let (catalog, archive) = (self.router.refresh().await?, self.stores.open_writable_store(&options.url).await?);
         let vgroups: Vec<_> =
             resolve_databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
@@ -63,7 +64,7 @@ impl BackupService {
         if begun.is_err() {
             archive.abandon_backup(&id).await;
         }
-        self.progress.await_job_outcome(begun?).await
+        Ok([notes, self.progress.await_job_outcome(begun?).await?].concat())
     }
 
     /// Deletes the local files that were set aside for upload by backups that are no longer running.

@@ -45,7 +45,7 @@ impl BackupService {
     /// Backs up tables, and returns the notices for the client.
     pub(crate) async fn back_up_tables(&self, names: TableNames, options: BackupOptions) -> Result<Vec<String>> {
         check_level(&*self.router.refresh().await?, "BACKUP TABLE")?;
-        let archive = self.stores.open_writable_store(&options.url).await?;
+        let archive = self.stores.open_backup_store(&options.url).await?;
         let id = backup_id(self.context.wall_clock_ms(), self.context.world.randomness.id());
         let mut guard = LeaseGuard(Some((archive.clone(), id.clone())));
         archive.begin_backup(&id, self.context.wall_clock_ms()).await?;
@@ -103,6 +103,7 @@ impl BackupService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: catalog.cluster_id,
             index: catalog.index.max(rank.index),
+            catalog_index: catalog.index,
             order_ms: ended_ms.max(rank.order_ms),
             whole: false,
             encrypted: archive.is_encrypted(),

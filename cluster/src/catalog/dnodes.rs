@@ -95,6 +95,11 @@ pub(crate) fn set_endpoints(
     endpoints: &std::collections::BTreeMap<DnodeId, String>,
     is_copy: bool,
 ) -> CatalogOutcome {
+    if is_copy
+        || catalog.dnodes.values().all(|dnode| endpoints.get(&dnode.id).is_some_and(|new| *new != dnode.endpoint))
+    {
+        catalog.withhold_stores_after_move();
+    }
     for (id, endpoint) in endpoints {
         catalog.dnodes.entry(*id).and_modify(|dnode| dnode.endpoint.clone_from(endpoint));
     }

@@ -5,7 +5,7 @@
 //! checks that need only metadata are made here, so that the log order alone decides a race between two sessions.
 
 pub(crate) mod access;
-mod dnodes;
+pub(crate) mod dnodes;
 mod integrity;
 mod limits;
 pub(crate) mod mnodes;

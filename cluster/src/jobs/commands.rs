@@ -26,10 +26,10 @@ impl JobRunner {
             }
             BackupCommand::Progress => return Ok(Reply::Progress(self.progress.cluster_progress().await)),
             BackupCommand::Probe(url) => {
-                let archive = self.stores.open_archive_store(&url).await?;
+                let archive = self.archiver.open_archive_store(&url).await?;
                 return archive.probe(self.context.world.randomness.id()).await.map(|()| Reply::Done);
             }
-            BackupCommand::NewStore(url) => return self.stores.write_store_marker(&url).await.map(|_| Reply::Done),
+            BackupCommand::NewStore(url) => return self.archiver.start_over(&url).await.map(|_| Reply::Done),
             BackupCommand::ProbeRemote(url, topic) => {
                 self.remote_wal.probe_topic(&url, topic.as_deref()).await?;
                 return self.remote_wal.probe_remote_wal(&url).await.map(|_| Reply::Done);
@@ -48,6 +48,7 @@ impl JobRunner {
             BackupCommand::ArchiveCluster { url, interval_s } => {
                 self.archiver.set_cluster_archive(url, interval_s).await
             }
+            BackupCommand::Claim(url) => self.archiver.claim_stores(url.as_deref()).await,
             BackupCommand::Promote { force } => self.standby.promote_standby(force).await,
         };
         notes.map(Reply::Notices)

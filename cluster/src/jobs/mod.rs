@@ -53,7 +53,7 @@ enum RecoveryJob {
     Audit(DatabaseId),
     ReleaseDropLock(DatabaseId),
     RegisterShutdownAuthor,
-    WatchSuccessors,
+    WatchStores,
     CheckStores,
     RestoreReplicas(u64),
     RestoreDeadline(u64),
@@ -151,6 +151,7 @@ impl JobRunner {
                     .wal_topics
                     .keys()
                     .map(String::as_str)
+                    .filter(|url| self.stores.ownership.owns(url))
                     .filter_map(first_user)
                     .map(|(id, _)| RecoveryJob::CopyTopic(*id)),
             );
@@ -172,7 +173,7 @@ impl JobRunner {
                 }));
                 jobs.extend(catalog.backup_schedules.values().map(|schedule| RecoveryJob::Schedule(schedule.id)));
             }
-            jobs.extend((!catalog.recovery.archives.is_empty()).then_some(RecoveryJob::WatchSuccessors));
+            jobs.extend((!catalog.list_configured_stores().is_empty()).then_some(RecoveryJob::WatchStores));
             jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Archive));
             jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Audit));
             jobs.extend(catalog.is_standby().then_some(RecoveryJob::Standby));
@@ -187,7 +188,7 @@ impl JobRunner {
             RecoveryJob::Audit(database) => ArchiveAudit::new(&self.archiver, database).run().await,
             RecoveryJob::ReleaseDropLock(database) => self.drops.release_abandoned_lock(database).await,
             RecoveryJob::RegisterShutdownAuthor => self.archiver.register_shutdown_author().await,
-            RecoveryJob::WatchSuccessors => self.stores.watch_successors().await,
+            RecoveryJob::WatchStores => self.stores.watch_stores().await,
             RecoveryJob::CheckStores => self.stores.monitor_stores().await,
             RecoveryJob::RestoreReplicas(transaction) => self.restores.restore_replicas(transaction).await,
             RecoveryJob::RestoreDeadline(transaction) => self.restores.enforce_deadline(transaction).await,

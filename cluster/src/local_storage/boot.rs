@@ -17,6 +17,11 @@ pub(crate) struct BootState {
 }
 
 impl BootState {
+    /// Returns whether the last process has shut down cleanly.
+    pub(crate) fn was_shut_down(&self) -> bool {
+        self.record.lock().clean
+    }
+
     /// Returns whether the machine has crashed while the log may have had unsynced entries.
     pub(crate) fn may_have_lost_entries(&self) -> bool {
         self.record.lock().may_have_lost_entries(FsyncPolicy::Never)

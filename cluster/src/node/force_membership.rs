@@ -103,12 +103,7 @@ pub(super) async fn update_endpoint(
     );
     let (dnode, endpoint) = (own.dnode, own.endpoint.clone());
     let change = move |catalog: &mut Catalog| {
-        if let Some(known) = catalog.dnodes.get_mut(&dnode) {
-            known.endpoint = endpoint;
-        }
-        if is_copy {
-            crate::catalog::replication::stop_in_copy(catalog);
-        }
+        crate::catalog::dnodes::set_endpoints(catalog, &BTreeMap::from([(dnode, endpoint)]), is_copy);
     };
     metadata.force_single_voter(own, change).await
 }

@@ -116,6 +116,7 @@ pub(super) async fn start(
     let caller =
         Caller { supported_level: world.feature_level, token: Some(settings.token_digest()), ..Caller::default() };
     world.network.set_caller(caller);
+    let is_new = !join::has_metadata(&directory);
     let identity = join::establish_identity(&world, &settings, &marks, &waiting).await?;
     world.network.set_caller(Caller { identity, ..caller });
     let boot = BootState::open(&marks, &world.disk.boot_id()?)?;
@@ -132,11 +133,15 @@ pub(super) async fn start(
     let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, &addresses, identity.dnode).await?;
     world.network = addresses.wrap(world.network, catalog.watch());
     check_feature_level(&world, catalog.catalog().level)?;
+    let is_live_copy = copy_detection::is_copy(&directory) && !boot.was_shut_down() && !is_new;
     copy_detection::mark_as_original(&directory, &lock);
     let occupants = ReplicaManifest::load(marks.clone()).map_err(io_context("read", &directory.join("boot")))?;
     let context = DnodeContext::new(settings, world, identity, group, catalog, addresses, lock);
     let storage = LocalStorage::new(&context, wal, env, space, boot, marks);
     let node = Arc::new(assemble(&CoreServices::new(context, storage, occupants, stores)));
+    if is_live_copy {
+        node.jobs.stores.ownership.defer_to_original();
+    }
     node.enter_service(&waiting, takeover).await?;
     Ok(node)
 }

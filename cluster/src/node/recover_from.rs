@@ -12,6 +12,7 @@ use futures::future::try_join_all;
 use model::catalog::CatalogChange;
 use model::recovery::RecoveryChange;
 use model::recovery::backup::RestoreOptions;
+use model::recovery::ownership::WithholdReason;
 use model::recovery::schedule::ScheduleChange;
 use model::{Error, Result, SqlState, error, fail};
 use storage::files::{LogFiles, read_small, write_durably};
@@ -70,11 +71,20 @@ pub(super) async fn prepare_recovery(
 }
 
 /// Returns the record of the cluster that may now write the remote WAL in an object store, and those of earlier
-/// writers. Fails if there is no record, because the URL is then most likely wrong.
+/// writers. Fails if there is no record, because the URL is then most likely wrong, and after a promotion.
 async fn read_owners(archive: &Archive) -> Result<(OwnerRecord, Vec<OwnerRecord>)> {
     let mut all = archive.list_owners().await?;
     let none = || error!(UndefinedObject, "{} has no remote WAL", archive.url());
-    Ok((all.pop().ok_or_else(|| none().with_hint("Use RESTORE CLUSTER for backups and WAL archives"))?, all))
+    let last = all.pop().ok_or_else(|| none().with_hint("Use RESTORE CLUSTER for backups and WAL archives"))?;
+    if let Some(successor) = archive.find_promotion(last.source).await? {
+        return Err(error!(
+            ObjectInUse,
+            "cluster {successor:016x}, a promoted standby, has replaced the writer of {}",
+            archive.url()
+        )
+        .with_hint("Connect to that cluster. If it is lost too, start without recover_from and run RESTORE CLUSTER"));
+    }
+    Ok((last, all))
 }
 
 /// Returns a handle that uses the Kafka topic of the remote WAL, if it has one, after copying that to the store.
@@ -136,7 +146,15 @@ impl RemoteWalTakeover {
     async fn try_recover_remote_wal(&self, url: &str) -> Result<()> {
         let (archive, cluster) = (self.stores.open_store(url)?, self.context.catalog().cluster_id);
         let (mut owner, earlier) = read_owners(&archive).await?;
-        let archive = open_topic(&archive, &self.context.settings).await?;
+        let mut archive = open_topic(&archive, &self.context.settings).await?;
+        let original = self.find_original_store(&archive, owner.source).await?;
+        if let Some(original) = &original {
+            tracing::warn!(
+                "{url} is a copy of {original}, so the old server is not fenced. Its other stores are left alone until \
+                 ALTER CLUSTER CLAIM STORE, and a remote WAL continues without VIA"
+            );
+            archive = archive.with_topic(None);
+        }
         if owner.cluster != cluster {
             // This cluster was an owner before, so its data may be older than what the current owner has acknowledged.
             if earlier.iter().any(|of| of.cluster == cluster) {
@@ -152,30 +170,57 @@ impl RemoteWalTakeover {
         let found = fence_timelines(&archive, owner).await?;
         self.recover_users(&found).await?;
         try_join_all(found.iter().map(|found| self.recover_database(found, &archive))).await?;
-        self.recover_policies(&archive, owner.source).await?;
+        self.recover_policies(&archive, owner.source, original.as_deref()).await?;
+        // A standby may have been promoted meanwhile.
+        read_owners(&archive).await?;
         let owner = self.stores.check_store_owner(&archive).await?;
         archive.claim_ownership(OwnerRecord { number: owner.number + 1, cluster, source: cluster }).await?;
         for database in &found {
-            self.close_cold_root(&database.plan).await;
+            if let (Some(cold), _) = database.plan.cold()
+                && original.as_ref().is_none_or(|original| *original == cold.url)
+            {
+                self.close_cold_root(if original.is_some() { url } else { &cold.url }, cold.root).await;
+            }
         }
         Ok(())
     }
 
+    /// Returns the URL that the cluster `source` has written to, if `archive` is only a copy of that store.
+    async fn find_original_store(&self, archive: &Archive, source: u64) -> Result<Option<String>> {
+        if let Some(marker) = archive.read_marker(source).await? {
+            return Ok(Some(marker.url).filter(|url| url != archive.url()));
+        }
+        // Version 1.0.0 did not record the URL. Another of its stores may have the same remote WAL.
+        let backups = archive.list_backups(Vec::new()).await?;
+        let bases =
+            choose_base_backups(&backups, BackupCriteria { cluster: Some(source), ..BackupCriteria::default() })?;
+        let mut urls =
+            archive.read_policies(source).await.ok().flatten().map(|policies| policies.list_urls()).unwrap_or_default();
+        urls.extend(bases.iter().filter_map(|(_, base)| Some(base.cold.as_ref()?.url.clone())));
+        urls.remove(archive.url());
+        for url in urls {
+            let owners =
+                self.stores.with_timeout(&url, async { self.stores.open_store(&url)?.list_owners().await }).await;
+            if owners.unwrap_or_default().iter().any(|owner| owner.cluster == source) {
+                return Ok(Some(url));
+            }
+        }
+        Ok(None)
+    }
+
     /// Releases the cold runs of the predecessor. A failure only leaves garbage.
-    async fn close_cold_root(&self, plan: &RestorePlan) {
-        let (Some(old), _) = plan.cold() else { return };
+    async fn close_cold_root(&self, url: &str, root: u64) {
         let delay_ms = i64::from(self.context.settings.cold_delete_delay_s) * 1000;
-        let close = async {
-            self.stores.open_store(&old.url)?.close_root(old.root, self.context.wall_clock_ms(), delay_ms).await
-        };
-        if let Err(error) = self.stores.with_timeout(&old.url, close).await {
-            tracing::warn!(%error, "to free the old cluster's cold runs, run: marigraph backup release {} {:016x}", old.url, old.root);
+        let close =
+            async { self.stores.open_store(url)?.close_root(root, self.context.wall_clock_ms(), delay_ms).await };
+        if let Err(error) = self.stores.with_timeout(url, close).await {
+            tracing::warn!(%error, "to free the old cluster's cold runs, run: marigraph backup release {url} {root:016x}");
         }
     }
 
     /// Resumes the backup schedules and the WAL_ARCHIVE of the cluster `source`. A problem with their stores must not
-    /// keep the data offline.
-    async fn recover_policies(&self, archive: &Archive, source: u64) -> Result<()> {
+    /// keep the data offline. If `archive` is a copy of the store `original`, all other stores are withheld.
+    async fn recover_policies(&self, archive: &Archive, source: u64, original: Option<&str>) -> Result<()> {
         let policies = match archive.read_policies(source).await {
             Ok(Some(policies)) => policies,
             Err(error) if is_transient(&error) => return Err(error),
@@ -184,6 +229,12 @@ impl RemoteWalTakeover {
                 return Ok(());
             }
         };
+        if let Some(original) = original {
+            let mut urls = policies.list_urls();
+            urls.insert(original.to_owned());
+            urls.remove(archive.url());
+            self.stores.ownership.withhold(urls, WithholdReason::Rehearsal(source)).await?;
+        }
         if let Some(old) = policies.archive
             && let Err(error) = self.archiver.set_cluster_archive(Some(old.url.clone()), Some(old.interval_s)).await
         {
@@ -200,7 +251,9 @@ impl RemoteWalTakeover {
     /// clients expect the replacement server to accept the same logins.
     async fn recover_users(&self, found: &[RecoverableDatabase]) -> Result<()> {
         let plans = found.iter().map(|of| &of.plan);
-        let Some(route) = plans.max_by_key(|plan| (plan.users().is_some(), plan.reached_ms())) else { return Ok(()) };
+        let Some(route) = plans.max_by_key(|plan| (plan.users().is_some(), plan.catalog_version())) else {
+            return Ok(());
+        };
         let (before, saved) = (self.context.catalog(), route.access().cluster);
         let mut named: std::collections::BTreeSet<String> = saved.roles.keys().cloned().collect();
         named.extend(found.iter().flat_map(|of| access::named_roles(of.plan.access().database.acls.values())));

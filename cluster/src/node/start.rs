@@ -56,7 +56,7 @@ impl Node {
             .check_clock_at_startup(self.vnodes.replicas().iter().filter_map(|replica| replica.last_stamp()).max());
         self.report_unsynced_restart().await;
         self.finish_crash_recovery()?;
-        self.jobs.stores.check_successors_at_startup().await;
+        self.jobs.stores.check_stores_at_startup().await;
         self.spawn_services();
         self.create_initial_database().await?;
         let Some(url) = takeover else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Finds out whether this cluster was replaced, by a promoted standby or by a takeover of its remote WAL.
+//! Finds out whether this cluster was replaced, by a promoted standby, a takeover of its remote WAL, or a copy.
 //!
 //! The successor says so in the object store. The finding is kept in the catalog, where all dnodes see it, and where it
 //! outlasts a restart without the store.
@@ -6,18 +6,65 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::join_all;
 use model::recovery::archival::ArchivalChange;
 use model::{Result, feature_level};
+use tokio::time::{Instant, timeout};
 
-use super::ObjectStores;
+use super::ownership::RENEWAL_INTERVAL;
+use super::{ObjectStores, stores_in_use};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest that an unreachable store delays a start or a promotion.
 const STORE_WAIT: Duration = Duration::from_secs(3);
 
+/// The number of stores whose token a start renews although no job uses them, such as those of manual backups.
+const RECENT_STORES: usize = 8;
+
 impl ObjectStores {
-    /// Looks for a successor before the dnode admits clients.
-    pub(crate) async fn check_successors_at_startup(&self) {
+    /// Looks for a successor and renews the token, before the dnode admits clients.
+    pub(crate) async fn check_stores_at_startup(&self) {
+        let _ = timeout(STORE_WAIT, self.check_successors(true)).await;
+        let catalog = self.context.catalog();
+        let mut urls = stores_in_use(&catalog);
+        urls.extend(catalog.stores.marked.iter().rev().take(RECENT_STORES).map(|store| store.url.as_str()));
+        self.renew_tokens(urls).await;
+    }
+
+    /// Looks for a successor and renews the token periodically, until the job is cancelled.
+    pub(crate) async fn watch_stores(&self) {
+        let mut renewed_at = Instant::now();
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.check_successors(false).await;
+            if renewed_at.elapsed() >= RENEWAL_INTERVAL {
+                renewed_at = Instant::now();
+                self.renew_tokens(stores_in_use(&self.context.catalog())).await;
+            }
+        }
+    }
+
+    /// Renews the token where that is possible. The jobs that use a store report its failures.
+    async fn renew_tokens(&self, urls: BTreeSet<&str>) {
+        if !self.context.catalog().successors.is_empty() {
+            return;
+        }
+        let mut stores: Vec<_> = urls.into_iter().filter_map(|url| self.open_store(url).ok()).collect();
+        // All are checked first, because one stale token can withhold them all.
+        let mut checks =
+            join_all(stores.iter().map(|store| timeout(STORE_WAIT, store.check_marker()))).await.into_iter();
+        stores.retain(|_| checks.next() == Some(Ok(Ok(()))));
+        if !stores.is_empty()
+            && let Ok(marker @ Some(_)) = self.ownership.issue_marker().await
+        {
+            join_all(
+                stores.iter().map(|store| timeout(STORE_WAIT, self.ownership.write_marker(store, marker.clone()))),
+            )
+            .await;
+        }
+    }
+
+    async fn check_successors_at_startup(&self) {
         let _ = tokio::time::timeout(STORE_WAIT, self.check_successors(true)).await;
     }
 
@@ -33,7 +80,7 @@ impl ObjectStores {
         let catalog = self.context.catalog();
         let urls: BTreeSet<&String> = catalog.recovery.archives.values().map(|archive| &archive.url).collect();
         // The archiver raises the alert for a store that fails.
-        futures::future::join_all(urls.into_iter().map(|url| self.check_successor(url, is_starting))).await;
+        join_all(urls.into_iter().map(|url| self.check_successor(url, is_starting))).await;
     }
 
     async fn check_successor(&self, url: &str, is_starting: bool) -> Result<()> {
@@ -63,7 +110,7 @@ impl ObjectStores {
     /// Otherwise it keeps trying in the background, until shutdown.
     pub(crate) async fn fence_source(&self, url: &str, source: u64) -> bool {
         let (Ok(archive), own) = (self.open_store(url), self.context.catalog().cluster_id) else { return false };
-        if let Ok(Ok(())) = tokio::time::timeout(STORE_WAIT, archive.record_promotion(source, own)).await {
+        if let Ok(Ok(())) = timeout(STORE_WAIT, archive.record_promotion(source, own)).await {
             return true;
         }
         self.context.spawn_service("fencing", async move {

@@ -5,6 +5,7 @@
 
 pub(crate) mod cache;
 mod fencing;
+pub(crate) mod ownership;
 mod policies;
 pub(crate) mod selection;
 
@@ -12,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use archive::OwnerCheck;
 use archive::{Archive, BLOB_BYTES, Lease, OwnerRecord, Throttle};
 use model::recovery::RecoveryChange;
 use model::recovery::stores::MarkedStore;
@@ -21,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::Settings;
 use crate::context::DnodeContext;
+use crate::object_stores::ownership::OwnershipGuard;
 use crate::routing::Router;
 use cache::StoreCache;
 
@@ -35,6 +38,7 @@ pub(crate) struct ObjectStores {
     cache: StoreCache,
     /// The Kafka topics in front of stores, by the URL of the store.
     topics: parking_lot::Mutex<std::collections::BTreeMap<String, Arc<archive::WalTopic>>>,
+    pub(crate) ownership: Arc<OwnershipGuard>,
     pub(crate) throttle: Throttle,
     /// Limits how many blobs of log entries are held in memory for transfers. It is separate from `throttle`, so that a
     /// large backup cannot make a WAL archive lag.
@@ -48,6 +52,7 @@ impl ObjectStores {
         Arc::new(Self {
             cache,
             topics: Default::default(),
+            ownership: OwnershipGuard::new(context, router),
             throttle: Throttle::new(blobs_in_memory(&context.settings), context.settings.backup_bytes_per_second),
             shipping: Semaphore::new(blobs_in_memory(&context.settings)),
             router: Arc::clone(router),
@@ -62,7 +67,7 @@ impl ObjectStores {
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
         let topic =
             catalog.wal_topics.get(archive.url()).map(|topic| self.open_topic(archive.url(), topic)).transpose()?;
-        let archive = archive.with_topic(topic);
+        let archive = archive.with_topic(topic).with_owner_check(Arc::<OwnershipGuard>::downgrade(&self.ownership));
         Ok(match catalog.stores.get(archive.url()) {
             Some(store) => archive.expecting_marker(catalog.cluster_id, store.key),
             None => archive,
@@ -102,27 +107,56 @@ impl ObjectStores {
     /// the store.
     pub(crate) async fn open_writable_store(&self, url: &str) -> Result<Archive> {
         let (archive, catalog) = (self.open_store(url)?, self.context.catalog());
+        catalog.store_ownership.check(archive.url())?;
         match catalog.stores.get(archive.url()) {
             _ if catalog.level < feature_level::STORE_MARKERS => return Ok(archive),
-            Some(store) if store.key == archive.key_id() => return Ok(archive),
+            Some(store) if store.key == archive.key_id() => {
+                return self.ownership.renew_once(&archive).await.map(|()| archive);
+            }
             // An unencrypted object store may start using a key.
             Some(_) => archive.check_writable().await?,
             None => check_unmarked_store(&archive, &catalog).await?,
         }
+        self.check_token(&archive).await?;
         self.write_store_marker(url).await
     }
 
-    /// Opens the object store for a `WAL_ARCHIVE` or `WAL_REMOTE` option.
-    ///
-    /// An operator can start over by turning a failing archive off and on again. In that case, this treats the store as
-    /// new and writes a new marker object.
-    pub(crate) async fn open_archive_store(&self, url: &str) -> Result<Archive> {
+    /// Opens a store for cold runs. A cluster that does not own it may still add runs under a root of its own.
+    pub(crate) async fn open_cold_store(&self, url: &str) -> Result<Archive> {
         let archive = self.open_store(url)?;
-        if self.context.catalog().stores.abandoned.contains(archive.url()) {
-            self.write_store_marker(url).await
-        } else {
-            Ok(archive)
+        match self.open_writable_store(url).await {
+            Err(_) if !self.ownership.owns(archive.url()) => Ok(archive.as_guest()),
+            opened => Ok(opened?.as_guest()),
         }
+    }
+
+    /// Opens a store for a backup, and renews the token there. `ObjectInUse` would be retried, so a refusal is 55000.
+    pub(crate) async fn open_backup_store(&self, url: &str) -> Result<Archive> {
+        let (archive, catalog) = (self.open_store(url)?, self.context.catalog());
+        let refuse =
+            |error: Error| error!(ObjectNotInPrerequisiteState, "{}", crate::context::format_with_hint(&error));
+        // The backups of a replaced cluster must not look newer than those of its successor.
+        if let Some(error) = catalog.fenced_error() {
+            let found = archive.list_backups(Vec::new()).await?;
+            let is_shared = found
+                .iter()
+                .filter_map(archive::ListedBackup::complete)
+                .any(|backup| backup.cluster != catalog.cluster_id);
+            if is_shared || catalog.list_configured_stores().contains(archive.url()) {
+                return Err(refuse(error.with_hint("Back up to a new prefix")));
+            }
+        }
+        let renewed = async {
+            let archive = self.open_writable_store(url).await?;
+            self.ownership.renew(&archive).await.map(|()| archive)
+        };
+        renewed.await.map_err(|error| if self.ownership.owns(archive.url()) { error } else { refuse(error) })
+    }
+
+    /// Checks the token in a store, which may lack the marker, or be new to this catalog.
+    pub(crate) async fn check_token(&self, archive: &Archive) -> Result<()> {
+        let marker = archive.read_marker(self.context.catalog().cluster_id).await?;
+        self.ownership.check_owner(archive.url(), marker.map(|marker| marker.token)).await
     }
 
     /// Registers the object store at `url` with this cluster, without checking for earlier contents.
@@ -133,7 +167,7 @@ impl ObjectStores {
         let (archive, catalog) =
             (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
         if catalog.level >= feature_level::STORE_MARKERS {
-            archive.write_marker(catalog.cluster_id).await?;
+            self.ownership.write_marker(&archive, self.ownership.issue_marker().await?).await?;
             let store = MarkedStore { url: archive.url().to_owned(), key: archive.key_id() };
             self.router.apply_recovery_change(RecoveryChange::MarkStore(store)).await?;
             tracing::info!(
@@ -157,7 +191,8 @@ impl ObjectStores {
         loop {
             let (catalog, mut failure) = (self.context.catalog(), None);
             for url in stores_in_use(&catalog) {
-                let checked = self.with_timeout(url, async { self.open_store(url)?.check_writable().await }).await;
+                let checked =
+                    self.with_timeout(url, async { self.open_store(url)?.as_guest().check_writable().await }).await;
                 failure = failure.or(checked.err().map(|error| error.to_string()));
             }
             let rounds = if failure.is_some() { RECHECK_ROUNDS } else { CHECK_ROUNDS };
@@ -230,10 +265,7 @@ pub(crate) fn is_same_failure(one: &str, other: &str) -> bool {
 /// Returns the URLs of the object stores of WAL archives, backup schedules and cold runs. Omits stores in which the
 /// cluster has not yet written its marker object.
 pub(crate) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
-    let archives = catalog.recovery.archives.values().map(|own| own.url.as_str());
-    let schedules = catalog.backup_schedules.values().map(|own| own.options.url.as_str());
-    let cold = catalog.cold.roots.values().map(|root| root.url.as_str());
-    archives.chain(schedules).chain(cold).filter(|url| catalog.stores.get(url).is_some()).collect()
+    catalog.list_configured_stores().into_iter().filter(|url| catalog.stores.get(url).is_some()).collect()
 }
 
 /// Returns the 55006 error which reports that another cluster has taken over the remote WAL.

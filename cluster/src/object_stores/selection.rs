@@ -25,9 +25,9 @@ fn is_same_database(one: BaseBackup<'_>, other: BaseBackup<'_>) -> bool {
 }
 
 /// Returns the newest base backup of each requested database. All come from one cluster: the one that the statement
-/// specifies, or else this cluster if it has matching backups, or else the one that took the newest backup.
-pub(crate) fn select_base_backups<'a>(
-    found: &'a [ListedBackup],
+/// specifies, or else this cluster if it has matching backups, or else the one that [`Archive::choose_cluster`] finds.
+pub(crate) async fn select_base_backups<'a>(
+    (archive, found): (&Archive, &'a [ListedBackup]),
     order: &RestoreCommand,
     own_cluster: u64,
 ) -> Result<Vec<BaseBackup<'a>>> {
@@ -45,10 +45,11 @@ pub(crate) fn select_base_backups<'a>(
     }
     // A standby follows another cluster, so it does not prefer its own backups.
     let own = (!order.follow && all_base_backups(found).any(is_own_candidate)).then_some(own_cluster);
-    choose_base_backups(
-        found,
-        BackupCriteria { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms },
-    )
+    let mut criteria = BackupCriteria { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms };
+    if criteria.cluster.is_none() && clusters.len() > 1 {
+        criteria.cluster = Some(archive.choose_cluster(found, criteria).await?);
+    }
+    choose_base_backups(found, criteria)
 }
 
 /// Returns the backups that may have the table of a RESTORE TABLE, the newest first. Manifests list no child tables, and
@@ -61,7 +62,7 @@ pub(crate) async fn list_table_sources<'a>(
     let rank = |manifest: &Manifest, time_ms| Reverse((manifest.cluster == own_cluster, time_ms));
     let mut sources = find_table_backups(found, order);
     sources.sort_by_key(|(manifest, _)| rank(manifest, manifest.order_ms));
-    match select_base_backups(found, order, own_cluster).map(|bases| bases[0]) {
+    match select_base_backups((archive, found), order, own_cluster).await.map(|bases| bases[0]) {
         Err(error) if sources.is_empty() || error.state() != model::SqlState::UndefinedObject => return Err(error),
         Err(_) => {}
         Ok(whole) if sources.is_empty() || order.time_ms.is_some() => return Ok(vec![whole]),

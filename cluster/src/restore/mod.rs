@@ -9,6 +9,7 @@ mod vnode_builder;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use archive::CatalogVersion;
 use archive::{Archive, DatabaseBackup, Lease, ListedBackup, Manifest, RestorePlan, format_time_ms};
 use futures::future::join_all;
 use model::access::DatabaseAccess;
@@ -161,10 +162,10 @@ struct PreparedRestore {
     changes: Vec<RecoveryChange>,
     /// The names of the restored databases.
     names: Vec<String>,
-    /// The newest copy of the user accounts in the object store, as (time saved, accounts, settings by user name).
-    users: Option<(i64, Vec<User>, BTreeMap<String, SettingValues>)>,
-    /// The cluster-wide rights that were saved with the databases, by the time saved.
-    access: BTreeMap<i64, ClusterAccess>,
+    /// The newest copy of the user accounts in the object store, as (version, accounts, settings by user name).
+    users: Option<(CatalogVersion, Vec<User>, BTreeMap<String, SettingValues>)>,
+    /// The cluster-wide rights that were saved with the databases.
+    access: BTreeMap<CatalogVersion, ClusterAccess>,
     /// The owners and grantees in the restored databases.
     named_roles: BTreeSet<String>,
     notes: Vec<String>,
@@ -178,9 +179,9 @@ impl PreparedRestore {
         order: &RestoreCommand,
     ) -> Result<Self> {
         let ((first, saved), is_cluster) = (bases[0], order.database.is_none());
-        let users = first.users.clone().map(|all| (first.moment.ended_ms, all, saved.presets.users.clone()));
+        let users = first.users.clone().map(|all| (first.into(), all, saved.presets.users.clone()));
         let (mut plan, mut restored, mut too_late) = (Self { users, ..Self::default() }, Vec::new(), Vec::new());
-        plan.access.insert(first.moment.ended_ms, saved.access.cluster.clone());
+        plan.access.insert(first.into(), saved.access.cluster.clone());
         for (manifest, base) in bases {
             if is_cluster && !should_restore(base) {
                 continue;
@@ -237,12 +238,12 @@ impl PreparedRestore {
                 order.options.url
             ));
         }
-        let newer = route.users().map(|all| (route.reached_ms(), all.clone(), route.presets().users));
-        self.users = self.users.take().into_iter().chain(newer).max_by_key(|(time_ms, ..)| *time_ms);
+        let newer = route.users().map(|all| (route.catalog_version(), all.clone(), route.presets().users));
+        self.users = self.users.take().into_iter().chain(newer).max_by_key(|(version, ..)| *version);
         let mut slice = route.metadata();
         self.notes.extend(rename_restored_database(&mut slice, name, order.view_rewriter));
         let saved = route.access();
-        self.access.insert(route.reached_ms(), saved.cluster);
+        self.access.insert(route.catalog_version(), saved.cluster);
         let granted = if order.skip_privileges { Arc::default() } else { saved.database };
         self.named_roles.extend(access::named_roles(granted.acls.values()));
         self.changes.push(restore_change_for_slice(route, slice, granted, &order.options, order.follow)?);
@@ -281,7 +282,7 @@ impl RestoreService {
         }
         let bases = match order.table {
             Some(_) => selection::list_table_sources((&archive, &found), &order, catalog.cluster_id).await?,
-            None => selection::select_base_backups(&found, &order, catalog.cluster_id)?,
+            None => selection::select_base_backups((&archive, &found), &order, catalog.cluster_id).await?,
         };
         let mut pins = Vec::new();
         for id in bases.iter().map(|(manifest, _)| manifest.id.clone()).collect::<BTreeSet<_>>() {
@@ -356,13 +357,15 @@ impl RestoreService {
     /// Returns the rights as they were saved.
     async fn import_users(&self, plan: &mut PreparedRestore, order: &RestoreCommand) -> Result<ClusterAccess> {
         let catalog = self.context.catalog();
-        let (time_ms, users, mut presets) = plan.users.take().filter(|_| order.database.is_none()).unwrap_or_default();
+        let (version, users, mut presets) = plan.users.take().filter(|_| order.database.is_none()).unwrap_or_default();
         let (_, mut saved) = plan.access.pop_last().unwrap_or_default();
         // The accounts can be older than the newest rights, which then lack the users that were dropped in between.
-        saved.restrict(plan.access.get(&time_ms).into_iter().flat_map(ClusterAccess::restricted_users));
+        saved.restrict(plan.access.get(&version).into_iter().flat_map(ClusterAccess::restricted_users));
         let selected = access::select_cluster_access(&catalog, order, &saved, &users);
         plan.named_roles.extend(selected.roles.keys().cloned());
-        if let Some(change) = access::import_change(&catalog, (!users.is_empty()).then_some(users), selected, time_ms) {
+        if let Some(change) =
+            access::import_change(&catalog, (!users.is_empty()).then_some(users), selected, version.time_ms)
+        {
             self.changes.define(change.into()).await?;
         }
         presets.retain(|name, _| !catalog.users.contains_key(name));

@@ -5,6 +5,7 @@
 //! then restored again in the background, and replaces the old one when it is complete. After each step, the reasons
 //! why the standby is stuck or lagging are recorded in the catalog.
 
+mod promotion;
 mod replay;
 mod successor;
 
@@ -13,6 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use archive::CatalogVersion;
 use archive::{
     Archive, ArchiveSegment, BackupCriteria, DatabaseBackup, ListedBackup, Manifest, RestorePlan, choose_base_backups,
     format_time_ms,
@@ -71,12 +73,13 @@ struct ReplayedSegment {
     number: u64,
     ended: bool,
     interval_s: u32,
+    catalog_index: u64,
 }
 
 impl From<&ArchiveSegment> for ReplayedSegment {
     fn from(cut: &ArchiveSegment) -> Self {
         let interval_s = if cut.interval_s == 0 { DEFAULT_ARCHIVE_INTERVAL_S } else { cut.interval_s };
-        Self { number: cut.number, ended: cut.ended, interval_s }
+        Self { number: cut.number, ended: cut.ended, interval_s, catalog_index: cut.catalog_index }
     }
 }
 
@@ -141,6 +144,7 @@ impl StandbyFollower {
             dropped,
             last_segments: last_cuts,
             problems: troubles,
+            catalog_index: 0,
         };
         match (step.run(backups).await, heir?) {
             (Ok(false), _) => Ok(false),
@@ -163,42 +167,6 @@ impl StandbyFollower {
             let _ = self.router.apply_recovery_change(RecoveryChange::StandbyError(trouble)).await;
         }
     }
-
-    /// Runs PROMOTE STANDBY, which makes this cluster accept writes. Unless `force` is set, first replays everything in
-    /// the object store. Returns the notices for the client.
-    pub(crate) async fn promote_standby(&self, force: bool) -> Result<Vec<String>> {
-        let mut catalog = self.router.refresh().await?;
-        if catalog.is_standby() && !force {
-            let way_out = "The object store may have newer data. Use PROMOTE STANDBY FORCE to promote without it";
-            catalog = self.restores.catch_up_standby().await.map_err(|error| error.with_hint(way_out))?;
-        }
-        let Standby { databases: followed, error: trouble, options, cluster, .. } =
-            catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
-        let is_fenced =
-            self.context.settings.promotion_fences && self.stores.fence_source(&options.url, *cluster).await;
-        self.router.apply_recovery_change(RecoveryChange::Promote).await?;
-        let notes =
-            followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", format_time_ms(own.until_ms)));
-        let missing =
-            restores(&catalog).map(|(_, of)| &of.slice.database.name).filter(|name| !followed.contains_key(*name));
-        let notes =
-            notes.chain(missing.map(|name| format!("database \"{name}\" was not restored yet: run RESTORE DATABASE")));
-        let mut notes: Vec<String> = notes.collect();
-        let mut named = access::named_roles(catalog.access.databases.values().flat_map(|own| own.acls.values()));
-        named.extend(catalog.access.roles.keys().cloned());
-        notes.extend(access::describe_import(&catalog, &catalog, &named));
-        notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
-        notes.extend(
-            self.archiver.protection_notices(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await,
-        );
-        if catalog.backup_schedules.is_empty() {
-            notes
-                .push("this cluster has no backup schedule: a standby does not copy its source's schedules".to_owned());
-        }
-        let risk = if is_fenced { "it accepts writes until it reads the object store" } else { "it was not fenced" };
-        notes.push(format!("make sure that the old cluster stays down: {risk}"));
-        Ok(notes)
-    }
 }
 
 /// The state of one pass in which a standby polls the object store, and restores each database or replays its new
@@ -214,6 +182,8 @@ struct StandbyStep<'a> {
     /// The reasons why databases are stuck or lagging, collected for alerts. They do not block PROMOTE STANDBY. Only an
     /// error returned by this poll of the object store does.
     problems: &'a mut Vec<String>,
+    /// The newest catalog of the source that a base backup or a replayed segment has.
+    catalog_index: u64,
 }
 
 impl StandbyStep<'_> {
@@ -228,9 +198,13 @@ impl StandbyStep<'_> {
             backups,
             BackupCriteria { cluster: Some(standby.cluster), ..BackupCriteria::default() },
         )?;
+        self.load_last_segments().await;
+        let replayed = self.last_segments.values().map(|last| last.catalog_index);
+        self.catalog_index =
+            bases.iter().map(|(manifest, _)| manifest.catalog_index).chain(replayed).max().unwrap_or(0);
         let mut outcomes = Vec::new();
         for (manifest, base) in &bases {
-            outcomes.push((base.name(), self.sync_database(manifest, base).await));
+            outcomes.push((base.name(), self.sync_database(manifest, base, backups).await));
         }
         self.drop_missing_databases(&bases).await?;
         for (name, followed) in &standby.databases {
@@ -242,6 +216,18 @@ impl StandbyStep<'_> {
         self.problems.extend(failed.map(|(name, error)| format!("database \"{name}\": {error}")));
         self.report_lags();
         outcomes.into_iter().try_fold(true, |all, (_, current)| Ok(current? && all))
+    }
+
+    /// Reads the last replayed segments after a start or a restore. The replay reports those that cannot be read.
+    async fn load_last_segments(&mut self) {
+        for (name, followed) in &self.standby.databases {
+            if let Some((own, link)) = self.catalog.database(name).zip(followed.link)
+                && !self.last_segments.contains_key(&own.id)
+                && let Ok(last) = self.archive.read_segment(link.timeline, link.cut).await
+            {
+                self.last_segments.insert(own.id, ReplayedSegment::from(&last));
+            }
+        }
     }
 
     /// Reports the databases whose WAL archive has ended, and those that lag by much more than their archive interval.
@@ -293,13 +279,22 @@ impl StandbyStep<'_> {
 
     /// Brings one standby database closer to its source: replays new archive segments if possible, and otherwise starts
     /// a restore from `base`, its newest base backup. Returns whether it is caught up.
-    async fn sync_database(&mut self, manifest: &Manifest, base: &DatabaseBackup) -> Result<bool> {
+    async fn sync_database(
+        &mut self,
+        manifest: &Manifest,
+        base: &DatabaseBackup,
+        backups: &[ListedBackup],
+    ) -> Result<bool> {
         let name = base.name();
         if let Some((id, _)) = restores(self.catalog).find(|(_, restore)| restore.slice.database.name == name) {
             self.restores.insert(name.to_owned(), (id, Instant::now()));
             return Ok(false);
         }
-        self.sync_users(manifest.users.as_ref(), &base.presets, &base.access.cluster, manifest.moment.ended_ms).await?;
+        // A running restore has already brought users, which may be newer.
+        if CatalogVersion::from(manifest).index >= self.catalog_index && restores(self.catalog).next().is_none() {
+            let version = CatalogVersion { index: manifest.catalog_index, ..manifest.into() };
+            self.sync_users(manifest.users.as_ref(), &base.presets, &base.access.cluster, version).await?;
+        }
         let Some((followed, own)) = self.standby.databases.get(name).zip(self.catalog.database(name)) else {
             return if should_restore(base) { self.start_restore(manifest, base).await } else { Ok(true) };
         };
@@ -327,6 +322,21 @@ impl StandbyStep<'_> {
                     ));
                     return self.replay_without_base_backup(name, followed).await;
                 }
+                // Nothing shows that a backup without an archive has all that a running archive has.
+                let has_ended = self.last_segments.get(&own.id).is_some_and(|last| last.ended);
+                if is_same && followed.link.is_some() && base.link.is_none() && !has_ended {
+                    let is_current = self.replay_without_base_backup(name, followed).await?;
+                    return Ok(is_current && !self.last_segments.get(&own.id).is_some_and(|last| last.ended));
+                }
+                if manifest.id < followed.backup
+                    && backups.iter().all(|backup| backup.id != followed.backup)
+                    && self.archive.restorable_until(manifest, base).await? < followed.until_ms
+                {
+                    self.problems.push(format!(
+                        "the store has only older backups of database \"{name}\", so the standby keeps its copy"
+                    ));
+                    return self.replay_without_base_backup(name, followed).await;
+                }
             }
         }
         self.start_restore(manifest, base).await
@@ -347,7 +357,7 @@ impl StandbyStep<'_> {
             return self.apply_idle_time(own.id, followed, link).await.map(|()| Some(true));
         };
         let (service, database) = (self.service, own.id);
-        self.sync_users(last.users.as_ref(), &last.presets, &last.access.cluster, last.moment.ended_ms).await?;
+        self.sync_users(last.users.as_ref(), &last.presets, &last.access.cluster, last.into()).await?;
         if !last.dropped {
             let mut tasks = Vec::new();
             for (&vgroup, &source) in own.vgroups.iter().zip(&followed.sources) {
@@ -409,12 +419,14 @@ impl StandbyStep<'_> {
     }
 
     async fn sync_users(
-        &self,
+        &mut self,
         users: Option<&Vec<User>>,
         presets: &SavedPresets,
         saved: &ClusterAccess,
-        time_ms: i64,
+        version: CatalogVersion,
     ) -> Result<()> {
+        let is_newest = version.index >= self.catalog_index.max(1);
+        self.catalog_index = self.catalog_index.max(version.index);
         let other = |user: &&User| user.name != ROOT;
         let names = users.into_iter().flatten().filter(other).map(|user| &user.name);
         let changed = names.filter(|name| presets.users.get(*name) != self.catalog.presets.users.get(*name));
@@ -433,6 +445,10 @@ impl StandbyStep<'_> {
         };
         let newest_ms = self.standby.databases.values().map(|of| of.until_ms).fold(self.standby.users_ms + 1, i64::max);
         let now = self.service.context.catalog();
+        // The catalog accepts only a later time, but the source's clock may have been ahead.
+        let accepted_ms =
+            now.recovery.standby.as_ref().map_or(0, |standby| standby.users_ms).max(now.access_times.standby_ms) + 1;
+        let time_ms = if is_newest { version.time_ms.max(newest_ms).max(accepted_ms) } else { version.time_ms };
         let followed = standby_access(&now, saved, users.is_some());
         let has_new_rights = time_ms > now.access_times.standby_ms
             && (followed.enforced, &followed.roles) != (now.access.enforced, &now.access.roles);
@@ -464,12 +480,23 @@ impl StandbyStep<'_> {
             self.dropped.extend(timeline);
             return Ok(true);
         }
-        self.sync_users(route.users(), &route.presets(), &route.access().cluster, route.reached_ms()).await?;
-        let id = self
-            .service
-            .router
-            .begin_transaction(restore_change(&route, base.name(), &self.standby.options, true)?)
-            .await?;
+        let replayed = self.standby.databases.get(base.name()).and_then(|followed| followed.link);
+        if let Some((damage, (own, new))) = route.damage.clone().zip(replayed.zip(route.replay_state().link))
+            && own.timeline == new.timeline
+            && new.cut < own.cut
+        {
+            return Err(damage);
+        }
+        let mut options = self.standby.options.clone();
+        // A copy that does not depend on the source's store must stay independent of it.
+        options.downloads_cold |= crate::cold::attaches_store(&route, &options)
+            && self.standby.databases.contains_key(base.name())
+            && self
+                .catalog
+                .database(base.name())
+                .is_some_and(|own| self.catalog.cold.databases.get(&own.id).is_none_or(|cold| cold.url != options.url));
+        self.sync_users(route.users(), &route.presets(), &route.access().cluster, route.catalog_version()).await?;
+        let id = self.service.router.begin_transaction(restore_change(&route, base.name(), &options, true)?).await?;
         self.restores.insert(base.name().to_owned(), (id, Instant::now()));
         Ok(false)
     }
@@ -478,14 +505,23 @@ impl StandbyStep<'_> {
     /// backup of the whole cluster lacks it. After a rename, the old copy is kept until the standby has restored the
     /// database under its new name.
     async fn drop_missing_databases(&self, bases: &[(&Manifest, &DatabaseBackup)]) -> Result<()> {
-        let whole_ms = bases.iter().filter(|(of, _)| of.whole).map(|(of, _)| of.moment.began_ms).max();
         for (name, followed) in &self.standby.databases {
             let timeline = |of: &ReplayState| of.link.map(|link| link.timeline);
             let is_same = |other: &ReplayState| {
                 timeline(other) == timeline(followed) && (other.link.is_some() || other.sources == followed.sources)
             };
             let is_renamed = bases.iter().any(|(_, base)| self.standby.databases.get(base.name()).is_some_and(is_same));
-            if (is_renamed || Some(followed.until_ms) < whole_ms) && bases.iter().all(|(_, base)| base.name() != name) {
+            // A clock that was ahead makes an old backup look newer than a database that was created after it.
+            let index = self
+                .catalog
+                .database(name)
+                .and_then(|own| self.last_segments.get(&own.id))
+                .map_or(0, |last| last.catalog_index);
+            let is_newer =
+                |whole: &Manifest| whole.whole && followed.until_ms < whole.moment.began_ms && index <= whole.index;
+            if (is_renamed || bases.iter().any(|(manifest, _)| is_newer(manifest)))
+                && bases.iter().all(|(_, base)| base.name() != name)
+            {
                 self.drop_database(name).await?;
             }
         }

@@ -37,6 +37,10 @@ fn describe_archive_problem(own: &ArchiveState, now_ms: i64) -> Option<String> {
     }
 }
 
+fn list_partial_backups(catalog: &Catalog) -> Vec<String> {
+    catalog.partial_backups.values().flat_map(|stores| stores.values().cloned()).collect()
+}
+
 impl StatusReporter {
     /// Returns the URLs of the stores that are on the file system of this dnode's data, and so would be lost with it.
     pub(crate) async fn list_local_stores(&self) -> model::Result<Vec<String>> {
@@ -136,6 +140,8 @@ impl StatusReporter {
         all.into_iter()
             .chain([("restore", self.restores.stalled_restores(catalog))])
             .chain([
+                ("owner", crate::object_stores::ownership::list_ownership_problems(catalog)),
+                ("partial", list_partial_backups(catalog)),
                 ("cold", self.restores.cold.list_problems()),
                 ("kafka", self.restores.stores.list_topic_problems()),
             ])

@@ -464,6 +464,7 @@ impl ArchiveRound<'_> {
             {
                 return Err(RoundError::Retry);
             }
+            self.archiver.stores.ownership.yield_to_copy(&self.archiving.url).await?;
             let why = "a copy of this cluster writes to the same WAL archive: stop one of them, \
                        then restart archiving by setting WAL_ARCHIVE to '' and then to its URL";
             return Err(Error::new(SqlState::ObjectInUse, why).into());

@@ -4,6 +4,7 @@
 
 pub(crate) mod archiver;
 pub(crate) mod audit;
+mod claim;
 mod commands;
 mod ddl_log;
 pub(crate) mod drop_database;

@@ -35,10 +35,12 @@ const RETRIES: u32 = 3;
 /// The delay before each retry of the final archive segment.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns the WAL archives that may lack acknowledged writes, which excludes remote WALs.
+/// Returns the WAL archives that may lack acknowledged writes, which excludes remote WALs and withheld stores.
 fn async_archives(catalog: &Catalog) -> impl Iterator<Item = (DatabaseId, &ArchiveState)> {
     let all = catalog.recovery.archives.iter().map(|(id, own)| (*id, own));
-    all.filter(|(id, _)| !catalog.remote_wals.contains_key(id))
+    all.filter(|(id, own)| {
+        !catalog.remote_wals.contains_key(id) && !catalog.store_ownership.withheld.contains_key(&own.url)
+    })
 }
 
 impl WalArchiver {

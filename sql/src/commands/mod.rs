@@ -93,6 +93,7 @@ pub(crate) async fn run_ddl(context: &mut StatementContext, statement: Statement
         Statement::BackupSchedule(statement) => define_schedule(context, *statement).await,
         Statement::Restore(order, time) => restore_databases(context, *order, time).await,
         Statement::ArchiveCluster(options) => archive_cluster(context, &options).await,
+        Statement::ClaimStore(url) => send_backup_command(context, BackupCommand::Claim(url), "ALTER CLUSTER").await,
         Statement::Promote { force } => {
             send_backup_command(context, BackupCommand::Promote { force }, "PROMOTE STANDBY").await
         }

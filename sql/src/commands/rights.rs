@@ -61,7 +61,7 @@ fn required_right(statement: &Statement) -> Right<'_> {
         S::CreateDnode { .. } | S::CreateMnode { .. } | S::Cluster(_) => Right::Superuser("change the cluster"),
         S::Offload(_) => Right::Superuser("manage cold storage"),
         S::BackUp { .. } | S::BackUpTables(..) | S::Show(Show::Backups(_) | Show::WalArchive) => Right::Backup,
-        S::BackupSchedule(_) | S::Restore(..) | S::ArchiveCluster(_) | S::Promote { .. }
+        S::BackupSchedule(_) | S::Restore(..) | S::ArchiveCluster(_) | S::ClaimStore(_) | S::Promote { .. }
         | S::Show(Show::BackupSchedules | Show::ArchivedDdl(_)) => MANAGE_BACKUPS,
         S::Replica(_) | S::VerifyReplica(_) => Right::Superuser("manage replication"),
         S::Subscribe => Right::Replication,

@@ -376,6 +376,8 @@ pub enum Statement {
     Restore(Box<model::recovery::backup::RestoreCommand>, Option<TimeBound>),
     /// ALTER CLUSTER with WAL_ARCHIVE or ARCHIVE_INTERVAL, which configures WAL archiving for the whole cluster.
     ArchiveCluster(Vec<DatabaseOption>),
+    /// `ALTER CLUSTER CLAIM STORE ['url']`.
+    ClaimStore(Option<String>),
     /// PROMOTE STANDBY, which makes a read-only standby cluster accept writes.
     Promote {
         /// Whether FORCE was given: the standby is promoted with the data replayed so far, without reading the rest of

@@ -109,6 +109,10 @@ pub struct Catalog {
     pub cold: crate::cold::ColdCatalog,
     /// The URL of the Kafka topic through which the WAL reaches an object store, by the URL of that store.
     pub wal_topics: BTreeMap<String, String>,
+    /// The evidence that this cluster may write to its object stores.
+    pub store_ownership: crate::recovery::ownership::StoreOwnership,
+    /// What the last backup of a database lacks, by the URL of its store.
+    pub partial_backups: BTreeMap<DatabaseId, BTreeMap<String, String>>,
 }
 
 /// The ids to assign to the next objects that are created.

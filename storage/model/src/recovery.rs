@@ -8,6 +8,7 @@
 pub mod archival;
 pub mod backup;
 pub mod ddl_log;
+pub mod ownership;
 pub mod schedule;
 pub mod stores;
 
@@ -455,6 +456,10 @@ pub enum RecoveryChange {
     Cold(crate::cold::ColdChange),
     /// Sends the WAL for the store at the first URL through the Kafka topic at the second, while the store is in use.
     WalTopic(String, String),
+    /// Changes which object stores this cluster owns.
+    Ownership(ownership::OwnershipChange),
+    /// Sets or clears what the last backup of a database to the store at this URL lacks.
+    BackupLacks(DatabaseId, String, Option<String>),
 }
 
 /// An event that the WAL archiver reports to the catalog.

@@ -56,6 +56,16 @@ fn configure(cold: &mut ColdCatalog, database: DatabaseId, options: &ColdOptions
     }
 }
 
+/// Records the `rows` that a backup lacks. A whole one clears the record of its store, and of those no longer in use.
+pub(super) fn record_partial_backup(catalog: &mut Catalog, database: DatabaseId, url: &str, rows: Option<&str>) {
+    let mut stores = catalog.partial_backups.remove(&database).unwrap_or_default();
+    stores.retain(|known, _| known != url && catalog.list_configured_stores().contains(known.as_str()));
+    stores.extend(rows.map(|rows| (url.to_owned(), rows.to_owned())));
+    if !stores.is_empty() && catalog.database_by_id(database).is_some() {
+        catalog.partial_backups.insert(database, stores);
+    }
+}
+
 /// Returns whether a restore is building this database.
 pub(crate) fn is_being_restored(catalog: &Catalog, database: DatabaseId) -> bool {
     super::restores(catalog).any(|(_, restore)| restore.slice.database.id == database)

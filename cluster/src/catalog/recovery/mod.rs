@@ -79,6 +79,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         RecoveryChange::Archival(change) => archival::apply(catalog, change, stamp_ms)?,
         RecoveryChange::Cold(change) => cold::apply(catalog, change, stamp_ms),
         RecoveryChange::WalTopic(url, topic) => drop(catalog.wal_topics.insert(url.clone(), topic.clone())),
+        RecoveryChange::Ownership(change) => catalog.store_ownership.apply(change),
+        RecoveryChange::BackupLacks(database, url, rows) => {
+            cold::record_partial_backup(catalog, *database, url, rows.as_deref())
+        }
         RecoveryChange::MarkStore(store) => stores::record_marker(catalog, store),
         RecoveryChange::Rename(wanted, base) => return rename::apply(catalog, wanted, base, stamp_ms),
         RecoveryChange::Schedule(change) => return schedule::apply(catalog, change, stamp_ms),
@@ -118,6 +122,7 @@ pub(super) fn remove_database_state(catalog: &mut Catalog, database: DatabaseId)
     catalog.recovery.archives.remove(&database);
     catalog.recovery.backed_up.remove(&database);
     catalog.remote_wals.remove(&database);
+    catalog.partial_backups.remove(&database);
     catalog.archival.drop_locks.remove(&database);
 }
 

@@ -20,8 +20,8 @@ const DEFAULT_LINGER_MS: u32 = 250;
 
 impl RemoteWal {
     /// Checks that the object store at `url` works and does not hold another cluster's remote WAL. Returns the store,
-    /// and whether this cluster is already registered there as the writer.
-    pub(crate) async fn probe_remote_wal(&self, url: &str) -> Result<(Archive, bool)> {
+    /// and the record that this cluster must write there, unless it is already the writer.
+    pub(crate) async fn probe_remote_wal(&self, url: &str) -> Result<(Archive, Option<OwnerRecord>)> {
         let catalog = self.context.catalog();
         if catalog.level < feature_level::REMOTE_WAL {
             return Err(feature_level::upgrade_required("does not support a remote WAL"));
@@ -29,16 +29,21 @@ impl RemoteWal {
         if catalog.is_standby() {
             return Err(standby::read_only_error());
         }
-        let archive = self.stores.open_archive_store(url).await?;
+        let archive = self.archiver.open_archive_store(url).await?;
         archive.probe(self.context.world.randomness.id()).await?;
+        let cluster = catalog.cluster_id;
         match archive.list_owners().await?.pop() {
-            Some(other) if other.cluster != catalog.cluster_id => {
+            Some(last) if last.cluster == cluster => Ok((archive, None)),
+            Some(other) if archive.list_succession(other.cluster).await?.pop() != Some(cluster) => {
                 Err(error!(ObjectInUse, "{} holds the remote WAL of cluster {:016x}", archive.url(), other.cluster)
                     .with_hint(
                         "Use another prefix, or take over that remote WAL with `marigraph serve --recover-from`",
                     ))
             }
-            own => Ok((archive, own.is_some())),
+            last => Ok((
+                archive,
+                Some(OwnerRecord { number: last.map_or(0, |last| last.number + 1), cluster, source: cluster }),
+            )),
         }
     }
 
@@ -70,7 +75,7 @@ impl RemoteWal {
     /// Claims the object store for this cluster, starts archiving a database to it, and waits for the first base
     /// backup.
     async fn prepare_remote_wal(&self, database: DatabaseId, url: &str) -> Result<()> {
-        let (archive, is_owned) = self.probe_remote_wal(url).await?;
+        let (archive, claim) = self.probe_remote_wal(url).await?;
         let (catalog, url) = (self.context.catalog(), archive.url());
         let is_own_choice = !in_cluster_archive(&catalog).contains(&database);
         if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url && is_own_choice) {
@@ -78,8 +83,7 @@ impl RemoteWal {
             return Err(error!(ObjectNotInPrerequisiteState, "the database is already archived to {}", other.url)
                 .with_hint(format!("A database has one object store. Use that URL, or first set {option} ''")));
         }
-        if !is_owned {
-            let owner = OwnerRecord { number: 0, cluster: catalog.cluster_id, source: catalog.cluster_id };
+        if let Some(owner) = claim {
             self.stores.open_writable_store(url).await?.claim_ownership(owner).await?;
         }
         let timeline = self.context.world.randomness.id();

@@ -109,6 +109,7 @@ impl RemoteWal {
     async fn reject_if_remote_failing(&self, database: DatabaseId) -> Result<()> {
         let catalog = self.context.catalog();
         let own = catalog.recovery.archives.get(&database);
+        own.map_or(Ok(()), |own| catalog.store_ownership.check(&own.url))?;
         if own.is_none_or(|own| own.bases_ms.is_some() && !matches!(own.health, ArchiveHealth::Failing(_))) {
             return Ok(());
         }

@@ -110,7 +110,7 @@ pub(crate) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::Trim(_) => "TRIM DATABASE",
         Statement::BackupSchedule(statement) => statement.command_tag(),
         Statement::Restore(..) => "RESTORE",
-        Statement::ArchiveCluster(_) => "ALTER CLUSTER",
+        Statement::ArchiveCluster(_) | Statement::ClaimStore(_) => "ALTER CLUSTER",
         Statement::Promote { .. } => "PROMOTE STANDBY",
         Statement::VerifyReplica(request) if request.repair => "VERIFY REPLICA with REPAIR",
         Statement::Replica(order) => replication_tag(order),
@@ -128,7 +128,7 @@ pub(crate) fn write_command_name(statement: &Statement) -> Option<&'static str> 
 fn is_administrative(statement: &Statement) -> bool {
     use Statement::{AlterUser, ArchiveCluster, Cluster, CreateDnode, CreateMnode, CreateUser, DropUser, Promote};
     matches!(statement, CreateDnode { .. } | CreateMnode { .. } | Cluster(_) | ArchiveCluster(_) | Promote { .. })
-        || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. })
+        || matches!(statement, CreateUser { .. } | AlterUser { .. } | DropUser { .. } | Statement::ClaimStore(_))
 }
 
 /// Returns the command tag for changing default settings: `ALTER DATABASE` if `owner` is a database, and otherwise

@@ -55,6 +55,8 @@ pub enum BackupCommand {
         /// Seconds between two archive segments.
         interval_s: Option<u32>,
     },
+    /// ALTER CLUSTER CLAIM STORE, for this URL or for all stores that are withheld.
+    Claim(Option<String>),
     /// PROMOTE STANDBY.
     Promote {
         /// Whether to promote with the data replayed so far, even if the object store holds more.

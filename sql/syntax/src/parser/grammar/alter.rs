@@ -28,6 +28,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("CLUSTER") if cursor.is(1, "WAL_ARCHIVE") || cursor.is(1, "ARCHIVE_INTERVAL") => {
             super::backup::archive_cluster(cursor)
         }
+        Some("CLUSTER") if cursor.eat_all(&["CLUSTER", "CLAIM"]) => super::backup::claim_store(cursor),
         Some("DNODE" | "ALL" | "LOCAL" | "CLUSTER") => reject_cluster_ddl(cursor, "ALTER"),
         Some(what) => reject_object(cursor, "ALTER", what),
         None => Err(cursor.unexpected()),

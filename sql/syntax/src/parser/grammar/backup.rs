@@ -205,6 +205,12 @@ pub(super) fn archive_cluster(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::ArchiveCluster(options))
 }
 
+/// Parses `STORE ['url']` after ALTER CLUSTER CLAIM.
+pub(super) fn claim_store(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    cursor.expect("STORE")?;
+    Ok(Statement::ClaimStore(if cursor.at_end() { None } else { Some(cursor.string()?) }))
+}
+
 /// Parses `PROMOTE STANDBY [FORCE]`.
 pub(super) fn promote(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("PROMOTE")?;
