@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
 use futures::future::try_join_all;
+use model::cold::ColdRunId;
 use model::{Result, SqlState, error};
 
 use crate::lease::{EXPIRY, Lease};
@@ -23,6 +24,23 @@ pub struct RetentionPolicy {
     pub newest: usize,
     /// Also keeps the backups needed to restore to any time within this many days.
     pub days: u32,
+}
+
+/// The time by which a deletion measures ages.
+#[derive(Clone, Copy, Debug)]
+pub struct DeletionTime {
+    /// The wall clock, by which leases are written.
+    pub now_ms: i64,
+    /// The time that has certainly been reached. Without one, nothing is deleted for its age.
+    pub proven_ms: Option<i64>,
+}
+
+impl DeletionTime {
+    /// Returns a time that an operator vouches for, by asking for the deletion.
+    #[must_use]
+    pub const fn trusted(now_ms: i64) -> Self {
+        Self { now_ms, proven_ms: Some(now_ms) }
+    }
 }
 
 /// The databases whose backups a delete may remove. A backup that also contains other databases is kept.
@@ -51,26 +69,39 @@ struct NewerBackups {
     times_ms: Option<(i64, i64)>,
     /// The WAL archive timelines that can be replayed on top of one of the newer backups seen so far.
     timelines: BTreeSet<u64>,
+}
+
+/// The backups of one database that were visited so far.
+#[derive(Default)]
+struct BackupHistory {
+    /// The time, the timeline and the missing cold runs of those that have all their blobs.
+    visited: Vec<(i64, Option<u64>, BTreeSet<ColdRunId>)>,
     /// Whether all backups of the database are kept because it is outside the [`DeleteScope`]. `None` until its newest
     /// backup, which decides this, has been examined.
     exempt: Option<bool>,
 }
 
-impl NewerBackups {
-    fn add(&mut self, saved: &DatabaseBackup, time_ms: i64) {
-        self.count += 1;
-        self.times_ms = Some((self.times_ms.map_or(time_ms, |(newest_ms, _)| newest_ms), time_ms));
-        self.timelines.extend(saved.link.map(|link| link.timeline));
+impl BackupHistory {
+    /// Summarizes the backups that can replace an older one, because they lack no cold runs but its `missing` ones.
+    fn find_replacements(&self, missing: &BTreeSet<ColdRunId>) -> NewerBackups {
+        let mut newer = NewerBackups::default();
+        for &(time_ms, timeline, _) in self.visited.iter().filter(|(.., lacked)| lacked.is_subset(missing)) {
+            newer.count += 1;
+            newer.times_ms = Some((newer.times_ms.map_or(time_ms, |(newest_ms, _)| newest_ms), time_ms));
+            newer.timelines.extend(timeline);
+        }
+        newer
     }
 }
 
 impl RetentionPolicy {
     /// Returns whether the policy requires keeping the backup of a database that was taken at `time_ms`.
-    fn requires(self, saved: &DatabaseBackup, time_ms: i64, newer: &NewerBackups, now_ms: i64) -> bool {
+    fn requires(self, saved: &DatabaseBackup, time_ms: i64, newer: &NewerBackups, time: DeletionTime) -> bool {
         let next_ms = newer.times_ms.filter(|_| saved.link.is_some()).map(|(_, next_ms)| next_ms);
         let serves_until_ms = next_ms.map_or(time_ms, |next_ms| next_ms.max(time_ms));
         newer.count < self.newest.max(1)
-            || self.days > 0 && serves_until_ms > now_ms - i64::from(self.days) * 86_400_000
+            || self.days > 0
+                && time.proven_ms.is_none_or(|now_ms| serves_until_ms > now_ms - i64::from(self.days) * 86_400_000)
     }
 }
 
@@ -112,7 +143,7 @@ impl Archive {
         now_ms: i64,
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
-        self.lock_and_delete(kept, None, now_ms, cancelled).await
+        self.lock_and_delete(kept, None, DeletionTime::trusted(now_ms), cancelled).await
     }
 
     /// Deletes backups like [`Archive::delete`], but only in `scope`. Backups and logs of other databases and clusters
@@ -121,35 +152,36 @@ impl Archive {
         &self,
         kept: RetentionPolicy,
         scope: DeleteScope<'_>,
-        now_ms: i64,
+        time: DeletionTime,
     ) -> Result<(Vec<String>, u64)> {
-        self.lock_and_delete(kept, Some(scope), now_ms, std::future::pending()).await
+        self.lock_and_delete(kept, Some(scope), time, std::future::pending()).await
     }
 
     async fn lock_and_delete(
         &self,
         kept: RetentionPolicy,
         scope: Option<DeleteScope<'_>>,
-        now_ms: i64,
+        time: DeletionTime,
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
         let deletion = async {
-            let removed = self.acquire_delete_lease(kept, scope, now_ms).await?;
-            let plan = self.plan_delete(kept, scope, now_ms, removed).await?;
+            let removed = self.acquire_delete_lease(kept, scope, time).await?;
+            let plan = self.plan_delete(kept, scope, time, removed).await?;
             self.execute_delete(&plan).await.map(|()| plan.summary())
         };
-        self.run_deletion(deletion, now_ms, cancelled).await
+        self.run_deletion(deletion, time.now_ms, cancelled).await
     }
 
     /// Deletes the cold runs that no root and no backup needs. Fails with 55006 during a backup or another deletion.
-    pub async fn delete_cold_garbage(&self, now_ms: i64) -> Result<()> {
+    pub async fn delete_cold_garbage(&self, time: DeletionTime) -> Result<()> {
+        let now_ms = time.now_ms;
         let find = || async {
             let (backups, _) = self.complete_backups(now_ms).await?;
-            let unneeded = self.find_cold_garbage(&backups, now_ms).await?;
+            let unneeded = self.find_cold_garbage(&backups, &[], time).await?;
             self.check_all_read(&backups).await.map(|()| DeletePlan { unneeded, ..DeletePlan::default() })
         };
         // The lease keeps backups from starting, so it is taken only if there is work.
-        if self.find_cold_garbage(&[], now_ms).await?.is_empty() || find().await?.unneeded.is_empty() {
+        if self.find_cold_garbage(&[], &[], time).await?.is_empty() || find().await?.unneeded.is_empty() {
             return Ok(());
         }
         let deletion = async {
@@ -189,9 +221,10 @@ impl Archive {
         &self,
         kept: RetentionPolicy,
         scope: Option<DeleteScope<'_>>,
-        now_ms: i64,
+        time: DeletionTime,
     ) -> Result<Vec<Manifest>> {
         self.check_writable().await?;
+        let now_ms = time.now_ms;
         let try_lock = async || match self.objects.put(DELETE_LEASE, self.encode_json(DELETE_LEASE, &now_ms)).await {
             Err(fault) if matches!(fault.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => Ok(false),
             written => written.map(|()| true).map_err(self.store_error("write to")),
@@ -200,7 +233,7 @@ impl Archive {
         if try_lock().await? {
             return Ok(removed);
         }
-        let plan = self.plan_delete(kept, scope, now_ms, Vec::new()).await?;
+        let plan = self.plan_delete(kept, scope, time, Vec::new()).await?;
         let manifests = plan.expired.into_iter().map(|backup| (manifest_name(&backup.id), Some(backup)));
         for (name, backup) in manifests.chain(plan.unneeded.into_iter().map(|(name, _)| (name, None))) {
             if try_lock().await? {
@@ -214,7 +247,7 @@ impl Archive {
 
     /// Returns the backup ids and bytes that [`Archive::delete`] would remove, without changing anything.
     pub async fn preview_delete(&self, kept: RetentionPolicy, now_ms: i64) -> Result<(Vec<String>, u64)> {
-        self.plan_delete(kept, None, now_ms, Vec::new()).await.map(DeletePlan::summary)
+        self.plan_delete(kept, None, DeletionTime::trusted(now_ms), Vec::new()).await.map(DeletePlan::summary)
     }
 
     async fn execute_delete(&self, plan: &DeletePlan) -> Result<()> {
@@ -239,40 +272,42 @@ impl Archive {
         &self,
         kept: RetentionPolicy,
         scope: Option<DeleteScope<'_>>,
-        now_ms: i64,
+        time: DeletionTime,
         removed: Vec<Manifest>,
     ) -> Result<DeletePlan> {
-        let (mut backups, leftovers) = self.complete_backups(now_ms).await?;
+        let (mut backups, leftovers) = self.complete_backups(time.now_ms).await?;
         let (pieces, cold) = (self.list_blobs().await?, self.list_cold_runs().await?);
         self.check_all_read(&backups).await?;
-        let (pinned, expired_pins) = self.list_pins(now_ms).await?;
+        let (pinned, expired_pins) = self.list_pins(time).await?;
         let removed_ids: BTreeSet<String> = removed.iter().map(|backup| backup.id.clone()).collect();
         backups.extend(removed);
         sort_newest_first(&mut backups);
 
         // For each timeline, the first segment that a retained backup needs, if there is one.
         let mut first_cuts: BTreeMap<u64, Option<u64>> = BTreeMap::new();
-        let mut history: BTreeMap<(DatabaseKey, Option<BTreeSet<String>>), NewerBackups> = BTreeMap::new();
+        let mut history: BTreeMap<(DatabaseKey, Option<BTreeSet<String>>), BackupHistory> = BTreeMap::new();
         let (mut plan, mut staying) = (DeletePlan::default(), Vec::new());
         for backup in backups {
             let (time_ms, mut stays) = (backup.moment.ended_ms, false);
             for (saved, tables) in backup.contents().collect::<Vec<_>>() {
-                let newer = history.entry((backup.database_key(saved), tables.cloned())).or_default();
-                let required = *newer
+                let history = history.entry((backup.database_key(saved), tables.cloned())).or_default();
+                let missing = BTreeSet::from_iter(
+                    saved.cold_runs.iter().filter(|run| self.check_listed(&cold, run).is_err()).map(|run| run.id),
+                );
+                let newer = &history.find_replacements(&missing);
+                let required = *history
                     .exempt
                     .get_or_insert(scope.is_some_and(|scope| tables.is_some() || !scope.includes(&backup, saved)))
                     || pinned.contains(&backup.id)
-                    || kept.requires(saved, time_ms, newer, now_ms)
+                    || kept.requires(saved, time_ms, newer, time)
                     || self.timeline_extends_past(saved, newer).await?;
                 if let Some(link) = saved.link {
                     let first = first_cuts.entry(link.timeline).or_default();
                     *first = first.iter().copied().chain(required.then_some(link.cut)).min();
                 }
                 // A backup with missing blobs cannot replace an older one.
-                if saved.parts.iter().flat_map(VgroupBackup::blobs).all(|piece| pieces.contains(piece))
-                    && saved.cold_runs.iter().all(|run| self.check_listed(&cold, run).is_ok())
-                {
-                    newer.add(saved, time_ms);
+                if saved.parts.iter().flat_map(VgroupBackup::blobs).all(|piece| pieces.contains(piece)) {
+                    history.visited.push((time_ms, saved.link.map(|link| link.timeline), missing));
                 }
                 stays |= required;
             }
@@ -282,7 +317,7 @@ impl Archive {
 
         plan.unneeded.extend(leftovers.into_iter().chain(expired_pins).map(|name| (name, 0)));
         plan.unneeded.extend(unneeded_blobs(pieces, &staying));
-        plan.unneeded.extend(self.find_cold_garbage(&staying, now_ms).await?);
+        plan.unneeded.extend(self.find_cold_garbage(&staying, &plan.expired, time).await?);
         for (timeline, first) in &first_cuts {
             // Keep the segment at which a base backup was taken. It may be the last one, from which the archiver
             // continues.

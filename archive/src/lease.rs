@@ -108,10 +108,15 @@ impl Archive {
 
     /// Returns the ids of the backups that running restores protect from deletion with a lease (pin), and the object
     /// names of the pins that have expired.
-    pub(crate) async fn list_pins(&self, now_ms: i64) -> Result<(BTreeSet<String>, Vec<String>)> {
+    pub(crate) async fn list_pins(&self, time: crate::DeletionTime) -> Result<(BTreeSet<String>, Vec<String>)> {
         let (mut pinned, mut expired) = (BTreeSet::new(), Vec::new());
         for (name, _) in self.list(PINS, "").await? {
-            if self.is_lease_held(&name, now_ms).await? {
+            // Without a proven clock, only a pin that was released has expired.
+            let is_held = match time.proven_ms {
+                Some(now_ms) => self.is_lease_held(&name, now_ms).await?,
+                None => !self.is_lease_held(&name, 0).await?,
+            };
+            if is_held {
                 pinned.extend(name.split('/').nth(1).map(str::to_owned));
             } else {
                 expired.push(name);

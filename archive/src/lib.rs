@@ -64,7 +64,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 pub use blobs::{BLOB_BYTES, Blob, BlobIndex, Throttle, total_blob_bytes};
 pub use chunking::Chunking;
 pub use cold::{ColdListing, RootRecord};
-pub use delete::{DeleteScope, RetentionPolicy};
+pub use delete::{DeleteScope, DeletionTime, RetentionPolicy};
 pub use envelope::EncryptionKey;
 pub use fencing::OwnerRecord;
 pub use kafka::WalTopic;
@@ -78,6 +78,7 @@ pub use objects::{MemoryObjectStore, ObjectStorage};
 pub use read_ahead::ReadAhead;
 pub use restore_plan::{BackupCriteria, CatalogVersion, ReplayRange, RestorePlan, choose_base_backups};
 pub use timeline::{ArchiveSegment, LogRange};
+pub use verify::is_unreadable_object;
 
 /// The maximum number of concurrent requests for small objects from one reader.
 const REQUESTS_MAX: usize = 64;

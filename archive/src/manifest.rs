@@ -98,6 +98,9 @@ pub struct DatabaseBackup {
     /// The cold runs of all its vgroups, which are in the same store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cold_runs: Vec<model::cold::ColdObjects>,
+    /// Those of them that were already unreadable at the time of the backup.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost_runs: BTreeSet<model::cold::ColdRunId>,
 }
 
 /// The backup of one vgroup.
@@ -180,6 +183,16 @@ impl VgroupBackup {
 }
 
 impl DatabaseBackup {
+    /// Describes the rows of the lost runs, if there are any.
+    #[must_use]
+    pub fn describe_lost_rows(&self) -> Option<String> {
+        let lost = self.cold_runs.iter().filter(|run| self.lost_runs.contains(&run.id));
+        let (rows, times) =
+            lost.map(|run| (run.rows, run.times)).reduce(|all, next| (all.0 + next.0, all.1.hull(next.1)))?;
+        let all = RunBackup { pieces: Vec::new(), origin: None, rows, times: Some(times) };
+        Some(format!("{} of database \"{}\"", all.describe(self.slice.database.options.precision), self.name()))
+    }
+
     /// Returns the name that the database had at the time of the backup.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -305,14 +318,21 @@ impl Archive {
 
     /// Completes a backup by writing its manifest, after checking that all its blobs exist. Returns the stored
     /// manifest, which may be one that another leader wrote first.
-    pub async fn finish_backup(&self, whole: Manifest) -> Result<Manifest> {
+    pub async fn finish_backup(&self, mut whole: Manifest) -> Result<Manifest> {
         let known = self.list_blobs().await?;
         if let Some(piece) = whole.blobs().find(|piece| !known.contains(piece)) {
             fail!(IoError, "blob {}/{} disappeared while the backup was running", self.url, piece.name);
         }
         if whole.cold_runs().next().is_some() {
-            let listing = self.list_cold_runs().await?;
-            whole.cold_runs().try_for_each(|run| self.check_listed(&listing, run))?;
+            let listing = self.list_readable_cold_runs().await?;
+            for saved in &mut whole.databases {
+                saved.lost_runs = saved
+                    .cold_runs
+                    .iter()
+                    .filter(|run| self.check_listed(&listing, run).is_err())
+                    .map(|run| run.id)
+                    .collect();
+            }
         }
         let (name, writer) = (manifest_name(&whole.id), self.with_newest_format(whole.needs_newest_format()));
         match writer.write_once(&name, whole.clone()).await {

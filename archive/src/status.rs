@@ -81,6 +81,7 @@ fn backup_status(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<Data
     };
     let tables =
         backup.tables.iter().flat_map(|part| part.names.iter().map(|table| format!("{}.{table}", part.saved.name())));
+    let lost: Vec<String> = databases().filter_map(DatabaseBackup::describe_lost_rows).collect();
     let needs_log = |saved: &&DatabaseBackup| saved.link.is_some() || !saved.slice.database.relations.is_empty();
     BackupStatus {
         id: backup.id.clone(),
@@ -89,7 +90,7 @@ fn backup_status(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<Data
         until_ms: databases().filter(needs_log).map(until).min().flatten(),
         bytes: Some(backup.bytes()),
         new_bytes: Some(backup.new_bytes),
-        state: "complete".to_owned(),
+        state: if lost.is_empty() { "complete".to_owned() } else { format!("partial: lacks {}", lost.join(", ")) },
         cluster: Some(backup.cluster),
         dropped: databases().filter(|saved| dropped.contains(&backup.database_key(saved))).map(name).collect(),
         timelines: databases().filter_map(|saved| Some(saved.link?.timeline)).collect(),

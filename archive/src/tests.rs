@@ -44,6 +44,7 @@ async fn archive_day(archive: &Archive, name: &str, day: u64) -> Manifest {
     let saved = DatabaseBackup {
         cold: None,
         cold_runs: Vec::new(),
+        lost_runs: Default::default(),
         slice: DatabaseMetadata { database, vgroups: vec![vgroup()], numbers: IdCounters::default() },
         parts: vec![VgroupBackup { vgroup: VgroupId(2), dnode: DnodeId(1), meta, runs: Vec::new(), log }],
         link: (name == "d").then_some(TimelinePosition { timeline: TIMELINE, cut: day, edited: 0 }),

@@ -79,11 +79,12 @@ impl Archive {
         self.verify_cold_runs(backups, read, &mut wrong).await.map(|()| wrong)
     }
 
-    async fn verify_cold_runs(&self, backups: &[&Manifest], read: bool, wrong: &mut Vec<String>) -> Result<()> {
+    /// Adds a line to `wrong` for each cold run of `backups` that is missing or damaged.
+    pub async fn verify_cold_runs(&self, backups: &[&Manifest], read: bool, wrong: &mut Vec<String>) -> Result<()> {
         let databases = backups.iter().flat_map(|backup| &backup.databases);
         let runs: BTreeMap<_, _> =
             databases.flat_map(|saved| saved.cold_runs.iter().map(move |run| (run.id, (saved, run)))).collect();
-        let listing = self.list_cold_runs().await?;
+        let listing = self.list_readable_cold_runs().await?;
         for (saved, run) in runs.into_values() {
             let rows = crate::RunBackup::from(run).describe(saved.slice.database.options.precision);
             record_damage(
@@ -96,9 +97,15 @@ impl Archive {
     }
 }
 
+/// Returns whether an error is about one object that is missing, damaged or frozen, in a store that works.
+#[must_use]
+pub fn is_unreadable_object(error: &model::Error) -> bool {
+    error.state() == SqlState::DataCorrupted || error.to_string().ends_with(crate::FROZEN_OBJECT)
+}
+
 fn record_damage<T>(read: Result<T>, what: &str, wrong: &mut Vec<String>) -> Result<Option<T>> {
     match read {
-        Err(error) if error.state() == SqlState::DataCorrupted || error.to_string().ends_with(crate::FROZEN_OBJECT) => {
+        Err(error) if is_unreadable_object(&error) => {
             wrong.push(format!("{error}: {what}"));
             Ok(None)
         }

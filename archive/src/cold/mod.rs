@@ -31,6 +31,23 @@ fn page_name(range: PageRange) -> String {
 pub struct ColdListing(BTreeMap<ColdRunId, BTreeMap<String, u64>>);
 
 impl ColdListing {
+    fn new(objects: Vec<(String, u64)>) -> Self {
+        let mut listing = Self::default();
+        for (name, bytes) in objects {
+            let mut numbers = name.split('/').skip(2).map(|part| u64::from_str_radix(part, 16));
+            if let (Some(Ok(root)), Some(Ok(number))) = (numbers.next(), numbers.next()) {
+                listing.0.entry(ColdRunId { root, number }).or_default().insert(name, bytes);
+            }
+        }
+        listing
+    }
+
+    /// Returns the roots under which the runs were written.
+    #[must_use]
+    pub fn list_roots(&self) -> std::collections::BTreeSet<u64> {
+        self.0.keys().map(|run| run.root).collect()
+    }
+
     fn contains(&self, object: PageRange) -> bool {
         self.0.get(&object.run).and_then(|sizes| sizes.get(&object_name(object.run, object.object)))
             == Some(&object.length.into())
@@ -46,14 +63,16 @@ impl Archive {
 
     /// Lists the objects of all cold runs.
     pub async fn list_cold_runs(&self) -> Result<ColdListing> {
-        let mut listing = ColdListing::default();
-        for (name, bytes) in self.list(RUNS, "").await? {
-            let mut numbers = name.split('/').skip(2).map(|part| u64::from_str_radix(part, 16));
-            if let (Some(Ok(root)), Some(Ok(number))) = (numbers.next(), numbers.next()) {
-                listing.0.entry(ColdRunId { root, number }).or_default().insert(name, bytes);
-            }
+        self.list(RUNS, "").await.map(ColdListing::new)
+    }
+
+    /// Lists the objects of cold runs that can be read without thawing them.
+    pub async fn list_readable_cold_runs(&self) -> Result<ColdListing> {
+        let objects = self.objects.list_readable(RUNS).await.map_err(self.store_error("list objects in"))?;
+        if objects.is_empty() {
+            self.check_present().await?;
         }
-        Ok(listing)
+        Ok(ColdListing::new(objects))
     }
 
     /// Checks that a listing has all objects of a run.
@@ -137,7 +156,11 @@ impl Archive {
     }
 
     /// Checks that a run's objects exist. With `read`, also verifies every page.
-    pub(crate) async fn verify_cold_run(&self, listing: &ColdListing, run: &ColdObjects, read: bool) -> Result<()> {
+    pub async fn verify_cold_run(&self, listing: &ColdListing, run: &ColdObjects, read: bool) -> Result<()> {
+        // The attempt to read tells a frozen object from a missing one.
+        if let Some(unlisted) = run.ranges().find(|object| !listing.contains(*object)) {
+            self.read_range(unlisted).await?;
+        }
         self.check_listed(listing, run)?;
         for object in if read { run.ranges().collect() } else { Vec::new() } {
             self.read_pages(object).await?;

@@ -1,7 +1,8 @@
 //! The roots of cold storage, and the rule by which cold runs are deleted.
 //!
 //! A run is garbage if no manifest lists it, no root needs it, and its own root has released it or is closed. So an
-//! open root protects the uploads that it does not know yet. The store alone decides, so any process can delete.
+//! open root protects the uploads that it does not know yet. If that root is absent, as in a store of backups, another
+//! root or an expiring manifest must give the run up. The store alone decides, so any process can delete.
 //!
 //! A name passes from a root to a manifest only during a backup, which the `deleting` lease excludes. It passes from a
 //! manifest to a root during a restore, so manifests are read before roots.
@@ -13,11 +14,15 @@ use model::{DnodeId, Result, error};
 use serde::{Deserialize, Serialize};
 
 use super::ColdListing;
+use crate::DeletionTime;
 use crate::{Archive, Manifest};
 
 const ROOTS: &str = "cold/root";
 /// The number of a root's records that are kept, so that a concurrent listing finds at least one.
 const RECORDS_KEPT: u64 = 3;
+
+/// The end of a delay that starts once the clock is proven.
+const UNDATED: i64 = i64::MAX;
 
 /// One version of a root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,23 +45,34 @@ pub struct RootRecord {
     pub released: Vec<(ColdRunId, i64)>,
     /// Whether no more runs are written under this root.
     pub is_closed: bool,
+    /// Whether the root was created by a cluster that does not own the store.
+    #[serde(default)]
+    pub is_guest: bool,
 }
 
 impl RootRecord {
     /// Returns the next version, which releases all runs but `needed`. `listing` must be older than `needed`.
     #[must_use]
-    pub fn successor(&self, needed: BTreeSet<ColdRunId>, listing: &ColdListing, time_ms: i64, delay_ms: i64) -> Self {
+    pub fn successor(
+        &self,
+        needed: BTreeSet<ColdRunId>,
+        listing: &ColdListing,
+        time: DeletionTime,
+        delay_ms: i64,
+    ) -> Self {
         let known: BTreeMap<ColdRunId, i64> = self.released.iter().copied().collect();
         let own =
             listing.0.keys().filter(|run| run.root == self.id || self.needed.contains(run) || known.contains_key(run));
-        let release = |run: &ColdRunId| (*run, known.get(run).copied().unwrap_or(time_ms.saturating_add(delay_ms)));
+        let due_ms =
+            if delay_ms == 0 { 0 } else { time.proven_ms.map_or(UNDATED, |now_ms| now_ms.saturating_add(delay_ms)) };
+        let release = |run: &ColdRunId| (*run, known.get(run).copied().filter(|ms| *ms != UNDATED).unwrap_or(due_ms));
         let released = own.filter(|run| !needed.contains(run)).map(release).collect();
-        Self { number: self.number + 1, time_ms, needed, released, ..self.clone() }
+        Self { number: self.number + 1, time_ms: time.now_ms, needed, released, ..self.clone() }
     }
 
     /// Returns the released runs whose delay has not passed.
-    pub fn delayed(&self, now_ms: i64) -> impl Iterator<Item = ColdRunId> {
-        self.released.iter().filter(move |(_, from_ms)| now_ms < *from_ms).map(|(run, _)| *run)
+    pub fn delayed(&self, time: DeletionTime) -> impl Iterator<Item = ColdRunId> {
+        self.released.iter().filter(move |(_, from_ms)| time.proven_ms.unwrap_or(0) < *from_ms).map(|(run, _)| *run)
     }
 
     /// Returns the size of the released runs that are still listed.
@@ -103,7 +119,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Removes a closed root that delays no run any more. A root that does not exist counts as closed.
+    /// Removes a closed root that delays no run any more.
     pub async fn remove_root(&self, id: u64) -> Result<()> {
         for (name, _) in self.list(&format!("{ROOTS}/{id:016x}"), "").await? {
             self.remove(&name).await?;
@@ -114,13 +130,20 @@ impl Archive {
     /// Closes the root of a cluster that is gone. Its runs may be deleted after the delay, unless others need them.
     pub async fn close_root(&self, id: u64, now_ms: i64, delay_ms: i64) -> Result<()> {
         let missing = || error!(UndefinedObject, "{} has no root {id:016x}", self.url);
-        let last = self.read_roots(Some(id)).await?.pop().ok_or_else(missing)?;
-        let next = last.successor(BTreeSet::new(), &self.list_cold_runs().await?, now_ms, delay_ms);
+        let listing = self.list_cold_runs().await?;
+        let lost = || listing.list_roots().contains(&id).then(|| RootRecord { id, ..RootRecord::default() });
+        let last = self.read_roots(Some(id)).await?.pop().or_else(lost).ok_or_else(missing)?;
+        let next = last.successor(BTreeSet::new(), &listing, DeletionTime::trusted(now_ms.max(last.time_ms)), delay_ms);
         self.write_root(&RootRecord { token: 0, is_closed: true, ..next }).await
     }
 
-    /// Returns the objects of the cold runs that neither a root nor one of `backups` needs.
-    pub(crate) async fn find_cold_garbage(&self, backups: &[Manifest], now_ms: i64) -> Result<Vec<(String, u64)>> {
+    /// Returns the objects of the cold runs that neither a root nor one of `backups` needs. `expired` are being deleted.
+    pub(crate) async fn find_cold_garbage(
+        &self,
+        backups: &[Manifest],
+        expired: &[Manifest],
+        time: DeletionTime,
+    ) -> Result<Vec<(String, u64)>> {
         let ColdListing(mut runs) = self.list_cold_runs().await?;
         for run in backups.iter().flat_map(Manifest::cold_runs) {
             runs.remove(&run.id);
@@ -128,12 +151,25 @@ impl Archive {
         if runs.is_empty() {
             return Ok(Vec::new());
         }
+        let mut given_up: BTreeSet<ColdRunId> =
+            expired.iter().flat_map(Manifest::cold_runs).map(|run| run.id).collect();
         // A listing that misses the roots, as that of a briefly unmounted share does, must not release their runs.
         for root in [self.read_roots(None).await?, self.read_roots(None).await?].concat() {
             let released: BTreeSet<ColdRunId> = root.released.iter().map(|(run, _)| *run).collect();
             runs.retain(|run, _| run.root != root.id || root.is_closed || released.contains(run));
-            root.delayed(now_ms).chain(root.needed.iter().copied()).for_each(|run| drop(runs.remove(&run)));
+            given_up.extend(runs.keys().filter(|run| run.root == root.id || released.contains(run)));
+            root.delayed(time).chain(root.needed.iter().copied()).for_each(|run| drop(runs.remove(&run)));
         }
+        runs.retain(|run, _| given_up.contains(run));
         Ok(runs.into_values().flatten().collect())
+    }
+
+    /// Returns the runs that a root keeps from deletion. Fails during a deletion, which may have started without it.
+    pub async fn list_protected_runs(&self, root: u64, now_ms: i64) -> Result<BTreeSet<ColdRunId>> {
+        let needed = self.read_roots(Some(root)).await?.pop().map(|root| root.needed).unwrap_or_default();
+        if !needed.is_empty() && self.is_lease_held(crate::delete::DELETE_LEASE, now_ms).await? {
+            return Err(error!(ObjectInUse, "objects are being deleted in {}", self.url));
+        }
+        Ok(needed)
     }
 }

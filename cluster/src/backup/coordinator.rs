@@ -12,6 +12,7 @@ use std::time::Duration;
 use archive::{Archive, ArchiveSegment, BackupRank, DatabaseBackup, ListedBackup, Manifest, VgroupBackup};
 use futures::future::try_join_all;
 use model::catalog::Database;
+use model::recovery::backup::WARNING_PREFIX;
 use model::recovery::{Backup, DatabaseMetadata, RecoveryChange, TimelinePosition};
 use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail};
 use parking_lot::Mutex;
@@ -57,6 +58,7 @@ pub(super) fn describe_definitions(catalog: &Catalog, database: Database, with_u
         link: None,
         cold: None,
         cold_runs: Vec::new(),
+        lost_runs: BTreeSet::new(),
     }
 }
 
@@ -80,13 +82,20 @@ impl BackupService {
         director.archive.abandon_backup(&backup.id).await;
         match made {
             // If this is not recorded, the job restarts and finds the finished manifest.
-            Ok(manifest) => drop(
-                self.router
-                    .apply_recovery_change(completion_change(transaction, &manifest, director.archive.url()))
-                    .await,
-            ),
+            Ok(manifest) => drop(self.record_completion(transaction, &manifest, director.archive.url()).await),
             Err(error) => self.progress.fail_job(transaction, error).await,
         }
+    }
+
+    async fn record_completion(&self, transaction: u64, manifest: &Manifest, url: &str) -> Result<()> {
+        let catalog = self.context.catalog();
+        for saved in manifest.databases.iter().filter(|_| catalog.level >= model::feature_level::RELEASE_1_1) {
+            let (id, problem) = (saved.slice.database.id, describe_partial_backup(saved, url));
+            if problem.is_some() || catalog.partial_backups.contains_key(&id) {
+                self.router.apply_recovery_change(RecoveryChange::BackupLacks(id, url.to_owned(), problem)).await?;
+            }
+        }
+        self.router.apply_recovery_change(completion_change(transaction, manifest, url)).await.map(drop)
     }
 
     /// Renews the lease of a running backup.
@@ -123,9 +132,18 @@ pub(super) fn report_size(manifest: &Manifest) -> String {
     note
 }
 
+fn describe_partial_backup(saved: &DatabaseBackup, url: &str) -> Option<String> {
+    Some(format!(
+        "the last backup in {url} lacks {}, which cannot be read from cold storage. Put the objects back, or DELETE that \
+         time range, and back up again",
+        saved.describe_lost_rows()?
+    ))
+}
+
 fn completion_change(transaction: u64, manifest: &Manifest, url: &str) -> RecoveryChange {
     let mut notes = vec![report_size(manifest)];
     for saved in manifest.databases.iter().filter(|saved| !saved.cold_runs.is_empty()) {
+        notes.extend(describe_partial_backup(saved, url).map(|problem| format!("{WARNING_PREFIX}{problem}")));
         let note = format!(
             "this store is the cold storage of database \"{}\", so the backup is no second copy of its old rows",
             saved.name()

@@ -42,6 +42,7 @@ pub(crate) struct BackupService {
     pub(crate) tasks: Arc<TaskClient>,
     pub(crate) router: Arc<Router>,
     pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) clock: Arc<crate::clock::ClusterClock>,
     pub(crate) context: Arc<DnodeContext>,
 }
 

@@ -158,7 +158,7 @@ impl ScheduledRun<'_> {
         let scope = DeleteScope { cluster: self.catalog.cluster_id, databases: &self.schedule.databases };
         let archive = self.service.stores.open_store(&self.schedule.options.url)?;
         loop {
-            match archive.delete_within(kept, scope, self.service.context.wall_clock_ms()).await {
+            match archive.delete_within(kept, scope, self.service.clock.deletion_time()).await {
                 Ok((ids, bytes)) => {
                     tracing::info!(schedule = self.name, backups = ids.len(), bytes, "deleted old backups");
                     return Ok(());

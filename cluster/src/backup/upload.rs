@@ -126,7 +126,8 @@ impl BackupService {
             .filter(|(_, run)| run.location.url != archive.url())
             .map(|(_, run)| (run.objects.id, run))
             .collect();
-        let known = if is_full || foreign.is_empty() { Default::default() } else { archive.list_cold_runs().await? };
+        let known =
+            if is_full || foreign.is_empty() { Default::default() } else { archive.list_readable_cold_runs().await? };
         let mut bytes = 0;
         for run in foreign.into_values() {
             if archive.is_encrypted() && !run.location.is_encrypted {
@@ -136,9 +137,14 @@ impl BackupService {
                 )
                 .with_hint("OFFLOAD DATABASE encrypts them"));
             }
-            bytes += archive
-                .copy_cold_run(&self.stores.open_store(&run.location.url)?, &run.objects, &known, &self.stores.throttle)
-                .await?;
+            let source = self.stores.open_store(&run.location.url)?;
+            match archive.copy_cold_run(&source, &run.objects, &known, &self.stores.throttle).await {
+                // The manifest records the run as lost.
+                Err(error) if archive::is_unreadable_object(&error) => {
+                    tracing::error!(%error, "a cold run cannot be backed up")
+                }
+                copied => bytes += copied?,
+            }
         }
         Ok(bytes)
     }

@@ -231,6 +231,11 @@ impl ClusterClock {
     pub(crate) fn stable_time_ms(&self) -> Option<i64> {
         self.estimator.trusted_ms(Instant::now(), self.context.settings.clock_proven())
     }
+
+    /// Returns the time for a background deletion in an object store.
+    pub(crate) fn deletion_time(&self) -> archive::DeletionTime {
+        archive::DeletionTime { now_ms: self.context.wall_clock_ms(), proven_ms: self.stable_time_ms() }
+    }
 }
 
 /// Formats a duration in the largest unit that gives a count of at least two, such as "36 hours" or "3 days".

@@ -5,10 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use archive::{Archive, RootRecord};
+use archive::{ColdListing, DeletionTime};
+use model::catalog::Database;
 use model::catalog::{Catalog, Vgroup};
+use model::cold::ColdRunId;
 use model::cold::{ColdChange, ColdRoot};
 use model::recovery::RecoveryChange;
 use model::{DatabaseId, DnodeId, Result, SqlState, error};
@@ -31,6 +33,7 @@ pub(crate) struct GarbageCollector {
     pub(crate) stores: Arc<ObjectStores>,
     pub(crate) tasks: Arc<TaskClient>,
     pub(crate) router: Arc<Router>,
+    pub(crate) clock: Arc<crate::clock::ClusterClock>,
     pub(crate) context: Arc<DnodeContext>,
 }
 
@@ -51,6 +54,17 @@ fn list_stable_vgroups(catalog: &Catalog, database: DatabaseId) -> Result<Vec<Vg
     }
 }
 
+/// Returns the reported runs that a store has, wherever the replicas read them.
+fn list_stored_runs(
+    archive: &Archive,
+    listing: &ColdListing,
+    reports: &BTreeMap<DnodeId, ColdReport>,
+) -> BTreeSet<ColdRunId> {
+    let runs =
+        reports.values().flat_map(|report| report.replicas.values()).flat_map(|usage| usage.runs.values().flatten());
+    runs.filter(|run| archive.check_listed(listing, run).is_ok()).map(|run| run.id).collect()
+}
+
 fn changing_error() -> model::Error {
     error!(ObjectInUse, "a vgroup is being moved, split or restored")
 }
@@ -61,7 +75,8 @@ impl GarbageCollector {
         let (shortest, hour) = (self.context.job_interval(), self.context.job_interval() * HOUR_ROUNDS);
         let mut backoff = shortest;
         loop {
-            let is_settled = self.collect(id).await.is_ok() && !is_retired(&self.context.catalog(), id);
+            let is_settled =
+                self.collect(id, self.clock.stable_time_ms()).await.is_ok() && !is_retired(&self.context.catalog(), id);
             tokio::time::sleep(if is_settled { hour } else { backoff }).await;
             backoff = if is_settled { shortest } else { hour.min(2 * backoff) };
         }
@@ -74,7 +89,7 @@ impl GarbageCollector {
             let next =
                 self.router.refresh().await?.cold.roots_of(database).map(|(id, _)| id).find(|id| done.insert(*id));
             let Some(id) = next else { return Ok(()) };
-            self.collect(id).await?;
+            self.collect(id, self.clock.agreed_time().await.ok()).await?;
         }
     }
 
@@ -88,14 +103,26 @@ impl GarbageCollector {
             .filter(|_| self.context.mnode.is_leader())
     }
 
-    pub(super) fn first_record(&self, id: u64, database: &str) -> RootRecord {
+    pub(super) fn first_record(&self, archive: &Archive, id: u64, database: &str) -> RootRecord {
         let owner = format!("database \"{database}\" of cluster {:016x}", self.context.catalog().cluster_id);
-        RootRecord { id, token: id, owner, time_ms: self.context.wall_clock_ms(), ..RootRecord::default() }
+        RootRecord {
+            id,
+            token: id,
+            owner,
+            is_guest: !self.stores.ownership.owns(archive.url()),
+            time_ms: self.context.wall_clock_ms(),
+            ..RootRecord::default()
+        }
     }
 
     /// Writes a new root. It must exist before the catalog names it, because only an open root protects uploads.
-    pub(super) async fn create_root(&self, archive: &Archive, database: &str) -> Result<u64> {
-        let record = self.first_record(self.context.world.randomness.id(), database);
+    /// It lists the runs that the store already has of the database, which can then be adopted.
+    pub(super) async fn create_root(&self, archive: &Archive, database: &Database) -> Result<u64> {
+        let mut record = self.first_record(archive, self.context.world.randomness.id(), &database.name);
+        if self.context.catalog().cold.roots_of(database.id).next().is_some() {
+            let reports = status::ask_dnodes(&self.tasks, &self.context, database.id, None).await;
+            record.needed = list_stored_runs(archive, &archive.list_cold_runs().await?, &reports);
+        }
         archive.write_root(&record).await.map(|()| record.id)
     }
 
@@ -103,12 +130,16 @@ impl GarbageCollector {
         self.router.apply_recovery_change(RecoveryChange::Cold(change)).await.map(drop)
     }
 
-    async fn collect(&self, id: u64) -> Result<()> {
+    async fn collect(&self, id: u64, proven_ms: Option<i64>) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.context.mnode.leading_term().ok_or_else(|| not_leader_error(()))?;
         let catalog = self.router.refresh().await?;
         let Some(root) = catalog.cold.roots.get(&id) else { return Ok(()) };
-        let result = self.run_round(&catalog, id, root).await;
+        let time = DeletionTime { now_ms: self.context.wall_clock_ms(), proven_ms };
+        let result = match self.run_round(&catalog, id, root, time).await {
+            Err(error) if is_retired(&catalog, id) => self.forget_unreadable_root(id, root, time, error).await,
+            result => result,
+        };
         match &result {
             Err(error) if error.state() != SqlState::ObjectInUse => {
                 self.failures.lock().insert(id, format!("cannot collect garbage: {error}"))
@@ -118,14 +149,53 @@ impl GarbageCollector {
         result
     }
 
-    async fn run_round(&self, catalog: &Catalog, id: u64, root: &ColdRoot) -> Result<()> {
-        let (archive, vgroups) = (self.stores.open_store(&root.url)?, list_stable_vgroups(catalog, root.database)?);
+    /// Forgets a retired root that no replica needs, if `error` has come from a store that is lost or has another key.
+    async fn forget_unreadable_root(
+        &self,
+        id: u64,
+        root: &ColdRoot,
+        time: DeletionTime,
+        error: model::Error,
+    ) -> Result<()> {
+        let is_empty = async { self.stores.open_store(&root.url)?.lacks_marker().await };
+        let is_lost = match error.state() {
+            SqlState::ObjectNotInPrerequisiteState => true,
+            SqlState::IoError | SqlState::InsufficientPrivilege => {
+                time.proven_ms > Some(root.collected_ms + status::DAY_MS)
+                    || self.stores.with_timeout(&root.url, is_empty).await == Ok(true)
+            }
+            _ => false,
+        };
+        if !is_lost {
+            return Err(error);
+        }
+        let reports =
+            self.ask_all_replicas(root.database, &list_stable_vgroups(&self.context.catalog(), root.database)?).await?;
+        let mut replicas = reports.values().flat_map(|report| report.replicas.values());
+        if replicas
+            .any(|usage| usage.runs.contains_key(&root.url) || usage.upload.is_some_and(|upload| upload.root == id))
+        {
+            return Err(error);
+        }
+        tracing::warn!(%error, "left the garbage of a former cold store behind. To delete it, run: marigraph backup release {} {id:016x}", root.url);
+        self.record(ColdChange::Forget(id)).await
+    }
+
+    async fn run_round(&self, catalog: &Catalog, id: u64, root: &ColdRoot, time: DeletionTime) -> Result<()> {
+        let store = self.stores.open_store(&root.url)?;
+        let checked = self.stores.with_timeout(&root.url, store.check_marker()).await;
+        let is_owner = self.stores.ownership.owns(&root.url);
+        if is_owner {
+            checked?;
+        }
+        let (archive, vgroups) = (store.as_guest(), list_stable_vgroups(catalog, root.database)?);
         let last = self.stores.with_timeout(&root.url, archive.read_roots(Some(id))).await?.pop();
         let listing = archive.list_cold_runs().await?;
         let reports = self.ask_all_replicas(root.database, &vgroups).await?;
         let directories: BTreeSet<_> = reports.iter().map(|(dnode, report)| (*dnode, report.directory)).collect();
         let is_own = |last: &RootRecord| {
-            root.tokens.contains(&last.token)
+            (is_owner || last.is_guest)
+                && root.tokens.contains(&last.token)
                 && (last.directories.is_empty() || !last.directories.is_disjoint(&directories))
         };
         let Some(last) = last.filter(is_own) else { return self.leave_root(&archive, id, root).await };
@@ -133,22 +203,26 @@ impl GarbageCollector {
         let replicas: Vec<_> = reports.values().flat_map(|report| report.replicas.values()).collect();
         let runs: Vec<_> = replicas.iter().filter_map(|usage| usage.runs.get(&root.url)).flatten().collect();
         let uploads = replicas.iter().filter_map(|usage| usage.upload).filter(|upload| upload.root == id);
-        let (now_ms, delay) =
-            (self.context.wall_clock_ms(), Duration::from_secs(self.context.settings.cold_delete_delay_s.into()));
-        let mut next = last.successor(
-            runs.iter().map(|run| run.id).chain(uploads).collect(),
-            &listing,
-            now_ms,
-            delay.as_millis() as i64,
-        );
+        let mut needed: BTreeSet<ColdRunId> = runs.iter().map(|run| run.id).chain(uploads).collect();
+        if !is_retired(catalog, id) {
+            needed.extend(list_stored_runs(&archive, &listing, &reports));
+        }
+        let mut next =
+            last.successor(needed, &listing, time, i64::from(self.context.settings.cold_delete_delay_s) * 1000);
+        next.is_guest = !is_owner;
         next.is_closed = next.needed.is_empty() && is_retired(catalog, id);
         (next.token, next.directories) = (self.context.world.randomness.id(), directories);
         self.record(ColdChange::Announce(id, [last.token, next.token])).await?;
         archive.write_root(&next).await?;
 
-        archive.delete_cold_garbage(now_ms).await?;
-        if next.is_closed && next.delayed(now_ms).next().is_none() {
-            archive.remove_root(id).await?;
+        if is_owner {
+            store.delete_cold_garbage(time).await?;
+        }
+        if next.is_closed && next.delayed(time).next().is_none() {
+            // The root of a guest stays, as evidence for the owner that deletes its runs.
+            if is_owner {
+                archive.remove_root(id).await?;
+            }
             return self.record(ColdChange::Forget(id)).await;
         }
         let listing = archive.list_cold_runs().await?;
@@ -190,10 +264,10 @@ impl GarbageCollector {
         let Some(database) = catalog.database_by_id(root.database) else {
             return self.record(ColdChange::Forget(id)).await;
         };
-        let new = self.create_root(archive, &database.name).await?;
+        let new = self.create_root(archive, database).await?;
         tracing::warn!(
-            "the data directory was copied, so database \"{}\" continues under a new root in cold storage. Once the \
-             other copy is gone for good, run: marigraph backup release {} {id:016x}",
+            "the data directory was copied or its root was lost, so database \"{}\" continues under a new root in cold \
+             storage. Once no other copy is left, run: marigraph backup release {} {id:016x}",
             database.name,
             root.url
         );

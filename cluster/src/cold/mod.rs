@@ -66,6 +66,7 @@ impl ColdService {
                 return self
                     .stores
                     .open_store(&url)?
+                    .as_guest()
                     .probe(self.context.world.randomness.id())
                     .await
                     .map(|()| Reply::Done);
@@ -129,10 +130,10 @@ impl ColdService {
         let url = url.or(old.as_ref().map(|old| old.url.clone())).ok_or_else(no_store_error)?;
         let after_minutes =
             after_minutes.or(old.as_ref().map(|old| old.after_minutes)).unwrap_or(default_after_minutes(database));
-        let archive = self.stores.open_writable_store(&url).await?;
+        let archive = self.stores.open_cold_store(&url).await?;
         let root = match old.filter(|old| old.url == archive.url()) {
             Some(old) => old.root,
-            None => self.collector.create_root(&archive, &database.name).await?,
+            None => self.collector.create_root(&archive, database).await?,
         };
         let options = ColdOptions { url: archive.url().to_owned(), after_minutes, root };
         self.router
@@ -192,7 +193,7 @@ impl ColdService {
             let add_hint = |error: model::Error| {
                 error.with_hint("WITH (COLD = 'download') restores without writing to the object store")
             };
-            let archive = self.stores.open_writable_store(&restore.options.url).await.map_err(add_hint)?;
+            let archive = self.stores.open_cold_store(&restore.options.url).await.map_err(add_hint)?;
             let after_minutes = source.map_or(default_after_minutes(database), |source| source.after_minutes);
             let options =
                 ColdOptions { url: archive.url().to_owned(), after_minutes, root: self.context.world.randomness.id() };
@@ -205,7 +206,7 @@ impl ColdService {
                 .roots_of(database.id)
                 .find(|(_, root)| root.url == archive.url())
                 .map(|(id, _)| id);
-            let first = self.collector.first_record(attached.ok_or_else(no_store_error)?, &database.name);
+            let first = self.collector.first_record(&archive, attached.ok_or_else(no_store_error)?, &database.name);
             archive
                 .write_root(&RootRecord { needed: runs.iter().map(|run| run.id).collect(), ..first })
                 .await
@@ -224,7 +225,11 @@ impl ColdService {
     pub(crate) fn list_problems(&self) -> Vec<String> {
         let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
         let describe = |root: &model::cold::ColdRoot| {
-            let problem = self.offloader.failure(root.database).or_else(|| status::describe_problem(root, now_ms))?;
+            let problem = self
+                .offloader
+                .failure(root.database)
+                .or_else(|| self.collector.failure(root.database))
+                .or_else(|| status::describe_problem(root, now_ms))?;
             let name = catalog
                 .database_by_id(root.database)
                 .map_or("a dropped database".to_owned(), |own| format!("\"{}\"", own.name));

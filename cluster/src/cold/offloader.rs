@@ -151,6 +151,7 @@ impl Offloader {
     /// Takes the leader's steps, at most one for each bucket. A damaged bucket does not hold up the others.
     async fn lead(&self, replica: &Replica, trigger: Trigger) -> Result<()> {
         let (mut done, mut damage) = (BTreeSet::new(), Ok(()));
+        let mut adopted_under = None;
         loop {
             let turn = self.turn.lock().await;
             let catalog = self.context.catalog();
@@ -170,6 +171,10 @@ impl Offloader {
             }
             match (plan()?, find_options(&catalog, replica.id())) {
                 (Some(ColdStep::Propose(operation)), _) => self.propose(replica, operation).await?,
+                (Some(ColdStep::Upload(_)), Some(options)) if adopted_under != Some(options.root) => {
+                    adopted_under = Some(options.root);
+                    self.adopt_runs(replica, options).await?;
+                }
                 (Some(ColdStep::Upload(plan)), Some(options)) => {
                     done.insert(plan.bucket);
                     match self.upload(replica, plan, options).await {
@@ -190,26 +195,65 @@ impl Offloader {
         replica.propose_cold(vgroup, operation, self.context.deadline()).await
     }
 
-    /// Uploads one bucket. After a failure, the next step aborts the upload.
-    async fn upload(&self, replica: &Replica, plan: UploadPlan, options: &ColdOptions) -> Result<()> {
-        let open = async {
-            let archive = self.stores.open_writable_store(&options.url).await?;
-            archive.check_writable().await.map(|()| archive)
-        };
-        let archive = self.stores.with_timeout(&options.url, open).await?;
-        let (id, location) =
-            (ColdRunId { root: options.root, number: self.context.world.randomness.id() }, archive.cold_location());
-        let begin = ColdOp::Begin(id, plan.bucket);
+    /// Points the runs of other stores to the copies that the current store already has.
+    async fn adopt_runs(&self, replica: &Replica, options: &ColdOptions) -> Result<()> {
+        let mut runs = replica.shard.vnode().map_err(halt_to_error)?.list_cold_runs();
+        runs.retain(|run| run.location.url != options.url && !run.is_recalled);
+        if runs.is_empty() {
+            return Ok(());
+        }
+        let archive = self.stores.open_store(&options.url)?;
+        let protected = self
+            .stores
+            .with_timeout(&options.url, archive.list_protected_runs(options.root, self.context.wall_clock_ms()))
+            .await?;
+        runs.retain(|run| protected.contains(&run.objects.id));
+        let (listing, mut working) = (archive.list_readable_cold_runs().await?, BTreeSet::new());
+        for url in BTreeSet::from_iter(runs.iter().map(|run| run.location.url.clone())) {
+            let check = async { self.stores.open_store(&url)?.as_guest().check_marker().await };
+            if self.stores.with_timeout(&url, check).await.is_ok() {
+                working.insert(url);
+            }
+        }
+        for run in runs {
+            // An original that still exists must not be given up for a damaged copy.
+            match archive.verify_cold_run(&listing, &run.objects, working.contains(&run.location.url)).await {
+                Err(error) if archive::is_unreadable_object(&error) => continue,
+                verified => verified?,
+            }
+            let id = self.begin_upload(replica, run.bucket, options).await?;
+            // Another leader may have replaced the run. From now on, it would abort this upload first.
+            let is_current = replica.shard.vnode().map_err(halt_to_error)?.list_cold_runs().contains(&run);
+            let mut run = Box::new(Arc::unwrap_or_clone(run));
+            run.location.url.clone_from(&options.url);
+            self.propose(replica, ColdOp::Publish { id, run: is_current.then_some(run), replaces: Vec::new() }).await?;
+        }
+        Ok(())
+    }
+
+    async fn begin_upload(&self, replica: &Replica, bucket: i32, options: &ColdOptions) -> Result<ColdRunId> {
+        let id = ColdRunId { root: options.root, number: self.context.world.randomness.id() };
         #[cfg(test)]
-        let (begin, late) = match crate::tests::simulation::rules::SafetyRule::UploadsAreAnnounced.is_broken() {
-            true => (ColdOp::Remove(Vec::new()), Some(begin)),
-            false => (begin, None),
-        };
-        self.propose(replica, begin).await?;
+        if crate::tests::simulation::rules::SafetyRule::UploadsAreAnnounced.is_broken() {
+            return self.propose(replica, ColdOp::Remove(Vec::new())).await.map(|()| id);
+        }
+        self.propose(replica, ColdOp::Begin(id, bucket)).await?;
         // A collector that closes the root has either refreshed this catalog, or will see the upload.
         if find_options(&self.context.catalog(), replica.id()).is_none_or(|now| now.root != id.root) {
             return Err(error!(CannotConnectNow, "the database's cold storage has changed"));
         }
+        Ok(id)
+    }
+
+    /// Uploads one bucket. After a failure, the next step aborts the upload.
+    async fn upload(&self, replica: &Replica, plan: UploadPlan, options: &ColdOptions) -> Result<()> {
+        let open = async {
+            let archive = self.stores.open_cold_store(&options.url).await?;
+            archive.check_writable().await.map(|()| archive)
+        };
+        let archive = self.stores.with_timeout(&options.url, open).await?;
+        let (bucket, location) = (plan.bucket, archive.cold_location());
+        let id = self.begin_upload(replica, bucket, options).await?;
         let publish = run_transfer(&replica.shard, move |vnode| vnode.upload_cold_run(plan, id, location)).await?;
         // This also shows that the objects did not go to an unmounted folder.
         if self
@@ -223,8 +267,8 @@ impl Offloader {
                 .with_hint("TRIM DATABASE starts a new one"));
         }
         #[cfg(test)]
-        if let Some(begin) = late {
-            self.propose(replica, begin).await?;
+        if crate::tests::simulation::rules::SafetyRule::UploadsAreAnnounced.is_broken() {
+            self.propose(replica, ColdOp::Begin(id, bucket)).await?;
         }
         self.propose(replica, publish).await
     }

@@ -12,7 +12,7 @@ use crate::context::DnodeContext;
 use crate::peers::recovery::{ColdReport, ColdTask, RecoveryTask, TaskResponse};
 use crate::tasks::TaskClient;
 
-const DAY_MS: i64 = 86_400_000;
+pub(super) const DAY_MS: i64 = 86_400_000;
 
 /// Returns the reports of the dnodes that respond in time.
 pub(super) async fn ask_dnodes(

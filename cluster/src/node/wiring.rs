@@ -228,6 +228,7 @@ fn create_cold_service(core: &CoreServices) -> Arc<ColdService> {
         context: context.clone(),
     };
     let collector = GarbageCollector {
+        clock: core.clock.clone(),
         turn: Default::default(),
         failures: Mutex::default(),
         stores: stores.clone(),
@@ -250,6 +251,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
     let cold = create_cold_service(core);
     let backups = Arc::new(BackupService {
         exports: Mutex::default(),
+        clock: core.clock.clone(),
         context: core.context.clone(),
         vnodes: core.vnodes.clone(),
         router: core.router.clone(),

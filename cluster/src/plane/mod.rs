@@ -118,6 +118,10 @@ impl DataPlane for Plane {
         self.router.is_leader(vgroup)
     }
 
+    fn proven_time_ms(&self) -> Option<i64> {
+        self.clock.stable_time_ms()
+    }
+
     fn clock_lead_ms(&self) -> i64 {
         self.clock.ahead_ms()
     }

@@ -140,12 +140,15 @@ impl VnodeRestorer<'_> {
         Ok((draft, damaged))
     }
 
-    /// Points a restored vnode's cold runs to the store of the backup, after checking that they are there.
+    /// Points a restored vnode's cold runs to the store of the backup, after checking that they are there. To skip
+    /// damage, it must read them.
     async fn attach_cold_runs(&self, vnode: &Vnode, damaged: &mut Vec<String>) -> Result<()> {
         let runs: Vec<_> = vnode.cold_usage(None).runs.into_values().flatten().collect();
-        let listing = if runs.is_empty() { Default::default() } else { self.archive.list_cold_runs().await? };
+        let listing = if runs.is_empty() { Default::default() } else { self.archive.list_readable_cold_runs().await? };
+        let mut skipped = BTreeSet::new();
         for run in &runs {
-            if let Err(error) = self.archive.check_listed(&listing, run) {
+            if let Err(error) = self.archive.verify_cold_run(&listing, run, self.restore.options.skip_damaged).await {
+                skipped.insert(run.id);
                 self.skip_damaged(
                     error,
                     archive::RunBackup::from(run).describe(self.restore.slice.database.options.precision),
@@ -156,7 +159,7 @@ impl VnodeRestorer<'_> {
         let edited = vnode.edit_cold_runs(|run| {
             self.archive.url().clone_into(&mut run.location.url);
             run.is_recalled |= self.restore.options.downloads_cold;
-            self.archive.check_listed(&listing, &run.objects).is_ok()
+            !skipped.contains(&run.objects.id)
         });
         edited.map_err(crate::vgroup::halt_to_error)
     }

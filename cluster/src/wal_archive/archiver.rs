@@ -186,10 +186,7 @@ impl WalArchiver {
         if !due || tried || under_way || backups(&catalog).count() >= BACKUPS_MAX / 4 {
             return;
         }
-        let options = BackupOptions { url: own.url.clone(), ..BackupOptions::default() };
-        let base =
-            Backup { id: backup_id(now_ms, self.context.world.randomness.id()), databases: vec![database], options };
-        if let Ok(transaction) = self.router.begin_transaction(RecoveryChange::BackUp(base)).await {
+        if let Ok(transaction) = self.start_base_backup(database, &own.url).await {
             *last = Some(BaseBackupAttempt {
                 transaction,
                 timeline: own.timeline,
@@ -197,6 +194,13 @@ impl WalArchiver {
                 started_at: Instant::now(),
             });
         }
+    }
+
+    /// Starts a backup of one database, and returns its transaction.
+    pub(super) async fn start_base_backup(&self, database: DatabaseId, url: &str) -> Result<u64> {
+        let options = BackupOptions { url: url.to_owned(), ..BackupOptions::default() };
+        let id = backup_id(self.context.wall_clock_ms(), self.context.world.randomness.id());
+        self.router.begin_transaction(RecoveryChange::BackUp(Backup { id, databases: vec![database], options })).await
     }
 
     /// Waits briefly for a database's WAL archive to have a base backup. Returns `false` if it still lacks one.

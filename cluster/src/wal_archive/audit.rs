@@ -72,7 +72,14 @@ impl<'a> ArchiveAudit<'a> {
         self.last_base_backup = base.as_ref().map(|base| (own.timeline, base.id.clone()));
         let damage = match &base {
             None => Some(format!("{} no longer has a base backup for this WAL archive", own.url)),
-            Some(base) if thorough => archive.verify(&[base], false, |_, _| ()).await?.into_iter().next(),
+            Some(base) if thorough => {
+                let mut local = base.clone();
+                local.databases[0].cold_runs.clear();
+                match archive.verify(&[&local], false, |_, _| ()).await?.into_iter().next() {
+                    None => return self.check_cold_runs(&archive, base.clone()).await,
+                    damage => damage,
+                }
+            }
             Some(_) => None,
         };
         let Some(reason) = damage else { return Ok(None) };
@@ -81,6 +88,18 @@ impl<'a> ArchiveAudit<'a> {
         let gap = ArchiveEvent::Gap { reason: reason.clone(), timeline: self.archiver.context.world.randomness.id() };
         self.archiver.router.apply_recovery_change(RecoveryChange::Archived(own.timeline, gap)).await?;
         Ok(Some(reason))
+    }
+
+    /// Starts another base backup if `base` has lost a cold run, and returns the reason. The timeline goes on, because that
+    /// backup may be unable to replace the run.
+    async fn check_cold_runs(&self, archive: &Archive, mut base: Manifest) -> Result<Option<String>> {
+        let (saved, mut damage) = (&mut base.databases[0], Vec::new());
+        saved.cold_runs.retain(|run| !saved.lost_runs.contains(&run.id));
+        archive.verify_cold_runs(&[&base], false, &mut damage).await?;
+        if !damage.is_empty() {
+            self.archiver.start_base_backup(self.database, archive.url()).await?;
+        }
+        Ok(damage.into_iter().next())
     }
 }
 

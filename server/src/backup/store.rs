@@ -39,13 +39,17 @@ impl StoreArgs {
         let (archive, now_ms) = (self.open_store()?, SystemClock.now_ms());
         if let Some(root) = root {
             archive.close_root(root, now_ms, DELAY_MS).await?;
-            archive.delete_cold_garbage(now_ms).await?;
+            archive.delete_cold_garbage(archive::DeletionTime::trusted(now_ms)).await?;
         }
         let describe = |root: &archive::RootRecord| {
             let state = if root.is_closed { "released" } else { "in use" };
             format!("{:016x}  {state:<8}  {}  {}", root.id, format_time_ms(root.time_ms), root.owner)
         };
-        Ok(CommandOutput { lines: archive.read_roots(root).await?.iter().map(describe).collect(), damaged: false })
+        let roots = archive.read_roots(root).await?;
+        let mut absent = archive.list_cold_runs().await?.list_roots();
+        absent.retain(|id| root.is_none() && roots.iter().all(|known| known.id != *id));
+        let absent = absent.iter().map(|id| format!("{id:016x}  absent    its runs were copied here, or it was lost"));
+        Ok(CommandOutput { lines: roots.iter().map(describe).chain(absent).collect(), damaged: false })
     }
 
     /// Opens the object store and lists its backups. A store without backups is an error, because its URL is most

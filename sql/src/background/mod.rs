@@ -1,6 +1,7 @@
 //! The SQL work that a dnode does without a client: running streams and validating constraints.
 
 mod policies;
+mod policy_clock;
 mod recompute;
 mod regions;
 mod row_windows;

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::catalog::Database;
 use model::quote::quote_standard_literal;
+use model::schema::Relation;
 use model::schema::definition::Policy;
 use model::{Result, Suid};
 use parking_lot::Mutex;
@@ -14,6 +16,7 @@ use sql_context::plain_table::PlainTable;
 use supervisor::TaskSet;
 use tokio::time::Instant;
 
+use super::policy_clock::PolicyClock;
 use crate::commands::objects::dependents::may_contain_name;
 use crate::commands::streams::now_ms;
 use crate::commands::streams::source::open_owner_session;
@@ -48,6 +51,52 @@ struct LastRun {
     problem: Option<String>,
 }
 
+/// The clocks of all policies, including those that another dnode runs now.
+#[derive(Default)]
+struct JobClocks {
+    clocks: BTreeMap<JobId, (Policy, PolicyClock)>,
+    /// The databases at the last update.
+    databases: Option<BTreeSet<model::DatabaseId>>,
+}
+
+impl JobClocks {
+    fn update(&mut self, engine: &Engine) {
+        let (catalog, mut before) = (engine.plane.catalog(), std::mem::take(&mut self.clocks));
+        let proven = engine.plane.proven_time_ms().map(|time_ms| PolicyClock::new(time_ms, true));
+        for database in catalog.databases.values() {
+            // Nobody has just added the policies that a start or a restore brings.
+            let is_restored = catalog.presets.restored_ms.contains_key(&database.id);
+            let is_added = !catalog.is_standby()
+                && self.databases.as_ref().is_some_and(|known| known.contains(&database.id) || !is_restored);
+            for (kind, relation, policy) in list_policies(database) {
+                let kept =
+                    before.remove(&(kind, relation.suid)).filter(|(known, _)| known == policy).map(|(_, clock)| clock);
+                let clock = proven
+                    .or(kept)
+                    .unwrap_or_else(|| PolicyClock::new(now_ms() - engine.plane.clock_lead_ms(), is_added));
+                self.clocks.insert((kind, relation.suid), (policy.clone(), clock));
+            }
+        }
+        self.databases = Some(catalog.databases.values().map(|database| database.id).collect());
+    }
+
+    fn find_time(&self, engine: &Engine, id: JobId) -> Option<i64> {
+        let ((_, clock), now_ms) = (self.clocks.get(&id)?, now_ms() - engine.plane.clock_lead_ms());
+        match id.0 {
+            JobKind::Refresh => Some(clock.time_for_refresh(now_ms)),
+            JobKind::Retention => clock.time_for_retention(now_ms),
+        }
+    }
+}
+
+fn list_policies(database: &Database) -> impl Iterator<Item = (JobKind, &Arc<Relation>, &Policy)> {
+    let hypertables = database.tables().filter_map(|table| Some((table, table.hypertable()?)));
+    hypertables.flat_map(|(table, hypertable)| {
+        let policies = [(JobKind::Refresh, &hypertable.refresh), (JobKind::Retention, &hypertable.retention)];
+        policies.into_iter().filter_map(move |(kind, policy)| Some((kind, table, policy.as_ref()?)))
+    })
+}
+
 /// The state of the policies that this dnode runs.
 #[derive(Default)]
 pub(super) struct PolicyScheduler(Mutex<BTreeMap<JobId, LastRun>>);
@@ -61,9 +110,13 @@ impl PolicyScheduler {
     pub(super) async fn run(self: &Arc<Self>, engine: &Arc<Engine>) {
         let mut tasks = TaskSet::new("policy");
         let mut queue: Vec<QueuedJob> = Vec::new();
+        let mut clocks = JobClocks::default();
+        clocks.update(engine);
         loop {
             tasks.wait_for_any(POLL_INTERVAL).await;
-            let jobs = list_own_jobs(engine);
+            clocks.update(engine);
+            let mut jobs = list_own_jobs(engine);
+            jobs.retain(|id, _| clocks.find_time(engine, *id).is_some());
             self.0.lock().retain(|id, last| jobs.get(id).is_some_and(|(_, policy)| *policy == last.policy));
             queue.retain(|job| if job.has_started { tasks.is_running(&job.id) } else { jobs.contains_key(&job.id) });
             let queued: BTreeSet<JobId> = queue.iter().map(|job| job.id).collect();
@@ -72,7 +125,8 @@ impl PolicyScheduler {
             }
             for id in admit_jobs(&mut queue) {
                 let (table, policy) = jobs[&id].clone();
-                tasks.start(id, || Arc::clone(self).run_and_record(Arc::clone(engine), id, table, policy));
+                let Some(time_ms) = clocks.find_time(engine, id) else { continue };
+                tasks.start(id, || Arc::clone(self).run_and_record(Arc::clone(engine), id, table, policy, time_ms));
             }
         }
     }
@@ -84,9 +138,16 @@ impl PolicyScheduler {
         })
     }
 
-    async fn run_and_record(self: Arc<Self>, engine: Arc<Engine>, id: JobId, table: PlainTable, policy: Policy) {
+    async fn run_and_record(
+        self: Arc<Self>,
+        engine: Arc<Engine>,
+        id: JobId,
+        table: PlainTable,
+        policy: Policy,
+        time_ms: i64,
+    ) {
         // An error can quote values, so the alert leaves it out.
-        let problem = Box::pin(run_job(&engine, id.0, &table, &policy)).await.err().map(|error| {
+        let problem = Box::pin(run_job(&engine, id.0, &table, &policy, time_ms)).await.err().map(|error| {
             let PlainTable { database, relation } = &table;
             format!("a policy of {}.{} fails with SQLSTATE {}", database.name, relation.name, error.state().code())
         });
@@ -130,16 +191,12 @@ fn list_own_jobs(engine: &Engine) -> BTreeMap<JobId, (PlainTable, Policy)> {
     }
     for database in catalog.databases.values() {
         let may_delete = !catalog.presets.in_restore_grace_period(database.id, now_ms());
-        for (relation, hypertable) in database.tables().filter_map(|table| Some((table, table.hypertable()?))) {
+        for (kind, relation, policy) in list_policies(database) {
             let is_own = engine.plane.is_leader(catalog.vgroup_of(database, relation.series()).id)
                 && catalog.check_writable(database.id, relation.suid).is_ok();
-            for (kind, policy) in [(JobKind::Refresh, &hypertable.refresh), (JobKind::Retention, &hypertable.retention)]
-            {
+            if is_own && (may_delete || kind == JobKind::Refresh) {
                 jobs.extend(
-                    PlainTable::new(database, relation)
-                        .zip(policy.clone())
-                        .filter(|_| is_own && (may_delete || kind == JobKind::Refresh))
-                        .map(|job| ((kind, relation.suid), job)),
+                    PlainTable::new(database, relation).map(|table| ((kind, relation.suid), (table, policy.clone()))),
                 );
             }
         }
@@ -147,14 +204,13 @@ fn list_own_jobs(engine: &Engine) -> BTreeMap<JobId, (PlainTable, Policy)> {
     jobs
 }
 
-async fn run_job(engine: &Arc<Engine>, kind: JobKind, table: &PlainTable, policy: &Policy) -> Result<()> {
+async fn run_job(engine: &Arc<Engine>, kind: JobKind, table: &PlainTable, policy: &Policy, time_ms: i64) -> Result<()> {
     let PlainTable { database, relation } = table;
     let settings = vec![("lock_timeout".to_owned(), "10s".to_owned())];
     let mut context =
         open_owner_session(engine, database, relation, &model::stream::SourceQuery { settings, ..Default::default() })
             .await?;
-    // A clock that has jumped ahead must not delete rows.
-    context.now_us = Some((now_ms() - engine.plane.clock_lead_ms()) * 1000);
+    context.now_us = Some(time_ms * 1000);
     let range = policy
         .offsets
         .each_ref()

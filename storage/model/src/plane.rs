@@ -122,6 +122,11 @@ pub trait DataPlane: Send + Sync {
         0
     }
 
+    /// Returns the time by which background tasks may delete, or `None` until the clock has run steadily for long enough.
+    fn proven_time_ms(&self) -> Option<i64> {
+        None
+    }
+
     /// Returns whether this dnode leads `vgroup`. Around a failover, two dnodes may both believe that.
     fn is_leader(&self, _vgroup: VgroupId) -> bool {
         false

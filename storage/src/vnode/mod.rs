@@ -595,7 +595,9 @@ impl Inner {
     }
 
     fn run_index(&self, suid: Suid) -> Arc<RunIndex> {
-        let build = || Arc::new(RunIndex::new(suid, self.all_runs()));
+        // A deleted cold run is left out, because its objects may be lost.
+        let is_needed = |run: &&Arc<Run>| run.cold().is_none() || !self.is_fully_deleted(run, suid, u64::MAX);
+        let build = || Arc::new(RunIndex::new(suid, self.all_runs().filter(is_needed)));
         Arc::clone(self.run_indexes.lock().entry(suid).or_insert_with(build))
     }
 

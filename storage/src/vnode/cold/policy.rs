@@ -81,6 +81,12 @@ impl Vnode {
         !inner.cold.buckets.is_empty() && inner.run_index(rows.relation.suid).cold_keys.overlaps(rows.range)
     }
 
+    /// Returns the cold runs of the applied state.
+    #[must_use]
+    pub fn list_cold_runs(&self) -> Vec<Arc<model::cold::ColdRun>> {
+        self.inner.read().state.cold.runs.values().cloned().collect()
+    }
+
     /// Reports the replica's runs and sizes.
     #[must_use]
     pub fn cold_usage(&self, policy: Option<&ColdPolicy>) -> ColdUsage {

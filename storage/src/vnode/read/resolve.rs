@@ -16,6 +16,7 @@ use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
 use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::view::View;
+use crate::vnode::runs::index::RunIndex;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
 /// A time range delete with its table names resolved to series ids, ready for the log.
@@ -57,8 +58,10 @@ impl Vnode {
         let filter = sids.as_ref().map(|sids| SeriesFilter::Set(Arc::from(sids.as_slice())));
         let view = self.view(suid);
         let series = filter.unwrap_or_else(|| view.all_series());
-        let mut counted = 0;
-        view.for_each_batch(Vec::new(), series, range, |picks, _| counted += picks.rows as u64)?;
+        let counted = match view.count_rows(series, range) {
+            Err(halt) if sids.is_none() && is_lost_object(&halt) => view.count_with_lost_runs(range)?,
+            counted => counted?,
+        };
         Ok(ResolvedRange { sids: sids.map(|sids| sids.into_iter().map(Sid).collect()), counted })
     }
 
@@ -157,7 +160,35 @@ impl Vnode {
     }
 }
 
+fn is_lost_object(halt: &Halt) -> bool {
+    matches!(halt, Halt::Cold(error) if error.state() == model::SqlState::DataCorrupted)
+}
+
 impl View {
+    fn count_rows(&self, series: SeriesFilter, range: TimeRange) -> Result<u64, Halt> {
+        let mut counted = 0;
+        self.for_each_batch(Vec::new(), series, range, |picks, _| counted += picks.rows as u64)?;
+        Ok(counted)
+    }
+
+    /// Counts the rows in `range`. An unreadable cold run that lies within it counts with the rows that were written to it.
+    fn count_with_lost_runs(mut self, range: TimeRange) -> Result<u64, Halt> {
+        let (mut readable, mut lost_rows) = (Vec::new(), 0);
+        for run in self.runs.runs.clone() {
+            self.runs = Arc::new(RunIndex::new(self.suid, [&run].into_iter()));
+            let is_covered = run.cold().is_some() && range.intersect(run.header.key_range) == run.header.key_range;
+            if is_covered
+                && self.count_rows(self.all_series(), run.header.key_range).is_err_and(|halt| is_lost_object(&halt))
+            {
+                lost_rows += run.relation_size(self.suid).unwrap_or_default().0;
+            } else {
+                readable.push(run);
+            }
+        }
+        self.runs = Arc::new(RunIndex::new(self.suid, readable.iter()));
+        Ok(lost_rows + self.count_rows(self.all_series(), range)?)
+    }
+
     /// Calls `see` with all rows of `series` in `range`, one batch at a time.
     fn for_each_batch(
         &self,

@@ -448,7 +448,7 @@ impl Inner {
     }
 
     /// Returns whether a single tombstone with a version of at most `until` covers all rows of a relation in a run.
-    fn is_fully_deleted(&self, run: &Run, suid: Suid, until: u64) -> bool {
+    pub(in crate::vnode) fn is_fully_deleted(&self, run: &Run, suid: Suid, until: u64) -> bool {
         let header = &run.header;
         let covers = |of: Arc<Tombstones>| of.hides_all((0, u32::MAX), header.key_range, header.version_max, until);
         self.state.tombstones(suid).is_some_and(covers)

@@ -30,7 +30,7 @@ impl TimeSlice {
 /// An immutable index that finds the run files of one relation by time range. Scans share it until a flush or
 /// compaction changes the set of runs.
 pub(crate) struct RunIndex {
-    runs: Vec<Arc<Run>>,
+    pub(in crate::vnode) runs: Vec<Arc<Run>>,
     slices: Vec<TimeSlice>,
     /// The size of the relation on disk in bytes.
     pub(crate) bytes: u64,
