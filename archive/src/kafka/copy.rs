@@ -26,12 +26,19 @@ pub(super) struct CopyPosition {
     offset: i64,
     /// The segment of each timeline up to which all are in the store. Later ones arrive in any order.
     segments: BTreeMap<u64, u64>,
+    /// The offset of the last record that was read, and the checksum of its key. A recreated topic has another there.
+    #[serde(default)]
+    last_record: Option<(i64, u32)>,
+}
+
+fn identify_record(record: &rskafka::record::RecordAndOffset) -> (i64, u32) {
+    (record.offset, crc32c::crc32c(record.record.key.as_deref().unwrap_or_default()))
 }
 
 impl Archive {
     /// Prepares the store for a topic, whose records before `offset` are then ignored.
     pub async fn start_topic(&self, offset: i64) -> Result<()> {
-        let new = CopyPosition { store: rand::random(), offset, segments: BTreeMap::new() };
+        let new = CopyPosition { store: rand::random(), offset, segments: BTreeMap::new(), last_record: None };
         let store = self.write_once(POSITION, new.clone()).await?.store;
         self.write(POSITION, &CopyPosition { store, ..new }).await
     }
@@ -112,7 +119,13 @@ impl WalTopic {
         }
         let (start, position) = (self.topic.find_offset(OffsetAt::Earliest).await?, store.read_copy_position().await?);
         let (appended, end) = (self.appended.load(Ordering::Acquire), self.topic.find_offset(OffsetAt::Latest).await?);
-        if !(start..=end).contains(&position.offset) || end < appended {
+        let is_replaced = match position.last_record.filter(|(offset, _)| *offset >= start) {
+            Some(last) => {
+                last.0 >= end || self.topic.fetch_one(last.0).await?.as_ref().map(identify_record) != Some(last)
+            }
+            None => false,
+        };
+        if !(start..=end).contains(&position.offset) || end < appended || is_replaced {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
                 "{} has lost records that were not copied to {}",
@@ -134,6 +147,7 @@ impl WalTopic {
         while offset < end {
             let (records, _) = self.topic.fetch(offset).await?;
             offset = records.last().ok_or_else(|| self.short_read_error(offset))?.offset + 1;
+            position.last_record = records.last().map(identify_record);
             for record in records {
                 if let Some(key) =
                     PieceKey::parse(&record, position.store).filter(|key| timeline::is_log_object(&key.name))

@@ -67,6 +67,11 @@ impl Topic {
             builder = builder.sasl_config(sasl);
         }
         let client = builder.build().await.map_err(|fault| self.failure(&fault))?;
+        // Asking for the topic by name would make the broker create it, usually with one replica.
+        if client.list_topics().await.map_err(|fault| self.failure(&fault))?.iter().all(|topic| topic.name != self.name)
+        {
+            return Err(self.failure(&"the topic does not exist"));
+        }
         let partition = client.partition_client(self.name.clone(), 0, UnknownTopicHandling::Error).await;
         Ok(Arc::clone(known.insert(Arc::new(partition.map_err(|fault| self.failure(&fault))?))))
     }
@@ -107,6 +112,13 @@ impl Topic {
         self.request(|partition| async move { partition.fetch_records(offset, 1..FETCH_BYTES_MAX, 0).await }).await
     }
 
+    pub(super) async fn fetch_one(&self, offset: i64) -> Result<Option<RecordAndOffset>> {
+        // A broker returns the first batch whatever its size.
+        let (records, _) =
+            self.request(|partition| async move { partition.fetch_records(offset, 1..1024, 0).await }).await?;
+        Ok(records.into_iter().next())
+    }
+
     pub(super) async fn find_offset(&self, at: OffsetAt) -> Result<i64> {
         self.request(|partition| async move { partition.get_offset(at).await }).await
     }
@@ -114,7 +126,7 @@ impl Topic {
 
 #[expect(deprecated, reason = "the default provider is the only one that is built")]
 fn load_tls_config() -> Result<Arc<ClientConfig>> {
-    let path = std::env::var("KAFKA_CA_FILE").unwrap_or_else(|_| SYSTEM_CA_FILE.to_owned());
+    let path = read_variable("KAFKA_CA_FILE").unwrap_or_else(|_| SYSTEM_CA_FILE.to_owned());
     let certificates = CertificateDer::pem_file_iter(&path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(
@@ -124,12 +136,17 @@ fn load_tls_config() -> Result<Arc<ClientConfig>> {
 }
 
 fn read_credentials() -> Result<Option<SaslConfig>> {
-    let Ok(user) = std::env::var("KAFKA_USERNAME") else { return Ok(None) };
-    let credentials = Credentials::new(user, std::env::var("KAFKA_PASSWORD").unwrap_or_default());
-    match std::env::var("KAFKA_SASL_MECHANISM").as_deref() {
+    let Ok(user) = read_variable("KAFKA_USERNAME") else { return Ok(None) };
+    let credentials = Credentials::new(user, read_variable("KAFKA_PASSWORD").unwrap_or_default());
+    match read_variable("KAFKA_SASL_MECHANISM").as_deref() {
         Ok("SCRAM-SHA-512") | Err(_) => Ok(Some(SaslConfig::ScramSha512(credentials))),
         Ok("SCRAM-SHA-256") => Ok(Some(SaslConfig::ScramSha256(credentials))),
         Ok("PLAIN") => Ok(Some(SaslConfig::Plain(credentials))),
         Ok(_) => Err(error!(ConfigFileError, "KAFKA_SASL_MECHANISM must be SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN")),
     }
+}
+
+/// Reads an environment variable, without the line break that a file of secrets leaves after it.
+fn read_variable(name: &str) -> Result<String, std::env::VarError> {
+    std::env::var(name).map(|value| value.trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -2,7 +2,10 @@
 
 mod bucket;
 mod cloud;
+mod environment;
+mod errors;
 mod folder;
+mod s3;
 mod url;
 
 use std::collections::BTreeMap;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use model::{Result, error};
 
-use super::ObjectStorage;
-use super::bucket::S3Store;
+use super::environment::Environment;
 use super::folder::FolderStore;
+use super::{ObjectStorage, cloud, s3};
 
 /// The maximum length of a URL in bytes. S3 limits object names to 1,024 bytes.
 const URL_BYTES_MAX: usize = 800;
@@ -35,14 +35,12 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
             "Set the endpoint and credentials in environment variables such as AWS_ENDPOINT and AWS_ACCESS_KEY_ID",
         ));
     }
-    let environment =
-        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let store: Arc<dyn ObjectStorage> = match scheme {
-        "gs" => Arc::new(super::cloud::CloudStore::google(bucket, prefix, &environment.collect())?),
-        "az" => Arc::new(super::cloud::CloudStore::azure(bucket, prefix, &environment.collect())?),
-        _ => Arc::new(S3Store::new(bucket, prefix, environment)?),
+    let open = match scheme {
+        "gs" => cloud::open_google,
+        "az" => cloud::open_azure,
+        _ => s3::open_s3,
     };
-    Ok((format!("{scheme}://{rest}"), store))
+    Ok((format!("{scheme}://{rest}"), Arc::new(open(bucket, prefix, &Environment::read())?)))
 }
 
 /// Returns the folder of a `file://` URL. The text after the scheme is the literal path, without percent-decoding.
@@ -59,6 +57,7 @@ fn parse_folder_url(url: &str, below: Option<&Path>) -> Result<PathBuf> {
         return Ok(below.to_owned());
     }
     let Some(path) = url.strip_prefix("file://") else {
+        let url = Environment::read().hide_secrets(url);
         return Err(error!(FeatureNotSupported, "unsupported object store URL \"{url}\"")
             .with_hint("Use file:///folder, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix"));
     };
