@@ -59,6 +59,15 @@ impl Service for PeerService {
         Box::pin(self.dispatch_request(caller, request).instrument(span))
     }
 
+    fn find_dnode(&self, endpoint: &str) -> Option<model::DnodeId> {
+        let catalog = self.context.catalog();
+        match catalog.dnodes.values().find(|dnode| dnode.endpoint == endpoint) {
+            Some(dnode) => catalog.has_joined(dnode.id).then_some(dnode.id),
+            // At a start, the log knows more members than the catalog.
+            None => Some(self.context.mnode.other_members().iter().find(|member| member.endpoint == endpoint)?.dnode),
+        }
+    }
+
     fn authorize(&self, caller: &Caller) -> Result<()> {
         self.peers.check_version(caller)?;
         self.membership.authorize_peer(caller)

@@ -481,6 +481,11 @@ pub trait Service: Send + Sync {
     /// Handles a request from `caller`. Rejects a caller that does not belong to this cluster.
     fn handle_request<'a>(&'a self, caller: &'a Caller, request: Request) -> BoxFuture<'a, Response>;
 
+    /// Returns the member of the cluster that has this endpoint.
+    fn find_dnode(&self, _endpoint: &str) -> Option<model::DnodeId> {
+        None
+    }
+
     /// Fails unless `caller` may read data on this dnode.
     fn authorize(&self, _caller: &Caller) -> Result<()> {
         Err(model::error!(CannotConnectNow, "this dnode serves no queries"))

@@ -22,6 +22,7 @@ use crate::commands::show::run_show;
 use crate::commands::{run_ddl, run_ddl_in_block, streams};
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::plan_cache::reuse::PreparedStatement;
+use crate::statement::scan_retry::start_query;
 use crate::statement::txn::isolation::choose_snapshot;
 use crate::statement::txn::writes::WRITE_ATTEMPTS_MAX;
 use crate::values::{BoundParameters, Outcome, Parameter};
@@ -141,13 +142,22 @@ impl Session {
         match &prepared.parsed.statement {
             Statement::Query(query) => {
                 let values = context.parameter_values(&bound)?;
-                let rows = match described {
-                    true => context.plans.run_fresh_plan(context, prepared, query, values).await?,
-                    false => context.plans.run_prepared_query(context, prepared, query, values).await?,
+                let start = |is_retry: bool| {
+                    let (context, values) = (&*context, values.clone());
+                    async move {
+                        match described && !is_retry {
+                            true => context.plans.run_fresh_plan(context, prepared, query, values).await,
+                            false => context.plans.run_prepared_query(context, prepared, query, values).await,
+                        }
+                    }
                 };
-                return Ok(Outcome::Rows(rows));
+                return start_query(context, start).await.map(Outcome::Rows);
             }
-            Statement::CachedQuery => return context.plans.run_cached_plan(context, prepared).await.map(Outcome::Rows),
+            Statement::CachedQuery => {
+                return start_query(context, |_| context.plans.run_cached_plan(context, prepared))
+                    .await
+                    .map(Outcome::Rows);
+            }
             Statement::Modify(modification) => {
                 let need = modification_need(modification);
                 return Box::pin(run_modification(context, modification, need, &bound, &prepared.plan)).await;
@@ -257,7 +267,10 @@ impl Session {
                 other => other,
             };
             let has_conflict = outcome.as_ref().is_err_and(|error| error.state() == SqlState::SerializationFailure);
-            if retries == 0 || !has_conflict || self.context.locks.guards().is_ok() {
+            // Such a transaction has only buffered its writes.
+            let is_interrupted = self.context.transaction.is_single_statement()
+                && outcome.as_ref().is_err_and(model::Error::is_interrupted_scan);
+            if retries == 0 || !(is_interrupted || has_conflict && self.context.locks.guards().is_err()) {
                 return outcome;
             }
             retries -= 1;

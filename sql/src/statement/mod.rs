@@ -15,6 +15,7 @@ mod planning;
 pub(crate) mod resolve;
 mod role;
 pub(crate) mod row_query;
+pub(crate) mod scan_retry;
 pub(crate) mod sequences;
 mod serial_keys;
 pub(crate) mod steps;

@@ -80,6 +80,19 @@ impl Error {
         self.with_detail(before.unwrap_or_default() + sentence)
     }
 
+    /// Returns the error for a scan whose dnode has stopped answering.
+    #[must_use]
+    pub fn interrupted_scan(endpoint: &str) -> Self {
+        Self::new(SqlState::CannotConnectNow, format!("the scan on dnode {endpoint} was interrupted"))
+            .with_hint("Run the query again")
+    }
+
+    /// Returns whether this is an [`Self::interrupted_scan`], which the next leader can repeat.
+    #[must_use]
+    pub fn is_interrupted_scan(&self) -> bool {
+        self.state() == SqlState::CannotConnectNow && self.fields().message.starts_with("the scan on dnode ")
+    }
+
     /// Adapts the error to a write that was partly applied. Clients retry after a serialization failure, so that becomes
     /// an unknown outcome.
     #[must_use]

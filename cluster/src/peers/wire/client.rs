@@ -88,8 +88,11 @@ impl Transport for WireNetwork {
             let message = encode(&self.envelope(request));
             let mut grpc = self.client(endpoint, lane).await?;
             let answer =
-                grpc.unary(tonic::Request::new(message), PathAndQuery::from_static(CALL_PATH), BytesCodec).await;
-            let answer = answer.map_err(|status| status_to_unreachable(endpoint, &status))?.into_inner();
+                grpc.unary(self.address(endpoint, message), PathAndQuery::from_static(CALL_PATH), BytesCodec).await;
+            let answer = answer
+                .inspect_err(|status| self.reconnect_if_misdirected(endpoint, status))
+                .map_err(|status| status_to_unreachable(endpoint, &status))?
+                .into_inner();
             decode(&answer).map_err(|error| unreachable_error(endpoint, error, true))
         })
     }
@@ -126,6 +129,12 @@ impl WireNetwork {
         Ok(channel)
     }
 
+    fn address(&self, endpoint: &str, message: Bytes) -> tonic::Request<Bytes> {
+        let mut request = tonic::Request::new(message);
+        self.name_addressee(endpoint, request.metadata_mut());
+        request
+    }
+
     async fn client(&self, endpoint: &str, lane: Lane) -> std::result::Result<Grpc<Channel>, Unreachable> {
         let grpc = Grpc::new(self.channel(endpoint, lane)?);
         let mut grpc = grpc.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -150,8 +159,11 @@ impl WireNetwork {
         let mut grpc = self.client(endpoint, Lane::Scans).await?;
         let path = PathAndQuery::from_static(path);
         let begun = async {
-            let answer = grpc.server_streaming(tonic::Request::new(message), path, BytesCodec).await;
-            let stream = answer.map_err(|status| status_to_unreachable(endpoint, &status))?.into_inner();
+            let answer = grpc.server_streaming(self.address(endpoint, message), path, BytesCodec).await;
+            let stream = answer
+                .inspect_err(|status| self.reconnect_if_misdirected(endpoint, status))
+                .map_err(|status| status_to_unreachable(endpoint, &status))?
+                .into_inner();
             let mut frames = FrameDecoder::new(stream.boxed());
             let first = frames.next().await;
             Ok((first, frames))
@@ -177,11 +189,7 @@ fn into_row_stream(
     endpoint: String,
     network: Weak<WireNetwork>,
 ) -> RowStream {
-    let broken = |endpoint: &str, why: String| -> Error {
-        error!(CannotConnectNow, "the scan on dnode {endpoint} was interrupted")
-            .with_detail(why)
-            .with_hint("Run the query again")
-    };
+    let broken = |endpoint: &str, why: String| -> Error { Error::interrupted_scan(endpoint).with_detail(why) };
     Box::pin(futures::stream::unfold(Some((frames, endpoint, network)), move |state| async move {
         let (mut frames, endpoint, network) = state?;
         let next = async { Ok(frames.next().await) };

@@ -5,6 +5,7 @@
 //! provides flow control, keep-alive and multiplexing, and is reopened when it breaks. If certificates are configured,
 //! both sides authenticate with them. Start reading at [`WireNetwork`].
 
+mod addressee;
 mod client;
 mod frames;
 mod heartbeats;

@@ -168,6 +168,9 @@ impl HttpService<http::Request<Body>> for Routes {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let network = Arc::clone(&self.0);
         Box::pin(async move {
+            if let Err(refusal) = network.check_addressee(request.headers()) {
+                return Ok(refusal.into_http());
+            }
             let mut grpc = Grpc::new(BytesCodec)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);

@@ -46,10 +46,14 @@ impl WireNetwork {
             let (mut head, body) = request.into_parts();
             let mut headers = MetadataMap::from_headers(head.headers);
             headers.insert_bin(CALLER_HEADER, BinaryMetadataValue::from_bytes(&encode(&self.envelope(build))));
+            self.name_addressee(endpoint, &mut headers);
             head.headers = headers.into_headers();
             let mut channel = self.channel(endpoint, if is_bulk { Lane::Scans } else { Lane::Calls })?;
             poll_fn(|task| channel.poll_ready(task)).await.map_err(|cause| failed(&cause))?;
-            channel.call(http::Request::from_parts(head, body)).await.map_err(|cause| failed(&cause))
+            let response = channel.call(http::Request::from_parts(head, body)).await.map_err(|cause| failed(&cause))?;
+            Status::from_header_map(response.headers())
+                .inspect(|status| self.reconnect_if_misdirected(endpoint, status));
+            Ok(response)
         };
         let response = await_while_alive(self, endpoint, call).await;
         response.unwrap_or_else(|unreachable| Status::unavailable(unreachable.to_string()).into_http())

@@ -16,6 +16,7 @@ use super::query_rows::convert_query_rows;
 use crate::staging::{StagedRows, StagingBuffer};
 use crate::statement::StatementContext;
 use crate::statement::constraints::{CheckTime, check_new_rows};
+use crate::statement::scan_retry::ScanRetries;
 use crate::values::group_by_database;
 use syntax::insert::InsertBatch;
 use syntax::pgtype::PgType;
@@ -30,6 +31,23 @@ pub(super) fn staging_buffer(context: &StatementContext, what: &'static str) -> 
 /// Runs the query of INSERT … SELECT or CREATE TABLE AS, and buffers its results as rows of the `target` table
 /// without writing them yet.
 pub(crate) async fn stage_query(
+    context: &StatementContext,
+    target: &InsertTarget,
+    tables: &InsertTables,
+    query: &ast::Query,
+    values: Vec<ScalarValue>,
+    types: &[PgType],
+) -> Result<StagedRows> {
+    let mut retries = ScanRetries::default();
+    loop {
+        let staged = try_stage_query(context, target, tables, query, values.clone(), types).await;
+        if !retries.should_retry(&staged) {
+            return staged;
+        }
+    }
+}
+
+async fn try_stage_query(
     context: &StatementContext,
     target: &InsertTarget,
     tables: &InsertTables,

@@ -25,6 +25,7 @@ use crate::statement::StatementContext;
 use crate::statement::constraints::rows::rows_from_query;
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::plan_cache::reuse::{PlanCell, reuse_or_plan};
+use crate::statement::scan_retry::ScanRetries;
 use crate::values::{BoundParameters, Outcome};
 use sql_context::access::Need;
 use sql_context::error::from_datafusion;
@@ -66,16 +67,21 @@ pub(crate) async fn run_modification(
         Some(table) => Some(RowLocker::new(context, table).await?),
         None => None,
     };
+    let mut retries = ScanRetries::default();
     let mut changes = loop {
         if locker.is_none() {
             lock.begin_read();
         }
-        let mut changes = RowChanges::collect(context, &target, &planned, bound, locker.as_mut()).await?;
-        let is_current = match &mut locker {
-            Some(locker) => locker.confirm(context).await?,
-            None => context.transaction.is_open() || lock.lock_and_validate(changes.keys_to_lock()).await,
+        let changes = RowChanges::collect(context, &target, &planned, bound, locker.as_mut()).await;
+        let mut changes = if retries.should_retry(&changes) { None } else { Some(changes?) };
+        let is_current = match (&mut locker, &mut changes) {
+            (Some(locker), _) => locker.confirm(context).await?,
+            (None, Some(changes)) => {
+                context.transaction.is_open() || lock.lock_and_validate(changes.keys_to_lock()).await
+            }
+            (None, None) => false,
         };
-        if is_current {
+        if let Some(changes) = changes.filter(|_| is_current) {
             break changes;
         }
         // Plan again, because the parts that a plan computes only once would be based on the old rows.
