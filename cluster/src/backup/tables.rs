@@ -165,13 +165,16 @@ impl BackupService {
     }
 }
 
-/// Returns a database with only the selected relations, and the sequences that they own.
+/// Returns a database with only the selected relations, the sequences that they own and the functions that they call.
 fn restrict_to(database: &Arc<Database>, selection: &BTreeMap<Suid, Tables>) -> Database {
     let tables = selection.keys().filter_map(|suid| database.relations.get_by_suid(*suid));
-    let sequences: BTreeSet<Suid> =
-        tables.flat_map(|table| database.sequences_owned_by(table)).map(|sequence| sequence.key().0).collect();
+    let mut needed: BTreeSet<Suid> = selection.keys().copied().collect();
+    for table in tables {
+        needed.extend(database.sequences_owned_by(table).map(|sequence| sequence.key().0));
+        needed.extend(database.list_needed_functions(table).iter().map(|record| record.suid));
+    }
     let mut part = Database { views: BTreeMap::new(), ..Database::clone(database) };
-    part.relations.retain(|_, relation| selection.contains_key(&relation.suid) || sequences.contains(&relation.suid));
+    part.relations.retain(|_, relation| needed.contains(&relation.suid));
     part
 }
 

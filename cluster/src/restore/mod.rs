@@ -64,10 +64,10 @@ fn rename_restored_database(slice: &mut DatabaseMetadata, new: &str, rewriter: O
     let old = std::mem::replace(&mut slice.database.name, new.to_owned());
     let mut notes = Vec::new();
     let is_also_schema = slice.database.schema(&old).is_some();
-    for view in slice.database.views.values_mut().filter(|_| old != new) {
-        match rewriter.and_then(|rewriter| rewriter.0(&view.query, &old, new, is_also_schema).ok()) {
-            Some(query) => Arc::make_mut(view).query = query,
-            None => notes.push(format!("view \"{}\" may still read database \"{old}\": define it again", view.name)),
+    for (_, name, query) in slice.database.view_queries_mut().filter(|_| old != new) {
+        match rewriter.and_then(|rewriter| rewriter.0(query, &old, new, is_also_schema).ok()) {
+            Some(rewritten) => *query = rewritten,
+            None => notes.push(format!("view \"{name}\" may still read database \"{old}\": define it again")),
         }
     }
     notes

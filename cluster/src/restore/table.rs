@@ -16,6 +16,7 @@ use model::catalog::counter::{Counter, CounterChange};
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, Vgroup};
 use model::options::CacheModel;
+use model::recovery::backup::WARNING_PREFIX;
 use model::recovery::backup::{RestoreCommand, TableRestore};
 use model::recovery::{DatabaseMetadata, Restore};
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
@@ -311,6 +312,7 @@ impl TableRestorer<'_> {
             fail!(SerializationFailure, "table \"{name}\" was dropped during the restore");
         };
         self.restore_privileges(source, &target).await?;
+        self.restore_functions(source).await?;
         let counters = Counter::load_all(&self.slice.numbers.serials);
         for (sequence, name) in self.column_sequences(source) {
             let Some((counter, column)) = counters.get(&sequence.key()).zip(target.column(&name).map(|of| of.id))
@@ -326,6 +328,32 @@ impl TableRestorer<'_> {
             self.service.changes.define(change).await?;
         }
         Ok(target)
+    }
+
+    /// Creates the functions that the definition of `source` calls, unless they exist.
+    async fn restore_functions(&mut self, source: &Relation) -> Result<()> {
+        for saved in self.slice.database.list_needed_functions(source) {
+            let name = saved.defined_name();
+            if let Some(current) = self.database.relations.get(&saved.name) {
+                if current.function() != saved.function() {
+                    self.notes
+                        .push(format!("the table uses the present function \"{name}\", which differs from the backup"));
+                }
+                continue;
+            }
+            let record = self.copy_definition(saved, &saved.name);
+            match self.service.changes.define(CatalogChange::put_relation(self.database.id, record)).await {
+                Ok(CatalogOutcome::Relation(suid)) => {
+                    self.restore_privileges(saved, &Relation { suid, ..Relation::clone(saved) }).await?;
+                    self.notes.push(format!("restored function \"{name}\", which the table needs"));
+                }
+                Ok(_) => return Err(Error::internal("CREATE FUNCTION did not return a relation")),
+                Err(error) => self.notes.push(format!(
+                    "{WARNING_PREFIX}the table needs function \"{name}\", which was not restored: {error}"
+                )),
+            }
+        }
+        Ok(())
     }
 
     /// Gives `target` its owner and grants. This precedes the rows, because a condition narrows grants on the database.
@@ -363,9 +391,16 @@ impl TableRestorer<'_> {
         for property in &mut copy.properties {
             match property {
                 Property::Series(series) => *series = self.database.choose_series(name, source.is_at_home()),
-                Property::Hypertable(hypertable) if hypertable.retention.is_some() => {
-                    hypertable.retention = None;
-                    self.notes.push("skipped the retention policy, which would delete restored rows".to_owned());
+                Property::Hypertable(hypertable) => {
+                    for (kind, policy) in
+                        [("retention", &mut hypertable.retention), ("refresh", &mut hypertable.refresh)]
+                    {
+                        self.notes.extend(
+                            policy
+                                .take()
+                                .map(|_| format!("skipped the {kind} policy, which would delete restored rows")),
+                        );
+                    }
                 }
                 Property::Index(index) => {
                     let mut names =

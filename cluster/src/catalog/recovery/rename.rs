@@ -70,6 +70,12 @@ pub(super) fn apply(
         };
         Arc::make_mut(view).query.clone_from(query);
     }
+    if catalog.level >= model::feature_level::RELEASE_1_1 {
+        // This includes materialized views.
+        for (suid, _, query) in renamed.view_queries_mut() {
+            rename.views.get(&suid).inspect(|rewritten| query.clone_from(rewritten));
+        }
+    }
     catalog.databases.remove(&old);
     catalog.databases.insert(rename.name.clone(), Arc::new(renamed));
     let Some(archiving) = catalog.recovery.archives.get(&rename.database) else { return Ok(CatalogOutcome::Done) };

@@ -51,12 +51,14 @@ pub(crate) enum SafetyRule {
     UploadsAreAnnounced,
     /// Cold runs are deleted only if every replica has said that it does not need them.
     CollectorAsksEveryReplica,
+    /// Copies and rehearsals do not write to the store (`object_stores/ownership.rs`). In 1.0.0 they did.
+    OnlyOwnersWrite,
 }
 
 impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 18] = [
+    pub(super) const ALL: [(Self, Kind, u64); 19] = [
         (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreGated, Kind::Cluster, 2),
         (Self::DirectoriesAreSynced, Kind::Cluster, 2),
@@ -75,6 +77,7 @@ impl SafetyRule {
         (Self::RemoteWritesAwaitTheStore, Kind::Store, 0),
         (Self::UploadsAreAnnounced, Kind::Cold, 0),
         (Self::CollectorAsksEveryReplica, Kind::Cold, 0),
+        (Self::OnlyOwnersWrite, Kind::Store, 0),
     ];
 
     /// Returns whether the history of a seed has the features needed to detect a violation of this rule.

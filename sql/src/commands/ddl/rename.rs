@@ -18,8 +18,8 @@ pub(crate) async fn rename_database(context: &mut StatementContext, old: &str, n
     let database = resolve::database(context.plane(), old).await?;
     reject_open_transactions(context, old).await?;
     let mut views = BTreeMap::new();
-    for view in database.views.values() {
-        views.insert(view.suid, rename_in_view(&database, &view.query, old, &new)?);
+    for (suid, _, query) in Database::clone(&database).view_queries_mut() {
+        views.insert(suid, rename_in_view(&database, query, old, &new)?);
     }
     let rename = DatabaseRename { database: database.id, name: new.clone(), views };
     let tag = send_backup_command(context, BackupCommand::Rename(rename), "ALTER DATABASE").await?;

@@ -213,10 +213,52 @@ impl Relation {
     }
 }
 
+fn may_call(sql: &str, function: &str) -> bool {
+    let [sql, function] = [sql, function].map(|text| text.to_lowercase().replace('"', ""));
+    sql.match_indices(&function).any(|(at, _)| {
+        !sql[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_')
+            && sql[at + function.len()..].trim_start().starts_with('(')
+    })
+}
+
 impl Database {
     /// Returns the records of all functions, enums and extensions.
     pub fn definitions(&self) -> impl Iterator<Item = &Arc<Relation>> {
         self.relations.values().filter(|record| record.definition().is_some() && !record.is_hidden())
+    }
+
+    /// Returns the id, the name and the text of each view, and of each materialized view that REFRESH fills.
+    pub fn view_queries_mut(&mut self) -> impl Iterator<Item = (crate::Suid, &str, &mut String)> {
+        let tables =
+            self.relations.values_mut().filter(|table| table.materialized_query().is_some()).map(Arc::make_mut);
+        let materialized = tables.filter_map(|table| {
+            let query = table.properties.iter_mut().find_map(|property| match property {
+                Property::Materialized(view) => Some(&mut view.query),
+                _ => None,
+            });
+            Some((table.suid, table.name.as_str(), query?))
+        });
+        self.views
+            .values_mut()
+            .map(Arc::make_mut)
+            .map(|view| (view.suid, view.name.as_str(), &mut view.query))
+            .chain(materialized)
+    }
+
+    /// Returns the functions that the definition of `table` may call, directly or through others. It goes by their names.
+    #[must_use]
+    pub fn list_needed_functions(&self, table: &Relation) -> Vec<&Arc<Relation>> {
+        let mut others: Vec<_> = self.definitions().filter(|record| record.function().is_some()).collect();
+        let (mut callers, mut needed) = (vec![table.clone()], Vec::new());
+        while let Some(mut caller) = callers.pop() {
+            for text in caller.sql_texts_mut() {
+                for record in others.extract_if(.., |record| may_call(text, record.defined_name())) {
+                    callers.push(Relation::clone(record));
+                    needed.push(record);
+                }
+            }
+        }
+        needed
     }
 
     /// Returns the record of the enum with a possibly qualified name.
