@@ -64,18 +64,6 @@ impl ObjectStores {
         }
     }
 
-    async fn check_successors_at_startup(&self) {
-        let _ = tokio::time::timeout(STORE_WAIT, self.check_successors(true)).await;
-    }
-
-    /// Looks for a successor periodically, until the job is cancelled.
-    pub(crate) async fn watch_successors(&self) {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            self.check_successors(false).await;
-        }
-    }
-
     async fn check_successors(&self, is_starting: bool) {
         let catalog = self.context.catalog();
         let urls: BTreeSet<&String> = catalog.recovery.archives.values().map(|archive| &archive.url).collect();

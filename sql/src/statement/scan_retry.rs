@@ -2,10 +2,10 @@
 
 use futures::StreamExt;
 use model::Result;
-use model::plane::RowStream;
+use model::scan::RowStream;
 
 use super::StatementContext;
-use crate::values::results::Rows;
+use crate::values::Rows;
 
 const RETRIES_MAX: u32 = 3;
 

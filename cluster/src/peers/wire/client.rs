@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use hyper_util::rt::TokioIo;
 use model::scan::{RowStream, ScanRequest};
-use model::{Error, Result, VgroupId, error};
+use model::{Error, Result, VgroupId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::client::Grpc;
 use tonic::codegen::Service;

@@ -9,6 +9,10 @@
 //! - The newest backup is the one made last, even with wrong clocks or rolled-back data directories. RESTORE uses it,
 //!   and `delete` keeps it.
 //! - `delete` keeps a dropped database, even if its name is reused.
+//! - Whatever a copy or a rehearsed standby does, a new cluster restores production's rows and no others.
+//! - A clock that jumps ahead makes no schedule delete a backup.
+
+mod rehearsals;
 
 use std::collections::BTreeSet;
 
@@ -36,7 +40,7 @@ const RESTORED: &str = "restored";
 const DELETE_AFTER_MS: i64 = 3_600_000;
 
 /// Every history runs each of these episodes once, in random order.
-const EPISODES: [Episode; 7] = [
+const EPISODES: [Episode; 10] = [
     Episode::Crash,
     Episode::OrderlyStop,
     Episode::DropDatabase,
@@ -44,6 +48,9 @@ const EPISODES: [Episode; 7] = [
     Episode::WrongClock,
     Episode::TtlEnds,
     Episode::OlderDirectory,
+    Episode::Copy,
+    Episode::RehearsedPromotion,
+    Episode::ClockJump,
 ];
 
 /// One failure scenario within a history.
@@ -56,6 +63,9 @@ enum Episode {
     WrongClock,
     TtlEnds,
     OlderDirectory,
+    Copy,
+    RehearsedPromotion,
+    ClockJump,
 }
 
 /// The state of a history with a remote WAL or a WAL archive.
@@ -94,6 +104,9 @@ impl ArchiveHistory<'_> {
             Episode::WrongClock => self.wrong_clock(),
             Episode::TtlEnds => self.ttl_ends(),
             Episode::OlderDirectory => self.older_directory(),
+            Episode::Copy => self.run_copy(),
+            Episode::RehearsedPromotion => self.rehearse_promotion(),
+            Episode::ClockJump => self.jump_clocks(),
         }?;
         self.sites.stop_clients()
     }
@@ -225,11 +238,10 @@ impl ArchiveHistory<'_> {
             self.move_to_new_cluster()?;
             return self.compare("the takeover from an older data directory", DATABASE, &edited);
         }
-        // With an archive, the operator accepts the loss of writes made after the copy, and restarts the archive.
+        // With an archive, the operator accepts the loss of writes made after the copy, and claims the store.
         self.sites.stop_clients()?;
         self.sites.ledger.mark_unknown_since(copied_ms);
-        let database = self.sites.database(self.owner, DATABASE)?;
-        self.run_backup_command(BackupCommand::Archive { database, url: Some(String::new()), interval_s: None })?;
+        self.run_backup_command(BackupCommand::Claim(None))?;
         self.enable_archive()?;
         self.run_clients()?;
         self.check_newest_backup()

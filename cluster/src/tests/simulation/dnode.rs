@@ -267,8 +267,11 @@ impl Dnode {
         self.disk.stores.roll_back_meta(&directory, &self.disk.metas_at_start.lock())
     }
 
-    /// Copies the data directory. The process must have ended.
-    pub(super) fn copy_directory(&self) -> DirectoryCopy {
+    /// Copies the data directory, for use by `target`. The process must have ended.
+    pub(super) fn copy_directory(&self, target: &Self) -> DirectoryCopy {
+        let relocate = |path: &PathBuf| {
+            target.settings.data_dir.join(path.strip_prefix(&self.settings.data_dir).expect("it is inside"))
+        };
         let disk = SimulatedDisk::new();
         disk.power_losses.store(self.disk.power_losses.load(Ordering::Relaxed), Ordering::Relaxed);
         for (directory, files) in self.disk.directories.lock().iter() {
@@ -277,17 +280,20 @@ impl Dnode {
                 let bytes = read_small(files, &name).ok().flatten().expect("a listed file can be read");
                 write_durably(&copy, &name, &bytes).expect("a file in memory can be written");
             }
-            disk.directories.lock().insert(directory.clone(), copy);
+            disk.directories.lock().insert(relocate(directory), copy);
         }
         let entries = fs::read_dir(self.settings.data_dir.join("vnode")).expect("a dnode that has run has vnodes");
         let mut vnodes: Vec<PathBuf> = entries.map(|entry| entry.expect("its directory can be read").path()).collect();
         vnodes.sort();
         let transit = self.settings.data_dir.join("copy");
+        fs::create_dir_all(target.settings.data_dir.join("vnode")).expect("directories can be created");
         for vnode in &vnodes {
             let copied = self.disk.stores.open(vnode).and_then(|store| store.checkpoint(&transit));
-            copied.and_then(|()| disk.stores.install(&transit, vnode)).expect("a store in memory can be copied");
+            copied
+                .and_then(|()| disk.stores.install(&transit, &relocate(vnode)))
+                .expect("a store in memory can be copied");
         }
-        DirectoryCopy { disk, vnodes }
+        DirectoryCopy { disk, vnodes: vnodes.iter().map(relocate).collect() }
     }
 
     /// Replaces the data directory with a copy. The process must have ended.

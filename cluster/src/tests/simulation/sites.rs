@@ -170,24 +170,41 @@ impl Sites {
         let site = Site { first: self.dnodes.len(), size };
         self.trace.note(site, format!("is founded with {size} dnodes"));
         for at in site.dnodes() {
-            let number = at + 1;
-            let settings = Settings {
-                first_ep: endpoint(site.first + 1),
-                recover_from: if at == site.first { recover_from.to_owned() } else { String::new() },
-                clock_proven_s: CLOCK_PROVEN_S,
-                leader_wait_ms: 4_000,
-                cold_delete_delay_s: 0,
-                ..super::run::settings(&self.directory, number)
-            };
-            // Different clusters use the same log ids, so the history's ledger must not compare their entries.
-            let network = self.network.interface(number, &self.trace, &Ledger::default());
-            let dialer = Dialer { own: number, network: self.network.clone(), listeners: self.listeners.clone() };
-            self.dnodes.push(Dnode::new(number, settings, network, self.store.clone()).with_sources(Arc::new(dialer)));
-            self.set_clock(at, 0);
+            self.add_dnode(site, if at == site.first { recover_from } else { "" });
             self.start(at..at + 1)?;
         }
         let has_voters = |own: &Self| own.dnodes[site.first].node().is_some_and(|of| of.mnode().voters().len() == size);
         self.run_until("every dnode carries an mnode", has_voters).map(|()| site)
+    }
+
+    fn add_dnode(&mut self, site: Site, recover_from: &str) {
+        let number = self.dnodes.len() + 1;
+        let settings = Settings {
+            first_ep: endpoint(site.first + 1),
+            recover_from: recover_from.to_owned(),
+            clock_proven_s: CLOCK_PROVEN_S,
+            leader_wait_ms: 4_000,
+            cold_delete_delay_s: 0,
+            // The promotions of these histories are rehearsals.
+            promotion_fences: false,
+            ..super::run::settings(&self.directory, number)
+        };
+        // Different clusters use the same log ids, so the history's ledger must not compare their entries.
+        let network = self.network.interface(number, &self.trace, &Ledger::default());
+        let dialer = Dialer { own: number, network: self.network.clone(), listeners: self.listeners.clone() };
+        self.dnodes.push(Dnode::new(number, settings, network, self.store.clone()).with_sources(Arc::new(dialer)));
+        self.set_clock(number - 1, 0);
+    }
+
+    /// Stops a site of one dnode, and returns another site with a copy of its directory. Starts neither.
+    pub(super) fn copy_site(&mut self, original: Site) -> SimResult<Site> {
+        self.stop(original)?;
+        let copy = Site { first: self.dnodes.len(), size: 1 };
+        self.trace.note(copy, format!("is a copy of {original}"));
+        self.add_dnode(copy, "");
+        let directory = self.dnodes[original.first].copy_directory(&self.dnodes[copy.first]);
+        self.dnodes[copy.first].restore_directory(directory);
+        Ok(copy)
     }
 
     /// Starts dnodes that are down, and waits until they accept clients.
@@ -264,7 +281,7 @@ impl Sites {
     pub(super) fn copy_directories(&mut self, site: Site) -> SimResult<Vec<DirectoryCopy>> {
         self.stop(site)?;
         self.trace.note(site, "has its data directories copied");
-        let copies = site.dnodes().map(|at| self.dnodes[at].copy_directory()).collect();
+        let copies = site.dnodes().map(|at| self.dnodes[at].copy_directory(&self.dnodes[at])).collect();
         self.start(site.dnodes()).map(|()| copies)
     }
 

@@ -419,6 +419,9 @@ impl Inner {
                 state.count_delete(suid);
                 state.watchers.record_range(suid, sids.as_deref(), range);
                 state.delete_range(suid, sids.as_deref(), range, version);
+                if !self.cold.buckets.is_empty() {
+                    self.run_indexes.get_mut().remove(&suid);
+                }
             }
             Step::DeleteKeys { suid, sids, keys, second_keys } => {
                 let mut second_keys = second_keys.into_iter();
