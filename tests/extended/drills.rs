@@ -32,7 +32,7 @@ macro_rules! drills {
     };
 }
 
-drills!(backup, faults, time, drop, standby, active, remote, regions, stateless, kafka);
+drills!(backup, faults, time, drop, standby, active, remote, regions, stateless, kafka, rehearsal);
 
 #[test]
 fn failover() {

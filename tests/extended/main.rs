@@ -50,6 +50,7 @@ mod query_memory;
 mod quorum_recovery;
 mod random;
 mod recovery_methods;
+mod rehearsals;
 mod released;
 mod remote_wal;
 mod replication;

@@ -139,3 +139,11 @@ async fn third_release_store_is_restored() {
     let answers = answers.replace("2000500\nr2|9|1666|-4165833|\n", "3125625\n");
     check_restore("73df31a", "RESTORE CLUSTER FROM 'URL/full'", &answers, &["a", "b"]).await;
 }
+
+#[tokio::test]
+async fn fourth_release_store_is_restored() {
+    let answers = include_str!("../data/released/5b4dbc1/answers.txt");
+    let restore =
+        "RESTORE DATABASE a FROM 'URL/full'; RESTORE DATABASE b FROM 'URL/log'; RESTORE DATABASE d FROM 'URL/cold'";
+    check_restore("5b4dbc1", restore, answers, &["a", "b", "d"]).await;
+}

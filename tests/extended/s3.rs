@@ -75,7 +75,7 @@ impl S3Server {
                 };
                 rule.changed().await.expect("the server has the sender");
             };
-            let head = format!("HTTP/1.1 {status} -\r\nETag: \"1\"\r\nContent-Length: {}\r\n\r\n", body.len());
+            let head = format!("HTTP/1.1 {status} -\r\nETag: \"1\"\r\nLast-Modified: {MODIFIED}\r\nContent-Length: {}\r\n\r\n", body.len());
             stream.write_all(&[head.into_bytes(), body].concat()).await?;
         }
     }
@@ -157,6 +157,7 @@ async fn exit_code(mut process: Child) -> Option<i32> {
     tokio::task::spawn_blocking(move || process.wait().expect("it ends").code()).await.expect("it is waited for")
 }
 
+const MODIFIED: &str = "Mon, 01 Jan 2024 00:00:00 GMT";
 const SERVE_ALL: Rule = |_| RequestAction::Serve;
 
 #[tokio::test]
@@ -307,4 +308,37 @@ async fn a_list_with_keys_of_other_folders_is_rejected() {
     let (site, s3) = (Site::new(), S3Server::start(|_| RequestAction::Reject(200, LIST)).await);
     let (_server, client) = s3.start_database(&site, "").await;
     assert_eq!(sqlstate(&client, &format!("SHOW BACKUPS FROM '{URL}'")).await, "58030");
+}
+
+#[tokio::test(flavor = "multi_thread")] async fn frozen_cold_runs_are_reported() {
+    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let (server, client) = s3.start_database(&site, "COLD_STORAGE 's3://bucket/cold' COLD_AFTER 0").await;
+    run(&client, "OFFLOAD DATABASE d; BACKUP DATABASE d TO 's3://bucket/cold'").await;
+    s3.set_rule(|head| match head.starts_with("GET /bucket/cold/cold/run/") {
+        true => RequestAction::Reject(403, "<Code>InvalidObjectState</Code>"),
+        false => RequestAction::Serve,
+    });
+    assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM 's3://bucket/cold' AS copy").await, "55000");
+    assert!(tests::fixtures::statements::notices(&server, BACKUP).contains("lacks 10 rows"));
+}
+
+#[tokio::test]
+async fn uploads_to_azure_outlast_silence_and_throttling() {
+    static UPLOADS: AtomicUsize = AtomicUsize::new(0);
+    // Single objects are read and written as in S3.
+    let rule: Rule = |head| match head.starts_with("PUT").then(|| UPLOADS.fetch_add(1, Ordering::Relaxed)) {
+        Some(0) => RequestAction::Hold,
+        Some(1..8) => RequestAction::Reject(429, ""),
+        None if head.starts_with("POST") => RequestAction::Reject(403, ""),
+        _ => RequestAction::Serve,
+    };
+    let (site, store) = (Site::new(), S3Server::start(rule).await);
+    let options = Options::default()
+        .env("AZURE_ENDPOINT", &store.endpoint)
+        .env("AZURE_STORAGE_ACCOUNT_NAME", "account\n")
+        .env("AZURE_STORAGE_ACCOUNT_KEY", "a2V5\n")
+        .env("NO_PROXY", "127.0.0.1");
+    let server = Server::start(&site.path("one"), &options).await;
+    run(&server.connect("postgres").await, "CREATE DATABASE d COLD_STORAGE 'az://bucket/a'").await;
+    assert!(store.objects.lock().unwrap().keys().any(|name| name.starts_with("a/cold/root/")));
 }

@@ -62,7 +62,8 @@ impl StandbyFollower {
             self.context.catalog().store_ownership.check(&options.url).err().map(|error| format_with_hint(&error)),
         );
         let risk = if is_fenced { "it accepts writes until it reads the object store" } else { "it was not fenced" };
-        notes.push(format!("make sure that the old cluster stays down: {risk}"));
+        let unless = if is_rehearsal { "unless this is a rehearsal, " } else { "" };
+        notes.push(format!("{unless}make sure that the old cluster stays down: {risk}"));
         Ok(notes)
     }
 

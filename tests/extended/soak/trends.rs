@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use tests::fixtures::http::sum_metrics;
+use tests::fixtures::http::metric;
 use tests::fixtures::site::Site;
 use tests::{MemorySampler, Server};
 
@@ -12,7 +12,9 @@ use super::workload::{CLIENTS, Workload};
 const PERIODS: usize = 15;
 const MIB: f64 = 1_048_576.0;
 /// The resources of a dnode that must level off. They rise and fall with flushes, so each period's minimum counts.
-const LEVELS: [&str; 3] = ["live MiB", "files", "threads"];
+const LEVELS: [&str; 3] = ["other MiB", "files", "threads"];
+/// The parts of the live memory that fill up to their limits. The rest is the "other" memory.
+const CACHES: [&str; 3] = ["block_cache", "headers", "log"];
 /// The most that one of them may grow from the second third of a run to the last.
 const GROWTH_MAX: f64 = 1.15;
 
@@ -36,11 +38,15 @@ fn measure_disk_mib(path: &Path) -> f64 {
     }
 }
 
+fn measure_caches_mib(server: &Server) -> f64 {
+    CACHES.iter().map(|part| metric(server, &format!("marigraph_memory_bytes{{part=\"{part}\"}}")) / MIB).sum()
+}
+
 async fn measure_levels(servers: &[Server], end: Instant) -> [f64; 3] {
     let mut least = [f64::MAX; 3];
     loop {
         let now = [
-            find_max(servers, |server| sum_metrics(server, ["marigraph_allocated_bytes"])[0] as f64 / MIB),
+            find_max(servers, |server| metric(server, "marigraph_allocated_bytes") / MIB - measure_caches_mib(server)),
             find_max(servers, |server| server.count_proc_entries("fd") as f64),
             find_max(servers, |server| server.count_proc_entries("task") as f64),
         ];
@@ -56,7 +62,7 @@ impl Trends {
     /// Prints a line for each period of the run.
     pub(super) async fn record(servers: &[Server], site: &Site, workload: &Workload<'_>, duration: Duration) -> Self {
         let samplers: Vec<_> = servers.iter().map(|server| MemorySampler::start(server.pid())).collect();
-        let headings = ["minute", "peak MiB"].into_iter().chain(LEVELS).chain(["disk MiB", "store MiB"]);
+        let headings = ["minute", "peak MiB", "cache MiB"].into_iter().chain(LEVELS).chain(["disk MiB", "store MiB"]);
         println!(
             "Resources are those of the largest dnode. Clients have the median and 99th percentile of a step, in ms."
         );
@@ -68,7 +74,10 @@ impl Trends {
             let peak_mib = find_max(&samplers, |sampler| sampler.take_peak() as f64 / MIB);
             let disks =
                 [find_max(servers, |server| measure_disk_mib(&server.data)), measure_disk_mib(&site.path("store"))];
-            let figures = [start.elapsed().as_secs_f64() / 60.0, peak_mib].into_iter().chain(levels).chain(disks);
+            let figures = [start.elapsed().as_secs_f64() / 60.0, peak_mib, find_max(servers, measure_caches_mib)]
+                .into_iter()
+                .chain(levels)
+                .chain(disks);
             let latencies =
                 CLIENTS.map(|client| format!("{:>11}", format_percentiles(workload.take_latencies(client))));
             println!("{}{}", String::from_iter(figures.map(|figure| format!("{figure:11.1}"))), latencies.concat());

@@ -1,0 +1,111 @@
+//! Wall clocks that jump.
+
+use tests::fixtures::cluster::Cluster;
+use tests::fixtures::cold::{count_bytes, create_history, release_history};
+
+use super::*;
+
+const SUCCEEDED: &str = "SELECT count(last_success) FROM information_schema.ins_backup_schedules";
+const YEAR: u64 = 365 * 86_400;
+const POLICY: &str = "CREATE TABLE h (time timestamptz NOT NULL) WITH (tsdb.hypertable); INSERT INTO h VALUES (now());
+    SELECT add_retention_policy('h', interval '90 days', schedule_interval => interval '1 second')";
+
+/// Returns the options of a server that obeys [`shift_clock`].
+fn with_clock(site: &Site, settings: &[&str]) -> Options {
+    let (source, library) = (tests::root().join("tests/extended/rehearsals/shifted_clock.c"), site.path("clock.so"));
+    let offset = format!("-DOFFSET_FILE={:?}", site.path("offset"));
+    assert!(
+        Command::new("cc")
+            .args(["-shared", "-fPIC", &offset, "-o"])
+            .args([&library, &source])
+            .status()
+            .unwrap()
+            .success()
+    );
+    configure(site, settings).env("LD_PRELOAD", library.to_str().unwrap())
+}
+
+fn shift_clock(site: &Site, seconds: u64) {
+    std::fs::File::create(site.path("offset")).unwrap().set_len(seconds).unwrap();
+}
+
+#[tokio::test]
+async fn schedule_deletes_by_age_only_with_a_proven_clock() {
+    let site = Site::new();
+    let options = with_clock(&site, &[]);
+    let production = Host::start_with(&site, "production", &options).await.fill(BACKUP).await;
+    let first = list_files(&site.path("store/backup")).remove(0);
+    shift_clock(&site, YEAR);
+    production.run("CREATE BACKUP SCHEDULE s FOR CLUSTER TO '$/store' EVERY 2s WITH (KEEP_DAYS = 30)").await;
+    wait_for(&production.client, SUCCEEDED, 1).await;
+    assert!(Path::new(&first).exists());
+    production.stop().await;
+    let _proven = Host::start_with(&site, "production", &options.set("clock_proven=1")).await;
+    wait_until("the old backup is deleted", async || !Path::new(&first).exists()).await;
+}
+
+#[tokio::test]
+async fn policy_ignores_a_jump_of_all_clocks() {
+    let site = Site::new();
+    let options = with_clock(&site, &[]);
+    let cluster = Cluster::start_with(2, |_| options.clone()).await;
+    let client = cluster.servers[0].connect("postgres").await;
+    run_each(&client, POLICY).await;
+    for round in 0..7 {
+        run(&client, "INSERT INTO h VALUES ('2020-01-01')").await;
+        wait_for(&client, "SELECT count(*) FROM h WHERE time < '2021-01-01'", 0).await;
+        if round == 0 {
+            shift_clock(&site, YEAR);
+        }
+    }
+    assert_eq!(column(&client, "SELECT count(*) FROM h").await, ["1"]);
+}
+
+#[tokio::test]
+async fn policy_waits_for_a_proven_clock_after_a_start() {
+    let site = Site::new();
+    Host::start(&site, "one", &[]).await.run(POLICY).await;
+    let host = Host::start(&site, "one", &[]).await;
+    host.run(&POLICY.replace(" h ", " added ").replace("'h'", "'added'")).await;
+    for _ in 0..2 {
+        host.run("INSERT INTO h VALUES ('2020-01-01'); INSERT INTO added VALUES ('2020-01-01')").await;
+        wait_for(&host.client, "SELECT count(*) FROM added", 1).await;
+    }
+    assert_eq!(column(&host.client, "SELECT count(*) FROM h").await, ["3"]);
+    host.stop().await;
+    wait_for(&Host::start(&site, "one", &["clock_proven=1"]).await.client, "SELECT count(*) FROM h", 1).await;
+}
+
+#[tokio::test]
+async fn cold_garbage_outlasts_a_jump() {
+    let site = Site::new();
+    let host = Host::start_with(&site, "one", &with_clock(&site, &[])).await;
+    create_history(&host.client, &site.url(), "VGROUPS 1").await;
+    let bytes = count_bytes(&site.path("store/cold/run"));
+    release_history(&host.client, "d").await;
+    shift_clock(&site, YEAR);
+    host.run("CREATE BACKUP SCHEDULE s FOR CLUSTER TO '$/store' EVERY 1d WITH (KEEP_BACKUPS = 1)").await;
+    wait_for(&host.client, SUCCEEDED, 1).await;
+    assert_eq!(count_bytes(&site.path("store/cold/run")), bytes);
+}
+
+#[tokio::test]
+async fn changes_after_a_fast_clock_reach_standby_and_takeover() {
+    const USERS: &str = "SELECT string_agg(rolname, ' ') FROM pg_roles WHERE rolname IN ('former', 'hired')";
+    let site = Site::new();
+    let key = site.write_key();
+    let production = Host::start_with(&site, "production", &with_clock(&site, &[&key])).await.fill(REMOTE).await;
+    shift_clock(&site, 720);
+    production.run(&format!("CREATE USER former PASS 'Password-1'; ALTER STABLE d.m KEEP 10d; {BACKUP}")).await;
+    production.await_transactions().await;
+    let standby = Host::standby(&site, "standby", &[&key]).await;
+    shift_clock(&site, 0);
+    production.run("DROP USER former; CREATE USER hired PASS 'Password-2'; ALTER STABLE d.m KEEP 1000d").await;
+    production.insert(999).await;
+    wait_for(&standby.client, USERS, "hired").await;
+    let restored = Host::start(&site, "restored", &[&key]).await;
+    restored.run("RESTORE CLUSTER FROM '$/store'").await;
+    for host in [restored, Host::start(&site, "heir", &[&key, "recover_from=$/store"]).await] {
+        assert_eq!(query_lines(&host.client, &format!("{USERS}; {VALUES}")).await, ["hired", "1 999"]);
+    }
+}
