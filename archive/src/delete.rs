@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
 use futures::future::try_join_all;
-use model::cold::ColdRunId;
+use model::cold::{ColdObjects, ColdRunId};
 use model::{Result, SqlState, error};
 
 use crate::lease::{EXPIRY, Lease};
@@ -108,6 +108,8 @@ impl RetentionPolicy {
 /// The manifests to rewrite and the objects to remove when old backups are deleted. The fields are processed in order.
 #[derive(Default)]
 struct DeletePlan {
+    /// The cold runs that the successor of an expired backup has in addition to it.
+    replacements: BTreeMap<ColdRunId, ColdObjects>,
     /// The manifests to rewrite. These backups are kept, but the archived WAL of some of their databases is deleted, so
     /// the references to it are removed.
     unlinked: Vec<Manifest>,
@@ -118,6 +120,24 @@ struct DeletePlan {
 }
 
 impl DeletePlan {
+    /// `newer` has the oldest backup last.
+    fn add_replacements(&mut self, expired: &Manifest, newer: &[Manifest]) {
+        for old in &expired.databases {
+            let known = BTreeSet::from_iter(old.cold_runs.iter().map(|run| run.id));
+            let key = expired.database_key(old);
+            let Some(next) = newer
+                .iter()
+                .rev()
+                .find_map(|backup| backup.databases.iter().find(|saved| backup.database_key(saved) == key))
+            else {
+                continue;
+            };
+            let added =
+                next.cold_runs.iter().filter(|run| !known.contains(&run.id) && !next.lost_runs.contains(&run.id));
+            self.replacements.extend(added.map(|run| (run.id, run.clone())));
+        }
+    }
+
     fn summary(self) -> (Vec<String>, u64) {
         (self.expired.into_iter().map(|backup| backup.id).collect(), self.unneeded.iter().map(|(_, bytes)| bytes).sum())
     }
@@ -164,12 +184,39 @@ impl Archive {
         time: DeletionTime,
         cancelled: impl Future<Output = ()>,
     ) -> Result<(Vec<String>, u64)> {
+        let mut cancelled = std::pin::pin!(cancelled);
+        tokio::select! {
+        biased;
+        () = &mut cancelled => return Err(error!(QueryCanceled, "the deletion of old backups was cancelled")),
+        verified = self.verify_replacements(kept, scope, time) => verified?,
+        }
         let deletion = async {
             let removed = self.acquire_delete_lease(kept, scope, time).await?;
             let plan = self.plan_delete(kept, scope, time, removed).await?;
             self.execute_delete(&plan).await.map(|()| plan.summary())
         };
         self.run_deletion(deletion, time.now_ms, cancelled).await
+    }
+
+    /// Reads the cold runs that are about to become the only copy of their rows. This takes long, so it holds no lease.
+    async fn verify_replacements(
+        &self,
+        kept: RetentionPolicy,
+        scope: Option<DeleteScope<'_>>,
+        time: DeletionTime,
+    ) -> Result<()> {
+        let listing = self.list_cold_runs().await?;
+        if listing.list_roots().is_empty() {
+            return Ok(());
+        }
+        for run in self.plan_delete(kept, scope, time, Vec::new()).await?.replacements.values() {
+            if self.check_listed(&listing, run).is_ok() {
+                self.verify_cold_run(&listing, run, true).await.map_err(|error| {
+                    error.with_hint("Nothing was deleted, because an older backup may have these rows")
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the cold runs that no root and no backup needs. Fails with 55006 during a backup or another deletion.
@@ -292,7 +339,11 @@ impl Archive {
             for (saved, tables) in backup.contents().collect::<Vec<_>>() {
                 let history = history.entry((backup.database_key(saved), tables.cloned())).or_default();
                 let missing = BTreeSet::from_iter(
-                    saved.cold_runs.iter().filter(|run| self.check_listed(&cold, run).is_err()).map(|run| run.id),
+                    saved
+                        .cold_runs
+                        .iter()
+                        .filter(|run| saved.lost_runs.contains(&run.id) || self.check_listed(&cold, run).is_err())
+                        .map(|run| run.id),
                 );
                 let newer = &history.find_replacements(&missing);
                 let required = *history
@@ -311,7 +362,12 @@ impl Archive {
                 }
                 stays |= required;
             }
-            if stays && !removed_ids.contains(&backup.id) { staying.push(backup) } else { plan.expired.push(backup) }
+            if stays && !removed_ids.contains(&backup.id) {
+                staying.push(backup)
+            } else {
+                plan.add_replacements(&backup, &staying);
+                plan.expired.push(backup)
+            }
         }
         plan.expired.reverse();
 

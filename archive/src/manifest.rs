@@ -326,12 +326,10 @@ impl Archive {
         if whole.cold_runs().next().is_some() {
             let listing = self.list_readable_cold_runs().await?;
             for saved in &mut whole.databases {
-                saved.lost_runs = saved
-                    .cold_runs
-                    .iter()
-                    .filter(|run| self.check_listed(&listing, run).is_err())
-                    .map(|run| run.id)
-                    .collect();
+                let is_lost = |run: &&model::cold::ColdObjects| {
+                    saved.lost_runs.contains(&run.id) || self.check_listed(&listing, run).is_err()
+                };
+                saved.lost_runs = saved.cold_runs.iter().filter(is_lost).map(|run| run.id).collect();
             }
         }
         let (name, writer) = (manifest_name(&whole.id), self.with_newest_format(whole.needs_newest_format()));

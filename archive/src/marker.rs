@@ -66,6 +66,11 @@ impl Archive {
         Ok(self.get_marker(cluster).await?.and_then(|sealed| self.decode_marker(cluster, sealed)))
     }
 
+    /// Returns whether `cluster` has written to this store.
+    pub async fn has_marker(&self, cluster: u64) -> Result<bool> {
+        Ok(self.get_marker(cluster).await?.is_some())
+    }
+
     async fn get_marker(&self, cluster: u64) -> Result<Option<Bytes>> {
         self.objects.get(&marker_name(cluster)).await.map_err(self.store_error("read from"))
     }

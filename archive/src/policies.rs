@@ -16,16 +16,20 @@ pub struct RecoveryPolicies {
     pub schedules: BTreeMap<String, Schedule>,
     /// The setting of ALTER CLUSTER WAL_ARCHIVE.
     pub archive: Option<ClusterArchive>,
+    /// The stores that the cluster does not own. Neither does its successor.
+    #[serde(default)]
+    pub withheld: BTreeMap<String, model::recovery::ownership::WithholdReason>,
 }
 
 impl From<&Catalog> for RecoveryPolicies {
     fn from(catalog: &Catalog) -> Self {
         let mut schedules = catalog.backup_schedules.clone();
         schedules.values_mut().for_each(|schedule| schedule.status = ScheduleStatus::default());
-        // A successor must not inherit the stores that this cluster does not own.
-        let owns = |url: &String| !catalog.store_ownership.withheld.contains_key(url);
-        schedules.retain(|_, schedule| owns(&schedule.options.url));
-        Self { schedules, archive: catalog.archival.cluster.clone().filter(|archive| owns(&archive.url)) }
+        Self {
+            schedules,
+            archive: catalog.archival.cluster.clone(),
+            withheld: catalog.store_ownership.withheld.clone(),
+        }
     }
 }
 

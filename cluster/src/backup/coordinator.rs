@@ -181,7 +181,9 @@ impl BackupCoordinator<'_> {
         let fixed = service.tasks.choose_consistent_point(&first).await?;
         let saved = databases.iter().map(|database| self.describe_database(database.id, &catalog, &fixed.catalog));
         let mut saved = saved.collect::<Result<Vec<_>>>()?;
+        let damaged = service.stores.damage.recheck(&archive).await;
         for database in &mut saved {
+            database.lost_runs.clone_from(&damaged);
             if !self.archive_continues_from(&archive, database).await? {
                 database.link = None;
             }

@@ -45,6 +45,7 @@ impl BackupService {
     /// Backs up tables, and returns the notices for the client.
     pub(crate) async fn back_up_tables(&self, names: TableNames, options: BackupOptions) -> Result<Vec<String>> {
         check_level(&*self.router.refresh().await?, "BACKUP TABLE")?;
+        self.stores.open_writable_store(&options.url).await?;
         let archive = self.stores.open_backup_store(&options.url).await?;
         let id = backup_id(self.context.wall_clock_ms(), self.context.world.randomness.id());
         let mut guard = LeaseGuard(Some((archive.clone(), id.clone())));

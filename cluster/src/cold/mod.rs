@@ -61,7 +61,12 @@ impl ColdService {
     pub(crate) async fn execute(&self, command: ColdCommand) -> Result<Reply> {
         check_level(&self.context.catalog(), "cold storage")?;
         let notes = match command {
-            ColdCommand::Status => return Ok(Reply::Cold(status::collect(&self.tasks, &self.context).await)),
+            ColdCommand::Status => {
+                return Ok(Reply::Cold(
+                    status::collect(&self.tasks, &self.context, self.collector.clock.stable_time_ms().unwrap_or(0))
+                        .await,
+                ));
+            }
             ColdCommand::Probe(url) => {
                 return self
                     .stores
@@ -223,7 +228,7 @@ impl ColdService {
 
     /// Returns the messages of the alert `cold`.
     pub(crate) fn list_problems(&self) -> Vec<String> {
-        let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
+        let (catalog, now_ms) = (self.context.catalog(), self.collector.clock.stable_time_ms().unwrap_or(0));
         let describe = |root: &model::cold::ColdRoot| {
             let problem = self
                 .offloader

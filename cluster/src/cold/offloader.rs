@@ -70,7 +70,15 @@ impl Offloader {
         failures.retain(|vgroup, _| self.vnodes.replica(*vgroup).is_some());
         let transfer =
             catalog.database_by_id(database)?.vgroups.iter().find_map(|vgroup| failures.get(vgroup).cloned());
-        transfer.or_else(|| catalog.cold.roots_of(database).find_map(|(_, root)| self.reader.failure(&root.url)))
+        transfer
+            .or_else(|| catalog.cold.roots_of(database).find_map(|(_, root)| self.reader.failure(&root.url)))
+            .or_else(|| {
+                let vgroups = &catalog.database_by_id(database).filter(|_| !self.stores.damage.is_empty())?.vgroups;
+                let vnodes = vgroups.iter().filter_map(|vgroup| self.vnodes.replica(*vgroup)?.shard.vnode().ok());
+                vnodes
+                    .flat_map(|vnode| vnode.list_cold_runs())
+                    .find_map(|run| self.stores.damage.find_error(&run.location.url, run.objects.id))
+            })
     }
 
     /// Serves one replica until the job is cancelled.
@@ -293,6 +301,9 @@ impl Offloader {
             replicas.extend(is_own.then_some((replica.id(), usage)));
         }
         if applied.is_some() {
+            if let Some(options) = catalog.cold.databases.get(&database) {
+                self.stores.damage.recheck(&self.stores.open_store(&options.url)?).await;
+            }
             let cache = Arc::clone(self.storage.env.cold());
             run_disk_io(move || Ok(cache.get().map(|cache| cache.retain_runs(&in_use)))).await?;
         }

@@ -36,18 +36,14 @@ pub(super) fn describe_problem(root: &ColdRoot, now_ms: i64) -> Option<String> {
 }
 
 /// Returns a row for each store of each database.
-pub(super) async fn collect(tasks: &TaskClient, context: &DnodeContext) -> Vec<ColdStatus> {
+pub(super) async fn collect(tasks: &TaskClient, context: &DnodeContext, now_ms: i64) -> Vec<ColdStatus> {
     let (catalog, mut stores) = (context.catalog(), BTreeMap::<_, Vec<&ColdRoot>>::new());
     for root in catalog.cold.roots.values() {
         stores.entry((root.database, &root.url)).or_default().push(root);
     }
     let requests: Vec<_> = stores.keys().map(|(database, _)| ask_dnodes(tasks, context, *database, None)).collect();
     let reports = join_all(requests).await;
-    stores
-        .values()
-        .zip(&reports)
-        .map(|(roots, reports)| summarize(&catalog, roots, reports, context.wall_clock_ms()))
-        .collect()
+    stores.values().zip(&reports).map(|(roots, reports)| summarize(&catalog, roots, reports, now_ms)).collect()
 }
 
 fn summarize(

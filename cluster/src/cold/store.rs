@@ -124,7 +124,17 @@ impl ColdStore for BlockingStore {
         let results = self
             .run(url, (cancelled, self.read_timeout), create)
             .unwrap_or_else(|error| vec![Err(error); ranges.len()]);
-        match results.iter().find_map(|result| result.as_ref().err()) {
+        if let Some(stores) = self.stores.upgrade() {
+            ranges
+                .iter()
+                .zip(&results)
+                .for_each(|(range, result)| stores.damage.record(url, *range, result.as_ref().err()));
+        }
+        match results
+            .iter()
+            .filter_map(|result| result.as_ref().err())
+            .find(|error| !archive::is_unreadable_object(error))
+        {
             None => drop(self.failed_reads.lock().remove(url)),
             Some(error) if error.state() == model::SqlState::QueryCanceled => {}
             Some(error) => drop(self.failed_reads.lock().insert(url.to_owned(), (Instant::now(), error.to_string()))),

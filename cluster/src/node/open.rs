@@ -133,16 +133,16 @@ pub(super) async fn start(
     let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, &addresses, identity.dnode).await?;
     world.network = addresses.wrap(world.network, catalog.watch());
     check_feature_level(&world, catalog.catalog().level)?;
-    let is_live_copy = copy_detection::is_copy(&directory) && !boot.was_shut_down() && !is_new;
+    let is_copy = !is_new && copy_detection::is_copy(&directory);
     copy_detection::mark_as_original(&directory, &lock);
     let occupants = ReplicaManifest::load(marks.clone()).map_err(io_context("read", &directory.join("boot")))?;
     let context = DnodeContext::new(settings, world, identity, group, catalog, addresses, lock);
     let storage = LocalStorage::new(&context, wal, env, space, boot, marks);
     let node = Arc::new(assemble(&CoreServices::new(context, storage, occupants, stores)));
-    if is_live_copy {
+    if is_copy && !node.storage.boot.was_shut_down() {
         node.jobs.stores.ownership.defer_to_original();
     }
-    node.enter_service(&waiting, takeover).await?;
+    node.enter_service(&waiting, takeover, is_copy).await?;
     Ok(node)
 }
 

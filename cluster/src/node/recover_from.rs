@@ -229,6 +229,9 @@ impl RemoteWalTakeover {
                 return Ok(());
             }
         };
+        for (url, reason) in &policies.withheld {
+            self.stores.ownership.withhold([url.clone()].into(), *reason).await?;
+        }
         if let Some(original) = original {
             let mut urls = policies.list_urls();
             urls.insert(original.to_owned());

@@ -36,6 +36,7 @@ impl Node {
         &self,
         waiting: &StartupStatus,
         takeover: Option<String>,
+        is_copy: bool,
     ) -> Result<(), StartError> {
         let own: Arc<dyn crate::peers::Service> = self.peer_service.clone();
         self.context.world.network.serve(&self.context.settings.endpoint, Arc::downgrade(&own));
@@ -56,11 +57,17 @@ impl Node {
             .check_clock_at_startup(self.vnodes.replicas().iter().filter_map(|replica| replica.last_stamp()).max());
         self.report_unsynced_restart().await;
         self.finish_crash_recovery()?;
+        // The other dnodes of a larger cluster may be the ones that write.
+        if is_copy && !self.jobs.stores.ownership.is_enabled() && self.context.catalog().dnodes.len() == 1 {
+            self.jobs.stores.look_for_original().await;
+        }
+        self.jobs.restores.is_taking_over.store(takeover.is_some(), std::sync::atomic::Ordering::Release);
         self.jobs.stores.check_stores_at_startup().await;
         self.spawn_services();
         self.create_initial_database().await?;
         let Some(url) = takeover else { return Ok(()) };
         let taken = self.takeover.recover_from_remote_wal(&url, waiting).await;
+        self.jobs.restores.is_taking_over.store(false, std::sync::atomic::Ordering::Release);
         if taken.is_err() {
             // Stop the background tasks, which are already running. The takeover error is reported even if the shutdown
             // fails.

@@ -263,6 +263,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
     });
     let restores = Arc::new(RestoreService {
         rebuilding: Semaphore::new(1),
+        is_taking_over: AtomicBool::new(false),
         cold: cold.clone(),
         context: core.context.clone(),
         storage: core.storage.clone(),

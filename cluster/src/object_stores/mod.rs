@@ -4,10 +4,12 @@
 //! then on a missing marker or a missing key is an error, until the operator starts over.
 
 pub(crate) mod cache;
+mod damage;
 mod fencing;
 pub(crate) mod ownership;
 mod policies;
 pub(crate) mod selection;
+mod tokenless;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use std::time::Duration;
 use archive::OwnerCheck;
 use archive::{Archive, BLOB_BYTES, Lease, OwnerRecord, Throttle};
 use model::recovery::RecoveryChange;
+use model::recovery::ownership::WithholdReason;
 use model::recovery::stores::MarkedStore;
 use model::{Catalog, Error, Result, error, feature_level};
 use tokio::sync::Semaphore;
@@ -39,6 +42,7 @@ pub(crate) struct ObjectStores {
     /// The Kafka topics in front of stores, by the URL of the store.
     topics: parking_lot::Mutex<std::collections::BTreeMap<String, Arc<archive::WalTopic>>>,
     pub(crate) ownership: Arc<OwnershipGuard>,
+    pub(crate) damage: damage::DamagedPages,
     pub(crate) throttle: Throttle,
     /// Limits how many blobs of log entries are held in memory for transfers. It is separate from `throttle`, so that a
     /// large backup cannot make a WAL archive lag.
@@ -52,6 +56,7 @@ impl ObjectStores {
         Arc::new(Self {
             cache,
             topics: Default::default(),
+            damage: Default::default(),
             ownership: OwnershipGuard::new(context, router),
             throttle: Throttle::new(blobs_in_memory(&context.settings), context.settings.backup_bytes_per_second),
             shipping: Semaphore::new(blobs_in_memory(&context.settings)),
@@ -153,9 +158,25 @@ impl ObjectStores {
         renewed.await.map_err(|error| if self.ownership.owns(archive.url()) { error } else { refuse(error) })
     }
 
+    /// Keeps a rehearsal out of every store that the real cluster has written to.
+    pub(crate) async fn withhold_if_rehearsed(&self, archive: &Archive) -> Result<()> {
+        for &reason in self.context.catalog().store_ownership.withheld.values() {
+            if let WithholdReason::Rehearsal(source) = reason
+                && archive.has_marker(source).await?
+            {
+                return self.ownership.withhold([archive.url().to_owned()].into(), reason).await;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the token in a store, which may lack the marker, or be new to this catalog.
     pub(crate) async fn check_token(&self, archive: &Archive) -> Result<()> {
-        let marker = archive.read_marker(self.context.catalog().cluster_id).await?;
+        let catalog = self.context.catalog();
+        if catalog.stores.get(archive.url()).is_none() {
+            self.withhold_if_rehearsed(archive).await?;
+        }
+        let marker = archive.read_marker(catalog.cluster_id).await?;
         self.ownership.check_owner(archive.url(), marker.map(|marker| marker.token)).await
     }
 

@@ -30,6 +30,8 @@ pub(crate) struct OwnershipGuard {
     renewed: Mutex<BTreeSet<String>>,
     /// The time until which a running original gets to renew its token first.
     deferred_until: OnceLock<Instant>,
+    /// The stores to withhold as soon as the feature level allows it.
+    pub(super) pending: Mutex<BTreeSet<String>>,
     router: Arc<Router>,
     context: Arc<DnodeContext>,
 }
@@ -38,7 +40,8 @@ pub(crate) struct OwnershipGuard {
 pub(crate) fn list_ownership_problems(catalog: &Catalog) -> Vec<String> {
     let errors =
         catalog.list_configured_stores().into_iter().filter_map(|url| catalog.store_ownership.check(url).err());
-    errors.map(|error| format_with_hint(&error)).collect()
+    // A fenced cluster has an alert of its own, and cannot claim a store.
+    errors.filter(|_| catalog.successors.is_empty()).map(|error| format_with_hint(&error)).collect()
 }
 
 impl OwnershipGuard {
@@ -50,6 +53,7 @@ impl OwnershipGuard {
             place: crc32c::crc32c(format!("{place:?}").as_bytes()),
             renewed: Mutex::default(),
             deferred_until: OnceLock::new(),
+            pending: Mutex::default(),
             router: Arc::clone(router),
             context: Arc::clone(context),
         })
@@ -151,6 +155,13 @@ impl OwnershipGuard {
 impl OwnerCheck for OwnershipGuard {
     fn check_owner<'a>(&'a self, url: &'a str, token: Option<OwnerToken>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            let pending = self.pending.lock().clone();
+            if !pending.is_empty() && self.is_enabled() {
+                self.withhold(pending, WithholdReason::OtherCopy).await?;
+                self.pending.lock().clear();
+            } else if pending.contains(url) {
+                fail!(ObjectInUse, "a copy of this cluster has written to {url}");
+            }
             self.context.catalog().store_ownership.check(url)?;
             let Some(token) = token else { return Ok(()) };
             if !self.has_issued(token).await? {

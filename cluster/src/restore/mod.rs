@@ -256,6 +256,8 @@ impl PreparedRestore {
 pub(crate) struct RestoreService {
     /// Allows only one vnode to be restored at a time.
     pub(crate) rebuilding: Semaphore,
+    /// Set during `--recover-from`, which keeps lost cold runs as its predecessor has, so that writes can go on.
+    pub(crate) is_taking_over: std::sync::atomic::AtomicBool,
     pub(crate) cold: Arc<crate::cold::ColdService>,
     pub(crate) progress: Arc<ProgressTracker>,
     pub(crate) links: Arc<LinkManager>,

@@ -313,6 +313,13 @@ impl TableRestorer<'_> {
         };
         self.restore_privileges(source, &target).await?;
         self.restore_functions(source).await?;
+        let restored = self.column_sequences(source);
+        for column in source.columns.iter().filter(|column| restored.iter().all(|(_, name)| *name != column.name)) {
+            if column.default.as_ref().is_some_and(|default| default.contains("nextval(")) {
+                self.notes
+                    .push(format!("the default of \"{}\" uses a shared sequence, which was not restored", column.name));
+            }
+        }
         let counters = Counter::load_all(&self.slice.numbers.serials);
         for (sequence, name) in self.column_sequences(source) {
             let Some((counter, column)) = counters.get(&sequence.key()).zip(target.column(&name).map(|of| of.id))

@@ -148,6 +148,12 @@ impl VnodeRestorer<'_> {
         let mut skipped = BTreeSet::new();
         for run in &runs {
             if let Err(error) = self.archive.verify_cold_run(&listing, run, self.restore.options.skip_damaged).await {
+                if archive::is_unreadable_object(&error)
+                    && self.service.is_taking_over.load(std::sync::atomic::Ordering::Acquire)
+                {
+                    tracing::error!(%error, "queries on a lost cold run fail until it is put back or deleted");
+                    continue;
+                }
                 skipped.insert(run.id);
                 self.skip_damaged(
                     error,

@@ -133,6 +133,7 @@ impl StandbyFollower {
         // Look for a new owner before listing the backups. A takeover is complete only once the new owner has its base
         // backups.
         let heir = find_new_owner(&archive, standby).await;
+        let promoted = archive.find_promotion(standby.cluster).await?.filter(|other| *other != catalog.cluster_id);
         *backups = archive.list_backups(std::mem::take(backups)).await?;
         last_cuts.retain(|id, _| catalog.database_by_id(*id).is_some());
         let mut step = StandbyStep {
@@ -155,7 +156,7 @@ impl StandbyFollower {
                 self.router.apply_recovery_change(ArchivalChange::FollowSuccessor(heir).into()).await.map(|_| false)
             }
             (outcome, None) => {
-                outcome.and_then(|_| check_no_successor(&self.context.catalog(), backups)).map(|()| true)
+                outcome.and_then(|_| check_no_successor(&self.context.catalog(), backups, promoted)).map(|()| true)
             }
         }
     }

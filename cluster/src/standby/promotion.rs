@@ -4,7 +4,6 @@ use archive::{WalTopic, format_time_ms};
 use model::Result;
 use model::recovery::ownership::WithholdReason;
 use model::recovery::{RecoveryChange, Standby};
-use std::collections::BTreeSet;
 
 use super::StandbyFollower;
 use crate::catalog::recovery::{restores, standby};
@@ -27,16 +26,11 @@ impl StandbyFollower {
         let Standby { databases: followed, error: trouble, options, cluster, .. } =
             catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
         if is_rehearsal {
-            let mut urls: BTreeSet<String> =
-                catalog.backup_schedules.values().map(|schedule| schedule.options.url.clone()).collect();
-            urls.extend(catalog.archival.cluster.iter().map(|archive| archive.url.clone()));
-            let mut shared = BTreeSet::from([options.url.clone()]);
-            for url in urls {
-                if !matches!(self.stores.open_store(&url)?.read_marker(*cluster).await, Ok(None)) {
-                    shared.insert(url);
-                }
+            self.stores.ownership.withhold([options.url.clone()].into(), WithholdReason::Rehearsal(*cluster)).await?;
+            // The standby may have backed up beside its source. Other stores are checked at their first use.
+            for url in catalog.backup_schedules.values().map(|schedule| &schedule.options.url).collect::<Vec<_>>() {
+                self.stores.withhold_if_rehearsed(&self.stores.open_store(url)?).await?;
             }
-            self.stores.ownership.withhold(shared, WithholdReason::Rehearsal(*cluster)).await?;
         }
         let is_fenced = !is_rehearsal && self.stores.fence_source(&options.url, *cluster).await;
         self.router.apply_recovery_change(RecoveryChange::Promote).await?;

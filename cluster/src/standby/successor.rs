@@ -44,9 +44,15 @@ pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir:
     Ok(())
 }
 
-/// Fails if another cluster appears to have replaced the standby's source. The evidence is a backup by that cluster
-/// which contains one of the standby's databases, and is newer than the data that the standby has replayed.
-pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup]) -> Result<()> {
+/// Fails if another cluster appears to have replaced the standby's source. The evidence is that it was
+/// `promoted`, or has a backup of one of the standby's databases that is newer than the replayed data.
+pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup], promoted: Option<u64>) -> Result<()> {
+    if let Some(other) = promoted {
+        fail!(
+            ObjectNotInPrerequisiteState,
+            "cluster {other:016x} has replaced the source: set up a new standby to follow that cluster"
+        );
+    }
     let Some(standby) = &catalog.recovery.standby else { return Ok(()) };
     // Ignore the standby's own backups, which hold nothing that it lacks.
     let is_other = |manifest: &&Manifest| ![standby.cluster, catalog.cluster_id].contains(&manifest.cluster);

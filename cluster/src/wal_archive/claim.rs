@@ -70,12 +70,20 @@ impl WalArchiver {
         let archives = || catalog.recovery.archives.iter().filter(|(_, state)| state.url == url);
         match reason {
             WithholdReason::Rehearsal(source) if !found.is_empty() => {
-                archive.record_promotion(source, catalog.cluster_id).await?
+                for replaced in
+                    archive.list_succession(source).await?.into_iter().filter(|cluster| *cluster != catalog.cluster_id)
+                {
+                    notes.push(format!("{WARNING_PREFIX}cluster {replaced:016x} is fenced, and this one lacks its writes since the rehearsal. \
+                         WITH (CLUSTER = '{replaced:016x}') restores them"));
+                }
+                archive.record_promotion(source, catalog.cluster_id).await?;
             }
             WithholdReason::Rehearsal(_) | WithholdReason::NewAddress => {}
             WithholdReason::OtherCopy => {
                 notes.extend(record_divergences(archive, &catalog, &found).await?);
-                notes.push("back up now: the newest backup there may be that of the other copy".to_owned());
+                notes.push(
+                    "run BACKUP CLUSTER now: until then, a restore can have databases of the other copy".to_owned(),
+                );
                 for (_, state) in archives() {
                     let reason = "another copy of this cluster has owned the store".to_owned();
                     let gap = ArchiveEvent::Gap { reason, timeline: self.context.world.randomness.id() };
@@ -151,8 +159,8 @@ async fn record_divergences(archive: &Archive, catalog: &Catalog, found: &[Liste
         if has_unknown_writes(archive, catalog, link).await? {
             archive.record_divergence(link.timeline, *archive.segments_after(link).await?.end()).await?;
             notes.push(format!(
-                "{WARNING_PREFIX}the other copy has archived writes to database \"{}\". A standby keeps them and no longer \
-                 follows. TO TIMESTAMP '{}' WITH (BACKUP = '{}') restores them",
+                "{WARNING_PREFIX}the other copy has archived writes to database \"{}\". A standby that has them stops \
+                 following. TO TIMESTAMP '{}' WITH (BACKUP = '{}') restores them",
                 saved.name(),
                 archive::format_time_ms(archive.restorable_until(backup, saved).await?),
                 backup.id

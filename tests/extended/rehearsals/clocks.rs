@@ -5,7 +5,7 @@ use tests::fixtures::cold::{count_bytes, create_history, release_history};
 
 use super::*;
 
-const SUCCEEDED: &str = "SELECT count(last_success) FROM information_schema.ins_backup_schedules";
+const SUCCEEDED: &str = "SELECT count(last_backup) FROM information_schema.ins_backup_schedules";
 const YEAR: u64 = 365 * 86_400;
 const POLICY: &str = "CREATE TABLE h (time timestamptz NOT NULL) WITH (tsdb.hypertable); INSERT INTO h VALUES (now());
     SELECT add_retention_policy('h', interval '90 days', schedule_interval => interval '1 second')";

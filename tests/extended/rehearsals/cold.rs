@@ -124,3 +124,27 @@ async fn root_with_an_old_key_is_forgotten() {
     host.run("ALTER DATABASE d COLD_STORAGE '$/new'; OFFLOAD DATABASE d; TRIM DATABASE d").await;
     assert_eq!(query_lines(&host.client, STATUS).await, ["idle|f|t"]);
 }
+
+#[tokio::test]
+async fn backup_with_a_flipped_bit_replaces_no_whole_one() {
+    let site = Site::new();
+    let offload =
+        format!("{BACKUP}; ALTER DATABASE d COLD_STORAGE '$/store' COLD_AFTER 0; OFFLOAD DATABASE d; {BACKUP}");
+    Host::production(&site, &offload).await.stop().await;
+    corrupt_largest_file(&site.path("store/cold/run"));
+    let _ = std::fs::remove_dir_all(site.path("production/cold-cache"));
+    let host = Host::start(&site, "production", &[]).await;
+    assert_cli(&host.server, &format!("backup delete {} --keep 1", site.url()), 1, "Nothing was deleted");
+    assert_eq!(host.fail(VALUES).await, "XX001");
+    assert!(host.read_notices(BACKUP).contains("lacks 1 rows"));
+}
+
+#[tokio::test]
+async fn takeover_goes_on_with_a_lost_run() {
+    let site = Site::new();
+    start_offloaded(&site, &[]).await.run(REMOTE).await;
+    std::fs::remove_file(&list_files(&site.path("store/cold/run"))[1]).unwrap();
+    let heir = Host::start(&site, "heir", &["recover_from=$/store"]).await;
+    heir.run("INSERT INTO d.t0 VALUES (now, 0, '')").await;
+    assert_eq!(heir.fail("TABLE d.m").await, "XX001");
+}

@@ -12,6 +12,8 @@ async fn rehearsed_promotion_is_not_followed_until_it_claims_the_store() {
     production.insert(2).await;
     Host::standby(&site, "standby", &[]).await.await_values("1 2").await;
     rehearsal.await_alert(CLAIM).await;
+    production.run("BACKUP CLUSTER TO '$/backups'").await;
+    assert_eq!(rehearsal.fail("BACKUP CLUSTER TO '$/backups'").await, "55006");
     rehearsal.run(&format!("{CLAIM}; {BACKUP}")).await;
     production.await_alert("|fenced|").await;
     assert_restored(&site, "store", "1 9").await;
@@ -36,6 +38,8 @@ async fn takeover_of_a_copied_store_leaves_the_other_stores_alone() {
     production.insert(2).await;
     production.run("OFFLOAD DATABASE d; BACKUP CLUSTER TO '$/backups'").await;
     wait_for_row(&rehearsal.client, "SHOW BACKUP SCHEDULES", "it is a rehearsal").await;
+    rehearsal.stop().await;
+    Host::start(&site, "again", &["recover_from=$/mirror"]).await.await_alert("it is a rehearsal").await;
     assert_restored(&site, "backups", "1 2").await;
 }
 
@@ -83,4 +87,13 @@ async fn restore_asks_which_of_two_running_clusters_is_meant() {
     assert_eq!(Host::start(&site, "new", &[]).await.fail("RESTORE CLUSTER FROM '$/store'").await, "55000");
     production.run(BACKUP).await;
     assert_restored(&site, "store", "1").await;
+}
+
+#[tokio::test]
+async fn second_standby_notices_a_promotion() {
+    let site = Site::new();
+    let _production = Host::production(&site, ARCHIVE).await;
+    let second = Host::standby(&site, "second", &[]).await;
+    Host::start(&site, "first", &[]).await.run("RESTORE CLUSTER FROM '$/store' FOLLOW; PROMOTE STANDBY").await;
+    assert_eq!(second.fail("PROMOTE STANDBY").await, "55000");
 }
