@@ -43,8 +43,13 @@ const COUNTER_ALIASES: [(&str, &str, f64); 5] = [
 ];
 
 /// Renders the recorded metrics, with renamed counters under both their old and their new name.
-pub(crate) fn render(handle: &PrometheusHandle) -> String {
-    let mut page = handle.render();
+pub(crate) fn render(handle: &PrometheusHandle, vgroups: &std::collections::BTreeSet<String>) -> String {
+    // The recorder cannot forget the series of a vgroup that has left this dnode.
+    let is_current = |line: &&str| {
+        let label = line.split_once("{vgroup=\"").and_then(|(_, rest)| rest.split('"').next());
+        label.is_none_or(|vgroup| vgroups.contains(vgroup))
+    };
+    let mut page: String = handle.render().split_inclusive('\n').filter(is_current).collect();
     append_aliases(&mut page);
     page
 }

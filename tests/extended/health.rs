@@ -143,3 +143,12 @@ fn alert_rules_are_valid_and_use_documented_metrics() {
         assert!(reference.contains(&format!("`{name}`")), "{name} is no metric");
     }
 }
+
+#[tokio::test]
+async fn metrics_of_a_dropped_vgroup_disappear() {
+    let site = tests::fixtures::site::Site::new();
+    let server = site.start("one", &[]).await;
+    server.connect("postgres").await.batch_execute("CREATE DATABASE d; DROP DATABASE d").await.unwrap();
+    let count = || tests::fixtures::http::http_get(&server, "/metrics").unwrap().1.matches("storage_runs{").count();
+    tests::wait_until("one vgroup is left", async || count() == 1).await;
+}

@@ -18,17 +18,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest that an unreachable store delays a start or a promotion.
 const STORE_WAIT: Duration = Duration::from_secs(3);
 
-/// The number of stores whose token a start renews although no job uses them, such as those of manual backups.
-const RECENT_STORES: usize = 8;
-
 impl ObjectStores {
     /// Looks for a successor and renews the token, before the dnode admits clients.
     pub(crate) async fn check_stores_at_startup(&self) {
         let _ = timeout(STORE_WAIT, self.check_successors(true)).await;
-        let catalog = self.context.catalog();
-        let mut urls = stores_in_use(&catalog);
-        urls.extend(catalog.stores.marked.iter().rev().take(RECENT_STORES).map(|store| store.url.as_str()));
-        self.renew_tokens(urls).await;
+        self.renew_tokens(super::list_recent_stores(&self.context.catalog())).await;
     }
 
     /// Looks for a successor and renews the token periodically, until the job is cancelled.

@@ -289,6 +289,13 @@ pub(crate) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
     catalog.list_configured_stores().into_iter().filter(|url| catalog.stores.get(url).is_some()).collect()
 }
 
+/// Returns the stores in use, and the last few others, such as those of manual backups.
+fn list_recent_stores(catalog: &Catalog) -> BTreeSet<&str> {
+    const OTHERS_MAX: usize = 8;
+    let others = catalog.stores.marked.iter().rev().take(OTHERS_MAX).map(|store| store.url.as_str());
+    others.chain(stores_in_use(catalog)).collect()
+}
+
 /// Returns the 55006 error which reports that another cluster has taken over the remote WAL.
 pub(crate) fn fenced_error(archive: &Archive, heir: OwnerRecord) -> Error {
     error!(ObjectInUse, "cluster {:016x} has taken over the remote WAL in {}", heir.cluster, archive.url())

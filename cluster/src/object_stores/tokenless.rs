@@ -15,8 +15,9 @@ impl ObjectStores {
     /// Withholds all stores if one shows that the original of this directory has gone on.
     pub(crate) async fn look_for_original(&self) {
         let catalog = self.context.catalog();
-        let checks =
-            super::stores_in_use(&catalog).into_iter().map(|url| self.with_timeout(url, self.has_later_writes(url)));
+        let checks = super::list_recent_stores(&catalog)
+            .into_iter()
+            .map(|url| self.with_timeout(url, self.has_later_writes(url)));
         if futures::future::join_all(checks.collect::<Vec<_>>()).await.contains(&Ok(true)) {
             self.ownership.pending.lock().extend(catalog.stores.marked.iter().map(|store| store.url.clone()));
         }

@@ -289,3 +289,33 @@ async fn cluster_of_the_last_release_serves_through_crashes_and_upgrades() {
     write_and_read_everywhere(&nodes, &mut tables).await;
     futures::future::join_all(nodes.into_iter().map(stop)).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgraded_copy_leaves_the_store_to_its_original() {
+    use model::recovery::backup::BackupCommand;
+    let versions = MixedCluster::new();
+    let path = |name: &str| versions.directory.path().join(name);
+    let back_up = async |name: &str, level| {
+        let settings = Settings { data_dir: path(name), backup_dir: path("store"), ..versions.settings(1) };
+        let world = World { feature_level: level, ..versions.network.world(&settings) };
+        let node = start_when_released(&world, &settings).await.expect("starts");
+        wait_for_level(&node, level).await;
+        let outcome = node
+            .jobs
+            .execute_backup_command(BackupCommand::BackUp { databases: Vec::new(), options: Default::default() })
+            .await;
+        stop(node).await;
+        outcome.is_ok()
+    };
+    let copy = |to| {
+        assert!(
+            std::process::Command::new("cp").arg("-a").args([path("original"), path(to)]).status().unwrap().success()
+        )
+    };
+    assert!(back_up("original", feature_level::RELEASE_1_1 - 1).await);
+    copy("copy");
+    assert!(back_up("original", feature_level::RELEASE_1_1 - 1).await);
+    assert!(!back_up("copy", feature_level::RELEASE_1_1).await);
+    copy("moved");
+    assert!(back_up("moved", feature_level::RELEASE_1_1).await);
+}

@@ -133,7 +133,7 @@ impl WalArchiver {
             || archive
                 .read_marker(catalog.cluster_id)
                 .await?
-                .is_some_and(|marker| marker.place != self.stores.ownership.place)
+                .is_none_or(|marker| marker.place != self.stores.ownership.place)
         {
             return Ok(Vec::new());
         }

@@ -105,8 +105,10 @@ async fn metrics_page(site: &HttpState) -> Response {
     metrics::counter!("marigraph_near_scans_total").absolute(gauges.follower_scans);
     pages.budget.update_metrics(&pages.node.memory(), &pages.engine.memory().usage());
     let metrics = pages.metrics.clone();
+    let vgroups = gauges.vnodes.iter().map(|vnode| vnode.vgroup.to_string()).collect();
     // Rendering many series is slow, so keep it off the threads that serve connections.
-    let mut text = tokio::task::spawn_blocking(move || prometheus::render(&metrics)).await.unwrap_or_default();
+    let mut text =
+        tokio::task::spawn_blocking(move || prometheus::render(&metrics, &vgroups)).await.unwrap_or_default();
     render_gauges(&mut text, &gauges);
     render_health(&mut text, &gauges, health_status(pages, &gauges).0.is_success());
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()

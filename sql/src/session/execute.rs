@@ -20,11 +20,13 @@ use crate::commands::rights::authorize;
 use crate::commands::settings::{reset_setting, set_setting, show_setting};
 use crate::commands::show::run_show;
 use crate::commands::{run_ddl, run_ddl_in_block, streams};
+use crate::statement::StatementContext;
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::plan_cache::reuse::PreparedStatement;
-use crate::statement::scan_retry::start_query;
+use crate::statement::scan_retry::{ScanRetries, await_first_rows};
 use crate::statement::txn::isolation::choose_snapshot;
 use crate::statement::txn::writes::WRITE_ATTEMPTS_MAX;
+use crate::values::Rows;
 use crate::values::{BoundParameters, Outcome, Parameter};
 use sql_query::plan::ExplainOptions;
 use syntax::message::shift_position;
@@ -140,23 +142,8 @@ impl Session {
         }
         flush_pending_rows(context).await?;
         match &prepared.parsed.statement {
-            Statement::Query(query) => {
-                let values = context.parameter_values(&bound)?;
-                let start = |is_retry: bool| {
-                    let (context, values) = (&*context, values.clone());
-                    async move {
-                        match described && !is_retry {
-                            true => context.plans.run_fresh_plan(context, prepared, query, values).await,
-                            false => context.plans.run_prepared_query(context, prepared, query, values).await,
-                        }
-                    }
-                };
-                return start_query(context, start).await.map(Outcome::Rows);
-            }
-            Statement::CachedQuery => {
-                return start_query(context, |_| context.plans.run_cached_plan(context, prepared))
-                    .await
-                    .map(Outcome::Rows);
+            Statement::Query(_) | Statement::CachedQuery => {
+                return start_query(context, prepared, &bound, described).await.map(Outcome::Rows);
             }
             Statement::Modify(modification) => {
                 let need = modification_need(modification);
@@ -336,5 +323,36 @@ impl Session {
             other => Err(model::Error::internal(format!("an INSERT was parsed as {other:?}"))),
         };
         inserted.map_err(|error| syntax::message::shift_position(error, offset))
+    }
+}
+
+/// Starts a query. In a cluster, waits for its first rows, and starts again if a failover interrupts it before.
+async fn start_query(
+    context: &StatementContext,
+    prepared: &PreparedStatement,
+    bound: &BoundParameters<'_>,
+    mut is_fresh: bool,
+) -> Result<Rows> {
+    let (plans, mut retries) = (&context.plans, ScanRetries::default());
+    loop {
+        let started = match &prepared.parsed.statement {
+            Statement::Query(query) if is_fresh => {
+                plans.run_fresh_plan(context, prepared, query, context.parameter_values(bound)?).await
+            }
+            Statement::Query(query) => {
+                plans.run_prepared_query(context, prepared, query, context.parameter_values(bound)?).await
+            }
+            _ => plans.run_cached_plan(context, prepared).await,
+        };
+        let rows = match started {
+            Ok(rows) if context.plane().catalog().dnodes.len() > 1 => {
+                await_first_rows(rows.stream).await.map(|stream| Rows { stream, ..rows })
+            }
+            other => other,
+        };
+        if !retries.should_retry(&rows) {
+            return rows;
+        }
+        is_fresh = false;
     }
 }

@@ -4,9 +4,6 @@ use futures::StreamExt;
 use model::Result;
 use model::scan::RowStream;
 
-use super::StatementContext;
-use crate::values::Rows;
-
 const RETRIES_MAX: u32 = 3;
 
 /// Counts the repetitions of one read.
@@ -22,27 +19,8 @@ impl ScanRetries {
     }
 }
 
-/// Starts a query. In a cluster, waits for its first rows. `start` is told whether the call is a retry.
-pub(crate) async fn start_query<F: Future<Output = Result<Rows>>>(
-    context: &StatementContext,
-    start: impl Fn(bool) -> F,
-) -> Result<Rows> {
-    let mut retries = ScanRetries::default();
-    loop {
-        let rows = match start(retries.0 > 0).await {
-            Ok(rows) if context.plane().catalog().dnodes.len() > 1 => {
-                await_first_rows(rows.stream).await.map(|stream| Rows { stream, ..rows })
-            }
-            other => other,
-        };
-        if !retries.should_retry(&rows) {
-            return rows;
-        }
-    }
-}
-
 /// Waits for the first rows of a stream, and fails if a scan is interrupted before. Other errors stay in the stream.
-async fn await_first_rows(mut stream: RowStream) -> Result<RowStream> {
+pub(crate) async fn await_first_rows(mut stream: RowStream) -> Result<RowStream> {
     loop {
         match stream.next().await {
             None => return Ok(futures::stream::empty().boxed()),

@@ -5,7 +5,6 @@ use tests::fixtures::cold::{count_bytes, create_history, release_history};
 
 use super::*;
 
-const SUCCEEDED: &str = "SELECT count(last_backup) FROM information_schema.ins_backup_schedules";
 const YEAR: u64 = 365 * 86_400;
 const POLICY: &str = "CREATE TABLE h (time timestamptz NOT NULL) WITH (tsdb.hypertable); INSERT INTO h VALUES (now());
     SELECT add_retention_policy('h', interval '90 days', schedule_interval => interval '1 second')";
@@ -36,8 +35,8 @@ async fn schedule_deletes_by_age_only_with_a_proven_clock() {
     let production = Host::start_with(&site, "production", &options).await.fill(BACKUP).await;
     let first = list_files(&site.path("store/backup")).remove(0);
     shift_clock(&site, YEAR);
-    production.run("CREATE BACKUP SCHEDULE s FOR CLUSTER TO '$/store' EVERY 2s WITH (KEEP_DAYS = 30)").await;
-    wait_for(&production.client, SUCCEEDED, 1).await;
+    production.run("CREATE BACKUP SCHEDULE s FOR CLUSTER TO '$/store' EVERY 4s WITH (KEEP_DAYS = 30)").await;
+    wait_for_row(&production.client, "SHOW BACKUP SCHEDULES", "|waiting|2").await;
     assert!(Path::new(&first).exists());
     production.stop().await;
     let _proven = Host::start_with(&site, "production", &options.set("clock_proven=1")).await;
@@ -85,7 +84,7 @@ async fn cold_garbage_outlasts_a_jump() {
     release_history(&host.client, "d").await;
     shift_clock(&site, YEAR);
     host.run("CREATE BACKUP SCHEDULE s FOR CLUSTER TO '$/store' EVERY 1d WITH (KEEP_BACKUPS = 1)").await;
-    wait_for(&host.client, SUCCEEDED, 1).await;
+    wait_for_row(&host.client, "SHOW BACKUP SCHEDULES", "|waiting|2").await;
     assert_eq!(count_bytes(&site.path("store/cold/run")), bytes);
 }
 

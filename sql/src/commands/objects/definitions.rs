@@ -211,6 +211,21 @@ async fn create_function(
     context.authorizer().require(Need::Alter, &database, Object::Relation(record.suid), &name.name).await?;
     if *old != function {
         check_unused_by_streams(&database, record)?;
+        let stores_results = |table: &&Arc<Relation>| {
+            let properties = table
+                .properties
+                .iter()
+                .filter(|property| matches!(property, Property::Index(_) | Property::Generated(_)));
+            let stored =
+                Relation { columns: Vec::new(), properties: properties.cloned().collect(), ..Relation::clone(table) };
+            database.list_needed_functions(&stored).contains(&record)
+        };
+        if let Some(table) = database.tables().find(stores_results) {
+            context.warn(
+                "01000",
+                &format!("the indexes and generated columns of table {} are not checked or computed again", table.name),
+            );
+        }
     }
     let mut edit = RelationEdit::default();
     edited(&mut edit, record).replace_property(Property::Definition(Definition::Function(function)));

@@ -153,6 +153,7 @@ impl Coercer<'_> {
                 (Some(of), text) if of.is_string() => {
                     conversion(text, PgType::TIMESTAMPTZ, PgType::TIMESTAMPTZ.arrow())
                 }
+                (Some(DataType::Timestamp(unit, None)), local) => self.to_timestamptz(local, unit),
                 (_, time) => time,
             };
         }

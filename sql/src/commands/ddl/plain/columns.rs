@@ -276,8 +276,13 @@ impl TableEditor<'_> {
         self.unchecked_columns.insert(new.id);
         for mut property in self.table.properties.clone().into_iter().filter(|property| uses_column(property, &new)) {
             self.unchecked_constraints.extend(property.label().map(|(id, _)| id));
+            let role = if matches!(property, Property::Index(_)) {
+                ExpressionRole::IndexKey
+            } else {
+                ExpressionRole::Conversion
+            };
             for text in property.expressions_mut() {
-                self.check_expression(text, ExpressionRole::Conversion).await?;
+                self.check_expression(text, role).await?;
             }
             let connected: Vec<_> = match &property {
                 Property::ForeignKey(key) => {

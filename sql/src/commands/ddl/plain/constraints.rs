@@ -181,8 +181,8 @@ impl TableEditor<'_> {
         if column.default.is_some() || self.is_generated(column.id) {
             fail!(SyntaxError, "column \"{name}\" has more than one default or generation expression");
         }
-        let column = column.id;
-        let expression = self.check_expression(text, ExpressionRole::Generated).await?;
+        let (column, data_type) = (column.id, column.data_type);
+        let expression = self.check_expression(text, ExpressionRole::Generated(data_type)).await?;
         self.table.properties.push(Property::Generated(Generated { column, expression }));
         for generated in self.table.generated_columns() {
             let is_generated = |name: &String| self.table.column(name).is_some_and(|of| self.is_generated(of.id));

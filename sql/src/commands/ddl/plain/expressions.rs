@@ -8,6 +8,7 @@ use model::schema::property::Property;
 use model::{Result, error, fail};
 use sqlparser::ast::Expr;
 use syntax::function_class::{FunctionClass, find_call};
+use syntax::pgtype::PgType;
 
 use super::TableEditor;
 use crate::commands::defaults::warn_or_refuse;
@@ -23,7 +24,7 @@ pub(super) enum ExpressionRole {
     Check,
     IndexKey,
     IndexPredicate,
-    Generated,
+    Generated(model::DataType),
     Conversion,
 }
 
@@ -66,11 +67,20 @@ impl TableEditor<'_> {
             ExpressionRole::Check => ("check constraint", false),
             ExpressionRole::IndexKey => ("index expression", true),
             ExpressionRole::IndexPredicate => ("index predicate", true),
-            ExpressionRole::Generated => ("generation expression", true),
+            ExpressionRole::Generated(_) => ("generation expression", true),
             ExpressionRole::Conversion => ("USING", false),
         };
         check_syntax(text, place)?;
-        let expanded = if immutable { self.check_immutable(text, place)? } else { None };
+        // The value of a generated column is converted to its type.
+        let stored = match role {
+            ExpressionRole::Generated(data_type)
+                if data_type.is_text() || data_type.arrow(model::Precision::Micro).is_temporal() =>
+            {
+                format!("CAST(({text}) AS {})", PgType::from_arrow(&data_type.arrow(model::Precision::Micro)).name)
+            }
+            _ => text.to_owned(),
+        };
+        let expanded = if immutable { self.check_immutable(&stored, place)? } else { None };
         if referenced_columns(text)?.iter().any(|name| name == "_rowid") {
             fail!(InvalidColumnReference, "cannot use _rowid in {place}");
         }

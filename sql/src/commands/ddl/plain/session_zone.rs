@@ -2,21 +2,27 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{BinaryOperator, DataType, DateTimeField, Expr};
+use sqlparser::ast::{BinaryOperator, DateTimeField, Expr};
 
 use super::TableEditor;
 use syntax::build::{arguments, fold_name_parts};
 use syntax::visit::visit_expressions;
 
+/// The functions that take an instant and do not read the session's zone.
+const ZONELESS_FUNCTIONS: [&str; 9] =
+    ["coalesce", "date_bin", "greatest", "isfinite", "least", "nullif", "time_bucket", "timediff", "to_unixtimestamp"];
+
 /// The part of a type that matters for time zones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TimeKind {
     Instant,
-    /// A date, or a timestamp without a zone.
+    /// A timestamp without a zone.
     Local,
+    Date,
     Text,
-    /// An interval. The length of its days and months varies with the zone.
+    /// An interval that may have days or months, whose length varies with the zone.
     Interval,
+    Integer,
     Other,
 }
 
@@ -46,9 +52,11 @@ impl TableEditor<'_> {
         let Ok(planned) = self.plan_over(&query, &[&self.table], None).await else { return TimeKind::Other };
         let is_literal = matches!(expr, Expr::Value(_));
         match planned.columns[0].pg_type.name {
-            "timestamptz" => TimeKind::Instant,
-            "timestamp" | "date" => TimeKind::Local,
-            "interval" => TimeKind::Interval,
+            "timestamptz" | "_timestamptz" => TimeKind::Instant,
+            "timestamp" => TimeKind::Local,
+            "date" => TimeKind::Date,
+            "interval" if !is_clock_interval(expr) => TimeKind::Interval,
+            "int2" | "int4" | "int8" => TimeKind::Integer,
             "text" | "varchar" | "bpchar" if !is_literal => TimeKind::Text,
             _ => TimeKind::Other,
         }
@@ -58,7 +66,7 @@ impl TableEditor<'_> {
 /// Returns the operands of an expression that may convert them.
 fn list_operands(expr: &Expr) -> Vec<&Expr> {
     match expr {
-        Expr::Cast { expr, .. } | Expr::Extract { expr, .. } => vec![expr],
+        Expr::Cast { expr, .. } | Expr::Extract { expr, .. } | Expr::AtTimeZone { timestamp: expr, .. } => vec![expr],
         Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. } => Vec::new(),
         Expr::BinaryOp { left, right, .. }
         | Expr::IsDistinctFrom(left, right)
@@ -77,21 +85,32 @@ fn list_operands(expr: &Expr) -> Vec<&Expr> {
     }
 }
 
+/// Returns whether an interval is a literal of hours or smaller units.
+fn is_clock_interval(expr: &Expr) -> bool {
+    let text = expr.to_string().to_lowercase();
+    let mut words = text.split(|c: char| !c.is_alphabetic()).map(|word| word.trim_end_matches('s'));
+    text.contains('\'')
+        && words
+            .all(|word| ["", "interval", "hour", "h", "minute", "min", "second", "sec", "millisecond"].contains(&word))
+}
+
 fn converts_zone(expr: &Expr, operands: &[TimeKind], result: TimeKind) -> bool {
-    use TimeKind::{Instant, Interval, Local, Text};
+    use TimeKind::{Date, Instant, Integer, Interval, Local, Text};
     let has = |kind| operands.contains(&kind);
+    let has_local = has(Local) || has(Date);
     match expr {
-        Expr::Cast { .. } if result == Instant => has(Local) || has(Text),
-        Expr::Cast { data_type: DataType::BigInt(_) | DataType::Int8(_), .. }
-        | Expr::Extract { field: DateTimeField::Epoch, .. } => false,
-        Expr::Cast { .. } | Expr::Extract { .. } => has(Instant),
+        Expr::Cast { .. } if result == Instant => has_local || has(Text),
+        Expr::Cast { .. } => (has(Instant) && result != Integer) || (has(Integer) && result == Local),
+        Expr::Extract { field, .. } => has(Instant) && *field != DateTimeField::Epoch,
+        Expr::AtTimeZone { .. } => has(Date),
         Expr::BinaryOp { .. } if has(Interval) => has(Instant),
-        Expr::Function(call) => match (fold_name_parts(&call.name).pop().as_deref(), operands) {
-            (Some("date_part" | "date_trunc"), [_, Instant]) => list_operands(expr)[0].to_string() != "'epoch'",
-            (Some("to_timestamp"), [_, _]) | (Some("make_timestamptz"), [_, _, _, _, _, _]) => true,
-            (Some("timezone"), _) => false,
-            _ => has(Instant) && (has(Local) || matches!(result, Local | Text)),
+        Expr::Function(call) => match (fold_name_parts(&call.name).pop().unwrap_or_default().as_str(), operands) {
+            ("date_part", [_, Instant]) => list_operands(expr)[0].to_string() != "'epoch'",
+            ("date_trunc", [_, Date]) | ("to_timestamp", [_, _]) | ("make_timestamptz", [_, _, _, _, _, _]) => true,
+            ("date_trunc", [_, _, _]) | ("timezone", _) => has(Date),
+            (name, _) if ZONELESS_FUNCTIONS.contains(&name) => has(Instant) && (has_local || has(Text)),
+            _ => has(Instant),
         },
-        _ => has(Instant) && (has(Local) || result == Text),
+        _ => has(Instant) && (has_local || result == Text),
     }
 }
