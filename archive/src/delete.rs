@@ -338,13 +338,11 @@ impl Archive {
             let (time_ms, mut stays) = (backup.moment.ended_ms, false);
             for (saved, tables) in backup.contents().collect::<Vec<_>>() {
                 let history = history.entry((backup.database_key(saved), tables.cloned())).or_default();
-                let missing = BTreeSet::from_iter(
-                    saved
-                        .cold_runs
-                        .iter()
-                        .filter(|run| saved.lost_runs.contains(&run.id) || self.check_listed(&cold, run).is_err())
-                        .map(|run| run.id),
-                );
+                let missing = saved
+                    .cold_runs
+                    .iter()
+                    .filter(|run| saved.lost_runs.contains(&run.id) || self.check_listed(&cold, run).is_err());
+                let missing = BTreeSet::from_iter(missing.map(|run| run.id));
                 let newer = &history.find_replacements(&missing);
                 let required = *history
                     .exempt

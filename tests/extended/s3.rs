@@ -75,7 +75,10 @@ impl S3Server {
                 };
                 rule.changed().await.expect("the server has the sender");
             };
-            let head = format!("HTTP/1.1 {status} -\r\nETag: \"1\"\r\nLast-Modified: {MODIFIED}\r\nContent-Length: {}\r\n\r\n", body.len());
+            let head = format!(
+                "HTTP/1.1 {status} -\r\nETag: \"1\"\r\nLast-Modified: {MODIFIED}\r\nContent-Length: {}\r\n\r\n",
+                body.len()
+            );
             stream.write_all(&[head.into_bytes(), body].concat()).await?;
         }
     }
@@ -310,7 +313,8 @@ async fn a_list_with_keys_of_other_folders_is_rejected() {
     assert_eq!(sqlstate(&client, &format!("SHOW BACKUPS FROM '{URL}'")).await, "58030");
 }
 
-#[tokio::test(flavor = "multi_thread")] async fn frozen_cold_runs_are_reported() {
+#[tokio::test(flavor = "multi_thread")]
+async fn frozen_cold_runs_are_reported() {
     let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
     let (server, client) = s3.start_database(&site, "COLD_STORAGE 's3://bucket/cold' COLD_AFTER 0").await;
     run(&client, "OFFLOAD DATABASE d; BACKUP DATABASE d TO 's3://bucket/cold'").await;

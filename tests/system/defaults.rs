@@ -10,18 +10,18 @@ use tests::fixtures::statements::{query_lines, run, run_each, run_raw};
 use tests::raw::RawClient;
 use tests::{Options, column, eventually, wait_for};
 
-/// Runs `defaults.txt`, whose header describes it.
-async fn check_statements(defaults: usize) {
+/// Runs a script in the format that the header of `defaults.txt` describes.
+pub(crate) async fn check_statements(script: &str, defaults: usize) {
     let site = Site::new();
     let server = site.start("data", &[&format!("defaults={defaults}")]).await;
     let mut client = RawClient::connect(server.port, "postgres");
     let mut failures = Vec::new();
-    for line in include_str!("defaults.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let parts: Vec<_> = line.split(" => ").collect();
         let expected = parts[1..].iter().take(defaults).next_back().unwrap_or(&"ok");
         let answer = run_raw(&mut client, parts[0]).join("\n") + "\n";
         let is_clean = !answer.lines().any(|line| line.starts_with("error") || line.starts_with("warning"));
-        if !(if *expected == "ok" { is_clean } else { answer.contains(expected) }) {
+        if !(if *expected == "ok" { is_clean } else { answer.contains(&expected.replace('$', "\n")) }) {
             failures.push(format!("{line}\n{answer}"));
         }
     }
@@ -30,12 +30,12 @@ async fn check_statements(defaults: usize) {
 
 #[tokio::test]
 async fn statements_with_the_old_defaults() {
-    check_statements(1).await;
+    check_statements(include_str!("defaults.txt"), 1).await;
 }
 
 #[tokio::test]
 async fn statements_with_the_safe_defaults() {
-    check_statements(2).await;
+    check_statements(include_str!("defaults.txt"), 2).await;
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ mod defaults;
 mod demo;
 mod dialect;
 mod durability;
+mod equivalence;
 mod export;
 mod grafana;
 mod hosts;

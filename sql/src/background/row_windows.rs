@@ -14,6 +14,7 @@ use syntax::build;
 use syntax::parser::markers::RowWindowClause;
 
 use super::regions::{KeyValue, Region, TableKey};
+use crate::commands::streams::final_ends::FinalEnds;
 use crate::commands::streams::now_ms;
 use crate::commands::streams::shape::QueryShape;
 use crate::commands::streams::source::from_table;
@@ -112,7 +113,12 @@ impl<'a> WindowFinder<'a> {
             }
         }
         // The first row of the next window decides where NULL states belong. Rows that arrive meanwhile wait a round.
-        let rows = TimeRange { max: region.starts.max.saturating_add(1).min(stored.max), ..region.starts };
+        let mut rows = TimeRange { max: region.starts.max.saturating_add(1).min(stored.max), ..region.starts };
+        if let Some(border) = self.stream.definition.final_before().filter(|border| rows.min < *border) {
+            let ends = FinalEnds { context: self.context, stream: self.stream, shape: self.shape };
+            let end = Box::pin(ends.find(border, region.only_key().and_then(KeyValue::to_literal))).await?;
+            rows.min = end.map_or(rows.min, |end| rows.min.max(end + 1));
+        }
         if rows.max == stored.max
             && self.must_wait_after(stored.max)?
             && let Some(open) = self.search(&region, rows).await?.last.filter(|last| last.max == stored.max)

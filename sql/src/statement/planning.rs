@@ -13,6 +13,7 @@ use sqlparser::ast;
 use tokio::time::Instant;
 
 use super::StatementContext;
+use super::steps::RefreshedView;
 use crate::values::Rows;
 use sql_context::catalogs::CatalogContext;
 use sql_query::plan::PlannedQuery;
@@ -24,16 +25,16 @@ impl StatementContext {
         let mut context = self.committed_context();
         context.overlay = self.transaction.overlays(self.steps.visible_changes);
         context.changed_rows.clone_from(&self.steps.results);
-        if let Some((user, database)) = self.steps.view_owner.clone() {
+        if let Some(RefreshedView { owner: user, database, settings }) = self.steps.refreshed_view.clone() {
+            let dialect = settings.snapshot();
+            context.double_division = dialect.double_division();
+            context.tdengine_functions = dialect.tdengine_functions();
+            context.tdengine_results = dialect.tdengine_results();
             (context.user, context.database, context.search_path) =
                 (user.clone(), database.clone(), Default::default());
             // Without the session's settings and sequences, the query cannot act for the user who refreshes it.
             let own = CatalogContext::new(Arc::clone(&context.catalog), self.shared_plane(), &database, user);
-            context.catalogs = Some(Arc::new(CatalogContext {
-                settings: self.settings.detached_copy(),
-                now_us: context.now_us,
-                ..own
-            }));
+            context.catalogs = Some(Arc::new(CatalogContext { settings, now_us: context.now_us, ..own }));
         }
         Arc::new(context)
     }

@@ -8,13 +8,21 @@ use crate::values::typed_field;
 use sql_query::tables::changed_rows::ChangedRowsTable;
 use syntax::pgtype::OutputColumn;
 
+/// A materialized view whose query is running.
+#[derive(Clone)]
+pub(crate) struct RefreshedView {
+    pub(crate) owner: String,
+    pub(crate) database: String,
+    /// A copy of the session's settings, with the view's dialect.
+    pub(crate) settings: sql_context::settings::SharedSettings,
+}
+
 /// The state that the steps of a running statement share.
 #[derive(Default)]
 pub(crate) struct Steps {
     /// Whether REFRESH is writing a materialized view.
     pub(crate) is_refreshing: bool,
-    /// The owner and the database of the materialized view whose query is running.
-    pub(crate) view_owner: Option<(String, String)>,
+    pub(crate) refreshed_view: Option<RefreshedView>,
     /// The number of the transaction's changes from before the statement, or `None` if no such statement is running.
     pub(crate) visible_changes: Option<usize>,
     pub(crate) results: Vec<ChangedRowsTable>,

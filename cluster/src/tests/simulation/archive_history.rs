@@ -183,7 +183,11 @@ impl ArchiveHistory<'_> {
         let is_of_old =
             |backup: &&Manifest| backup.databases.iter().any(|saved| (backup.cluster, saved.slice.database.id) == old);
         let backups = self.backups()?;
-        let backup = backups.iter().filter(is_of_old).max_by_key(|backup| backup.index).ok_or("delete has removed all backups of a dropped database")?;
+        let backup = backups
+            .iter()
+            .filter(is_of_old)
+            .max_by_key(|backup| backup.index)
+            .ok_or("delete has removed all backups of a dropped database")?;
         self.restore(RESTORED, Some(backup.id.clone()))?;
         let ledger = std::mem::replace(&mut self.sites.ledger, old_ledger);
         self.compare("the last backup of a dropped database", RESTORED, &edited)?;

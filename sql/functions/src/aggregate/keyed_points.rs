@@ -17,7 +17,7 @@ use crate::floats;
 #[derive(Debug)]
 pub(super) struct KeyedPoints {
     function: Twa,
-    points: Vec<(Vec<u8>, f64)>,
+    points: Vec<(Vec<u8>, Option<f64>)>,
     key_bytes: usize,
 }
 
@@ -27,7 +27,7 @@ impl KeyedPoints {
     }
 
     fn list_values(&self) -> ArrayRef {
-        Arc::new(Float64Array::from_iter_values(self.points.iter().map(|(_, value)| *value)))
+        Arc::new(Float64Array::from_iter(self.points.iter().map(|(_, value)| *value)))
     }
 }
 
@@ -35,7 +35,7 @@ impl Accumulator for KeyedPoints {
     fn update_batch(&mut self, arguments: &[ArrayRef]) -> Result<()> {
         let values = floats::cast_nearest(&arguments[0], &DataType::Float64)?;
         let rows = arguments[1].as_binary::<i32>().iter().zip(values.as_primitive::<Float64Type>());
-        for (key, value) in rows.filter_map(|(key, value)| key.zip(value)) {
+        for (key, value) in rows.filter_map(|(key, value)| Some((key?, value))) {
             self.key_bytes += key.len();
             self.points.push((key.to_vec(), value));
         }
@@ -53,8 +53,11 @@ impl Accumulator for KeyedPoints {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        self.points.sort_by(|one, other| one.0.cmp(&other.0).then(one.1.total_cmp(&other.1)));
+        // Among equal keys, NULL comes last.
+        let rank = |value: Option<f64>| value.unwrap_or(f64::NAN);
+        self.points.sort_by(|one, other| one.0.cmp(&other.0).then(rank(one.1).total_cmp(&rank(other.1))));
         let times = if self.function.uses_only_order() {
+            self.points.retain(|(_, value)| value.is_some());
             Int64Array::from_iter_values(0..self.points.len() as i64)
         } else {
             self.points.dedup_by_key(|(key, _)| decode_time(key));
@@ -66,6 +69,6 @@ impl Accumulator for KeyedPoints {
     }
 
     fn size(&self) -> usize {
-        size_of::<Self>() + self.key_bytes + self.points.capacity() * size_of::<(Vec<u8>, f64)>()
+        size_of::<Self>() + self.key_bytes + self.points.capacity() * size_of::<(Vec<u8>, Option<f64>)>()
     }
 }

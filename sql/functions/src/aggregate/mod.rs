@@ -7,6 +7,7 @@ mod exact;
 mod extremes;
 pub mod histogram;
 mod interval_average;
+pub mod irreversible;
 mod keyed_points;
 mod mode;
 pub(crate) mod moving;

@@ -1,6 +1,7 @@
 //! `mode(x)`, which returns the most frequent non-NULL value. Ties go to the smallest value, so the result is
 //! deterministic.
 
+use crate::pg::casts::type_label::TypeLabel;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,7 +42,8 @@ impl AggregateUDFImpl for Mode {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(ModeAccumulator { data_type: args.return_type().clone(), counts: HashMap::new(), bytes: 0 }))
+        let label = TypeLabel::from_field(&args.expr_fields[0]);
+        Ok(Box::new(ModeAccumulator { label, data_type: args.return_type().clone(), counts: HashMap::new(), bytes: 0 }))
     }
 }
 
@@ -49,6 +51,7 @@ impl AggregateUDFImpl for Mode {
 #[derive(Debug)]
 struct ModeAccumulator {
     data_type: DataType,
+    label: Option<TypeLabel>,
     counts: HashMap<ScalarValue, i64>,
     /// The heap memory owned by the values in bytes, excluding their slots in the map.
     bytes: usize,
@@ -88,8 +91,14 @@ impl Accumulator for ModeAccumulator {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
+        let position = |value: &ScalarValue| match &self.label {
+            Some(TypeLabel::Enum(enum_type)) => enum_type.position(value.try_as_str()??).ok(),
+            _ => None,
+        };
         let best = self.counts.iter().max_by(|(one, times), (other, others)| {
-            times.cmp(others).then_with(|| other.partial_cmp(one).unwrap_or(Ordering::Equal))
+            times
+                .cmp(others)
+                .then_with(|| (position(other), other).partial_cmp(&(position(one), one)).unwrap_or(Ordering::Equal))
         });
         best.map_or_else(|| ScalarValue::try_from(&self.data_type), |(value, _)| Ok(value.clone()))
     }

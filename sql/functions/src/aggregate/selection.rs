@@ -119,7 +119,7 @@ impl AggregateUDFImpl for SelectionFunction {
 
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let key = args[args.len() - 1].data_type();
-        if !matches!(key, DataType::Timestamp(..) | DataType::Int64 | DataType::Binary) {
+        if !key.is_signed_integer() && !matches!(key, DataType::Timestamp(..) | DataType::Date32 | DataType::Binary) {
             let error =
                 error!(UndefinedFunction, "{} requires a TIMESTAMP column to order rows by, not {key}", self.name());
             return Err(to_datafusion(error));

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, UInt64Array};
+use arrow::datatypes::TimeUnit;
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, UInt64Type};
 use datafusion::common::Result;
 use datafusion::functions_aggregate::average::avg_udaf;
@@ -76,6 +77,7 @@ impl AggregateUDFImpl for Sum {
         };
         Ok(vec![match arg {
             DataType::Null => DataType::Float64,
+            DataType::Duration(unit) if self.average => DataType::Duration(TimeUnit::Microsecond.max(*unit)),
             DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => DataType::Int64,
             unsigned if unsigned.is_unsigned_integer() => DataType::UInt64,
             DataType::Float16 | DataType::Float32 | DataType::Float64 => DataType::Float64,

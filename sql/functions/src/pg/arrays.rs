@@ -50,6 +50,9 @@ pub fn text_function() -> &'static Arc<ScalarUDF> {
 /// The SQL name of [`as_nullable`], the identity function that declares its result nullable.
 pub const AS_NULLABLE: &str = "pg_maybe";
 
+/// The name of an identity function. A division by its result ignores the setting `division = 'double'`.
+pub const EXACT_DIVISOR: &str = "__divisor";
+
 /// Returns an identity function whose result is declared nullable even if its argument is not.
 pub fn as_nullable() -> &'static Arc<ScalarUDF> {
     static MAYBE_NULL: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
@@ -103,6 +106,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("array_ndims", int4_type, array_ndims),
         BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
+        BatchFunction::udf(EXACT_DIVISOR, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf("array_length", int4_type, |_, args, count, _| {
             map_lengths(args, count, |n| (n > 0).then_some(n))
         }),

@@ -174,7 +174,11 @@ fn to_timestamp(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef)
             let seconds = floats::cast_nearest(seconds, &DataType::Float64)?;
             seconds.as_primitive::<Float64Type>().try_unary::<_, Int64Type, _>(epoch_micros)?
         }
-        [times] => super::series::argument_ticks(call, times, true, 1_000_000)?,
+        // A dashboard's variable can be a number in quotes.
+        [times] => super::series::argument_ticks(call, times, true, 1_000_000).or_else(|error| {
+            let seconds = cast(times, &DataType::Float64).ok().filter(|read| read.null_count() == times.null_count());
+            seconds.ok_or(error)?.as_primitive::<Float64Type>().try_unary::<_, Int64Type, _>(epoch_micros)
+        })?,
         _ => read_timestamps(call, args, 1_000_000)?,
     };
     Ok(cast(&micros, result.data_type())?)

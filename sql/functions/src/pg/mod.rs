@@ -32,8 +32,8 @@ use std::sync::Arc;
 
 use arrays::any;
 pub use arrays::{
-    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, as_nullable, flatten_function, parse_array, single_element_function,
-    text_function, values_marker, vector_to_array, with_element_type,
+    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, EXACT_DIVISOR, as_nullable, flatten_function, parse_array,
+    single_element_function, text_function, values_marker, vector_to_array, with_element_type,
 };
 pub use casts::convert::{conversion, is_conversion};
 use casts::text_casts;

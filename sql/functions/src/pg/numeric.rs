@@ -365,7 +365,7 @@ impl ScalarUDFImpl for ToNumeric {
 
 /// Casts numbers or strings to the numeric type `to`. If `limited` is set, the cast specified a precision, and values
 /// that exceed it are rejected.
-pub(crate) fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Result<ArrayRef> {
+pub fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Result<ArrayRef> {
     let wanted = shape(to)?;
     let values: Vec<Option<i256>> = match array.data_type() {
         DataType::Null => vec![None; array.len()],

@@ -112,19 +112,26 @@ fn to_iso8601(call: &Call<'_>, args: &[ArrayRef], digits_min: usize) -> Result<A
     // An offset that was asked for is printed even if it is zero.
     let zones = match args.get(1) {
         Some(names) => {
-            parse_texts(names, |name| Ok((TimeZone::parse(&posix_zone_name(name))?, name.starts_with(['+', '-']))))?
+            let is_dialect = call.session.is_some_and(|session| session.settings.snapshot().tdengine_functions());
+            parse_texts(names, |name| {
+                let separator = if is_dialect && name.contains(':') { ":" } else { "" };
+                Ok((TimeZone::parse(&posix_zone_name(name))?, name.starts_with(['+', '-']).then_some(separator)))
+            })?
         }
-        None => vec![Some((call.zone()?, false)); times.ticks.len()],
+        None => vec![Some((call.zone()?, None)); times.ticks.len()],
     };
-    let format = |(ticks, (zone, shows_offset)): (i64, (TimeZone, bool))| {
+    let format = |(ticks, (zone, separator)): (i64, (TimeZone, Option<&str>))| {
         let (seconds, fraction) = (ticks.div_euclid(times.per_second), ticks.rem_euclid(times.per_second));
         let nanos = format!("{:09}", fraction * (1_000_000_000 / times.per_second));
         let digits = nanos.trim_end_matches('0').len().next_multiple_of(3).max(digits_min);
         let offset = zone.offset_at(seconds);
         let local = to_datetime(seconds + i64::from(offset))?.format("%Y-%m-%dT%H:%M:%S");
         let suffix = match offset.abs() / 60 {
-            0 if !shows_offset => "Z".to_owned(),
-            minutes => format!("{}{:02}{:02}", if offset < 0 { '-' } else { '+' }, minutes / 60, minutes % 60),
+            0 if separator.is_none() => "Z".to_owned(),
+            minutes => {
+                let (sign, separator) = (if offset < 0 { '-' } else { '+' }, separator.unwrap_or_default());
+                format!("{sign}{:02}{separator}{:02}", minutes / 60, minutes % 60)
+            }
         };
         Ok(format!("{local}.{}{suffix}", &nanos[..digits]))
     };

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
-    ObjectName, OrderByExpr,
+    ObjectName, OrderByExpr, WindowFrameBound, WindowSpec, WindowType,
 };
 
 use syntax::build::{boolean, call, ordered, text};
@@ -35,7 +35,7 @@ pub(super) fn collect_pairs(function: &mut Function) -> Option<Expr> {
     Some(collect_values(function))
 }
 
-/// Rewrites `string_agg` if its separator is not a constant. DataFusion's version accepts only constant separators.
+/// Rewrites `string_agg` if its separator varies or the start of its frame moves. DataFusion supports neither.
 pub(super) fn string_agg(function: &mut Function) -> Option<Expr> {
     distinct_order(function);
     let [_, separator] = two_arguments(function)?;
@@ -43,7 +43,11 @@ pub(super) fn string_agg(function: &mut Function) -> Option<Expr> {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_) => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     });
-    varies.break_value()?;
+    let slides = matches!(&function.over, Some(WindowType::WindowSpec(WindowSpec { window_frame: Some(frame), .. }))
+        if frame.start_bound != WindowFrameBound::Preceding(None));
+    if varies.is_continue() && !slides {
+        return None;
+    }
     Some(call("pg_join_pairs", vec![collect_pairs(function)?]))
 }
 

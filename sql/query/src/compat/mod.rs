@@ -80,8 +80,13 @@ impl VisitorMut for CompatRewriter {
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
-        if let ast::SetExpr::Values(values) = query.body.as_mut() {
-            exprs::mark_values(values);
+        let mut bodies = vec![query.body.as_mut()];
+        while let Some(body) = bodies.pop() {
+            match body {
+                ast::SetExpr::Values(values) => exprs::mark_values(values),
+                ast::SetExpr::SetOperation { left, right, .. } => bodies.extend([left.as_mut(), right.as_mut()]),
+                _ => {}
+            }
         }
         ControlFlow::Continue(())
     }

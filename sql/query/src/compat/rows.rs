@@ -35,6 +35,14 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
                 &op,
             )
         }
+        Expr::AnyOp { compare_op: BinaryOperator::Eq, .. } | Expr::AllOp { compare_op: BinaryOperator::NotEq, .. } => {
+            return Ok(None);
+        }
+        Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. }
+            if matches!((&**left, &**right), (Expr::Tuple(_), Expr::Subquery(_))) =>
+        {
+            fail!(FeatureNotSupported, "a row can be compared with a subquery only by = ANY, <> ALL or IN")
+        }
         Expr::IsNull(row) | Expr::IsNotNull(row) => {
             let Some(fields) = row_fields(row) else { return Ok(None) };
             let null = matches!(expr, Expr::IsNull(_));

@@ -21,6 +21,7 @@ mod key_runs;
 pub(crate) mod local_aggregate;
 pub(crate) mod materialized_cte;
 pub(crate) mod memoized;
+pub(crate) mod ordered_union;
 pub(crate) mod partition_window;
 pub(crate) mod pipe;
 pub(crate) mod rank;

@@ -67,8 +67,7 @@ struct StreamingCall {
 
 impl StreamingCall {
     fn try_new(expr: &Arc<dyn WindowExpr>, input_order: InputOrder) -> Option<Self> {
-        let call: &WindowUDFExpr =
-            expr.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr().as_any().downcast_ref()?;
+        let call = as_function_call(expr)?;
         let (arguments, factory): (_, EvaluatorFactory) = match call.fun().name() {
             _ if let Some(own) = call.fun().inner().downcast_ref::<StreamingFunction>() => {
                 (expr.expressions(), own.new_evaluator)
@@ -76,7 +75,7 @@ impl StreamingCall {
             _ if input_order == InputOrder::Sorted => return None,
             "lag" if is_simple_shift(call) => (call.args().to_vec(), neighbours::start_lag),
             "lead" if is_simple_shift(call) => (call.args().to_vec(), neighbours::start_lead),
-            // The rows of a table never tie in their time.
+            // This holds only if no rows tie; see `WalkExec::has_ranks`.
             "row_number" | "rank" | "dense_rank" => {
                 (vec![Arc::clone(&expr.order_by().first()?.expr)], neighbours::start_row_number)
             }
@@ -84,6 +83,10 @@ impl StreamingCall {
         };
         Some(Self { expr: Arc::clone(expr), arguments, factory })
     }
+}
+
+fn as_function_call(expr: &Arc<dyn WindowExpr>) -> Option<&WindowUDFExpr> {
+    expr.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr().as_any().downcast_ref()
 }
 
 /// Returns whether `lag` or `lead` has a small offset and a constant default, and respects NULLs.
@@ -111,6 +114,11 @@ impl WalkExec {
         let functions = calls.iter().map(|call| StreamingCall::try_new(call, input_order)).collect::<Option<_>>()?;
         let properties = Arc::clone(window.properties());
         Some(Self { input: Arc::clone(input), input_order, functions, properties }.with_input(Arc::clone(input)))
+    }
+
+    /// Returns whether a call gives equal results to rows that tie, which this operator cannot do.
+    pub(crate) fn has_ranks(calls: &[Arc<dyn WindowExpr>]) -> bool {
+        calls.iter().filter_map(as_function_call).any(|call| matches!(call.fun().name(), "rank" | "dense_rank"))
     }
 
     /// Returns a copy of this operator that reads from `input`.

@@ -31,6 +31,9 @@ pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, 
         ("mode", [], [by]) if by.options.asc != Some(false) => {
             return Ok(Some(with_args(function, name, vec![by.expr.clone()])));
         }
+        ("mode" | "rank" | "dense_rank" | "percent_rank" | "cume_dist", _, [_, ..]) => {
+            return Err(at_expr(error!(FeatureNotSupported, "this use of {name} WITHIN GROUP is not supported"), expr));
+        }
         ("__length", &[text], _) => return Ok(Some(super::results::stored_byte_length(text, scope))),
         // These calls already have their time argument.
         ("first" | "last" | "last_row" | "twa", &[value, time], _) if scope.second_key(time).is_some() => {

@@ -233,10 +233,10 @@ impl Lowering<'_> {
             disambiguate_duplicates(list);
             return Ok(());
         }
-        if scope.key().is_none() && windowing.partition.is_empty() {
+        let mut groups: Vec<Expr> = keys.iter().map(|key| resolve_group_key(key, list, scope)).collect();
+        if scope.key().is_none() && windowing.partition.is_empty() && !has_companions(list, &groups, scope) {
             return lower_range_columns(list, parts, scope, &|key| build::call("min", vec![key]));
         }
-        let mut groups: Vec<Expr> = keys.iter().map(|key| resolve_group_key(key, list, scope)).collect();
         groups.extend(windowing.partition.iter().cloned());
         let known = groups.len();
         let mut aggregation = Aggregation::new(scope, groups, list)?;
@@ -303,6 +303,15 @@ impl Lowering<'_> {
         apply_partition_limits(parts, list, &partition, &PartitionRange::from_windowing(windowing), &times);
         Ok(())
     }
+}
+
+/// Returns whether a subquery over a time series supplies a time, and a column that is selected but not grouped.
+fn has_companions(list: &[SelectColumn], groups: &[Expr], scope: &Scope) -> bool {
+    let is_grouped = |column: &Expr| groups.iter().any(|key| scope.normalize(key) == scope.normalize(column));
+    scope.reads_time_series
+        && scope.items.len() == 1
+        && scope.only_time_column().is_some()
+        && list.iter().any(|listed| scope.resolve(&listed.expr).is_some() && !is_grouped(&listed.expr))
 }
 
 /// Makes all rows form one group for `GROUP BY ()` and for HAVING without GROUP BY. DataFusion does so only if the

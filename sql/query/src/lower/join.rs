@@ -21,8 +21,7 @@ impl Lowering<'_> {
         scope: &mut Scope,
         left: LeftSide,
     ) -> Result<()> {
-        let kind = join.join_operator.clone();
-        let (first, before) = left.items;
+        let (kind, (first, before)) = (join.join_operator.clone(), left.items);
         let (outer_left, outer_right) = nullable_sides(&kind);
         scope.items[first..before].iter_mut().for_each(|item| item.nullable |= outer_left);
         scope.items[before..].iter_mut().for_each(|item| item.nullable |= outer_right);
@@ -51,6 +50,7 @@ impl Lowering<'_> {
                         super::dialect::as_condition(condition);
                     }
                     self.lower_expr(condition, scope, env)?;
+                    super::window::time_origin::follow_join(condition, scope);
                 }
             },
             JoinConstraint::Using(columns) => {
@@ -110,7 +110,9 @@ fn merge_using_columns(
     for (at, name) in names.iter().enumerate() {
         let (one, other, merged) = scope.merge_column(name, left, at, join)?;
         again |= merged;
-        pairs.push(build::binary(one, BinaryOperator::Eq, other));
+        let equality = build::binary(one, BinaryOperator::Eq, other);
+        super::window::time_origin::follow_join(&equality, scope);
+        pairs.push(equality);
     }
     Ok(build::all_of(pairs).filter(|_| again))
 }

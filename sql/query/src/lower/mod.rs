@@ -39,6 +39,7 @@ use syntax::function_class::has_volatile_call;
 
 use crate::exec::fill::FillSpec;
 use crate::exec::materialized_cte::MATERIALIZE_MARKER;
+use crate::lower::window::time_origin::TimeOrigin;
 use crate::tables::PlanContext;
 use crate::tables::names::{ResolvedNames, SESSION_SCOPE};
 use crate::tables::table::RelationTable;
@@ -101,7 +102,7 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Resul
     }
     if let Some(database) = context.catalog.database(if scope == SESSION_SCOPE { &context.database } else { scope }) {
         let path = if scope == SESSION_SCOPE { &context.search_path } else { &context.search_path.for_views() };
-        user_objects::expand(query, database, path)?;
+        user_objects::expand(query, database, path, context.double_division)?;
     }
     calls::lower_unit_arguments(query)?;
     crate::compat::rewrite(query)
@@ -124,6 +125,7 @@ struct QueryColumn {
     is_nchar: bool,
     /// The column's index and direction in the subquery's ORDER BY, or `None` if it is not a sort key.
     sort_key: Option<SortKey>,
+    time_origin: TimeOrigin,
 }
 
 /// The context in which a query resolves table names.
@@ -284,6 +286,7 @@ impl<'a> Lowering<'a> {
                         is_time: false,
                         is_nchar: false,
                         sort_key: None,
+                        time_origin: TimeOrigin::Unrelated,
                     })
                     .collect())
             }
@@ -439,6 +442,7 @@ fn derived_item(qualifier: String, outs: &[QueryColumn]) -> FromItem {
         is_nchar: out.is_nchar,
         in_star: out.sort_key.is_none_or(|sorted| !sorted.hidden),
         sort_key: out.sort_key,
+        time_origin: out.time_origin.clone(),
     });
     FromItem { qualifier, columns: columns.collect(), relation: None, oid: None, nullable: false }
 }

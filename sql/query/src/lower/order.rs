@@ -7,12 +7,13 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Distinct, Expr, Ident, Query, SelectItem};
+use sqlparser::ast::{Distinct, Expr, Ident, OrderBy, OrderByKind, Query, Select, SelectItem};
 
 use super::group::{aggregates_in, contains_aggregate};
 use super::scope::Scope;
 use super::select::{Clauses, SelectColumn};
 use super::{Lowering, QueryColumn};
+use crate::compat::contains_set_returning;
 use sql_context::error::strip_name_suffix;
 use syntax::build;
 use syntax::build::fold_ident;
@@ -108,6 +109,27 @@ fn project_sort_key(key: &mut Expr, outs: &[QueryColumn], items: &mut Vec<Select
     *key = Expr::Identifier(alias);
 }
 
+/// Removes the parentheses around ORDER BY keys, so that `(x)` can name an output column.
+pub(super) fn strip_parentheses(parts: &mut Clauses<'_>) {
+    for key in parts.order_exprs() {
+        while let Expr::Nested(inner) = key
+            && matches!(**inner, Expr::Nested(_) | Expr::Identifier(_))
+        {
+            *key = build::take(inner);
+        }
+    }
+}
+
+/// Returns whether a sort key is, or refers to, a set-returning function.
+fn reads_set(key: &Expr, items: &[SelectItem]) -> bool {
+    let mut sets =
+        (1..).zip(items.iter().filter_map(as_aliased_expr)).filter(|(_, (value, _))| contains_set_returning(value));
+    contains_set_returning(key)
+        || sets.any(|(position, (_, alias))| {
+            *key == build::number(position) || matches!(key, Expr::Identifier(name) if fold_ident(name) == alias.value)
+        })
+}
+
 /// Replaces each ORDER BY key of SELECT DISTINCT with the number of the matching output column, treating `x` and `t.x`
 /// as equal: `SELECT DISTINCT x FROM t ORDER BY t.x` gets `ORDER BY 1`.
 pub(super) fn match_distinct_outputs(list: &[SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
@@ -141,16 +163,20 @@ impl Lowering<'_> {
         let listed = |key: &Expr| items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key);
         let mut apart = by_keys && items.iter().filter_map(as_aliased_expr).any(|(value, _)| has_subquery(value));
         let grouped = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_aggregate(value));
-        let unnests =
-            items.iter().filter_map(as_aliased_expr).any(|(value, _)| crate::compat::contains_set_returning(value));
+        let unnests = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_set_returning(value));
         for key in parts.order_exprs().into_iter().filter(|key| !is_output(key, outs)) {
             match listed(key).filter(|_| !by_keys && is_shadowed(key, &items, scope, false)) {
                 Some((_, alias)) => *key = Expr::Identifier(alias.clone()),
                 None => apart |= unnests || has_subquery(key) || is_shadowed(key, &items, scope, grouped),
             }
         }
+        // PostgreSQL expands such a set after sorting, so its elements keep their order.
+        let keeps_sets = unnests
+            && !by_keys
+            && parts.order_by.is_some()
+            && !parts.order_exprs().iter().any(|key| reads_set(key, &items));
         parts.select.projection = items;
-        if !apart {
+        if !apart && !keeps_sets {
             return;
         }
         let mut rows = std::mem::replace(parts.select, build::empty_select());
@@ -158,6 +184,15 @@ impl Lowering<'_> {
         if let Some(Distinct::On(mut keys)) = rows.distinct.take() {
             keys.iter_mut().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
             parts.select.distinct = Some(Distinct::On(keys));
+        }
+        if keeps_sets && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = parts.order_by {
+            let (position, number) = (self.unique_name("position"), build::over("row_number", vec![], vec![], vec![]));
+            keys.push(build::ordered(build::column(&position), true));
+            rows = Select {
+                projection: vec![SelectItem::Wildcard(Default::default()), build::aliased_item(number, position)],
+                from: build::from(build::derived(build::query(rows), &self.unique_name("expanded"))),
+                ..build::empty_select()
+            };
         }
         parts.select.projection =
             outs.iter().map(|out| build::aliased_item(build::column(&out.name), &out.name)).collect();

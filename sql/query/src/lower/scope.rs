@@ -17,6 +17,7 @@ use sqlparser::ast::{BinaryOperator, Expr, JoinOperator};
 use super::join::asof_join::AsofJoinInfo;
 use super::subquery_order::SortKey;
 use super::window::replace_exprs;
+use crate::lower::window::time_origin::TimeOrigin;
 pub(super) use from::named_table;
 use sql_context::error::strip_name_suffix;
 use syntax::build::{self, fold_ident};
@@ -49,6 +50,7 @@ pub(super) struct ScopeColumn {
     pub(super) in_star: bool,
     /// The column's index and direction in the ORDER BY of the subquery that returns it, if it is a sort key.
     pub(super) sort_key: Option<SortKey>,
+    pub(super) time_origin: TimeOrigin,
 }
 
 /// One table, subquery or function in FROM, with its columns.

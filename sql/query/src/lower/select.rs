@@ -17,6 +17,7 @@ use super::naming::{self, UniqueNames, default_column_name};
 use super::scope::{ColumnRole, Scope};
 use super::window::at_clause;
 use super::{Env, Lowering, QueryColumn, has_group_by};
+use crate::lower::window::time_origin::TimeOrigin;
 use sql_context::error::strip_name_suffix;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::{FillMode, Markers, RowWindowClause, WindowClauses};
@@ -38,6 +39,7 @@ pub(super) struct SelectColumn {
     pub(super) is_time: bool,
     /// Whether the column has type NCHAR.
     pub(super) is_nchar: bool,
+    time_origin: TimeOrigin,
 }
 
 /// The clauses of a SELECT that lowering rewrites, apart from its select list.
@@ -174,6 +176,7 @@ impl Lowering<'_> {
         for expr in windowing.expressions_mut() {
             self.lower_expr(expr, scope, env)?;
         }
+        super::order::strip_parentheses(parts);
         for expr in parts.order_exprs() {
             if !is_output_name(expr, list, scope)? {
                 self.lower_expr(expr, scope, env)?;
@@ -189,6 +192,7 @@ impl Lowering<'_> {
                 self.lower_expr(key, scope, env)?;
             }
         }
+        super::group::subtotals::resolve_positions(&mut select.group_by, list, scope)?;
         if let Some(Distinct::On(exprs)) = &mut select.distinct {
             for expr in exprs {
                 check_position(expr, list.len(), "DISTINCT ON")?;
@@ -449,6 +453,7 @@ pub(super) fn select_column(expr: Expr, alias: Option<String>, scope: &Scope) ->
     let is_second_key = scope.resolve(&expr).is_some_and(|(_, column)| column.role == ColumnRole::SecondKey);
     SelectColumn {
         is_nchar: super::results::is_nchar(&expr, scope),
+        time_origin: TimeOrigin::trace(&expr, scope),
         expr,
         name,
         is_key: key,
@@ -518,10 +523,18 @@ fn expand_wildcard(
 pub(super) fn finish_select_list(list: Vec<SelectColumn>, select: &mut Select) -> Vec<QueryColumn> {
     let mut unique = UniqueNames::default();
     let mut outs = Vec::new();
-    for SelectColumn { expr, name, is_key: key, is_second_key, is_time: time, is_nchar: nchar } in list {
+    for SelectColumn { expr, name, is_key: key, is_second_key, is_time: time, is_nchar: nchar, time_origin } in list {
         let name = unique.allocate(&name);
         select.projection.push(SelectItem::ExprWithAlias { expr, alias: naming::quoted_alias(&name) });
-        outs.push(QueryColumn { name, is_key: key, is_second_key, is_time: time, is_nchar: nchar, sort_key: None });
+        outs.push(QueryColumn {
+            name,
+            is_key: key,
+            is_second_key,
+            is_time: time,
+            is_nchar: nchar,
+            time_origin,
+            sort_key: None,
+        });
     }
     outs
 }

@@ -20,6 +20,7 @@ use super::window::WINDOW_START;
 use super::window::row_windows::FIRST_TIME;
 use super::{Env, Lowering, QueryColumn, has_group_by};
 use crate::compat::windows::EXCLUSION_KEY;
+use crate::lower::window::time_origin::TimeOrigin;
 use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::WindowClauses;
@@ -103,6 +104,7 @@ impl Lowering<'_> {
             is_time: time,
             is_nchar: false,
             sort_key: sorted,
+            time_origin: TimeOrigin::Unrelated,
         });
         Some(outs.len() - 1)
     }

@@ -15,6 +15,9 @@ use syntax::parser::{list_arguments, parse_expression};
 use syntax::statement::definitions::DefinitionKind;
 use syntax::visit::{VisitMut, visit_expressions, visit_expressions_mut};
 
+use crate::tables::PlanContext;
+use crate::tables::names::ResolvedNames;
+
 /// The deepest nesting of function bodies.
 const DEPTH_MAX: usize = 16;
 
@@ -24,13 +27,41 @@ const CALL_NODES_MAX: usize = 2000;
 /// The same for all calls of a query.
 const QUERY_NODES_MAX: usize = 200_000;
 
-/// Expands the functions and enums of `database` in a query or expression.
+/// The most bytes of strings that one call can copy, besides the first use of each argument.
+const COPIED_BYTES_MAX: usize = 8 << 20;
+
+/// The bytes of a string that take as long to plan as an expression.
+const BYTES_PER_NODE: usize = 256;
+
+/// Returns about how many expressions the users' functions add to a statement and its views.
+pub(crate) fn measure_calls(query: &ast::Query, names: &ResolvedNames, context: &PlanContext) -> u64 {
+    let measure = |database: &Database, query: &ast::Query| {
+        let path = &context.search_path;
+        let search = visit_expressions(query, |expr| match expr {
+            Expr::Function(call)
+                if !database.find_called_functions(path, &build::fold_name_parts(&call.name)).is_empty() =>
+            {
+                ControlFlow::Break(())
+            }
+            _ => ControlFlow::Continue(()),
+        });
+        let mut expander = Expander { database, path, double_division: false, depth: 0, nodes: 0 };
+        // Lowering reports the errors.
+        let _ = search.is_break().then(|| expander.expand_tree(&mut query.clone()));
+        expander.nodes as u64
+    };
+    let own = context.catalog.database(&context.database).map_or(0, |database| measure(database, query));
+    own + names.view_queries().map(|(database, query)| measure(database, query)).sum::<u64>()
+}
+
+/// Expands the functions and enums of `database` in a query or expression. `double_division` tells whether the
+/// session may have that setting.
 ///
 /// # Errors
 ///
 /// If a call fits no function, or cannot be expanded.
-pub fn expand(query: &mut impl VisitMut, database: &Database, path: &SearchPath) -> Result<()> {
-    let mut expander = Expander { database, path, depth: 0, nodes: 0 };
+pub fn expand(query: &mut impl VisitMut, database: &Database, path: &SearchPath, double_division: bool) -> Result<()> {
+    let mut expander = Expander { database, path, double_division, depth: 0, nodes: 0 };
     query.visit(&mut expander).break_value().map_or_else(|| expander.expand_tree(query), Err)
 }
 
@@ -40,18 +71,38 @@ fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Resul
         .map_or(Ok(()), Err)
 }
 
-fn count_nodes(tree: &Expr) -> usize {
-    let mut count = 0;
-    let _ = visit_expressions(tree, |_| {
-        count += 1;
+/// Returns the number of expressions in a tree, and the bytes of its strings.
+fn measure_tree(tree: &Expr) -> (usize, usize) {
+    let (mut nodes, mut bytes) = (0, 0);
+    let _ = visit_expressions(tree, |part| {
+        nodes += 1;
+        if let Expr::Value(_) = part {
+            bytes += build::as_string_literal(part).map_or(0, str::len);
+        }
         ControlFlow::<()>::Continue(())
     });
-    count
+    (nodes, bytes)
+}
+
+/// Rewrites a call in FROM like that of a built-in function, but keeps its schema.
+fn rewrite_table_call(table: &mut ast::TableFactor) -> Result<()> {
+    let (ast::TableFactor::Table { name, .. } | ast::TableFactor::Function { name, .. }) = table else { return Ok(()) };
+    let written = name.clone();
+    name.0.drain(..written.0.len() - 1);
+    crate::compat::tables::rewrite(table)?;
+    if let ast::TableFactor::Derived { subquery, .. } = table
+        && let ast::SetExpr::Select(select) = &mut *subquery.body
+        && let Some(ast::SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }) = select.projection.first_mut()
+    {
+        call.name = written;
+    }
+    Ok(())
 }
 
 struct Expander<'a> {
     database: &'a Database,
     path: &'a SearchPath,
+    double_division: bool,
     depth: usize,
     nodes: usize,
 }
@@ -65,7 +116,7 @@ impl syntax::visit::VisitorMut for Expander<'_> {
             ast::TableFactor::Table { name, args: Some(_), .. } | ast::TableFactor::Function { name, .. }
                 if !self.database.find_called_functions(self.path, &build::fold_name_parts(name)).is_empty() =>
             {
-                crate::compat::tables::rewrite(table).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+                rewrite_table_call(table).map_or_else(ControlFlow::Break, ControlFlow::Continue)
             }
             _ => ControlFlow::Continue(()),
         }
@@ -82,10 +133,16 @@ impl Expander<'_> {
                         vec![build::cast(build::take(value), DataType::Text), build::text(&json)],
                     );
                 }
-                Expr::Cast { data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)), .. }
-                    if self.find_enum(element).is_some() =>
-                {
-                    **element = DataType::Text
+                Expr::Cast {
+                    expr: value,
+                    data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
+                    ..
+                } if let Some(json) = self.find_enum(element) => {
+                    **element = DataType::Text;
+                    // A parameter stays a string, which is parsed where it is used.
+                    if !build::is_placeholder(value) {
+                        *expr = build::call(enums::CAST, vec![build::take(expr), build::text(&json)]);
+                    }
                 }
                 Expr::Function(call) if let Some(expanded) = self.expand_call(call)? => *expr = expanded,
                 _ => {}
@@ -109,9 +166,10 @@ impl Expander<'_> {
         };
         let given = list_arguments(call).filter(|_| call.over.is_none() && call.filter.is_none());
         let given = given.ok_or_else(|| error!(WrongObjectType, "{name} is not an aggregate or window function"))?;
-        let mut matches =
-            records.iter().filter_map(|record| Some((record.function()?, bind_arguments(record.function()?, &given)?)));
-        let (function, mut arguments) = match (matches.next(), matches.next()) {
+        let mut matches = records
+            .iter()
+            .filter_map(|record| Some((record, record.function()?, bind_arguments(record.function()?, &given)?)));
+        let (record, function, mut arguments) = match (matches.next(), matches.next()) {
             (Some(found), None) => found,
             (None, _) => {
                 fail!(UndefinedFunction, "function {name} does not exist with these {} arguments", given.len())
@@ -126,8 +184,14 @@ impl Expander<'_> {
             // A default may call a function that turns out to be volatile.
             arguments.iter_mut().try_for_each(|argument| self.expand_tree(argument))?;
         }
-        let mut body = inline_function(name, function, &arguments)?;
-        self.nodes += count_nodes(&body);
+        let mark_divisor = |divisor| match record.dialect() {
+            Some([division, ..]) if division == "double" => build::cast(divisor, DataType::DoublePrecision),
+            Some(_) if self.double_division => build::call(sql_functions::pg::EXACT_DIVISOR, vec![divisor]),
+            _ => divisor,
+        };
+        let mut body = inline_function(name, function, &arguments, &mark_divisor)?;
+        let (nodes, bytes) = measure_tree(&body);
+        self.nodes += nodes + bytes / BYTES_PER_NODE;
         self.expand_tree(&mut body)?;
         self.depth -= 1;
         Ok(Some(body))
@@ -139,14 +203,15 @@ fn list_labels(call: &ast::Function, name: &[String]) -> Option<Expr> {
     let name = name.last()?.strip_prefix("enum_")?;
     let [Expr::Function(cast)] = build::arguments(call)?[..] else { return None };
     let json = build::as_string_literal(build::arguments(cast)?.get(1)?)?;
-    let to_value = |label: &String| build::call(enums::CAST, vec![build::text(label), build::text(json)]);
     let labels = &enums::decode(json)?.labels;
-    match name {
-        "range" => Some(Expr::Array(ast::Array { elem: labels.iter().map(to_value).collect(), named: true })),
-        "first" => labels.first().map(to_value),
-        "last" => labels.last().map(to_value),
-        _ => None,
-    }
+    let mut texts = labels.iter().map(|label| build::text(label));
+    let value = match name {
+        "range" => Expr::Array(ast::Array { elem: texts.collect(), named: true }),
+        "first" => texts.next()?,
+        "last" => texts.next_back()?,
+        _ => return None,
+    };
+    Some(build::call(enums::CAST, vec![value, build::text(json)]))
 }
 
 /// Returns one argument for each parameter, or `None` if the call does not fit the function.
@@ -179,12 +244,23 @@ fn is_random_value(expr: &Expr) -> bool {
     }
 }
 
-/// Returns the expression that a call stands for, given one argument for each parameter.
+fn repeated_call_error(name: &str) -> model::Error {
+    error!(FeatureNotSupported, "function {name} would evaluate a volatile argument twice")
+        .with_hint("Compute the argument in a subquery in FROM.")
+}
+
+/// Returns the expression that a call stands for, given one argument for each parameter. `mark_divisor` rewrites the
+/// divisors in the body.
 ///
 /// # Errors
 ///
 /// If the result is too large, or would evaluate a volatile argument twice.
-pub fn inline_function(name: &str, function: &SqlFunction, arguments: &[Expr]) -> Result<Expr> {
+pub fn inline_function(
+    name: &str,
+    function: &SqlFunction,
+    arguments: &[Expr],
+    mark_divisor: &dyn Fn(Expr) -> Expr,
+) -> Result<Expr> {
     let mut text = format!("CAST(({}) AS {})", function.body, function.returns);
     let nullable = (1..).zip(arguments).filter(|(_, argument)| !is_random_value(argument));
     let conditions: Vec<_> = nullable.map(|(number, _)| format!("${number} IS NOT NULL")).collect();
@@ -195,8 +271,17 @@ pub fn inline_function(name: &str, function: &SqlFunction, arguments: &[Expr]) -
         function.parameters.iter().position(|parameter| parameter.name == build::fold_ident(given))
     };
     let (mut body, mut is_used, mut nodes) = (parse_expression(&text)?, vec![false; arguments.len()], 0);
+    let mut copied_bytes = 0;
     try_visit(&mut body, |expr| {
+        if let Expr::BinaryOp { op: ast::BinaryOperator::Divide, right, .. } = expr {
+            **right = mark_divisor(build::take(right));
+        }
         let at = match &*expr {
+            Expr::Between { expr: value, .. }
+                if has_volatile_call(&**value) && arguments.iter().any(has_volatile_call) =>
+            {
+                return Err(repeated_call_error(name));
+            }
             Expr::Identifier(given) => find_named(given),
             Expr::CompoundIdentifier(parts) if parts.len() == 2 && build::fold_ident(&parts[0]) == name => {
                 find_named(&parts[1])
@@ -214,12 +299,13 @@ pub fn inline_function(name: &str, function: &SqlFunction, arguments: &[Expr]) -
             _ => None,
         };
         let Some(at) = at else { return Ok(()) };
-        if std::mem::replace(&mut is_used[at], true) && has_volatile_call(&arguments[at]) {
-            return Err(error!(FeatureNotSupported, "function {name} would evaluate a volatile argument twice")
-                .with_hint("Compute the argument in a subquery in FROM."));
+        let (is_copy, size) = (std::mem::replace(&mut is_used[at], true), measure_tree(&arguments[at]));
+        if is_copy && has_volatile_call(&arguments[at]) {
+            return Err(repeated_call_error(name));
         }
-        nodes += count_nodes(&arguments[at]);
-        if nodes > CALL_NODES_MAX {
+        nodes += size.0;
+        copied_bytes += usize::from(is_copy) * size.1;
+        if nodes > CALL_NODES_MAX || copied_bytes > COPIED_BYTES_MAX {
             fail!(StatementTooComplex, "the arguments of function {name} are too large: compute them in a subquery");
         }
         *expr = parse_expression(&format!("CAST($1 AS {})", function.parameters[at].data_type))?;

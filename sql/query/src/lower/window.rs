@@ -13,6 +13,7 @@ pub(crate) mod interp;
 pub(crate) mod range;
 pub(crate) mod row_windows;
 pub(crate) mod time_column;
+pub(super) mod time_origin;
 pub(crate) mod window_boundaries;
 
 use std::ops::ControlFlow;

@@ -195,6 +195,7 @@ impl Planner {
         loop {
             let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
             names.views = self.view_columns(&names, &context).await;
+            names.size.exprs += crate::lower::user_objects::measure_calls(query, &names, &context);
             let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types, values).await {
                 Err(error) if may_refresh && STALE_CATALOG_STATES.contains(&error.state()) => error,
                 outcome => return outcome,
@@ -325,6 +326,7 @@ impl Planner {
             .and_then(|plan| coerce::totals::convert_operands(plan, context))
             .and_then(lateral::flatten)
             .and_then(decorrelate::expand_predicates)
+            .and_then(coerce::strip_values_casts)
             .map_err(place)?;
         let plan = coerce_with_references(plan, context).map_err(place)?;
         let now =
@@ -415,6 +417,7 @@ impl Planner {
                 None => self.build_physical(planned, values.clone(), strategy).await?,
             };
             let (schema, fallback) = (plan.schema(), strategy.fallback(&plan));
+            let plan = crate::exec::ordered_union::keep_branch_order(plan).map_err(from_datafusion)?;
             let mut stream = self.run_plan(plan, state.task_ctx())?;
             if fallback.is_none() && !may_restart {
                 return Ok((schema, stream));

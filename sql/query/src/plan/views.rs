@@ -125,7 +125,7 @@ impl Planner {
             return Ok(None);
         }
         let (catalogs, change) = (system::catalog_context(&self.plane, &names.catalog, &context), change.clone());
-        self.pool.run(move || rewrite_view(&view.query, query, &change, &names, &context, &catalogs)).await.map(Some)
+        self.pool.run(move || rewrite_view(&view, query, &change, &names, &context, &catalogs)).await.map(Some)
     }
 
     /// Parses the query of a view and resolves its names. Returns `None` if a vgroup does not respond in time.

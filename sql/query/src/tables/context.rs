@@ -1,17 +1,19 @@
 //! All inputs of planning other than the statement itself. They are collected in one value, so that planning is a pure
 //! function.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use model::access::TagCondition;
 use model::catalog::Database;
+use model::schema::definition::Total;
 use model::schema::namespace::SearchPath;
 use model::schema::{Column, Relation};
 use model::write::Overlay;
 use model::{Catalog, DataPlane, Precision, Suid};
+use parking_lot::Mutex;
 use sqlparser::ast::{ObjectName, ObjectNamePart, TableFactor};
 use tokio::time::Instant;
 
@@ -113,6 +115,15 @@ pub(crate) fn is_write_target(name: &ObjectName) -> bool {
     name.0.last().and_then(ObjectNamePart::as_ident).is_some_and(|last| last.span.end.line == WRITE_TARGET_LINE)
 }
 
+/// What planning finds out about SQL whose text or result is to be stored.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// The strings that were read as times in the session's zone.
+    pub times: HashSet<String>,
+    /// The outputs that are sums or averages of integers, by their index.
+    pub totals: HashMap<usize, Total>,
+}
+
 /// The session state on which planning depends.
 #[derive(Clone, Debug)]
 pub struct PlanContext {
@@ -138,6 +149,8 @@ pub struct PlanContext {
     pub now_us: i64,
     /// Whether the current time has been embedded in the plan.
     pub(crate) embeds_now: Arc<AtomicBool>,
+    /// Present if the caller has asked for them.
+    pub(crate) findings: Option<Arc<Mutex<Findings>>>,
     /// The name of the user who runs the statement.
     pub user: String,
     /// How the privileges on the tables are checked.
@@ -192,6 +205,7 @@ impl PlanContext {
             interval_style: IntervalStyle::Postgres,
             now_us,
             embeds_now: Arc::default(),
+            findings: None,
             user: "root".into(),
             read_access: ReadAccess::Checked,
             backend: 0,
@@ -313,6 +327,24 @@ impl PlanContext {
         self
     }
 
+    /// Returns this context, in which planning then records its [`Findings`].
+    pub fn with_findings(mut self: Arc<Self>) -> Arc<Self> {
+        Arc::make_mut(&mut self).findings = Some(Arc::default());
+        self
+    }
+
+    /// Removes and returns what planning has recorded.
+    pub fn take_findings(&self) -> Findings {
+        self.findings.as_ref().map(|findings| std::mem::take(&mut *findings.lock())).unwrap_or_default()
+    }
+
+    /// Prepares for a check, index or generated column of a table in `database`. The session's dialect does not affect it.
+    pub fn enter_table_definition(&mut self, database: &str) {
+        database.clone_into(&mut self.database);
+        (self.double_division, self.tdengine_functions, self.tdengine_results) = (false, false, false);
+        self.postgres_values = false;
+    }
+
     /// Returns the settings for parsing literals.
     pub(crate) fn value_settings(&self) -> ValueSettings {
         ValueSettings {
@@ -346,6 +378,7 @@ impl PlanContext {
             table_precision: _,
             integer_outputs,
             embeds_now: _,
+            findings: _,
             user,
             read_access,
             backend: _,

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
 use model::scan::Output;
+use model::schema::definition::Total;
 use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Precision, Suid};
 use parking_lot::RwLock;
@@ -20,6 +21,9 @@ use syntax::pgtype::{PG_OID, PG_TYPMOD, PgType};
 pub(crate) const TABLE_OID: &str = "pg.table";
 /// The Arrow field metadata key for a column's number in its table, starting at 1.
 pub(crate) const ATTNUM: &str = "pg.attnum";
+
+/// The Arrow field metadata key that marks a stored [`Total`].
+pub(crate) const TOTAL: &str = "pg.total";
 
 /// The maximum number of cached columns over all relations, which take about 8 MiB.
 const COLUMNS_MAX: usize = 16_384;
@@ -34,7 +38,7 @@ pub struct TableLayout {
 
 impl TableLayout {
     fn new(relation: &Relation, precision: Precision) -> Self {
-        let oid = table_oid(relation.suid);
+        let (oid, totals) = (table_oid(relation.suid), relation.list_totals());
         let (mut fields, mut outputs) = (Vec::new(), Vec::new());
         for column in &relation.columns {
             // A query that runs during ALTER TABLE may meet rows that were written under the next definition.
@@ -43,6 +47,9 @@ impl TableLayout {
             field
                 .metadata_mut()
                 .extend(relation.enum_of(column.id).map(|own| (enums::PG_ENUM.to_owned(), enums::encode(own))));
+            if let Some((_, total)) = totals.iter().find(|(id, _)| *id == column.id) {
+                field.metadata_mut().insert(TOTAL.to_owned(), Total::encode(Some(*total)));
+            }
             fields.push(field);
             outputs.push(Output::Column(column.id));
         }

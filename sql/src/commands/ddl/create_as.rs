@@ -11,6 +11,7 @@ use model::schema::{Column, Relation, RelationKind, Table};
 use model::types::{ElementType, IntervalFields};
 use model::{ColumnId, DataType, Result, error};
 use sql_functions::pg::casts::type_label::TypeLabel;
+use sql_query::plan::PlannedQuery;
 use sql_query::tables::context::ReadAccess;
 use syntax::statement::{Constraint, ConstraintKind};
 
@@ -43,7 +44,10 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
 
     // Only a materialized view comes with constraints. Its sources need not be populated yet.
     let access = if create.constraints.is_empty() { ReadAccess::Checked } else { ReadAccess::Deferred };
-    let planned = context.planner.plan_query(&query, context.plan_context().with_read_access(access), &[]).await?;
+    let planned = context
+        .planner
+        .plan_query(&query, context.plan_context().with_read_access(access).with_findings(), &[])
+        .await?;
     let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
     create.columns = fields
         .map(|(field, column)| {
@@ -54,15 +58,11 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         return Err(error!(SyntaxError, "too many column names were specified").at(name.position));
     }
     create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
-    for (field, id) in planned.plan.schema().fields().iter().zip(1..).filter(|(field, _)| field.data_type().is_string())
-    {
-        if let Some(TypeLabel::Enum(enum_type)) = TypeLabel::from_field(field) {
-            create.constraints.push(Constraint::new(ConstraintKind::Property(Box::new(Property::EnumColumn((
-                ColumnId(id),
-                enum_type,
-            ))))));
-        }
-    }
+    let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
+    let stores_totals = relation_kind(context, &create)? == RelationKind::Plain
+        && context.plane().catalog().database_level(database.id) >= model::feature_level::RELEASE_1_1;
+    let properties = list_column_properties(&planned, stores_totals).into_iter();
+    create.constraints.extend(properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))));
     if empty {
         create_table(context, create).await?;
         return Ok(done);
@@ -93,6 +93,19 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         return Err(error);
     }
     Ok(format!("SELECT {count}"))
+}
+
+/// Returns what the types of a query's columns do not show: which of them are enums or totals.
+fn list_column_properties(planned: &PlannedQuery, stores_totals: bool) -> Vec<Property> {
+    let totals = planned.context.take_findings().totals;
+    let fields = planned.plan.schema().fields().iter().enumerate().zip((1..).map(ColumnId));
+    let properties = fields.filter_map(|((at, field), id)| match TypeLabel::from_field(field) {
+        Some(TypeLabel::Enum(enum_type)) if field.data_type().is_string() => {
+            Some(Property::EnumColumn((id, enum_type)))
+        }
+        _ => totals.get(&at).filter(|_| stores_totals).map(|total| Property::Total((id, *total))),
+    });
+    properties.collect()
 }
 
 /// Builds the schema that the table of CREATE TABLE AS will have, so that the query's rows can be converted and

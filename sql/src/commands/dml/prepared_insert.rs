@@ -146,7 +146,9 @@ async fn register_insert(
         Table::Relation(relation) => relation,
         Table::Child(child) => &child.parent,
     };
-    if !pending.buffer.matches_catalog(&catalog) || relation.stream().is_some() {
+    // A serial key needs its default before the rows can be merged.
+    let has_serial_key = relation.second_key().is_some_and(model::schema::Column::is_serial_key);
+    if !pending.buffer.matches_catalog(&catalog) || relation.stream().is_some() || has_serial_key {
         return Ok(None);
     }
     let Some(at) = pending.buffer.add_template(template, table) else { return Ok(None) };

@@ -16,6 +16,7 @@ use model::schema::property::IndexKey;
 use model::schema::{Column, Relation, Table};
 use model::{Error, Result, error, fail};
 use sqlparser::ast::Expr;
+use syntax::pgvalue::decode;
 
 use super::insert::{InsertTables, write_complete_rows};
 use super::inserted_rows::resolve_returning;
@@ -24,6 +25,7 @@ use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{assigned_columns, assigned_values, infer_assigned_parameters, resolve_assignments};
 use crate::commands::admin::remote_wal::await_remote_wal;
+use crate::commands::objects::binding::convert_to_utc;
 use crate::statement::StatementContext;
 use crate::statement::constraints::keys::{KeyConstraint, KeySet};
 use crate::statement::constraints::rows::check_rows;
@@ -63,7 +65,7 @@ pub(super) async fn describe(
         fail!(FeatureNotSupported, "ON CONFLICT is not supported in an INSERT into several tables");
     }
     let (found, _) = resolve_returning(context, insert).await?;
-    let Some(upsert) = Upsert::new(insert, &found)? else {
+    let Some(upsert) = Upsert::new(context, insert, &found)? else {
         return check_time_series_clause(insert, clause, found.relation()?).map(|()| declared_or_text(&types));
     };
     let values = upsert.assignments.iter().map(|(_, value)| value).chain(&clause.condition);
@@ -85,7 +87,8 @@ pub(super) fn run<'a>(
 ) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
         let (found, mut returning) = resolve_returning(context, insert).await?;
-        let upsert = Upsert::new(insert, &found)?.ok_or_else(|| Error::internal("ON CONFLICT needs a plain table"))?;
+        let upsert =
+            Upsert::new(context, insert, &found)?.ok_or_else(|| Error::internal("ON CONFLICT needs a plain table"))?;
         let (table, reserved) = (&upsert.table, context.planner.memory().query_reservation("the rows of ON CONFLICT"));
         reserve(&reserved, batches.iter().map(|batch| 2 * batch.rows.bytes() + ROW_BYTES * batch.rows.rows()).sum())?;
         let proposed =
@@ -140,11 +143,11 @@ struct Decision {
 
 impl<'a> Upsert<'a> {
     /// Returns `None` unless the table is a plain one.
-    fn new(insert: &'a Insert, found: &ResolvedObject) -> Result<Option<Self>> {
+    fn new(context: &StatementContext, insert: &'a Insert, found: &ResolvedObject) -> Result<Option<Self>> {
         let (Some(table), Some(clause)) = (found.plain_table(), &insert.on_conflict) else { return Ok(None) };
         let (target, assignments) = (&insert.targets[0], resolve_assignments(&clause.assignments, found)?);
         let qualifier = target.alias.as_ref().unwrap_or(&target.table.name);
-        let arbiters = choose_arbiters(&table, &clause.target)?;
+        let arbiters = choose_arbiters(context, &table, &clause.target)?;
         Ok(Some(Self { table, qualifier, arbiters, assignments, condition: &clause.condition }))
     }
 
@@ -324,7 +327,11 @@ fn has_parameter(expr: &Expr) -> bool {
 }
 
 /// Returns the unique indexes that a conflict target stands for.
-fn choose_arbiters(table: &PlainTable, target: &ConflictTarget) -> Result<Vec<KeyConstraint>> {
+fn choose_arbiters(
+    context: &StatementContext,
+    table: &PlainTable,
+    target: &ConflictTarget,
+) -> Result<Vec<KeyConstraint>> {
     let mut unique = KeyConstraint::list(table).into_iter().filter(|key| key.index.unique);
     let arbiters = match target {
         ConflictTarget::Any => unique.collect(),
@@ -332,10 +339,23 @@ fn choose_arbiters(table: &PlainTable, target: &ConflictTarget) -> Result<Vec<Ke
             error!(UndefinedObject, "constraint \"{name}\" for table \"{}\" does not exist", table.relation.name)
         })?],
         ConflictTarget::Keys(keys, predicate) => {
-            let matching = unique.filter(|key| matches_target(key, keys, predicate.as_deref()) == Ok(true));
-            vec![matching.min_by_key(|key| key.index.predicate.is_some()).ok_or_else(|| {
-                error!(InvalidColumnReference, "there is no unique constraint matching the ON CONFLICT specification")
-            })?]
+            // An index has its times in UTC. A session in another zone cannot match them exactly.
+            let in_utc = |text: &str| convert_to_utc(context, text);
+            let any_time = |text: &str| {
+                decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &Default::default()).ok().map(|_| String::new())
+            };
+            let matches = |key: &KeyConstraint, rewrite: StringRewrite<'_>| {
+                matches_target(key, keys, predicate.as_deref(), rewrite) == Ok(true)
+            };
+            let matching = unique.filter(|key| matches(key, &any_time) || matches(key, &in_utc));
+            vec![matching.min_by_key(|key| (key.index.predicate.is_some(), !matches(key, &in_utc))).ok_or_else(
+                || {
+                    error!(
+                        InvalidColumnReference,
+                        "there is no unique constraint matching the ON CONFLICT specification"
+                    )
+                },
+            )?]
         }
     };
     if arbiters.iter().any(KeyConstraint::is_deferrable) {
@@ -344,8 +364,22 @@ fn choose_arbiters(table: &PlainTable, target: &ConflictTarget) -> Result<Vec<Ke
     Ok(arbiters)
 }
 
+/// Returns the form in which a string constant is compared, if that is another.
+type StringRewrite<'a> = &'a dyn Fn(&str) -> Option<String>;
+
 /// Returns whether an index has exactly these keys, and whether `predicate` has all conditions of a partial index.
-fn matches_target(unique: &KeyConstraint, keys: &[Expr], predicate: Option<&Expr>) -> Result<bool> {
+fn matches_target(
+    unique: &KeyConstraint,
+    keys: &[Expr],
+    predicate: Option<&Expr>,
+    rewrite: StringRewrite<'_>,
+) -> Result<bool> {
+    let normalize = |expr: &Expr| {
+        let text = normalize(expr);
+        let rewritten =
+            text.contains('\'').then(|| syntax::parser::map_string_literals(&text, |literal, _| rewrite(literal)));
+        rewritten.and_then(Result::ok).unwrap_or(text)
+    };
     let to_text = |key: &IndexKey| match key {
         IndexKey::Column(id) => {
             Ok(normalize(&build::column(&unique.table.relation.columns[unique.table.position(*id)?].name)))

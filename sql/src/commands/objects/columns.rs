@@ -51,6 +51,9 @@ impl SequenceBinder<'_> {
         if let Some(own) = self.table.sequence_of(self.column()) {
             self.table.put_sequence(own);
         }
+        let is_instant =
+            matches!(self.column().data_type, model::DataType::Timestamp | model::DataType::TimestampTz(_));
+        let default = default.map(|text| super::binding::bind_default(self.context, &text, is_instant)).transpose()?;
         self.table.columns[self.at].default.clone_from(&default);
         let Some(default) = default.filter(|_| is_supported(self.context, self.database)) else { return Ok(()) };
         match bind_sequences(self.context, self.database, self.table.schema_name(), &default) {

@@ -11,16 +11,18 @@ use model::schema::namespace::{PUBLIC, split_name};
 use model::schema::property::Property;
 use model::{Error, Result, SqlState, error, fail, feature_level};
 use sql_context::catalogs::names::{format_type, parse_ident, quote_ident, type_by_sql_name};
-use sql_context::catalogs::pg::user_objects::{EXTENSIONS, list_mentioned, list_required, resolve_mention};
+use sql_context::catalogs::pg::user_objects::{EXTENSIONS, list_mentioned, list_required};
 use sql_query::lower::user_objects::{self, inline_function};
+use sql_query::plan::PlannedQuery;
 use sqlparser::ast;
 use syntax::build;
-use syntax::parser::{mentions, parse_expression};
+use syntax::parser::parse_expression;
 use syntax::statement::TableName;
 use syntax::statement::definitions::{
     DefinitionAction as Action, DefinitionKind as Kind, DefinitionName, DefinitionStatement,
 };
 
+use super::binding::{TimeBinder, bind_default, bind_dialect};
 use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, edited, new_record, place_new, qualify_new_name};
 use crate::statement::{StatementContext, resolve};
@@ -140,8 +142,9 @@ async fn store_new(
     }
     // The stored catalog still has the records that the transaction has dropped.
     let series = catalog.database_by_id(database.id).map_or(database, Arc::as_ref).choose_series(&stored, true);
+    let dialect = bind_dialect(context, database).filter(|_| matches!(definition, Definition::Function(_)));
     let record = Relation {
-        properties: vec![Property::Series(series), Property::Definition(definition)],
+        properties: [Property::Series(series), Property::Definition(definition)].into_iter().chain(dialect).collect(),
         ..new_record(stored, "unused")
     };
     apply_edit(context, database, RelationEdit { relations: vec![record], ..RelationEdit::default() }).await
@@ -191,6 +194,12 @@ async fn create_function(
         *text = resolve_type(context, &database, text)?;
     }
     check_body(context, &name.name, &function).await.map_err(|error| error.at(name.position))?;
+    function.body = bind_times(context, &name.name, &function).await?;
+    for parameter in &mut function.parameters {
+        let is_instant = type_by_sql_name(&parameter.data_type).is_some_and(|known| known.name == "timestamptz");
+        parameter.default =
+            parameter.default.as_ref().map(|text| bind_default(context, text, is_instant)).transpose()?;
+    }
     function.is_shadowed = context.planner.has_function(&name.name);
     if function.is_shadowed {
         let (schema, name) = split_name(&stored);
@@ -228,7 +237,11 @@ async fn create_function(
         }
     }
     let mut edit = RelationEdit::default();
-    edited(&mut edit, record).replace_property(Property::Definition(Definition::Function(function)));
+    for property in
+        bind_dialect(context, &database).into_iter().chain([Property::Definition(Definition::Function(function))])
+    {
+        edited(&mut edit, record).replace_property(property);
+    }
     apply_edit(context, &database, edit).await
 }
 
@@ -253,20 +266,27 @@ fn check_unused_by_streams(database: &Database, record: &Arc<Relation>) -> Resul
 }
 
 /// Plans a call in WHERE, which rejects unknown names, aggregates and functions that return sets.
-async fn check_body(context: &StatementContext, name: &str, function: &SqlFunction) -> Result<()> {
+async fn check_body(context: &StatementContext, name: &str, function: &SqlFunction) -> Result<PlannedQuery> {
     let arguments =
         function.parameters.iter().map(|parameter| parse_expression(parameter.default.as_deref().unwrap_or("NULL")));
-    let call = inline_function(name, function, &arguments.collect::<Result<Vec<_>>>()?)?;
+    let call = inline_function(name, function, &arguments.collect::<Result<Vec<_>>>()?, &|divisor| divisor)?;
     let projection = vec![build::aliased_item(build::number(1), "checked")];
     let select = ast::Select { projection, selection: Some(build::not_null(call)), ..build::empty_select() };
-    context.plan(&build::query(select), &[]).await.map(drop)
+    context.planner.plan_query(&build::query(select), context.plan_context().with_findings(), &[]).await
+}
+
+/// Returns the body of a function, with its times in UTC.
+async fn bind_times(context: &StatementContext, name: &str, function: &SqlFunction) -> Result<String> {
+    let binder = TimeBinder { context, text: &function.body };
+    let Some(body) = binder.make_probe()? else { return binder.finish(None) };
+    binder.finish(check_body(context, name, &SqlFunction { body, ..function.clone() }).await.ok())
 }
 
 /// Replaces the calls of users' functions in `tree` with their bodies, as the planner would.
 pub(crate) fn expand_functions<T: syntax::visit::VisitMut>(context: &StatementContext, mut tree: T) -> Result<T> {
     let planning = context.plan_context();
     if let Some(database) = planning.catalog.database(&planning.database) {
-        user_objects::expand(&mut tree, database, &planning.search_path)?;
+        user_objects::expand(&mut tree, database, &planning.search_path, false)?;
     }
     Ok(tree)
 }
@@ -363,15 +383,5 @@ fn check_unused(database: &Database, record: &Arc<Relation>, includes_columns: b
             record.defined_name()
         ),
         None => Ok(()),
-    }
-}
-
-/// Adds their schemas to the functions and enums in SQL that is to be stored, so that every session finds the same.
-pub(crate) fn bind_names(context: &StatementContext, database: &Database, text: &mut String) {
-    let path = context.search_path();
-    let find_schema =
-        |kind, parts: &[String]| Some(resolve_mention(database, &path, kind, parts).pop()?.schema_name().to_owned());
-    if let Ok(bound) = mentions::qualify(text, find_schema) {
-        *text = bound;
     }
 }

@@ -254,6 +254,19 @@ pub(crate) fn may_contain_name(view: &View, name: &str) -> bool {
     split_name(name).1.to_ascii_lowercase().split(['"', '`', '\'']).all(|part| text.contains(part))
 }
 
+/// Returns whether a view reads the table with this stored name, directly or through ordinary views.
+pub(crate) fn reads_table(database: &Database, view: &View, table: &str) -> bool {
+    let mut names = BTreeMap::from([(table.to_owned(), "table")]);
+    while let Some(reader) = database
+        .views
+        .values()
+        .find(|other| !names.contains_key(&other.name) && find_source(database, other, &names).is_some())
+    {
+        names.insert(reader.name.clone(), "view");
+    }
+    find_source(database, view, &names).is_some()
+}
+
 /// Returns one of the stored `names` that a view reads.
 fn find_source(database: &Database, view: &View, names: &BTreeMap<String, &str>) -> Option<String> {
     if !names.keys().any(|name| may_contain_name(view, name)) {

@@ -4,10 +4,10 @@ use model::access::Object;
 use model::catalog::relations::RelationEdit;
 use model::lock::LockMode;
 use model::quote::double_quote;
-use model::schema::definition::{Hypertable, MaterializedQuery};
+use model::schema::definition::{DIALECT_SETTINGS, Hypertable, MaterializedQuery};
 use model::schema::property::Property;
 use model::write::{Change, Tables, WriteBatch};
-use model::{Result, TimeRange, error, fail};
+use model::{DataType, Result, TimeRange, error, fail};
 use sql_context::plain_table::PlainTable;
 use syntax::statement::streams::{CreateStream, StreamAction};
 use syntax::statement::{ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName};
@@ -15,9 +15,10 @@ use syntax::statement::{ColumnName, Constraint, ConstraintKind, CreateTable, Cre
 use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, edited};
 use crate::commands::completion::finish_statement;
-use crate::commands::ddl::create_as::create_table_as;
+use crate::commands::ddl::create_as::{create_table_as, output_column_type};
 use crate::commands::dml::run_internal_write;
 use crate::statement::internal_queries::{parse_internal_query, quote_table_name};
+use crate::statement::steps::RefreshedView;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 
@@ -28,13 +29,16 @@ pub(crate) async fn create(
     buckets: Option<Hypertable>,
 ) -> Result<()> {
     let (database, stored) = super::place_new(context, &view.name).await?;
-    let (text, reads_temporary) = super::views::bind_tables(context, &database, &view.query.text)?;
+    let (text, reads_temporary) = super::views::bind_query(context, &database, &view.query.text).await?;
     if reads_temporary || view.name.is_temporary() {
         fail!(FeatureNotSupported, "materialized views must not use temporary tables or views");
     }
     let (name, query) = (resolve::full_name(&database, &stored), parse_internal_query(&text)?);
     let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
-    let properties = [definition].into_iter().chain(buckets.map(Property::Hypertable));
+    let properties = [definition]
+        .into_iter()
+        .chain(buckets.map(Property::Hypertable))
+        .chain(super::binding::bind_dialect(context, &database));
     let constraints =
         properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))).collect();
     let create =
@@ -112,12 +116,43 @@ pub(crate) async fn refresh(context: &mut StatementContext, view: &PlainTable, c
 
     // The query is the owner's code, and its names are stored like those of a view.
     let owner = context.plane().catalog().access.owner(database.id, &Object::Relation(relation.suid)).to_owned();
-    context.steps.view_owner = Some((owner, database.name.clone()));
-    let inserted = run_internal_write(context, &insert).await;
+    let settings = context.settings.detached_copy();
+    for (name, value) in DIALECT_SETTINGS.iter().zip(relation.dialect().into_iter().flatten()) {
+        settings.update(|settings| settings.set(name, value, false))?;
+    }
+    context.steps.refreshed_view = Some(RefreshedView { owner, database: database.name.clone(), settings });
+    let inserted = match check_column_types(context, view, query).await {
+        Ok(()) => run_internal_write(context, &insert).await,
+        Err(error) => Err(error),
+    };
     context.steps = Default::default();
     inserted?;
     finish_statement(context).await?;
     set_populated(context, view, true).await
+}
+
+/// Fails if a source has changed its type, so that the view's column would round the values.
+async fn check_column_types(context: &StatementContext, view: &PlainTable, query: &str) -> Result<()> {
+    let planned = context.plan(&*parse_internal_query(query)?, &[]).await?;
+    let outputs = planned.columns.iter().zip(planned.plan.schema().fields());
+    for ((output, field), column) in outputs.zip(&view.relation.columns) {
+        let loses_digits = match (output_column_type(output.pg_type, field.data_type())?, column.data_type) {
+            (DataType::Decimal(_, new), DataType::Decimal(_, old)) => new > old,
+            (DataType::Double, DataType::Float | DataType::Decimal(..)) => true,
+            (DataType::Float | DataType::Double | DataType::Decimal(_, 1..), old) => old.is_integer(),
+            (new, old) => new.is_timestamp() && old == DataType::Date,
+        };
+        if loses_digits {
+            return Err(error!(
+                DatatypeMismatch,
+                "column \"{}\" of materialized view \"{}\" cannot hold the present type of its query",
+                column.name,
+                view.relation.name
+            )
+            .with_hint("Create the view again."));
+        }
+    }
+    Ok(())
 }
 
 async fn delete_all_rows(context: &mut StatementContext, view: &PlainTable) -> Result<()> {
@@ -134,6 +169,10 @@ async fn set_populated(context: &mut StatementContext, view: &PlainTable, is_pop
         return Ok(());
     };
     let Some(old) = relation.materialized_query().filter(|old| old.is_populated != is_populated) else { return Ok(()) };
+    // ROLLBACK must undo this together with the rows.
+    if context.transaction.is_block() {
+        context.open_overlay().await?;
+    }
     let mut edit = RelationEdit::default();
     edited(&mut edit, &relation)
         .replace_property(Property::Materialized(MaterializedQuery { is_populated, ..old.clone() }));

@@ -3,6 +3,7 @@
 //! Each statement builds one [`RelationEdit`], so it is transactional whenever the DDL of tables is. Start reading at
 //! [`run`].
 
+pub(crate) mod binding;
 pub(crate) mod columns;
 pub(crate) mod definitions;
 pub(crate) mod dependents;
@@ -205,7 +206,9 @@ pub(crate) async fn alter(
     };
     authorize_creation(context, database, split_name(&new_name).0).await?;
     check_name_free(database, &new_name)?;
-    let mut edit = RelationEdit::default();
+    let mut dependents = view_updates::ViewUpdates::default();
+    dependents.follow_rename(context, database, object.name(), &new_name);
+    let mut edit = dependents.take_edit(context, database)?;
     match object {
         SchemaObject::View(view) => views::replace(&mut edit, view, new_name, view.query.clone()),
         SchemaObject::Table(table) => rename_relation(&mut edit, table, new_name),
@@ -216,7 +219,9 @@ pub(crate) async fn alter(
             edited(&mut edit, &own.relation).put_sequence(definition);
         }
     }
-    apply_edit(context, database, edit).await
+    apply_edit(context, database, edit).await?;
+    let is_deferred = context.defers_ddl();
+    Box::pin(dependents.finish(context, database, is_deferred)).await
 }
 
 /// Checks that SET SCHEMA can move `object` into `schema`.
@@ -426,11 +431,16 @@ pub(crate) fn default_expression(
     column: &Column,
 ) -> Result<sqlparser::ast::Expr> {
     let qualify = |stored: &str| quote_table_name(&database.name, stored);
-    syntax::parser::parse_expression(&match (own_sequence(database, table, column), &column.default) {
-        (Some(own), _) => format!("nextval({})", quote_standard_literal(&qualify(&own.name))),
-        (None, Some(text)) => map_sequence_names(text, |name| Ok(referenced_sequence(name).as_deref().map(qualify)))?,
-        (None, None) => "NULL".to_owned(),
-    })
+    let mut default =
+        syntax::parser::parse_expression(&match (own_sequence(database, table, column), &column.default) {
+            (Some(own), _) => format!("nextval({})", quote_standard_literal(&qualify(&own.name))),
+            (None, Some(text)) => {
+                map_sequence_names(text, |name| Ok(referenced_sequence(name).as_deref().map(qualify)))?
+            }
+            (None, None) => "NULL".to_owned(),
+        })?;
+    sql_query::lower::user_objects::expand(&mut default, database, &Default::default(), true)?;
+    Ok(default)
 }
 
 /// Creates, replaces and drops plain tables and views, either now or at COMMIT.
@@ -444,7 +454,7 @@ pub(super) async fn put_relations(
         edit.relations
             .iter_mut()
             .flat_map(Relation::sql_texts_mut)
-            .for_each(|text| definitions::bind_names(context, current, text));
+            .for_each(|text| binding::bind_names(context, current, text));
     }
     if !context.defers_ddl() || !context.has_properties(database) {
         return context.create_objects(CatalogChange::PutRelations { database, edit }).await;

@@ -2,6 +2,7 @@
 
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::Database;
+use model::catalog::View;
 use model::catalog::relations::RelationEdit;
 use model::schema::Relation;
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name, stored_name};
@@ -85,7 +86,7 @@ pub(super) async fn alter(context: &mut StatementContext, name: &str, action: Ob
         rename_relation(&mut edit, relation, stored_name(&new, relation.local_name()).into_owned());
     }
     let names_database = context.plane().catalog().database(name).is_some();
-    for view in database.views.values() {
+    for view in database.views.values().cloned().chain(database.tables().filter_map(|table| table.as_view())) {
         let query = qualify_tables(&view.query, |parts| match parts {
             [schema, _] if schema == name => Some(vec![new.clone()]),
             [own, schema, _] if *own == database.name && schema == name => Some(vec![new.clone()]),
@@ -94,13 +95,10 @@ pub(super) async fn alter(context: &mut StatementContext, name: &str, action: Ob
         // Column references can be qualified with the schema too.
         let query = if names_database { query } else { requalify(&query, name, &new, false)? };
         let (schema, own) = split_name(&view.name);
-        if schema == name || query != view.query {
-            views::replace(
-                &mut edit,
-                view,
-                stored_name(if schema == name { &new } else { schema }, own).into_owned(),
-                query,
-            );
+        if schema == name && database.views.contains_key(&view.name) {
+            views::replace(&mut edit, &view, stored_name(&new, own).into_owned(), query);
+        } else if query != view.query {
+            views::store_query(&mut edit, &database, &View { query, ..View::clone(&view) });
         }
     }
     apply_edit(context, &database, edit).await

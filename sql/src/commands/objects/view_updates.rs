@@ -1,4 +1,4 @@
-//! Keeps the meaning of views when ALTER TABLE adds, renames or drops columns.
+//! Keeps the meaning of views when ALTER TABLE adds, renames or drops columns, or renames a table.
 //!
 //! The new queries are computed before the table changes. They are stored in the same edit as a plain table of the
 //! same database, and otherwise right after the change. A view that cannot be kept causes a warning.
@@ -8,7 +8,6 @@ use std::sync::Arc;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, RelationChange, View};
 use model::schema::namespace::{is_temporary_schema, split_name};
-use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, Error, Result};
 
@@ -19,7 +18,8 @@ use crate::statement::StatementContext;
 use sql_query::lower::view_text::ColumnChange;
 use sql_query::tables::PlanContext;
 use sql_query::tables::context::ReadAccess;
-use sql_query::tables::names::parse_view;
+use sql_query::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog, parse_view};
+use syntax::parser::rename_tables;
 
 /// The changes to views that one ALTER TABLE requires.
 #[derive(Default)]
@@ -53,8 +53,13 @@ impl ViewUpdates {
         cascaded: &[String],
     ) -> Result<Self> {
         let mut all = Self::default();
-        let Some(change) = ColumnChange::between(before, after) else { return Ok(all) };
-        for (owner, view) in list_candidates(&*context.plane().refresh().await?, database, before) {
+        let Some(change) = ColumnChange::between(before, after) else {
+            all.follow_rename(context, database, &before.name, &after.name);
+            return Ok(all);
+        };
+        // A view can read a super table by the names of its children.
+        let name = (before.kind != RelationKind::Super).then_some(before.name.as_str());
+        for (owner, view) in list_candidates(&*context.plane().refresh().await?, database, name) {
             let planning = view_context(context, &owner, &view);
             let adapted = Box::pin(context.planner.adapt_view(&view, &change, planning)).await;
             all.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
@@ -80,7 +85,44 @@ impl ViewUpdates {
                 all.updates.push(ViewUpdate { database: owner, view, is_stored });
             }
         }
+        all.follow_rename(context, database, &before.name, &after.name);
         Ok(all)
+    }
+
+    /// Adds the updates for a table or view whose stored name changes. Without `defaults = 2`, views keep the old name.
+    pub(super) fn follow_rename(&mut self, context: &StatementContext, database: &Database, old: &str, new: &str) {
+        if old == new {
+            return;
+        }
+        let (catalog, (schema, name)) = (context.plane().catalog(), split_name(new));
+        for (owner, view) in list_candidates(&catalog, database, Some(old)) {
+            let path = view_context(context, &owner, &view).search_path.clone();
+            let rename = |parts: &[String]| {
+                let (home, found) = match lookup_in_catalog(&catalog, &owner.name, parts, &path).ok()? {
+                    CatalogMatch::Table(ResolvedTable::Relation(home, table)) => (home.id, table.name.clone()),
+                    CatalogMatch::View(home, view) => (home.id, view.name.clone()),
+                    _ => return None,
+                };
+                let parts = [&database.name, schema, name].map(str::to_owned);
+                (home == database.id && found == old).then(|| parts[usize::from(owner.id == home)..].to_vec())
+            };
+            let earlier = self.updates.iter().find(|update| update.view.suid == view.suid);
+            let text = earlier.map_or(&view.query, |update| &update.view.query);
+            let Some(query) = rename_tables(text, rename).ok().filter(|query| query != text) else { continue };
+            if context.settings().has_safe_defaults() {
+                self.updates.retain(|update| update.view.suid != view.suid);
+                self.updates.push(ViewUpdate {
+                    database: owner,
+                    view: View { query, ..View::clone(&view) },
+                    is_stored: false,
+                });
+            } else {
+                self.warnings.push(format!(
+                    "view {} still reads the name {old}; with defaults = 2 it follows a rename",
+                    view.name
+                ));
+            }
+        }
     }
 
     /// Computes the updates for a change that the catalog applies to `before`, as [`Self::prepare`] does.
@@ -101,6 +143,7 @@ impl ViewUpdates {
             RenameColumn(id, name) | RenameTag(id, name) => {
                 columns.iter_mut().filter(|column| column.id == *id).for_each(|column| column.name.clone_from(name));
             }
+            RelationChange::Rename(name) => after.name.clone_from(name),
             _ => {}
         }
         Box::pin(Self::prepare(context, database, before, &after, cascaded)).await
@@ -117,7 +160,7 @@ impl ViewUpdates {
         }
         let mut edit = self.take_drops(context, database)?;
         for update in self.updates.iter_mut().filter(|update| update.database.id == database.id && !update.is_stored) {
-            update.add_to(&mut edit);
+            views::store_query(&mut edit, &update.database, &update.view);
             update.is_stored = true;
         }
         Ok(edit)
@@ -154,17 +197,6 @@ impl ViewUpdates {
 }
 
 impl ViewUpdate {
-    fn add_to(&self, edit: &mut RelationEdit) {
-        let Some(table) = self.database.relations.get_by_suid(self.view.suid) else {
-            return views::replace(edit, &self.view, self.view.name.clone(), self.view.query.clone());
-        };
-        for property in &mut super::edited(edit, table).properties {
-            if let Property::Materialized(view) = property {
-                view.query.clone_from(&self.view.query);
-            }
-        }
-    }
-
     async fn store(&self, context: &mut StatementContext, is_deferred: bool) -> Result<()> {
         let (database, name, query) = (self.database.id, self.view.name.clone(), self.view.query.clone());
         let plane = Arc::clone(&context.engine.plane);
@@ -174,7 +206,7 @@ impl ViewUpdate {
         }
         let committed = plane.catalog().database_by_id(database).and_then(|of| Some(of.views.get(&name)?.suid));
         let mut edit = RelationEdit::default();
-        self.add_to(&mut edit);
+        views::store_query(&mut edit, &self.database, &self.view);
         if is_deferred || committed != Some(self.view.suid) {
             return put_relations(context, database, edit).await.map(drop);
         }
@@ -188,14 +220,14 @@ impl ViewUpdate {
     }
 }
 
-/// Returns the views of all databases whose text may name `table` of `database`, or one of its child tables.
-fn list_candidates(catalog: &Catalog, database: &Database, table: &Relation) -> Vec<(Arc<Database>, Arc<View>)> {
+/// Returns the views of all databases whose text may name this table of `database`, or else any.
+fn list_candidates(catalog: &Catalog, database: &Database, name: Option<&str>) -> Vec<(Arc<Database>, Arc<View>)> {
     let mut candidates = Vec::new();
     for owner in catalog.databases.values() {
         let views =
             owner.views.values().cloned().chain(owner.tables().filter_map(|table| table.as_view())).filter(|view| {
                 (owner.id == database.id || may_contain_name(view, &database.name))
-                    && (table.kind == RelationKind::Super || may_contain_name(view, &table.name))
+                    && name.is_none_or(|name| may_contain_name(view, name))
             });
         candidates.extend(views.map(|view| (Arc::clone(owner), view)));
     }

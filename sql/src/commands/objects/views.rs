@@ -7,6 +7,7 @@ use model::access::Object;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, View};
 use model::schema::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name};
+use model::schema::property::Property;
 use model::{Result, Suid, error, fail};
 
 use super::columns::bind_sequences;
@@ -34,7 +35,7 @@ pub(crate) async fn create(
         plan_definition(context, &query).await?;
     }
     let database = resolve::database_of(context.plane(), &context.name_scope(), &view).await?;
-    let (query, reads_temporary) = bind_tables(context, &database, &query)?;
+    let (query, reads_temporary) = bind_query(context, &database, &query).await?;
     if reads_temporary && view.qualifier.is_empty() {
         context.notice("00000", format!("view \"{}\" will be a temporary view", view.name));
         view.qualifier.push(TEMPORARY_ALIAS.to_owned());
@@ -75,12 +76,22 @@ pub(crate) async fn create(
 
 /// Plans the query of a new view. As in PostgreSQL, the owner's privileges are checked only when the view is read.
 async fn plan_definition(context: &StatementContext, query: &str) -> Result<PlannedQuery> {
-    let planning = context.plan_context().with_read_access(ReadAccess::Deferred);
+    let planning = context.plan_context().with_read_access(ReadAccess::Deferred).with_findings();
     context.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await
 }
 
+/// Returns the form in which the query of a view is stored, and whether it reads a temporary table.
+pub(super) async fn bind_query(context: &StatementContext, database: &Database, text: &str) -> Result<(String, bool)> {
+    let binder = super::binding::TimeBinder { context, text };
+    let planned = match binder.make_probe()? {
+        Some(probe) => plan_definition(context, &probe).await.ok(),
+        None => None,
+    };
+    bind_tables(context, database, &binder.finish(planned)?)
+}
+
 /// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.
-pub(super) fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> Result<(String, bool)> {
+fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> Result<(String, bool)> {
     let (catalog, path, mut reads_temporary) = (context.plane().catalog(), context.search_path(), false);
     let mut bound = syntax::parser::qualify_tables(query, |parts| {
         let schema = match lookup_in_catalog(&catalog, &database.name, parts, &path).ok()? {
@@ -92,7 +103,7 @@ pub(super) fn bind_tables(context: &StatementContext, database: &Database, query
         let depends_on_session = parts.len() == 1 || parts[0] == TEMPORARY_ALIAS;
         (depends_on_session && schema != PUBLIC && schema != "pg_catalog").then(|| vec![schema])
     })?;
-    super::definitions::bind_names(context, database, &mut bound);
+    super::binding::bind_names(context, database, &mut bound);
     Ok((bound, reads_temporary))
 }
 
@@ -101,6 +112,18 @@ pub(crate) fn replace(edit: &mut RelationEdit, old: &View, name: String, query: 
     edit.dropped.push(old.suid);
     edit.replaced_views.insert(name.clone(), old.suid);
     edit.views.push(View { suid: Suid::NEW, name, query, created_ms: old.created_ms });
+}
+
+/// Gives a view of either kind its new query.
+pub(super) fn store_query(edit: &mut RelationEdit, database: &Database, view: &View) {
+    let Some(table) = database.relations.get_by_suid(view.suid) else {
+        return replace(edit, view, view.name.clone(), view.query.clone());
+    };
+    for property in &mut super::edited(edit, table).properties {
+        if let Property::Materialized(stored) = property {
+            stored.query.clone_from(&view.query);
+        }
+    }
 }
 
 /// Returns the column names of `CREATE VIEW v (a, b) AS query`. The `listed` names rename the first columns, and any

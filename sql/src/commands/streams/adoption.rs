@@ -4,6 +4,7 @@
 use model::access::Object;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{Database, View};
+use model::schema::definition::Total;
 use model::schema::{Column, Relation, RelationKind};
 use model::stream::{Annotation, SourceQuery, Stream, StreamDefinition, StreamKind};
 use model::{Result, Suid, error, fail};
@@ -82,6 +83,11 @@ impl Adoption<'_> {
                 objects::check_name_free(database, &name)?;
                 edit.views.push(View { suid: Suid::NEW, name, query, created_ms: 0 });
             }
+        }
+        if self.definition.kind == StreamKind::View && !self.schema.totals.is_empty() {
+            let words =
+                target.columns.iter().map(|column| Total::encode(self.schema.totals.get(&column.name).copied()));
+            self.definition.query.annotate(Annotation::Totals, words.collect::<Vec<_>>().join(" "));
         }
         target.set_stream(Some(self.definition));
         edit.relations.push(target);

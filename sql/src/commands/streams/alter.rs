@@ -8,6 +8,7 @@ use sqlparser::ast::Expr;
 use std::sync::Arc;
 
 use super::border::{TargetReader, format_ticks};
+use super::final_ends::FinalEnds;
 use super::shape::QueryShape;
 use super::source::open_owner_session;
 use super::{evaluate_time, now_ms};
@@ -48,8 +49,18 @@ pub(super) async fn set_since(
         warn_if_outdated(context, stream, definition.since).await;
     }
     // A stream that cannot be analyzed can still be altered.
-    if let Ok(open) = find_open_window(context, stream).await {
+    let Ok((owner, shape)) = analyze_as_owner(context, stream).await else { return Ok(definition) };
+    if let Ok(open) = shape.find_window_start(&owner, precision.ms_to_ticks(now_ms()), precision).await {
         warn_if_frozen(context, definition.since, open, precision);
+    }
+    if let Some(since) = definition.since.filter(|_| shape.row_window.is_some()) {
+        let tables = Box::pin(FinalEnds { context: &owner, stream, shape: &shape }.record(since)).await?;
+        if tables > 0 {
+            context.warn(
+                "01000",
+                &format!("in {tables} of the tables, a window that is open or has no result is now final"),
+            );
+        }
     }
     Ok(definition)
 }
@@ -64,15 +75,12 @@ async fn warn_if_outdated(context: &mut StatementContext, stream: &Stream, since
     }
 }
 
-async fn find_open_window(context: &StatementContext, stream: &Stream) -> Result<i64> {
-    let (catalog, query, precision) =
-        (context.plane().catalog(), &stream.definition.query, stream.database.options.precision);
+async fn analyze_as_owner(context: &StatementContext, stream: &Stream) -> Result<(StatementContext, QueryShape)> {
+    let (catalog, query) = (context.plane().catalog(), &stream.definition.query);
     let (database, source) = stream.source(&catalog)?;
     let owner = open_owner_session(&context.engine, &stream.database, &stream.target, query).await?;
-    QueryShape::analyze(&owner, query, database, source)
-        .await?
-        .find_window_start(&owner, precision.ms_to_ticks(now_ms()), precision)
-        .await
+    let shape = QueryShape::analyze(&owner, query, database, source).await?;
+    Ok((owner, shape))
 }
 
 /// Warns if `since` is later than the start of the present window.

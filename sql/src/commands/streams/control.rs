@@ -122,7 +122,15 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
             context.notice("00000", "these options have no effect".to_owned());
             return Ok(());
         }
-        StreamAction::Refresh => return refresh(&plane, stream).await,
+        StreamAction::Refresh => {
+            if context.transaction.is_dirty() {
+                context.warn(
+                    "01000",
+                    &format!("{} counts only committed rows: refresh it after COMMIT", stream.describe()),
+                );
+            }
+            return refresh(&plane, stream).await;
+        }
         StreamAction::Recalculate(bounds) => {
             let min = evaluate_time(context, bounds[0].as_ref(), precision).await?.unwrap_or(i64::MIN);
             let max = evaluate_time(context, bounds[1].as_ref(), precision).await?.unwrap_or(i64::MAX);

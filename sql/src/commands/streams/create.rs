@@ -74,8 +74,23 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     context.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
     let mut streams = context.engine.plane.catalog().streams().into_iter();
     let stream = streams.find(|stream| stream.database.id == database.id && stream.target.name == table);
-    start(context, &create, &stream.ok_or_else(|| error!(SerializationFailure, "the stream was dropped"))?, is_new)
-        .await
+    let stream = stream.ok_or_else(|| error!(SerializationFailure, "the stream was dropped"))?;
+    if is_new && create.kind == StreamKind::View && create.since.is_none() {
+        // The view exists, whether or not its source can be read now.
+        let _ = Box::pin(warn_of_final_window(context, &stream, &shape)).await;
+    }
+    start(context, &create, &stream, is_new).await
+}
+
+/// Warns if a new view omits the oldest rows of its source, because their window starts beyond its KEEP.
+async fn warn_of_final_window(context: &mut StatementContext, stream: &Stream, shape: &QueryShape) -> Result<()> {
+    let Some(times) = shape.find_row_times(context, None).await? else { return Ok(()) };
+    if shape.find_window_start(context, times.min, stream.database.options.precision).await?
+        < stream.source_cutoff(now_ms())
+    {
+        context.warn("01000", "the oldest window starts beyond the KEEP of the source, so the view omits its rows");
+    }
+    Ok(())
 }
 
 async fn bind_source(context: &mut StatementContext, create: &CreateStream) -> Result<BoundSource> {
@@ -85,7 +100,10 @@ async fn bind_source(context: &mut StatementContext, create: &CreateStream) -> R
         return Err(refuse("_twstart and _twend as the bounds of another column than the first"));
     }
     let view = source.table.stream().and_then(|stream| source.database.views.get(&stream.name));
-    if source.query.reads_view && view.is_some_and(|view| view.query.contains("CAST(")) {
+    let reads_enum = |view: &str| {
+        source.query.columns.iter().any(|name| view.contains(&format!(" {}::", syntax::parser::quote_if_needed(name))))
+    };
+    if source.query.reads_view && view.is_some_and(|view| view.query.contains("CAST(") || reads_enum(&view.query)) {
         return Err(refuse("a materialized view that stores some of its results as text"));
     }
     if parse_select(&source.query.text)?.projection.iter().any(is_wildcard) {

@@ -254,7 +254,7 @@ impl Grid {
 }
 
 /// Returns the values of a call's arguments, named or not.
-pub(super) fn list_arguments(call: &mut ast::Function) -> Vec<&mut Expr> {
+pub(crate) fn list_arguments(call: &mut ast::Function) -> Vec<&mut Expr> {
     let FunctionArguments::List(list) = &mut call.args else { return Vec::new() };
     let values = list.args.iter_mut().filter_map(|argument| {
         let (FunctionArg::Named { arg, .. } | FunctionArg::ExprNamed { arg, .. } | FunctionArg::Unnamed(arg)) =

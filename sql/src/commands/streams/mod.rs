@@ -13,6 +13,7 @@ pub(crate) mod consume;
 pub(crate) mod control;
 mod create;
 pub(crate) mod dependents;
+pub(crate) mod final_ends;
 pub(crate) mod grid;
 mod groups;
 pub(crate) mod shape;
@@ -116,7 +117,11 @@ fn cast_to_time(expr: Expr) -> Expr {
 }
 
 /// Evaluates a time to ticks. NULL gives `None`.
-async fn evaluate_time(context: &StatementContext, expr: Option<&Expr>, precision: Precision) -> Result<Option<i64>> {
+pub(crate) async fn evaluate_time(
+    context: &StatementContext,
+    expr: Option<&Expr>,
+    precision: Precision,
+) -> Result<Option<i64>> {
     let Some(expr) = expr else { return Ok(None) };
     if let Ok(ticks) = expr.to_string().parse() {
         return Ok(Some(ticks));

@@ -146,7 +146,12 @@ fn check_stable_calls(context: &mut StatementContext, select: ast::Select) -> Re
 
 /// Plans a query that reads committed rows from leaders, whatever the session's `max_staleness` is.
 pub(super) async fn plan(context: &StatementContext, select: ast::Select) -> Result<PlannedQuery> {
-    Box::pin(context.planner.plan_query(&build::query(select), Arc::new(context.committed_context()), &[])).await
+    Box::pin(context.planner.plan_query(
+        &build::query(select),
+        Arc::new(context.committed_context()).with_findings(),
+        &[],
+    ))
+    .await
 }
 
 /// Parses a query, and refuses the clauses that cannot be maintained. ORDER BY has no meaning here and is dropped.

@@ -1,15 +1,21 @@
 //! Derives the super table that holds a stream's results, and the view that presents it as a materialized view.
 
+use std::collections::HashMap;
+
+use model::quote::double_quote;
+use model::schema::definition::Total;
 use model::schema::{COLUMN_NAME_BYTES, Column, Relation, RelationKind};
-use model::stream::StreamKind;
+use model::stream::{StreamKind, Trigger};
 use model::{ColumnId, DataType, Result, error, fail};
-use sqlparser::ast::SelectItem;
+use sqlparser::ast::{OrderByKind, SelectItem};
 
 use super::shape::QueryShape;
 use super::source::{BoundSource, TABLE_NAME_TAG, column_name, plan, refuse};
 use crate::commands::ddl::column_types::type_rules;
 use crate::commands::ddl::create_as::output_column_type;
 use crate::statement::StatementContext;
+use crate::statement::internal_queries::parse_internal_query;
+use sql_functions::pg::casts::type_label::TypeLabel;
 use sql_query::plan::PlannedQuery;
 use syntax::parser::quote_if_needed;
 use syntax::statement::streams::CreateStream;
@@ -19,6 +25,8 @@ pub(super) struct TargetSchema {
     pub(super) table: Relation,
     /// A query that returns the target's rows as the stream's query would.
     pub(super) view: String,
+    /// The sums and averages of integers, by the names of their columns.
+    pub(super) totals: HashMap<String, Total>,
 }
 
 impl TargetSchema {
@@ -55,6 +63,9 @@ impl TargetSchema {
                         .with_hint("Cast it to a type that a time series can store, such as timestamptz or text."));
                 }
             };
+            if let Some(name) = find_enum_name(&planned, *at, source) {
+                values[*at] = format!("{}::{name}", values[*at]);
+            }
             let mut column = Column::new(table.next_column, &stored[*at], data_type);
             column.nullable = column.id != ColumnId::KEY;
             table.columns.push(column);
@@ -77,10 +88,10 @@ impl TargetSchema {
                 shown => format!("{value} AS {shown}"),
             }
         });
-        Ok(Self {
-            view: format!("SELECT {} FROM {}", items.collect::<Vec<_>>().join(", "), quote_if_needed(name)),
-            table,
-        })
+        let order = describe_order(create, &source.planned).unwrap_or_default();
+        let view = format!("SELECT {} FROM {}{order}", items.collect::<Vec<_>>().join(", "), quote_if_needed(name));
+        let totals = planned.context.take_findings().totals.into_iter().map(|(at, total)| (stored[at].clone(), total));
+        Ok(Self { view, totals: totals.collect(), table })
     }
 
     /// Checks that an existing table can be the target. Returns the index among the derived ones for each of its columns
@@ -110,6 +121,27 @@ impl TargetSchema {
         Err(error!(DuplicateTable, "table \"{}\" already exists and does not match the query", existing.name)
             .with_detail(format!("The query needs ({}) TAGS ({}).", list(&self.table.columns), list(&self.table.tags))))
     }
+}
+
+/// Returns the qualified name of an output's type, if that is an enum.
+fn find_enum_name(planned: &PlannedQuery, at: usize, source: &BoundSource) -> Option<String> {
+    let field = Some(planned.plan.schema().field(at)).filter(|field| field.data_type().is_string())?;
+    let TypeLabel::Enum(enum_type) = TypeLabel::from_field(field)? else { return None };
+    let record = source.database.relations.get_by_series(&enum_type.series)?;
+    Some([record.schema_name(), record.local_name()].map(double_quote).join("."))
+}
+
+/// Returns the ORDER BY clause of a view that only REFRESH changes, if all its keys are outputs.
+fn describe_order(create: &CreateStream, planned: &PlannedQuery) -> Option<String> {
+    let order =
+        parse_internal_query(&create.query.text).ok().filter(|_| create.trigger == Some(Trigger::Manual))?.order_by?;
+    let OrderByKind::Expressions(keys) = order.kind else { return None };
+    let keys = keys.iter().map(|key| {
+        let named = planned.columns.iter().position(|output| Some(&output.name) == column_name(&key.expr).as_ref());
+        let position = named.map(|at| at + 1).or_else(|| key.expr.to_string().parse().ok())?;
+        Some(format!("{position}{}", key.options))
+    });
+    Some(format!(" ORDER BY {}", keys.collect::<Option<Vec<_>>>()?.join(", ")))
 }
 
 /// Names the result's columns: by PostgreSQL's rules in a view, and otherwise by their text, as TDengine does.

@@ -2,9 +2,7 @@
 
 use model::schema::definition::Hypertable;
 use model::stream::{StreamKind, Trigger};
-use model::{ColumnId, Result, SqlState, error};
-use sqlparser::ast::{Expr, SelectItem, SetExpr};
-use syntax::build;
+use model::{Result, SqlState};
 use syntax::statement::TableName;
 use syntax::statement::streams::{CreateStream, StreamAction};
 
@@ -40,7 +38,7 @@ pub(super) async fn create(context: &mut StatementContext, view: CreateStream) -
 
 /// Describes the buckets of a continuous aggregate, or returns `None` if the query reads no hypertable.
 async fn find_buckets(context: &StatementContext, text: &str) -> Result<Option<Hypertable>> {
-    let mut query = parse_internal_query(text)?;
+    let query = parse_internal_query(text)?;
     let names = sql_query::tables::names::resolve(context.plane(), &query, &context.plan_context()).await?;
     let has_extension = |table: &sql_context::plain_table::PlainTable| {
         table.database.has_object(&model::schema::definition::extension_record("timescaledb"))
@@ -48,21 +46,8 @@ async fn find_buckets(context: &StatementContext, text: &str) -> Result<Option<H
     if !names.plain_tables().any(|table| table.relation.hypertable().is_some() || has_extension(&table)) {
         return Ok(None);
     }
-    while let SetExpr::Query(inner) = *query.body {
-        query = inner;
-    }
-    let items = query.body.as_select().into_iter().flat_map(|select| &select.projection);
-    let buckets = items.zip(1..).find_map(|(item, id)| {
-        let (SelectItem::UnnamedExpr(Expr::Function(call))
-        | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }) = item
-        else {
-            return None;
-        };
-        build::fold_name_parts(&call.name).last().filter(|name| *name == "time_bucket")?;
-        Some((ColumnId(id), syntax::parser::list_arguments(call)?.into_iter().next()?.1))
-    });
-    let (time, width) =
-        buckets.ok_or_else(|| error!(FeatureNotSupported, "a continuous aggregate must select time_bucket"))?;
+    let (time, mut call) = crate::commands::timescale::jobs::find_bucket_call(&query)?;
+    let width = super::grid::list_arguments(&mut call)[0].clone();
     let bucket_width = syntax::pgvalue::scalar_text(&super::evaluate(context, width).await?, &Default::default())?;
     Ok(Some(Hypertable { time, bucket_width, ..Hypertable::default() }))
 }

@@ -144,6 +144,10 @@ impl Procedure<'_> {
                 let time = self.find_hypertable()?.time;
                 let rows = jobs::delete_rows(self.context, &self.database, &self.table, time, range).await?;
                 self.context.notice("00000", format!("deleted {rows} rows, since there are no chunks"));
+                for stream in self.context.plane().catalog().readers(self.table.suid).0 {
+                    self.context
+                        .warn("01000", &format!("{} forgets these rows, except before its `since`", stream.describe()));
+                }
             }
             (_, Some(stream))
                 if name.ends_with("aggregate_policy")

@@ -44,8 +44,7 @@ pub(crate) async fn evaluate_for_rows(
         return Ok(Vec::new());
     }
     let mut planning = context.committed_context();
-    (planning.double_division, planning.tdengine_functions, planning.tdengine_results) = (false, false, false);
-    planning.postgres_values = false;
+    planning.enter_table_definition(&table.database.name);
     let query = RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?;
     let planned = Box::pin(query.plan_values(context, expressions, None, Arc::new(planning), &[])).await?;
     Ok(collect_batch(context.run_planned(&planned, Vec::new()).await?, None).await?.columns().to_vec())

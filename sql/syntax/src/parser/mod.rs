@@ -41,7 +41,7 @@ use crate::stack;
 use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
 use dialect::MarigraphDialect;
-pub use object_names::{map_sequence_names, nextval_argument, qualify_tables};
+pub use object_names::{map_sequence_names, map_string_literals, nextval_argument, qualify_tables, rename_tables};
 pub use requalify::{quote_if_needed, requalify};
 pub use standard_clauses::WITH_TIES;
 pub use stored_text::{QueryEditor, from_stored_text, name_view_columns, replace_source, to_standard_quotes};
@@ -104,6 +104,8 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
         if options.written_names { labels::Labels::from_tokens(text, &tokens) } else { labels::Labels::default() };
     locking::simplify_locking_clauses(&mut tokens);
     preprocess::strip_user_parentheses(&mut tokens);
+    preprocess::unreserve_top(&mut tokens);
+    preprocess::reject_unsupported(&tokens)?;
     preprocess::unwrap_quantified_operators(&mut tokens);
     let tokens = standard_clauses::rewrite(tokens);
     let tokens = select_clauses::rewrite(text, in_lists::rewrite_in_lists(tokens))?;

@@ -1,6 +1,6 @@
-//! Finds and rewrites the names of tables and sequences in the stored text of views and defaults.
+//! Finds and rewrites the names of tables and sequences, and the strings, in the stored text of views and defaults.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use model::quote::{double_quote, quote_standard_literal};
@@ -23,11 +23,7 @@ use crate::visit::{Visit, Visitor};
 ///
 /// Fails if the text is not a query.
 pub fn qualify_tables(query: &str, mut qualifier: impl FnMut(&[String]) -> Option<Vec<String>>) -> Result<String> {
-    let Statement::Query(parsed) = super::parse_statement(query, &ParserOptions::default())? else {
-        fail!(InternalError, "the stored text of a view is not a query");
-    };
-    let mut finder = TableFinder::default();
-    let _ = parsed.visit(&mut finder);
+    let finder = TableFinder::search(query)?;
     let tokens = lexer::lex(query, ParserOptions::default())?;
     let mut edits = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
@@ -47,6 +43,56 @@ pub fn qualify_tables(query: &str, mut qualifier: impl FnMut(&[String]) -> Optio
         }
     }
     Ok(apply_edits(query, edits))
+}
+
+/// Replaces each table name for which `rename` returns other parts. The former name becomes the table's alias.
+///
+/// # Errors
+///
+/// Fails if the text is not a query.
+pub fn rename_tables(query: &str, mut rename: impl FnMut(&[String]) -> Option<Vec<String>>) -> Result<String> {
+    let mut editor = super::QueryEditor::new(query)?;
+    editor.expand_table_commands();
+    let expanded = editor.finish();
+    let (finder, tokens) = (TableFinder::search(&expanded)?, lexer::lex(&expanded, ParserOptions::default())?);
+    let (mut editor, mut is_changed) = (super::QueryEditor::new(&expanded)?, false);
+    for (at, token) in tokens.iter().enumerate() {
+        let start = token.span.start.column;
+        if finder.is_table.get(&start) != Some(&true) {
+            continue;
+        }
+        let parts = read_name(&tokens[at..]);
+        let Some((old, new)) = parts.last().zip(rename(&parts)) else { continue };
+        let mut text = new.iter().map(|part| quote_qualifier(part)).collect::<Vec<_>>().join(".");
+        if !finder.aliased.contains(&start) && new.last() != Some(old) {
+            text = format!("{text} AS {}", quote_qualifier(old));
+        }
+        editor.replace(token.span.union(&tokens[at + 2 * (parts.len() - 1)].span), text);
+        is_changed = true;
+    }
+    Ok(if is_changed { editor.finish() } else { query.to_owned() })
+}
+
+/// Replaces each string constant for which `replace` returns a text. Its second argument tells whether the constant is
+/// cast to `timestamptz`.
+///
+/// # Errors
+///
+/// Fails if the text has an invalid token.
+pub fn map_string_literals(text: &str, mut replace: impl FnMut(&str, bool) -> Option<String>) -> Result<String> {
+    let (tokens, mut edits) = (lexer::lex(text, ParserOptions::default())?, Vec::new());
+    let is = |at: usize, word| tokens.get(at).is_some_and(|token| is_word(token, word));
+    for (at, token) in tokens.iter().enumerate() {
+        let Token::SingleQuotedString(literal) = &token.token else { continue };
+        let is_cast = is(at + 1, "AS") || tokens.get(at + 1).is_some_and(|next| next.token == Token::DoubleColon);
+        let precedes_type = is(at + 2, "TIMESTAMPTZ") || is(at + 2, "TIMESTAMP") && is(at + 3, "WITH");
+        let follows = |distance, word| is(at.wrapping_sub(distance), word);
+        let follows_type = follows(1, "TIMESTAMPTZ") || follows(1, "ZONE") && follows(3, "WITH");
+        if let Some(new) = replace(literal, is_cast && precedes_type || follows_type) {
+            edits.push((token.span.start.column - 1, token.span.end.column - 1, quote_standard_literal(&new)));
+        }
+    }
+    Ok(apply_edits(text, edits))
 }
 
 /// Quotes a schema or database name in the way that PostgreSQL also reads.
@@ -76,8 +122,21 @@ fn read_name(tokens: &[TokenWithSpan]) -> Vec<String> {
 struct TableFinder {
     /// Whether the name at each character position refers to a table.
     is_table: BTreeMap<u64, bool>,
+    /// The positions of the names that have an alias.
+    aliased: BTreeSet<u64>,
     /// For each enclosing query, the names of its WITH queries and the number of them that are in scope.
     enclosing: Vec<(Vec<String>, usize)>,
+}
+
+impl TableFinder {
+    fn search(query: &str) -> Result<Self> {
+        let Statement::Query(parsed) = super::parse_statement(query, &ParserOptions::default())? else {
+            fail!(InternalError, "the stored text of a view is not a query");
+        };
+        let mut finder = Self::default();
+        let _ = parsed.visit(&mut finder);
+        Ok(finder)
+    }
 }
 
 impl Visitor for TableFinder {
@@ -100,12 +159,13 @@ impl Visitor for TableFinder {
     }
 
     fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, args: None, .. } = factor
+        if let TableFactor::Table { name, alias, args: None, .. } = factor
             && let Some(first) = name.0.first().and_then(ObjectNamePart::as_ident)
         {
             let mut ctes = self.enclosing.iter().flat_map(|(names, in_scope)| names.iter().take(*in_scope));
             let is_cte = matches!(fold_name_parts(name).as_slice(), [own] if ctes.any(|cte| cte == own));
             self.is_table.insert(first.span.start.column, !is_cte);
+            self.aliased.extend(alias.as_ref().map(|_| first.span.start.column));
         }
         ControlFlow::Continue(())
     }

@@ -127,6 +127,39 @@ pub(crate) fn strip_user_parentheses(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
+/// Lets a select list start with a column named `top`, which sqlparser would read as `SELECT TOP n`.
+pub(crate) fn unreserve_top(tokens: &mut [TokenWithSpan]) {
+    for at in 1..tokens.len() {
+        if let [TokenWithSpan { token: Token::Word(word), .. }, next] = &mut tokens[at - 1..=at]
+            && word.keyword == Keyword::TOP
+            && !matches!(next.token, Token::LParen | Token::Number(..))
+        {
+            word.keyword = Keyword::NoKeyword;
+        }
+    }
+}
+
+/// Fails with 0A000 for valid SQL that would otherwise get a syntax error.
+pub(crate) fn reject_unsupported(tokens: &[TokenWithSpan]) -> Result<()> {
+    for [first, second, third] in tokens.array_windows() {
+        let feature = match &first.token {
+            Token::Word(word) if word.keyword == Keyword::BETWEEN && is_word(second, "SYMMETRIC") => {
+                "BETWEEN SYMMETRIC"
+            }
+            Token::Word(word)
+                if word.keyword == Keyword::WITH
+                    && second.token == Token::LParen
+                    && ["security_invoker", "security_barrier"].iter().any(|option| is_word(third, option)) =>
+            {
+                "this option of a view"
+            }
+            _ => continue,
+        };
+        return Err(error!(FeatureNotSupported, "{feature} is not supported").at(first.span.start.column as u32));
+    }
+    Ok(())
+}
+
 /// Replaces `OPERATOR(pg_catalog.=)` with the bare operator before ANY, SOME and ALL, where sqlparser accepts only bare
 /// operators.
 pub(crate) fn unwrap_quantified_operators(tokens: &mut Vec<TokenWithSpan>) {

@@ -12,6 +12,7 @@ use super::namespace::SearchPath;
 use super::property::{Property, properties};
 use crate::ColumnId;
 use crate::catalog::{Database, View};
+use crate::stream::Annotation;
 
 /// The object that a record stands for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -84,6 +85,37 @@ pub struct MaterializedQuery {
     pub query: String,
     /// False from WITH NO DATA until the next refresh.
     pub is_populated: bool,
+}
+
+/// The values of [`DIALECT_SETTINGS`].
+pub type Dialect = [String; 3];
+
+/// The settings by which a dialect changes the result of a query.
+pub const DIALECT_SETTINGS: [&str; 3] = ["division", "functions", "results"];
+
+/// A sum or an average of integers. It is stored as a bigint or a double, but computes like a numeric.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Total {
+    /// The number of decimals, if it is a rounded average.
+    pub scale: Option<u8>,
+}
+
+impl Total {
+    /// Returns the word for a column in [`Annotation::Totals`].
+    #[must_use]
+    pub fn encode(total: Option<Self>) -> String {
+        match total {
+            None => "-".to_owned(),
+            Some(Self { scale: None }) => "total".to_owned(),
+            Some(Self { scale: Some(scale) }) => scale.to_string(),
+        }
+    }
+
+    /// Reverses [`Self::encode`].
+    #[must_use]
+    pub fn decode(word: &str) -> Option<Self> {
+        (word != "-").then(|| Self { scale: word.parse().ok() })
+    }
 }
 
 /// The state of a hypertable, or of a continuous aggregate of one.
@@ -162,6 +194,27 @@ impl Relation {
     #[must_use]
     pub fn enum_of(&self, column: ColumnId) -> Option<&Arc<EnumType>> {
         self.enum_columns().find(|(id, _)| *id == column).map(|(_, enum_type)| enum_type)
+    }
+
+    /// Returns the columns that hold sums or averages of integers.
+    #[must_use]
+    pub fn list_totals(&self) -> Vec<(ColumnId, Total)> {
+        let words = self.stream().and_then(|stream| stream.query.annotation::<String>(Annotation::Totals));
+        let annotated = words.iter().flat_map(|words| words.split(' ')).zip(&self.columns);
+        let annotated = annotated.filter_map(|(word, column)| Some((column.id, Total::decode(word)?)));
+        properties!(self, Total).copied().chain(annotated).collect()
+    }
+
+    /// Returns the dialect of a function or materialized view. One of version 1.0.0 has none, and follows the session.
+    #[must_use]
+    pub fn dialect(&self) -> Option<&Dialect> {
+        properties!(self, Dialect).next()
+    }
+
+    /// Returns the times of [`Property::Cuts`].
+    #[must_use]
+    pub fn cuts(&self) -> &[i64] {
+        properties!(self, Cuts).next().map_or(&[], Vec::as_slice)
     }
 
     /// Returns the query that fills this table at each REFRESH.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::definition::{Definition, EnumType, Hypertable, MaterializedQuery};
+use super::definition::{Definition, Dialect, EnumType, Hypertable, MaterializedQuery, Total};
 use crate::catalog::Database;
 use crate::feature_level;
 use crate::hash::{HOME_PREFIX, table_hash};
@@ -54,6 +54,12 @@ pub enum Property {
     Materialized(MaterializedQuery),
     /// The table is a hypertable or a continuous aggregate.
     Hypertable(Hypertable),
+    /// A column that a query has filled with sums or averages of integers.
+    Total((ColumnId, Total)),
+    /// The dialect of the session that defined this function or materialized view.
+    Dialect(Dialect),
+    /// The times, in microseconds, at which rows of this continuous aggregate's source were cut off.
+    Cuts(Vec<i64>),
 }
 
 impl Property {
@@ -67,6 +73,7 @@ impl Property {
             Self::Definition(_) | Self::EnumColumn(_) | Self::Materialized(_) | Self::Hypertable(_) => {
                 feature_level::DEFINITIONS
             }
+            Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) => feature_level::RELEASE_1_1,
             _ => feature_level::TABLE_PROPERTIES,
         }
     }
@@ -86,7 +93,8 @@ impl Property {
             Self::HiddenColumn(column) => vec![&mut column.id],
             Self::Sequence(sequence) => vec![&mut sequence.column],
             Self::EnumColumn((column, _)) | Self::Hypertable(Hypertable { time: column, .. }) => vec![column],
-            Self::Definition(_) | Self::Materialized(_) => Vec::new(),
+            Self::Total((column, _)) => vec![column],
+            Self::Definition(_) | Self::Materialized(_) | Self::Dialect(_) | Self::Cuts(_) => Vec::new(),
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
             Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
         }

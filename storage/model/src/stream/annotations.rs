@@ -27,6 +27,8 @@ pub enum Annotation {
     RevisedMs,
     /// When final windows were last opened again, in milliseconds.
     ReopenedMs,
+    /// For each column of a materialized view's table, whether it holds sums or averages of integers.
+    Totals,
 }
 
 impl Annotation {
@@ -40,6 +42,7 @@ impl Annotation {
             Self::RowType => "marigraph.row_type",
             Self::IsPassive => "marigraph.is_passive",
             Self::RevisedMs => "marigraph.revised_ms",
+            Self::Totals => "marigraph.totals",
             Self::ReopenedMs => "marigraph.reopened_ms",
         }
     }

@@ -13,7 +13,7 @@ use datafusion::logical_expr::{
 use model::schema::definition::EnumType;
 use sql_context::error::to_datafusion;
 
-/// Checks that a text is a label, and returns it.
+/// Checks that a text, or each element of an array, is a label, and returns its argument.
 pub const CAST: &str = "pg_enum";
 /// Converts a label to its position.
 pub const POSITION: &str = "__enum_position";
@@ -75,7 +75,9 @@ impl ScalarUDFImpl for EnumFunction {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        if types[0].is_nested() {
+        if self.0 == CAST && matches!(types[0], DataType::List(_)) {
+            return Ok(types[0].clone());
+        } else if types[0].is_nested() {
             return Err(to_datafusion(model::error!(
                 FeatureNotSupported,
                 "rows and arrays of an enum cannot be ordered"
@@ -87,6 +89,14 @@ impl ScalarUDFImpl for EnumFunction {
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let json = if let ColumnarValue::Scalar(json) = &call.args[1] { json.try_as_str().flatten() } else { None };
         let Some(enum_type) = json.and_then(decode) else { return exec_err!("{} needs the type of an enum", self.0) };
+        if let DataType::List(_) = call.return_type() {
+            let mut labels = call.args[0].to_array(1)?;
+            while let Some(lists) = labels.as_list_opt::<i32>() {
+                labels = Arc::clone(lists.values());
+            }
+            find_positions(&enum_type, &cast(&labels, &DataType::Utf8)?).map_err(to_datafusion)?;
+            return Ok(call.args[0].clone());
+        }
         let values = cast(
             &call.args[0].to_array(call.number_rows)?,
             if self.0 == LABEL { &DataType::Int32 } else { &DataType::Utf8 },

@@ -62,6 +62,9 @@ fn create_table(args: &[Expr], options: &ConfigOptions) -> Result<Arc<dyn TableP
     let step = super::argument_intervals(&call, &step.to_array()?)?.as_primitive::<IntervalMonthDayNanoType>().value(0);
     if interval_sign(&step).is_eq() {
         return Err(zero_step_error());
+    } else if step.nanoseconds % 1000 != 0 {
+        let error = model::error!(InvalidParameterValue, "step size must be a whole number of microseconds");
+        return Err(sql_context::error::to_datafusion(error));
     }
     let of = DataType::Timestamp(TimeUnit::Microsecond, zoned.then(|| Arc::from("UTC")));
     let schema = Arc::new(Schema::new(vec![Field::new("generate_series", of, false)]));

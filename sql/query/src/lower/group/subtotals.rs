@@ -2,6 +2,8 @@
 //! and a ROLLUP or CUBE that repeats a column.
 
 use crate::lower::expressions::{function_name, plain_args};
+use crate::lower::scope::Scope;
+use crate::lower::select::{SelectColumn, check_position};
 use crate::tables::query_size::CUBE_MAX;
 use model::{Result, fail};
 use sqlparser::ast::{Expr, GroupByExpr};
@@ -34,6 +36,26 @@ pub(crate) fn flatten_keys(group_by: &mut GroupByExpr) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Replaces the positions in ROLLUP, CUBE and GROUPING SETS with the expressions of the select list.
+pub(in crate::lower) fn resolve_positions(
+    group_by: &mut GroupByExpr,
+    list: &[SelectColumn],
+    scope: &Scope,
+) -> Result<()> {
+    let GroupByExpr::Expressions(keys, _) = group_by else { return Ok(()) };
+    if !keys.iter().any(super::is_grouping_set) {
+        return Ok(());
+    }
+    for key in keys {
+        let (Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets)) = key else { continue };
+        for member in sets.iter_mut().flatten().filter(|member| matches!(member, Expr::Value(_))) {
+            check_position(member, list.len(), "GROUP BY")?;
+            *member = super::resolve_group_key(member, list, scope);
+        }
+    }
+    flatten_keys(group_by)
 }
 
 fn list_fields(key: &Expr) -> Vec<Expr> {

@@ -5,6 +5,7 @@ use sqlparser::ast::Expr;
 
 use crate::lower::scope::{ColumnRole, FromItem, Scope, ScopeColumn};
 use crate::lower::select::{Clauses, SelectColumn};
+use crate::lower::window::time_origin::TimeOrigin;
 use crate::lower::window::{is_output, replace_exprs};
 use crate::lower::{Lowering, derived_item};
 use syntax::build;
@@ -32,6 +33,7 @@ impl Lowering<'_> {
                 is_nchar: false,
                 in_star: false,
                 sort_key: None,
+                time_origin: TimeOrigin::Unrelated,
             });
         }
         let second_key = scope.key().and_then(|key| scope.second_key(&key));

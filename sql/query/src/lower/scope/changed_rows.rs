@@ -8,6 +8,7 @@ use model::Result;
 use sqlparser::ast::{TableAlias, TableFactor};
 
 use super::{ColumnRole, FromItem, ScopeColumn};
+use crate::lower::window::time_origin::TimeOrigin;
 use crate::lower::{Env, Lowering};
 use crate::tables::changed_rows::ChangedRowsTable;
 use sql_context::error::from_datafusion;
@@ -46,6 +47,7 @@ impl Lowering<'_> {
                 is_nchar: stored.is_some_and(|column| matches!(column.data_type, model::DataType::NChar(_))),
                 in_star: index < rows.star_columns,
                 sort_key: None,
+                time_origin: TimeOrigin::Unrelated,
             }
         };
         let columns = rows.schema.fields().iter().enumerate().map(column).collect();

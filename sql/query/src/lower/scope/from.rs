@@ -11,6 +11,7 @@ use sqlparser::ast::{
 
 use super::sample;
 use super::{ColumnRole, FromItem, LeftSide, Scope, ScopeColumn, StarEntry, StoredRelation};
+use crate::lower::window::time_origin::TimeOrigin;
 use crate::lower::{CteBinding, Env, Lowering, Recursion, apply_column_aliases, derived_item, expressions};
 use crate::tables::names::ResolvedTable;
 use sql_context::catalogs::relations;
@@ -186,6 +187,7 @@ impl Lowering<'_> {
             is_nchar: false,
             in_star: true,
             sort_key: None,
+            time_origin: TimeOrigin::Unrelated,
         });
         let oid = relations::find(schema_name, table).map(|of| of.oid);
         let mut item = FromItem { qualifier, columns: columns.collect(), relation: None, oid, nullable: false };
@@ -231,6 +233,7 @@ impl Lowering<'_> {
             is_nchar: matches!(of.data_type, model::DataType::NChar(_)),
             in_star: true,
             sort_key: None,
+            time_origin: TimeOrigin::Unrelated,
         };
         let mut columns: Vec<ScopeColumn> = relation.columns.iter().enumerate().map(column).collect();
         let tag = |tag: &model::schema::Column| ScopeColumn {
@@ -240,6 +243,7 @@ impl Lowering<'_> {
             is_nchar: matches!(tag.data_type, model::DataType::NChar(_)),
             in_star: child.is_none(),
             sort_key: None,
+            time_origin: TimeOrigin::Unrelated,
         };
         columns.extend(relation.tags.iter().map(tag));
         let hidden = if time_series { "tbname" } else { "_rowid" };
@@ -250,6 +254,7 @@ impl Lowering<'_> {
             is_nchar: false,
             in_star: false,
             sort_key: None,
+            time_origin: TimeOrigin::Unrelated,
         });
         let mut item = FromItem { qualifier, columns, relation: None, oid: Some(oid), nullable: false };
         alias_columns(&mut item, &mut alias)?;
@@ -342,6 +347,7 @@ fn table_function_item(function: &str, alias: &mut Option<TableAlias>) -> FromIt
         is_nchar: false,
         in_star: true,
         sort_key: None,
+        time_origin: TimeOrigin::Unrelated,
     };
     FromItem {
         qualifier: fold_ident(&alias.name),

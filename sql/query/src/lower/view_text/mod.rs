@@ -74,13 +74,13 @@ pub struct RewrittenView {
     pub lost_columns: BTreeSet<String>,
 }
 
-/// Adapts the `text` of a view to `change`. `query` is the parsed text, and `names` are from before the change.
+/// Adapts the text of a view to `change`. `query` is the parsed text, and `names` are from before the change.
 ///
 /// # Errors
 ///
 /// 0A000 if the view reads the table in a place that cannot be rewritten.
 pub(crate) fn rewrite_view(
-    text: &str,
+    view: &model::catalog::View,
     mut query: Query,
     change: &ColumnChange,
     names: &ResolvedNames,
@@ -99,13 +99,13 @@ pub(crate) fn rewrite_view(
     }
     super::scope::schemas::shorten_references(&mut query, SESSION_SCOPE, names, context)?;
     let found = find_references(&query, &scopes);
-    let (editor, (renamed, lost_columns)) = (QueryEditor::new(text)?, Default::default());
+    let (editor, (renamed, lost_columns)) = (QueryEditor::new(&view.query)?, Default::default());
     let mut rewriter = ViewRewriter { change, scopes: &scopes, found: &found, editor, renamed, lost_columns };
     let reserved = rewriter.list_reserved_names();
     rewriter.alias_tables(&reserved);
     rewriter.rewrite_references(&reserved);
-    // Programs for earlier releases may rely on a `*` that follows the table.
-    if catalogs.settings.snapshot().postgres_tables() {
+    // Programs for earlier releases may rely on a `*` that follows the table. A materialized view has fixed columns.
+    if catalogs.settings.snapshot().postgres_tables() || names.catalog.relation(view.suid).is_some() {
         found.wildcards.iter().for_each(|wildcard| rewriter.expand_wildcard(wildcard));
     }
     Ok(RewrittenView { query: rewriter.editor.finish(), lost_columns: rewriter.lost_columns })

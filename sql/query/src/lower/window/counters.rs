@@ -10,8 +10,9 @@ use syntax::build;
 use syntax::parser::markers::WindowClauses;
 
 use super::range::{build_range_bound, extract_time_bounds};
+use super::time_origin::{TimeOrigin, as_call};
 use super::{columns_in, replace_exprs};
-use crate::lower::expressions::{function_name, plain_args, with_args};
+use crate::lower::expressions::with_args;
 use crate::lower::group::contains_aggregate;
 use crate::lower::scope::Scope;
 use crate::lower::select::{Clauses, SelectColumn};
@@ -104,16 +105,21 @@ pub(in crate::lower) fn bind_to_groups(
     if matches!(&parts.select.group_by, GroupByExpr::Expressions(written, _) if written.len() != keys.len()) {
         fail!(FeatureNotSupported, "rate and increase do not support grouping sets");
     }
+    if let GroupByExpr::All(_) = parts.select.group_by {
+        keys.extend(list.iter().map(|column| column.expr.clone()).filter(|expr| !contains_aggregate(expr)));
+    }
     keys.extend(windowing.partition.iter().cloned());
-    keys.retain(|key| columns_in(key).iter().any(is_time));
+    keys.retain(|key| TimeOrigin::trace(key, scope) != TimeOrigin::Unrelated);
     let bounds = extract_time_bounds(parts.select.selection.as_ref(), &time, scope);
     let sample = build::call("min", vec![time.clone()]);
     let window = match &keys[..] {
         [] => build_range(&bounds, &sample),
-        [key] if let Some(window) = find_bucket(key, &is_time) => clip_window(window, &bounds, &sample),
+        [key] if let Some(window) = TimeOrigin::trace(key, scope).bounds(&build::call("min", vec![key.clone()])) => {
+            clip_window(window, &bounds, &sample)
+        }
         _ => {
             return Err(error!(FeatureNotSupported, "rate and increase cannot find the bounds of these groups")
-                .with_hint("Use INTERVAL, time_bucket, date_bin or date_trunc, without a time zone argument."));
+                .with_hint("Group by one time bucket, from INTERVAL, time_bucket, date_bin or date_trunc."));
         }
     };
     replace_counters(list, parts, &|name, points| {
@@ -129,43 +135,4 @@ fn replace_counters(list: &mut [SelectColumn], parts: &mut Clauses<'_>, with: &d
             _ => None,
         });
     }
-}
-
-fn as_call(expr: &Expr) -> Option<(String, Vec<&Expr>)> {
-    match expr {
-        Expr::Function(call) => function_name(call).zip(plain_args(call)),
-        _ => None,
-    }
-}
-
-/// Returns the start and the end of the bucket that a grouping key stands for.
-fn find_bucket(key: &Expr, is_time: &dyn Fn(&Expr) -> bool) -> Option<[Expr; 2]> {
-    let start = build::call("min", vec![key.clone()]);
-    // Grafana writes `floor(extract(epoch FROM time) / width) * width`.
-    if let Expr::BinaryOp { left, op: BinaryOperator::Multiply, right: width } = key
-        && let [time] = &columns_in(key)[..]
-    {
-        let spell = |text: String| text.to_lowercase().replace([' ', '(', ')'], "");
-        let is_bucket = [format!("extract epoch from {time}"), format!("pg_extract 'epoch', {time}")]
-            .iter()
-            .any(|epoch| spell(format!("floor {epoch} / {width}")) == spell(left.to_string()));
-        let end = build::binary(start.clone(), BinaryOperator::Plus, Expr::clone(width));
-        return is_bucket.then(|| [start, end].map(|seconds| build::call("to_timestamp", vec![seconds])));
-    }
-    let (name, args) = as_call(key).filter(|(_, args)| args.get(1).is_some_and(|time| is_time(time)))?;
-    let width = match (name.as_str(), args.len()) {
-        ("date_trunc", 2) => build::text(&format!("1 {}", build::as_string_literal(args[0])?)),
-        ("time_bucket", 2) | ("date_bin", _) => args[0].clone(),
-        _ => return None,
-    };
-    let add_width = |time| {
-        build::binary(
-            time,
-            BinaryOperator::Plus,
-            build::cast(width, DataType::Interval { fields: None, precision: None }),
-        )
-    };
-    let at_utc = |time| build::call("timezone", vec![build::text("UTC"), time]);
-    let end = if name == "date_trunc" { add_width(start.clone()) } else { at_utc(add_width(at_utc(start.clone()))) };
-    Some([start, end])
 }

@@ -66,6 +66,9 @@ impl Coercer<'_> {
             {
                 "an aggregate with DISTINCT and ORDER BY"
             }
+            Expr::ScalarFunction(call) if matches!(call.name(), "array_append" | "array_prepend") => {
+                return check_literals(&expr, &enum_type).map(|_| expr);
+            }
             other if super::bytea::compares_operands(other) => return check_literals(other, &enum_type).map(|_| expr),
             _ => return Ok(expr),
         };

@@ -18,7 +18,8 @@ use super::elements::{needs_normal_form, to_normal_form};
 use super::json::build_ordering_key;
 use super::operators::call;
 use super::padding::{is_padded, unpad};
-use sql_functions::pg::casts::type_label::TypeLabel;
+use sql_functions::aggregate::irreversible;
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::jsonb_extreme;
 use sql_functions::pg::time::interval_compare::{extreme_function, length_function};
 use syntax::pgtype::PgType;
@@ -96,6 +97,21 @@ impl Coercer<'_> {
         let params = &mut of.params;
         if !params.distinct {
             params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
+        }
+        match (of.func.name(), params.args.as_mut_slice()) {
+            ("__at_max" | "__at_min", [_, value, _]) => *value = self.sort_key(std::mem::take(value)),
+            ("mode", [value]) if let Some(enum_type) = self.enum_type(value) => {
+                *value = attach_label(std::mem::take(value), TypeLabel::Enum(enum_type));
+            }
+            // These two need no sorted input, so several calls can have different orders.
+            ("nth_value", [_, position]) if super::as_integer_literal(position) == Some(1) => {
+                params.args.pop();
+                of.func = first_value_udaf();
+            }
+            (name @ "string_agg", _) if !params.order_by.is_empty() => {
+                of.func = irreversible::find_function(name).unwrap_or(of.func);
+            }
+            _ => {}
         }
         let [arg] = params.args.as_slice() else { return of };
         match of.func.name() {

@@ -56,12 +56,14 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
+use sql_functions::aggregate::irreversible;
 use sqlparser::ast::BinaryOperator;
 
 use super::runtime::planner_pool::check_planning_cancelled;
 use super::types::ExprType;
 use crate::tables::PlanContext;
 use crate::tree::{PlanTree, Tree};
+pub(super) use sets::strip_values_casts;
 use sql_functions::chain;
 use sql_functions::pg::{AS_NULLABLE, COMPARED_ARRAY, as_nullable, is_conversion};
 use syntax::pgtype::{PG_OID, PgType};
@@ -107,7 +109,7 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     };
     let rewriter = Coercer { schema: &schema, context };
     let names = NamePreserver::new(&node);
-    let mut node = node.rewrite_exprs(|expr| {
+    let mut coerce_expr = |expr: Expr| {
         let name = names.save(&expr);
         let expr = if limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
         let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };
@@ -119,6 +121,10 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
             _ => expr,
         };
         Ok(expr.update_data(|expr| name.restore(expr)))
+    };
+    // Each key of a grouping set has a name of its own.
+    let mut node = node.rewrite_exprs(|expr| {
+        if let Expr::GroupingSet(_) = expr { expr.map_children(&mut coerce_expr) } else { coerce_expr(expr) }
     })?;
     rewriter.replace_keys(&mut node.data);
     match &mut node.data {
@@ -256,6 +262,7 @@ impl Coercer<'_> {
                 Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
                 Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
                 Expr::ScalarFunction(call) => {
+                    self.record_time_arguments(&call);
                     Transformed::yes(self.coerce_call(self.coerce_local_times(self.coerce_tick_arguments(call)))?)
                 }
                 // DataFusion assumes that a scalar subquery always returns a row, and so is never NULL.
@@ -284,9 +291,26 @@ impl Coercer<'_> {
         })
     }
 
+    /// Adds the strings to the findings that a function will read as times in the session's zone.
+    fn record_time_arguments(&self, call: &ScalarFunction) {
+        let Some(findings) = &self.context.findings else { return };
+        let has_instant =
+            || call.args.iter().any(|arg| matches!(self.arrow_type(arg), Some(DataType::Timestamp(_, Some(_)))));
+        if call.name() == "pg_timestamptz"
+            || matches!(call.name(), "pg_series" | "time_bucket" | "age" | "timediff") && has_instant()
+        {
+            findings
+                .lock()
+                .times
+                .extend(call.args.iter().filter_map(|arg| Some(arg.as_literal()?.try_as_str()??.to_owned())));
+        }
+    }
+
     fn coerce_window_call(&self, call: &mut WindowFunction) -> Result<()> {
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
+            call.fun = function.into();
+        } else if let Some(function) = irreversible::find_function(call.fun.name()) {
             call.fun = function.into();
         }
         if matches!(call.fun.name(), "lag" | "lead") {
@@ -454,6 +478,13 @@ pub(super) fn is_division_or_cast(expr: &Expr) -> bool {
             is_conversion(&call.func) || steps.iter().filter_map(|step| operators::operator_of(step)).any(divides)
         }
         other => matches!(other, Expr::Cast(_)),
+    }
+}
+
+fn is_exact_divisor(expr: &Expr) -> bool {
+    match expr {
+        Expr::Cast(cast) => is_exact_divisor(&cast.expr),
+        other => matches!(other, Expr::ScalarFunction(call) if call.name() == sql_functions::pg::EXACT_DIVISOR),
     }
 }
 

@@ -431,12 +431,12 @@ impl Coercer<'_> {
                 [&self.arrow_type(&left).unwrap_or(left_arrow), &self.arrow_type(&right).unwrap_or(right_arrow)];
             return Ok(checked_binary(left, op, right, types));
         }
-        if (left_arrow.is_decimal() || right_arrow.is_decimal())
-            && !(op == Operator::Divide && self.context.double_division)
-        {
+        let divides_doubles =
+            op == Operator::Divide && self.context.double_division && !super::is_exact_divisor(&right);
+        if (left_arrow.is_decimal() || right_arrow.is_decimal()) && !divides_doubles {
             return self.decimal_arithmetic(left, op, right);
         }
-        if op == Operator::Divide && self.context.double_division {
+        if divides_doubles {
             let double = ExprType::from_arrow(DataType::Float64);
             let left = self.convert(left, &ExprType::from_arrow(left_arrow), &double)?;
             let right = self.convert(right, &ExprType::from_arrow(right_arrow), &double)?;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::utils::base_type;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::logical_expr::logical_plan::{Projection, RecursiveQuery, TableScan};
@@ -17,14 +18,15 @@ use crate::plan::types::{ExprType, common_type};
 use crate::tables::PlanContext;
 use crate::tree::PlanTree;
 use sql_context::error::to_datafusion;
-use sql_functions::pg::conversion;
+use sql_functions::pg::{conversion, with_element_type};
+use syntax::pgvalue::numeric::NumericShape;
 
 /// Coerces both terms of a recursive query to the column types of the non-recursive term.
 pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContext) -> Result<LogicalPlan> {
     let RecursiveQuery { name, static_term, recursive_term, is_distinct, .. } = query;
     let planned = Arc::clone(static_term.schema());
     let first = super::coerce(Arc::unwrap_or_clone(static_term), context)?;
-    let resolved: Vec<ExprType> = column_types(&first).iter().map(unknown_to_text).collect();
+    let resolved: Vec<ExprType> = column_types(&first).iter().map(choose_column_type).collect();
     let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved)?;
     let work = work_schema(&first);
     let second = remove_outdated_casts(Arc::unwrap_or_clone(recursive_term), &planned, &resolved);
@@ -55,9 +57,17 @@ pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContex
     Ok(LogicalPlan::RecursiveQuery(query))
 }
 
-/// Resolves an unknown type to text. Returns other types unchanged.
-fn unknown_to_text(of: &ExprType) -> ExprType {
-    if of.is_unknown() { ExprType::from_arrow(datafusion::arrow::datatypes::DataType::Utf8) } else { of.clone() }
+/// Returns the type for a column of the non-recursive term. A numeric gets room for the digits of later rows.
+fn choose_column_type(first: &ExprType) -> ExprType {
+    let element = base_type(&first.arrow);
+    match NumericShape::from_arrow(&element).filter(|_| element.is_decimal()) {
+        Some(shape) => ExprType {
+            pg: first.pg,
+            arrow: with_element_type(&first.arrow, &NumericShape::VARIABLE.sum(shape).arrow()),
+        },
+        None if first.is_unknown() => ExprType::from_arrow(DataType::Utf8),
+        None => first.clone(),
+    }
 }
 
 fn is_work_table(scan: &TableScan, name: &str) -> bool {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, TableReference};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::logical_plan::{EmptyRelation, Projection, Union};
@@ -12,6 +13,7 @@ use super::{Coercer, narrow_literal};
 use crate::lower::sets::SIDE_MARKERS;
 use crate::plan::types::{ExprType, common_type};
 use crate::tables::PlanContext;
+use crate::tree::PlanTree;
 use crate::tree::Tree;
 use sql_context::error::{located_error, with_error_column};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
@@ -209,7 +211,6 @@ pub(super) fn coerce_values(values: Values, context: &PlanContext) -> Result<Log
     let mut rows = Vec::with_capacity(values.len());
     for row in values {
         let row = row.into_iter().map(|expr| {
-            let expr = strip_implicit_cast(expr);
             let expr = rewriter.rewrite(expr)?.data;
             Ok(narrow_literal(expr))
         });
@@ -267,10 +268,20 @@ fn values_to_union(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, Fiel
     }
 }
 
+/// Prepares the VALUES lists of a new plan for coercion. Unlike that, it must not be repeated.
+pub(in crate::plan) fn strip_values_casts(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let stripped = plan.rewrite_nodes_up(|mut node| {
+        let LogicalPlan::Values(list) = &mut node else { return Ok(Transformed::no(node)) };
+        list.values.iter_mut().flatten().for_each(|item| *item = strip_implicit_cast(std::mem::take(item)));
+        Ok(Transformed::yes(node))
+    });
+    Ok(stripped?.data)
+}
+
 /// Removes the cast that DataFusion adds to an item of VALUES, so that PostgreSQL's rules can choose the column's type.
 /// A cast written by the user is protected by a marker call around it. The marker is removed, and that cast stays.
 fn strip_implicit_cast(expr: Expr) -> Expr {
-    let expr = match expr {
+    let expr = match expr.unalias() {
         Expr::Cast(Cast { expr, .. }) => *expr,
         other => other,
     };

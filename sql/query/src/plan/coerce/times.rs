@@ -106,6 +106,9 @@ pub fn parse_instant(text: &str, context: &PlanContext) -> model::Result<i128> {
             _ => {}
         }
     }
+    if let Some(findings) = &context.findings {
+        findings.lock().times.insert(text.to_owned());
+    }
     let value = decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &context.value_settings())?;
     instant_nanos(&value).ok_or_else(|| out_of_range(text))
 }

@@ -99,8 +99,9 @@ fn rewrite_window(window: &Arc<dyn ExecutionPlan>, is_optimizing: bool) -> Resul
     let Some(scan) = scan_by_table(input, first.as_ref()).filter(|_| is_optimizing || sorted.is_some()) else {
         return Ok(sorted);
     };
+    let ranks_ties = has_composite_key(&scan) && first.order_by().len() < 2 && WalkExec::has_ranks(calls);
     let input = replace_scan(input, scan)?;
-    let window = match walk(&input, InputOrder::ByTable) {
+    let window = match walk(&input, InputOrder::ByTable).filter(|_| !ranks_ties) {
         Some(walk) => walk,
         None => {
             let keys = first.partition_by().iter().cloned().map(PhysicalSortExpr::new_default);
@@ -114,6 +115,10 @@ fn rewrite_window(window: &Arc<dyn ExecutionPlan>, is_optimizing: bool) -> Resul
     Ok(Some(Arc::new(TableOrderExec::new(window, None, true))))
 }
 
+fn has_composite_key(scan: &VgroupScanExec) -> bool {
+    matches!(scan.requests(), [(_, model::scan::ScanRequest::Rows(rows)), ..] if rows.relation.second_key().is_some())
+}
+
 /// Returns the scan in `input`, changed to read table by table. Returns `None` unless each partition of `call` is one
 /// table, in any order or by ascending time.
 fn scan_by_table(input: &Arc<dyn ExecutionPlan>, call: &dyn WindowExpr) -> Option<VgroupScanExec> {
@@ -123,8 +128,7 @@ fn scan_by_table(input: &Arc<dyn ExecutionPlan>, call: &dyn WindowExpr) -> Optio
     }
     let scan = trace_to_scan(input, call.partition_by().first()?)?.scan;
     // Further sort keys matter only if a table can have several rows with one timestamp.
-    let is_composite = matches!(scan.requests(), [(_, model::scan::ScanRequest::Rows(rows)), ..] if rows.relation.second_key().is_some());
-    if let Some(by) = call.order_by().get(1).filter(|_| is_composite) {
+    if let Some(by) = call.order_by().get(1).filter(|_| has_composite_key(scan)) {
         trace_to_scan(input, &by.expr)
             .filter(|key| key.output == Output::Column(ColumnId::SECOND_KEY) && !by.options.descending)?;
     }

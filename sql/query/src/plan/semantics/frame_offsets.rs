@@ -97,6 +97,8 @@ fn to_literal(value: &ScalarValue) -> Result<Expr> {
         ScalarValue::IntervalMonthDayNano(Some(length)) => {
             format!("{} months {} days {} nanoseconds", length.months, length.days, length.nanoseconds)
         }
+        // The key is compared as a double.
+        ScalarValue::Float32(Some(offset)) => f64::from(*offset).to_string(),
         other => syntax::pgvalue::scalar_text(other, &Arc::default())?
             .ok_or_else(|| error!(NullValueNotAllowed, "frame offset must not be null"))?,
     };

@@ -30,6 +30,8 @@ impl LiteralType {
     /// it.
     pub fn for_column(column: &Field, quoted: bool) -> Option<Self> {
         Some(match column.data_type() {
+            // Planning checks the label of an enum.
+            _ if column.metadata().contains_key(sql_functions::pg::casts::enums::PG_ENUM) => return None,
             of if !quoted && of.is_numeric() => Self::Number(of.clone()),
             of if of.is_signed_integer()
                 && matches!(PgType::from_field(column), PgType::INT2 | PgType::INT4 | PgType::INT8) =>

@@ -14,6 +14,7 @@ pub(super) fn report(context: &mut StatementContext, before: &Catalog, grantees:
             report_narrowing(context, before, &after, user);
         }
     }
+    report_widened_views(context, before, &after);
     let streams = after
         .streams()
         .into_iter()
@@ -26,6 +27,23 @@ pub(super) fn report(context: &mut StatementContext, before: &Catalog, grantees:
         .map(|topic| topic.check_source(&after));
     for why in streams.chain(topics).filter_map(Result::err) {
         context.warn("01000", &format!("{why}. {}", why.fields().hint.as_deref().unwrap_or_default()));
+    }
+}
+
+/// Warns about each materialized view whose next refresh can show rows that its owner's condition on tags has hidden.
+fn report_widened_views(context: &mut StatementContext, before: &Catalog, after: &Catalog) {
+    let tables = || after.databases.values().flat_map(|database| database.tables());
+    let sources: Vec<_> = tables().filter(|table| !table.tags.is_empty()).collect();
+    for view in tables().filter(|table| table.materialized_query().is_some()) {
+        let widened = sources.iter().find(|source| {
+            let [old, new] = [before, after].map(|catalog| catalog.digest_owner_condition(view.suid, source.suid));
+            old.zip(new).is_some_and(|(old, new)| old != 0 && old != new)
+        });
+        if let Some(source) = widened {
+            let change = format!("its owner's condition on the tags of {} has changed", source.name);
+            context
+                .warn("01000", &format!("materialized view {} may show other rows after REFRESH: {change}", view.name));
+        }
     }
 }
 

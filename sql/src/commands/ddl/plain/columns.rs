@@ -33,7 +33,7 @@ impl TableEditor<'_> {
         let Column { id, default, .. } = self.column(name)?.clone();
         self.table
             .properties
-            .retain(|property| !matches!(property, Property::EnumColumn((column, _)) if *column == id));
+            .retain(|property| !matches!(property, Property::EnumColumn((column, _)) | Property::Total((column, _)) if *column == id));
         let Some(type_name) = type_name else { return Ok(()) };
         let enum_type = crate::commands::objects::definitions::find_enum(self.context, &self.database, type_name)?;
         if let Some(label) = default

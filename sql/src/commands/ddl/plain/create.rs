@@ -130,7 +130,7 @@ impl TableEditor<'_> {
                     self.add_check(Some(check.name), &check.expression, true).await?;
                     self.set_comment(self.table.properties.len() - 1, check.comment.filter(|_| includes("COMMENTS")));
                 }
-                Property::EnumColumn(_) => self.table.properties.push(property),
+                Property::EnumColumn(_) | Property::Total(_) => self.table.properties.push(property),
                 Property::Generated(_) if includes("GENERATED") => self.table.properties.push(property),
                 _ => {}
             }

@@ -12,6 +12,7 @@ use syntax::pgtype::PgType;
 
 use super::TableEditor;
 use crate::commands::defaults::warn_or_refuse;
+use crate::commands::objects::binding::TimeBinder;
 use crate::commands::objects::definitions::expand_functions;
 use syntax::build::is_placeholder;
 use syntax::parser::parse_expression;
@@ -86,7 +87,9 @@ impl TableEditor<'_> {
         }
         // The WHERE clause rejects aggregate and window functions.
         let query = format!("SELECT ({text}) FROM {} WHERE ({text}) IS NULL", self.table_source());
-        let planned = self.plan_over(&query, &[&self.table], None).await?;
+        let planning =
+            if role == ExpressionRole::Conversion { self.context.plan_context() } else { self.definition_context() };
+        let planned = self.plan_in(planning, &query, &[&self.table]).await?;
         let is_boolean = matches!(planned.plan.schema().field(0).data_type(), Arrow::Boolean | Arrow::Null);
         if matches!(role, ExpressionRole::Check | ExpressionRole::IndexPredicate) && !is_boolean {
             fail!(DatatypeMismatch, "{place} must be type boolean, not type {}", planned.columns[0].pg_type.name);
@@ -97,7 +100,14 @@ impl TableEditor<'_> {
             let error = error!(InvalidObjectDefinition, "{place} depends on the session's time zone");
             warn_or_refuse(self.context, error.with_hint("Name the zone, as in (ts AT TIME ZONE 'UTC')::date."))?;
         }
-        unqualify_columns(text)
+        unqualify_columns(&self.bind_times(text).await?)
+    }
+
+    async fn bind_times(&self, text: &str) -> Result<String> {
+        let binder = TimeBinder { context: self.context, text };
+        let Some(probe) = binder.make_probe()? else { return binder.finish(None) };
+        let query = format!("SELECT ({probe}) FROM {}", self.table_source());
+        binder.finish(self.plan_over(&query, &[&self.table]).await.ok())
     }
 
     /// Checks that an expression calls only immutable functions, also within users' functions. If so, returns it with

@@ -13,6 +13,8 @@ use super::constraints::{column_names, resolve_columns};
 use super::expressions::ExpressionRole;
 use super::naming::find_indexed_table;
 use super::{TableEditor, check_editable};
+use crate::statement::internal_queries::{internal_select, quote_table_name};
+use crate::statement::resolve::TableOrView;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use syntax::build::{fold_ident, fold_name_parts};
@@ -70,6 +72,16 @@ pub(super) fn skip_missing(context: &mut StatementContext, index: &TableName) {
 async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Result<()> {
     let CreateIndex { name, table, unique, if_not_exists, method, keys, included, predicate } = create;
     let found = resolve::table(context.plane(), &context.name_scope(), &table, Need::Alter).await?;
+    if let TableOrView::View(view) = &found.object
+        && found.database.materialized_table(&view.name).is_some()
+    {
+        let name = quote_table_name(&found.database.name, &view.name);
+        if unique {
+            check_distinct(context, &name, &keys, predicate.as_deref()).await?;
+        }
+        context.notice("00000", format!("a stream writes \"{}\", so the index is not stored or enforced", table.name));
+        return Ok(());
+    }
     if !unique && check_editable(context, &found.database, found.relation()?).is_err() {
         context.notice("00000", format!("an index on \"{}\" would have no effect, skipping", table.name));
         return Ok(());
@@ -103,6 +115,22 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
     }
     editor.add_index(name, index)?;
     editor.finish().await.map(drop)
+}
+
+/// Checks that the present rows of a view have distinct keys.
+async fn check_distinct(
+    context: &StatementContext,
+    view: &str,
+    keys: &[(String, String)],
+    predicate: Option<&str>,
+) -> Result<()> {
+    let keys = keys.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(", ");
+    let rows = format!("FROM {view} WHERE ({keys}) IS NOT NULL AND ({})", predicate.unwrap_or("true"));
+    let select = internal_select(&format!("SELECT DISTINCT 1 {rows} GROUP BY {keys} HAVING count(*) > 1"))?;
+    if Box::pin(context.run_internal(select, Vec::new())).await?.iter().any(|batch| batch.num_rows() > 0) {
+        fail!(UniqueViolation, "could not create unique index: key ({keys}) is duplicated");
+    }
+    Ok(())
 }
 
 async fn drop_indexes(context: &mut StatementContext, names: &[TableName], options: DropOptions) -> Result<()> {

@@ -13,6 +13,7 @@ use model::schema::property::{Check, ForeignKey, Index, IndexKey};
 use model::schema::{Column, Relation};
 use model::write::{Change, Keys, RowBatch, TableRef, UNCOMMITTED_ROW_ID, WriteBatch, WriteColumn};
 use model::{Error, Result, error, fail};
+use sql_query::tables::PlanContext;
 
 use super::TableEditor;
 use super::constraints::{check_key_types, column_names};
@@ -33,17 +34,28 @@ impl TableEditor<'_> {
         self.source(0, self.local_name())
     }
 
-    /// Plans a query in a database that consists of `tables`, which are named by their positions. `target` is the
-    /// column that receives the first output.
-    pub(super) async fn plan_over(
+    /// Plans a query in a database that consists of `tables`, which are named by their positions. The session's
+    /// dialect does not apply.
+    pub(super) async fn plan_over(&self, query: &str, tables: &[&Relation]) -> Result<PlannedQuery> {
+        self.plan_in(self.definition_context(), query, tables).await
+    }
+
+    pub(super) fn definition_context(&self) -> Arc<PlanContext> {
+        let mut planning = self.context.plan_context().with_findings();
+        Arc::make_mut(&mut planning).enter_table_definition(&self.database.name);
+        planning
+    }
+
+    /// Like [`Self::plan_over`], in any context.
+    pub(super) async fn plan_in(
         &self,
+        mut planning: Arc<PlanContext>,
         query: &str,
         tables: &[&Relation],
-        target: Option<&Column>,
     ) -> Result<PlannedQuery> {
-        let mut planning = self.context.plan_context().with_target_columns([target].into_iter());
         // Only the check of a foreign key reads two tables, and it needs no SELECT privilege on the other one.
-        if tables.len() > 1 {
+        // A materialized view need not be populated.
+        if tables.len() > 1 || self.table.materialized_query().is_some_and(|view| !view.is_populated) {
             planning = planning.with_read_access(ReadAccess::Unchecked);
         }
         let catalog = Arc::make_mut(&mut Arc::make_mut(&mut planning).catalog);
@@ -71,7 +83,11 @@ impl TableEditor<'_> {
     /// Returns the first row of a query as text, if there is one.
     async fn find_row(&self, query: &str, tables: &[&Relation]) -> Result<Option<String>> {
         tables.iter().try_for_each(|table| self.check_rows_committed(table))?;
-        let planned = self.plan_over(&format!("{query} LIMIT 1"), tables, None).await?;
+        let mut planning = self.definition_context();
+        // The keys of two tables are compared by the session's rules for padding.
+        Arc::make_mut(&mut planning).postgres_values =
+            tables.len() > 1 && self.context.value_settings().postgres_values;
+        let planned = self.plan_in(planning, &format!("{query} LIMIT 1"), tables).await?;
         let batches: Vec<_> = self.context.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
         let (settings, mut texts) = (Arc::new(self.context.value_settings()), Vec::new());
@@ -201,7 +217,9 @@ impl TableEditor<'_> {
         let cast = if column.data_type.is_plain_text() { "::text" } else { "" };
         let query =
             format!("SELECT ({}){cast} AS v, _rowid FROM {}", expression.unwrap_or("NULL"), self.table_source());
-        let planned = self.plan_over(&query, &[source], Some(column)).await?;
+        let planning =
+            if self.is_generated(column.id) { self.definition_context() } else { self.context.plan_context() };
+        let planned = self.plan_in(planning.with_target_columns([Some(column)].into_iter()), &query, &[source]).await?;
         let (precision, table) = (self.database.options.precision, Arc::new(self.table.clone()));
         // Reject a type that cannot be assigned, even if the table is empty.
         let no_values = new_empty_array(planned.plan.schema().field(0).data_type());

@@ -49,7 +49,7 @@ impl TableEditor<'_> {
     async fn find_time_kind(&self, expr: &Expr) -> TimeKind {
         // An operand that is no expression on its own, such as a keyword, is no time either.
         let query = format!("SELECT ({expr}) FROM {}", self.table_source());
-        let Ok(planned) = self.plan_over(&query, &[&self.table], None).await else { return TimeKind::Other };
+        let Ok(planned) = self.plan_over(&query, &[&self.table]).await else { return TimeKind::Other };
         let is_literal = matches!(expr, Expr::Value(_));
         match planned.columns[0].pg_type.name {
             "timestamptz" | "_timestamptz" => TimeKind::Instant,

@@ -143,14 +143,20 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
         if cursor.eat_any(&["SUBTABLE", "OUTPUT_SUBTABLE"]).is_some() {
             subtable = Some(text_in_parentheses(cursor)?);
         } else if cursor.eat("TAGS") {
-            let mut unnamed = keys.iter();
+            let (mut unnamed, mut matches_by_position, mut matches_by_name) = (keys.iter(), true, true);
             create.tags = cursor.parenthesized(|cursor| {
                 let (tag, key) = ((cursor.identifier()?, type_names::data_type(cursor)?.0), unnamed.next());
-                if cursor.eat("AS") && key != Some(&expand_placeholders(&nested_text(cursor, true)?, None, keys)?) {
-                    return Err(cursor.unsupported("a tag that is not the key of PARTITION BY in the same place"));
+                if cursor.eat("AS") {
+                    let value = expand_placeholders(&nested_text(cursor, true)?, None, keys)?;
+                    let is_named_key = keys.contains(&value) && quote_if_needed(&tag.0) == value;
+                    matches_by_position &= key == Some(&value);
+                    matches_by_name &= is_named_key;
                 }
                 Ok(tag)
             })?;
+            if !(matches_by_position || matches_by_name && create.tags.len() < keys.len()) {
+                return Err(cursor.unsupported("a tag that is not the key of PARTITION BY in the same place"));
+            }
         } else {
             create.columns = cursor.parenthesized(Cursor::identifier)?;
         }

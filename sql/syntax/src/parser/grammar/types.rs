@@ -99,7 +99,10 @@ pub(super) fn compression(cursor: &mut Cursor<'_>, word: &str, compression: &mut
     };
     cursor.skip();
     let position = cursor.position();
-    let value = cursor.string()?.to_ascii_lowercase();
+    let mut value = cursor.string()?.to_ascii_lowercase();
+    if let Some(level) = values[..3].iter().find(|level| word == "LEVEL" && level[..1] == value) {
+        value = (*level).to_owned();
+    }
     if !values.contains(&value.as_str()) {
         return Err(error!(InvalidParameterValue, "invalid value for {word}: \"{value}\"")
             .with_hint(format!("valid values for {word} are {}", values.join(", ")))

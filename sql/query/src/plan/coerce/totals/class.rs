@@ -1,17 +1,19 @@
 //! Infers the number class of an expression from those of its operands, and converts the operands that must be
 //! numerics.
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::DFSchema;
 use datafusion::common::utils::base_type;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, Operator};
 
 use super::exact::make_exact;
-use crate::plan::coerce::as_aggregate_call;
 use crate::plan::coerce::operators::operator_of;
+use crate::plan::coerce::{as_aggregate_call, as_integer_literal};
 use crate::plan::coerce::{cast_to, fields, narrow_literal};
 use crate::tables::PlanContext;
+use crate::tables::layout::TOTAL;
+use model::schema::definition::Total;
 use sql_functions::chain;
 use sql_functions::pg::values_marker;
 
@@ -27,6 +29,8 @@ pub(super) enum NumberClass {
     /// A sum of bigints: a numeric in PostgreSQL, but a bigint here.
     Sum,
     Numeric,
+    /// An average of integers that was rounded to so many decimals. It is a double here.
+    Rounded(u8),
     /// An average of integers: a numeric in PostgreSQL, but a double here.
     Average,
     /// An average of bigints, which may have more digits than a double can hold.
@@ -47,6 +51,21 @@ impl NumberClass {
         }
     }
 
+    /// Returns the class of a table's column.
+    pub(super) fn from_column(field: &Field) -> Self {
+        match (field.metadata().get(TOTAL).and_then(|word| Total::decode(word)), field.data_type()) {
+            (Some(_), DataType::Int64) => Self::Sum,
+            (Some(total), DataType::Float64) => total.scale.map_or(Self::Average, Self::Rounded),
+            (_, other) => Self::from_type(other),
+        }
+    }
+
+    /// Returns what a column must record to keep this class.
+    pub(super) fn to_total(self) -> Option<Total> {
+        let scale = if let Self::Rounded(scale) = self { Some(scale) } else { None };
+        (self == Self::Sum || self.is_average()).then_some(Total { scale })
+    }
+
     /// Returns the class that results from combining operands of the given `classes`. The greatest of them wins, in the
     /// order of the enum's variants. For example, an integer plus a numeric is a numeric.
     pub(super) fn common<'a>(classes: impl IntoIterator<Item = &'a Self>) -> Self {
@@ -55,7 +74,7 @@ impl NumberClass {
 
     /// Returns whether this is an average of integers, which has type `numeric` in PostgreSQL but double in Marigraph.
     pub(super) fn is_average(self) -> bool {
-        matches!(self, Self::Average | Self::BigAverage)
+        matches!(self, Self::Rounded(_) | Self::Average | Self::BigAverage)
     }
 }
 
@@ -110,6 +129,9 @@ impl Classifier<'_> {
     pub(super) fn convert(&self, expr: &mut Expr, classes: &[NumberClass]) -> NumberClass {
         let first = classes.first().copied().unwrap_or(NumberClass::Other);
         let is_total = (first.is_average() || first == NumberClass::Sum) && !self.context.tdengine_functions;
+        if let Some(class) = self.compute_exactly(expr, classes) {
+            return class;
+        }
         match expr {
             Expr::BinaryExpr(of) => {
                 return self.classify_operators(&[of.op], vec![&mut of.left, &mut of.right], classes);
@@ -120,7 +142,7 @@ impl Classifier<'_> {
                     return first;
                 }
                 if is_total && first.is_average() && cast.field.data_type().is_integer() {
-                    make_exact(&mut cast.expr);
+                    make_exact(&mut cast.expr, first);
                 }
                 return NumberClass::from_type(cast.field.data_type());
             }
@@ -129,21 +151,54 @@ impl Classifier<'_> {
                     return self.classify_operators(&operators, call.args.iter_mut().collect(), classes);
                 }
                 if is_total && is_rounding(call) && first.is_average() {
-                    make_exact(&mut call.args[0]);
+                    make_exact(&mut call.args[0], first);
+                    let digits = call.args.get(1).and_then(as_integer_literal).unwrap_or(0);
                     // Cast the result back to the type that client programs expect.
                     *expr = cast_to(std::mem::take(expr), DataType::Float64);
-                    return first;
+                    return NumberClass::Rounded(digits.clamp(0, u8::MAX.into()) as u8);
                 }
                 if is_total
                     && is_cast(call)
                     && !matches!(fields::type_of(&call.args[0], self.schema), Ok(DataType::List(_)))
                 {
-                    make_exact(&mut call.args[0]);
+                    make_exact(&mut call.args[0], first);
                 }
             }
             _ => {}
         }
         self.classify(expr, first, classes)
+    }
+
+    /// Makes arithmetic on rounded averages and other exact numbers use numerics, and returns the class of its result.
+    /// Returns `None` for other expressions.
+    fn compute_exactly(&self, expr: &mut Expr, classes: &[NumberClass]) -> Option<NumberClass> {
+        if !matches!(NumberClass::common(classes), NumberClass::Rounded(_)) || self.context.tdengine_functions {
+            return None;
+        }
+        let (operators, operands): (_, Vec<&mut Expr>) = match expr {
+            Expr::BinaryExpr(binary) => (vec![binary.op], vec![&mut binary.left, &mut binary.right]),
+            Expr::ScalarFunction(call) => (list_operators(call)?, call.args.iter_mut().collect()),
+            _ => return None,
+        };
+        let divides = operators.contains(&Operator::Divide);
+        if !operators.iter().all(Operator::is_numerical_operators) || divides && self.context.double_division {
+            return None;
+        }
+        let mut scale = 0_u8;
+        for (at, (operand, class)) in operands.into_iter().zip(classes).enumerate() {
+            let own = match (class, fields::type_of(operand, self.schema)) {
+                (NumberClass::Rounded(own), _) => {
+                    make_exact(operand, *class);
+                    *own
+                }
+                (_, Ok(DataType::Decimal128(_, own @ 0..))) => own.cast_unsigned(),
+                _ => 0,
+            };
+            let is_factor = at > 0 && operators[at - 1] == Operator::Multiply;
+            scale = if is_factor { scale.saturating_add(own) } else { scale.max(own) };
+        }
+        *expr = cast_to(std::mem::take(expr), DataType::Float64);
+        Some(if divides { NumberClass::Average } else { NumberClass::Rounded(scale) })
     }
 
     /// Returns the [`NumberClass`] of an expression such as `a * b / c`, evaluated from left to right. If a division
@@ -159,7 +214,10 @@ impl Classifier<'_> {
             class = match (operator, class.max(classes[at + 1])) {
                 (Operator::Divide, _) if self.context.double_division => NumberClass::Other,
                 (Operator::Divide, NumberClass::Sum) => {
-                    make_exact(operands[if at == 0 && class == NumberClass::Sum { 0 } else { at + 1 }]);
+                    make_exact(
+                        operands[if at == 0 && class == NumberClass::Sum { 0 } else { at + 1 }],
+                        NumberClass::Sum,
+                    );
                     NumberClass::Numeric
                 }
                 (_, common) if operator.is_numerical_operators() => common,
@@ -184,7 +242,8 @@ impl Classifier<'_> {
                 return NumberClass::common(results.chain(classes.last()));
             }
             Expr::ScalarFunction(call) if is_rounding(call) && first == NumberClass::Sum => {
-                return declared(expr).clamp(NumberClass::Sum, NumberClass::Average);
+                let digits = call.args.get(1).and_then(as_integer_literal).and_then(|digits| digits.try_into().ok());
+                return declared(expr).clamp(NumberClass::Sum, NumberClass::Rounded(digits.unwrap_or(0)));
             }
             Expr::ScalarFunction(call) if is_rounding(call) && first == NumberClass::Numeric => return first,
             Expr::ScalarFunction(call) => call.name(),
@@ -193,7 +252,7 @@ impl Classifier<'_> {
         match (name, first) {
             ("sum", NumberClass::Integer) | ("row_number" | "rank" | "dense_rank", _) => NumberClass::Bigint,
             ("sum", NumberClass::Bigint) => NumberClass::Sum,
-            (_, NumberClass::Integer) if is_statistic(name) => NumberClass::Average,
+            (_, NumberClass::Integer | NumberClass::Rounded(_)) if is_statistic(name) => NumberClass::Average,
             (_, NumberClass::Bigint | NumberClass::Sum) if is_statistic(name) => NumberClass::BigAverage,
             (
                 "coalesce" | "nvl" | "nullif" | "greatest" | "least" | "mod" | "gcd" | "lcm" | "make_array"

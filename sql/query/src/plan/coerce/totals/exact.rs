@@ -11,6 +11,8 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
+use super::class::NumberClass;
+use crate::plan::coerce::cast_to;
 use sql_context::error::to_datafusion;
 use sql_functions::invoke_on_arrays;
 use sql_functions::pg::numeric;
@@ -18,25 +20,38 @@ use syntax::pgvalue::numeric::NumericShape;
 
 pub(super) const NAME: &str = "__exact";
 
+/// The variant for a rounded average, whose exact value is the shortest decimal of its double.
+const ROUNDED: &str = "__exact_decimal";
+
+const SHOWN_DECIMALS_MAX: u8 = 20;
+
 /// A numeric type that can hold every integer value.
 pub(super) const INTEGER: NumericShape = NumericShape::fixed(20, 0);
 
 /// Wraps a sum or average in the function that converts it to a numeric.
-pub(super) fn make_exact(total: &mut Expr) {
-    *total = exact_numeric_function().call(vec![std::mem::take(total)]);
+pub(super) fn make_exact(total: &mut Expr, class: NumberClass) {
+    let [quotient, decimal] = exact_numeric_functions();
+    *total = match class {
+        // A column may since have received values with more decimals, so the scale is only a minimum.
+        NumberClass::Rounded(scale) => {
+            let shape = NumericShape::VARIABLE.sum(NumericShape::fixed(0, scale.min(SHOWN_DECIMALS_MAX)));
+            cast_to(decimal.call(vec![std::mem::take(total)]), shape.arrow())
+        }
+        _ => quotient.call(vec![std::mem::take(total)]),
+    };
 }
 
-pub(crate) fn exact_numeric_function() -> ScalarUDF {
-    ScalarUDF::from(ExactNumericUdf(Signature::any(1, Volatility::Immutable)))
+pub(crate) fn exact_numeric_functions() -> [ScalarUDF; 2] {
+    [NAME, ROUNDED].map(|name| ScalarUDF::from(ExactNumericUdf(Signature::any(1, Volatility::Immutable), name)))
 }
 
 /// The scalar function that converts an integer sum or a double average to a numeric.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct ExactNumericUdf(Signature);
+struct ExactNumericUdf(Signature, &'static str);
 
 impl ScalarUDFImpl for ExactNumericUdf {
     fn name(&self) -> &str {
-        NAME
+        self.1
     }
 
     fn signature(&self) -> &Signature {
@@ -45,6 +60,7 @@ impl ScalarUDFImpl for ExactNumericUdf {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         Ok(match &args[0] {
+            DataType::Float64 if self.1 == ROUNDED => NumericShape::VARIABLE.arrow(),
             DataType::Float64 => INTEGER.quotient(INTEGER).arrow(),
             integer if integer.is_integer() => INTEGER.arrow(),
             other => other.clone(),
@@ -53,6 +69,9 @@ impl ScalarUDFImpl for ExactNumericUdf {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         invoke_on_arrays(&args, |arrays, _| match arrays[0].as_primitive_opt::<Float64Type>() {
+            Some(_) if self.1 == ROUNDED => {
+                numeric::to_numeric(&cast(&arrays[0], &DataType::Utf8)?, args.return_type(), false)
+            }
             Some(averages) => {
                 let quotients = averages.iter().map(|average| average.map(recover_exact_average).transpose());
                 numeric::from_unscaled(quotients.collect::<Result<_>>()?, args.return_type())

@@ -12,7 +12,7 @@ mod class;
 mod exact;
 mod wide;
 
-pub(crate) use exact::exact_numeric_function;
+pub(crate) use exact::exact_numeric_functions;
 
 use std::sync::Arc;
 
@@ -27,6 +27,7 @@ use super::as_aggregate_call;
 use crate::plan::decorrelate::is_lateral;
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use crate::tables::PlanContext;
+use crate::tables::layout::TOTAL;
 use crate::tree::{PlanTree, Tree};
 use class::{Classifier, NumberClass};
 
@@ -35,20 +36,38 @@ use class::{Classifier, NumberClass};
 pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     let is_total =
         |expr: &Expr| as_aggregate_call(expr).is_some_and(|(name, _)| name == "sum" || class::is_statistic(name));
-    if !has_expression(&plan, is_total)?
-        || context.integer_outputs.is_empty() && !has_expression(&plan, class::may_convert)?
-    {
+    let is_stored = !context.integer_outputs.is_empty() || context.findings.is_some();
+    let has_work = reads_stored_totals(&plan)?
+        || has_expression(&plan, is_total)? && (is_stored || has_expression(&plan, class::may_convert)?);
+    if !has_work {
         return Ok(plan);
     }
-    let (plan, classes) = ClassInference { context, scopes: Vec::new() }.rewrite_plan(plan)?;
+    let (plan, classes) = ClassInference { context, scopes: Vec::new(), recursions: Vec::new() }.rewrite_plan(plan)?;
+    if let Some(findings) = &context.findings {
+        findings.lock().totals =
+            classes.iter().enumerate().filter_map(|(at, class)| Some((at, class.to_total()?))).collect();
+    }
     let is_cast =
         |at: usize| classes[at].is_average() && context.integer_outputs.contains(&at) && !context.tdengine_functions;
     if !(0..classes.len()).any(is_cast) {
         return Ok(plan);
     }
     let mut outputs: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
-    outputs.iter_mut().enumerate().filter(|(at, _)| is_cast(*at)).for_each(|(_, output)| exact::make_exact(output));
+    outputs
+        .iter_mut()
+        .enumerate()
+        .filter(|(at, _)| is_cast(*at))
+        .for_each(|(at, output)| exact::make_exact(output, classes[at]));
     Projection::try_new(outputs, Arc::new(plan)).map(LogicalPlan::Projection)
+}
+
+fn reads_stored_totals(plan: &LogicalPlan) -> Result<bool> {
+    let search = plan.visit_nodes(|node| {
+        let is_found = matches!(node, LogicalPlan::TableScan(_))
+            && node.schema().fields().iter().any(|field| field.metadata().contains_key(TOTAL));
+        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    Ok(search? == TreeNodeRecursion::Stop)
 }
 
 fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool> {
@@ -72,6 +91,8 @@ struct ClassInference<'a> {
     /// The plan inputs whose columns are in scope, as a stack: first those of enclosing queries, then those of the
     /// current node.
     scopes: Vec<Scope>,
+    /// The name of each enclosing recursive query, with the classes of its non-recursive term.
+    recursions: Vec<(String, Vec<NumberClass>)>,
 }
 
 impl ClassInference<'_> {
@@ -79,13 +100,21 @@ impl ClassInference<'_> {
     /// [`NumberClass`] of each output column.
     fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<NumberClass>)> {
         check_planning_cancelled()?;
-        let first = self.scopes.len();
+        if let LogicalPlan::TableScan(scan) = &plan
+            && let Some((_, classes)) = self.recursions.iter().rfind(|(name, _)| name == scan.table_name.table())
+        {
+            return Ok((plan, classes.clone()));
+        }
+        let (first, depth) = (self.scopes.len(), self.recursions.len());
+        let mut recursion =
+            if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
         let (is_join, mut inputs) = (matches!(plan, LogicalPlan::Join(_)), Vec::new());
         let rewrite_input = |input: LogicalPlan| {
             if is_join && is_lateral(&input) {
                 self.scopes.append(&mut inputs);
             }
             let (input, classes) = self.rewrite_plan(input)?;
+            self.recursions.extend(recursion.take().map(|name| (name, classes.clone())));
             inputs.push((Arc::clone(input.schema()), classes));
             Ok(Transformed::yes(input))
         };
@@ -107,6 +136,7 @@ impl ClassInference<'_> {
         let classes = classify_columns(&plan, &self.scopes[first..], computed)?;
         let plan = wide::widen_aggregates(plan, |column| find_class(&self.scopes[first..], column))?;
         self.scopes.truncate(first);
+        self.recursions.truncate(depth);
         Ok((plan, classes))
     }
 
@@ -165,7 +195,7 @@ fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<NumberCl
         LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| find_class(inputs, column)).collect(),
         // The non-recursive term determines the types.
         LogicalPlan::RecursiveQuery(_) => inputs[0].1.clone(),
-        _ if inputs.is_empty() => fields.iter().map(|field| NumberClass::from_type(field.data_type())).collect(),
+        _ if inputs.is_empty() => fields.iter().map(|field| NumberClass::from_column(field)).collect(),
         _ => (0..fields.len()).map(of_inputs).collect(),
     })
 }

@@ -12,7 +12,7 @@ use datafusion::execution::context::SessionState;
 use datafusion::logical_expr::{AggregateUDF, ScalarUDF, WindowUDF};
 
 use crate::exec::encoding::{coding_error, refuse};
-use crate::plan::coerce::totals::exact_numeric_function;
+use crate::plan::coerce::totals::exact_numeric_functions;
 use crate::plan::workarounds::per_row::per_row_function;
 use sql_functions::portable::internal_functions;
 
@@ -26,7 +26,7 @@ pub(in crate::plan::distributed) struct FunctionTable {
 impl FunctionTable {
     /// Lists the functions that are registered in `state`, and those that plans can contain besides.
     pub(in crate::plan::distributed) fn new(state: &SessionState) -> Self {
-        let planned = [per_row_function(), exact_numeric_function()].map(Arc::new);
+        let planned = [per_row_function()].into_iter().chain(exact_numeric_functions()).map(Arc::new);
         let scalars = list_registered(state.scalar_functions())
             .chain(SessionStateDefaults::default_scalar_functions())
             .chain(internal_functions())
@@ -34,6 +34,11 @@ impl FunctionTable {
         let aggregates = list_registered(state.aggregate_functions())
             .chain(SessionStateDefaults::default_aggregate_functions())
             .chain([sql_functions::aggregate::bytea_agg::function()])
+            .chain(
+                ["array_agg", "string_agg"]
+                    .into_iter()
+                    .filter_map(sql_functions::aggregate::irreversible::find_function),
+            )
             .flat_map(|function| {
                 let for_sorted_input = function.as_ref().clone().with_beneficial_ordering(true).ok().flatten();
                 [function].into_iter().chain(for_sorted_input.map(Arc::new))
