@@ -69,6 +69,8 @@ impl Checker {
         let answer = fetch_result(&self.optimized, query).await;
         let mut verdicts = Vec::new();
         if let Some(postgres) = self.postgres.as_ref().filter(|_| !query.is_tdengine && !may_hit_postgres_bug(query)) {
+            // PostgreSQL accepts and ignores a setting with a prefix.
+            let query = &Query { sql: query.sql.replace("SET dialect", "SET ignored.dialect"), ..*query };
             verdicts.push(("postgres", compare_results(&answer, &fetch_result(postgres, query).await)));
         }
         if self.uses_both_oracles || verdicts.is_empty() {
@@ -164,6 +166,12 @@ async fn ordinary_queries() {
 async fn dashboard_queries() {
     let options = with_partitions(2).set("query_batch_rows=200");
     check_queries_on(dashboards::list_statements, &options, read_seeds(400), dashboards::generate).await;
+}
+
+#[tokio::test]
+async fn stored_queries() {
+    check_queries_on(grammar::stored::list_statements, &with_partitions(2), read_seeds(400), grammar::stored::generate)
+        .await;
 }
 
 #[tokio::test]

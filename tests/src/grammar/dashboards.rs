@@ -8,14 +8,11 @@ const COLUMNS: &str = "n INT, x DOUBLE PRECISION, w DOUBLE PRECISION, level TEXT
 /// Returns the query of a seed.
 #[must_use]
 pub fn generate(seed: u64) -> Query {
-    Query { sql: expand_rule(&mut Grammar::new(seed), "query"), is_ordered: true, is_tdengine: false }
-}
-
-fn expand_rule(grammar: &mut Grammar, name: &str) -> String {
-    let lines = include_str!("dashboards.txt").lines().skip_while(|line| *line != name).skip(1);
-    let alternatives: Vec<_> = lines.map_while(|line| line.strip_prefix(' ')).collect();
-    let parts = grammar.pick(&alternatives).split(['{', '}']).enumerate();
-    parts.map(|(at, part)| if at % 2 == 1 { expand_rule(grammar, part) } else { part.to_owned() }).collect()
+    Query {
+        sql: Grammar::new(seed).expand_rule(include_str!("dashboards.txt"), "query"),
+        is_ordered: true,
+        is_tdengine: false,
+    }
 }
 
 /// Returns the statements that create and fill the tables, and those that then change some rows.

@@ -14,6 +14,7 @@ mod queries;
 pub mod schema;
 mod series;
 mod sources;
+pub mod stored;
 mod types;
 
 pub use edges::{generate_edge_case, generate_large_sort};
@@ -84,6 +85,14 @@ impl Grammar {
     fn several<T>(&mut self, least: usize, most: usize, mut make: impl FnMut(&mut Self) -> T) -> Vec<T> {
         let count = least + self.below(most - least + 1);
         (0..count).map(|_| make(self)).collect()
+    }
+
+    /// Expands a rule. In `rules`, each name is followed by its alternatives on indented lines, and `{name}` is a rule.
+    fn expand_rule(&mut self, rules: &str, name: &str) -> String {
+        let lines = rules.lines().skip_while(|line| *line != name).skip(1);
+        let alternatives: Vec<_> = lines.map_while(|line| line.strip_prefix(' ')).collect();
+        let parts = self.pick(&alternatives).split(['{', '}']).enumerate();
+        parts.map(|(at, part)| if at % 2 == 1 { self.expand_rule(rules, part) } else { part.to_owned() }).collect()
     }
 
     /// Returns what `make` produces once in `odds` times, and otherwise nothing.
