@@ -181,6 +181,8 @@ async fn stuck_split_does_not_block_writers_forever() {
     let part = cluster.plane(0).refresh().await.expect("a catalog").next.vgroup;
     let copy = cluster.settings[other].data_dir.join("vnode").join(format!("{}.copy", part.0));
     std::fs::write(copy, b"in the way").expect("written");
+    // The write needed only a quorum, so this replica may not exist yet.
+    wait_until("the replica is open", async || cluster.node(other).replica(whole[0]).is_some()).await;
     let epoch = || cluster.node(other).replica(whole[0]).expect("it has one").shard.vnode().expect("open").epoch();
     // Read the epoch from the catalog, because the replica may not have applied its first entry yet.
     let before = cluster.node(0).catalog().vgroups[&whole[0]].epoch;
