@@ -108,6 +108,8 @@ fn converts_zone(expr: &Expr, operands: &[TimeKind], result: TimeKind) -> bool {
             ("date_part", [_, Instant]) => list_operands(expr)[0].to_string() != "'epoch'",
             ("date_trunc", [_, Date]) | ("to_timestamp", [_, _]) | ("make_timestamptz", [_, _, _, _, _, _]) => true,
             ("date_trunc", [_, _, _]) | ("timezone", _) => has(Date),
+            // PostgreSQL counts this as immutable.
+            ("age", [Instant, Instant]) => false,
             (name, _) if ZONELESS_FUNCTIONS.contains(&name) => has(Instant) && (has_local || has(Text)),
             _ => has(Instant),
         },
