@@ -192,7 +192,7 @@ bench-build:
 	$(CARGO) build --release -p marigraph -p benches
 
 profile: setup        ## Builds an optimized server incrementally. With ARGS="MODE …", also runs that benchmark under perf.
-	$(CARGO) build --release --config .cargo/profile.toml -p marigraph -p benches
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/profile-rustc $(CARGO) build --release --config .cargo/profile.toml -p marigraph -p benches
 ifneq ($(ARGS),)
 	@scripts/setup test && scripts/setup perf
 	perf record $(PERF_ARGS) --output target/perf.data -- target/release/bench $(ARGS)
