@@ -1,6 +1,6 @@
 //! The time by which a policy runs while the cluster's clock is not proven, after a start or a jump.
 //!
-//! Whoever adds a policy vouches for the clock of that moment. From there on, the monotonic clock counts.
+//! The clock is trusted at the moment when a policy is added. From there on, the monotonic clock counts.
 
 use std::time::Instant;
 

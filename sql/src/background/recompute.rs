@@ -41,6 +41,7 @@ const ROW_OVERHEAD_BYTES: usize = 144;
 const TABLE_OVERHEAD_BYTES: usize = 400;
 /// After this many splits by time in one round, a key with bad values is set aside for the rest of its region.
 const TIME_SPLITS_MAX: usize = 256;
+const LOOKUP_TABLES_MAX: usize = 4096;
 
 /// A stream that is ready to compute, for as long as the catalog is the same.
 pub(crate) struct Recomputer {
@@ -49,6 +50,7 @@ pub(crate) struct Recomputer {
     source: Arc<Relation>,
     pub(crate) shape: QueryShape,
     pub(crate) key: Option<TableKey>,
+    naming_tag: usize,
     /// The converters that make rows of values and of tags comparable as bytes.
     value_encoder: RowConverter,
     tag_encoder: RowConverter,
@@ -91,7 +93,16 @@ impl Recomputer {
         };
         let (value_encoder, tag_encoder) = (encoder(&target.columns[1..])?, encoder(&target.tags)?);
         let key = TableKey::choose(&shape, source, target);
-        Ok(Self { context, source: Arc::clone(source), stream, shape, key, value_encoder, tag_encoder })
+        Ok(Self {
+            context,
+            source: Arc::clone(source),
+            stream,
+            naming_tag: shape.find_naming_tag(),
+            shape,
+            key,
+            value_encoder,
+            tag_encoder,
+        })
     }
 
     /// Recomputes the regions, and returns the number of results. Windows with bad values are added to `set_aside`, and
@@ -181,6 +192,9 @@ impl Recomputer {
             region.starts = region.starts.intersect(self.changeable_starts());
             results.missing.retain(|(_, start, _), _| region.starts.contains(*start));
             count += results.missing.len() as u64;
+            for tables in results.tables.chunks(LOOKUP_TABLES_MAX) {
+                self.update_named_children(claim, tables).await?;
+            }
             self.compare_with_target(claim, &region, &mut results).await?;
             for batch in &results.batches {
                 self.write_missing(claim, batch, &results).await?;
@@ -376,7 +390,8 @@ impl Recomputer {
             let key = encoded_tags.row(row).data();
             if !known_tags.contains_key(key) {
                 let values = tags.iter().map(|tag| value_at(tag, row)).collect::<Result<Vec<_>>>()?;
-                let name = self.stream.definition.naming.name_child(&values)?;
+                let (naming, at) = (&self.stream.definition.naming, self.naming_tag);
+                let name = naming.name_child(if naming.affixes.is_some() { &values[at..=at] } else { &values })?;
                 if !region.hashes.contains_table(&name) {
                     continue;
                 }
@@ -470,18 +485,24 @@ impl Recomputer {
         Ok(())
     }
 
-    /// Fails if a table of an adopted target has the name that SUBTABLE gives to another group.
-    async fn check_child_names(&self, tables: &[TableRef]) -> Result<()> {
+    /// Gives the tables that SUBTABLE names the present tags of their sources. Fails if a table of an adopted target has
+    /// the name of another group.
+    async fn update_named_children(&self, claim: &StreamClaim, tables: &[TableRef]) -> Result<()> {
         let Stream { database, target, definition } = &self.stream;
         if definition.naming.affixes.is_none() {
             return Ok(());
         }
         let names: Vec<_> = tables.iter().map(|table| table.name.to_string()).collect();
-        for found in self.context.plane().lookup(database.id, &names).await? {
+        for (found, table) in self.context.plane().lookup(database.id, &names).await?.into_iter().zip(tables) {
             if let Some(Table::Child(child)) = found
                 && child.parent.suid == target.suid
             {
                 check_child_name(&definition.naming, &child.name, &child.tags)?;
+                if let Some(values) =
+                    table.create.clone().filter(|values| values.iter().map(|(_, value)| value).ne(child.tags.iter()))
+                {
+                    claim.write(Change::SetTags { suid: target.suid, name: table.name.to_string(), values }).await?;
+                }
             }
         }
         Ok(())
@@ -502,7 +523,6 @@ impl Recomputer {
         if rows.is_empty() {
             return Ok(());
         }
-        self.check_child_names(&tables).await?;
         let values = take_arrays(&batch.values, &UInt32Array::from(rows), None).map_err(Error::internal)?;
         let columns = target.columns[1..].iter().zip(values);
         let columns = columns

@@ -34,6 +34,7 @@ pub(super) struct WindowFinder<'a> {
 /// The window boundaries that a search has found in one table.
 #[derive(Default)]
 struct FoundWindows {
+    first: Option<TimeRange>,
     second_start: Option<i64>,
     last: Option<TimeRange>,
 }
@@ -119,6 +120,12 @@ impl<'a> WindowFinder<'a> {
             let end = Box::pin(ends.find(border, region.only_key().and_then(KeyValue::to_literal))).await?;
             rows.min = end.map_or(rows.min, |end| rows.min.max(end + 1));
         }
+        if rows.min <= stored.min
+            && let Some(end) =
+                Box::pin(self.find_expired_end(&region, changed, TimeRange { min: stored.min, ..rows })).await?
+        {
+            rows.min = end + 1;
+        }
         if rows.max == stored.max
             && self.must_wait_after(stored.max)?
             && let Some(open) = self.search(&region, rows).await?.last.filter(|last| last.max == stored.max)
@@ -127,6 +134,30 @@ impl<'a> WindowFinder<'a> {
         }
         region.rows = Some(rows);
         Ok(region)
+    }
+
+    /// Returns the end of a table's first window, if that is the rest of a final one whose start KEEP has removed.
+    /// Such a window has no result although its rows were processed before.
+    async fn find_expired_end(&self, region: &Region, changed: TimeRange, rows: TimeRange) -> Result<Option<i64>> {
+        let cutoff = self.stream.source_cutoff(now_ms());
+        let is_recalculation = changed.min <= cutoff;
+        let (can_continue, can_be_open) = match self.shape.row_window {
+            Some(RowWindowClause::Session(..)) => (self.shape.grid.closed_at(rows.min)?.max < cutoff, false),
+            Some(RowWindowClause::State(_)) => (true, self.stream.definition.trigger == Trigger::WindowClose),
+            Some(RowWindowClause::Count(_)) => (false, false),
+            _ => (true, true),
+        };
+        let ends = FinalEnds { context: self.context, stream: self.stream, shape: self.shape };
+        let find_start =
+            |border| Box::pin(ends.find_last_start(border, region.only_key().and_then(KeyValue::to_literal)));
+        if !can_continue || find_start(cutoff).await?.is_none_or(|start| start >= rows.min) {
+            return Ok(None);
+        }
+        let Some(first) = self.search(region, rows).await?.first else { return Ok(None) };
+        let may_be_due =
+            self.shape.select.having.is_some() || can_be_open && find_start(i64::MAX).await? < Some(rows.min);
+        let was_processed = is_recalculation || first.min < changed.min && !may_be_due;
+        Ok((was_processed && find_start(first.max.saturating_add(1)).await? < Some(cutoff)).then_some(first.max))
     }
 
     /// Returns whether a window that ends with the table's last row must not be written yet.
@@ -163,6 +194,7 @@ impl<'a> WindowFinder<'a> {
             (Box::pin(self.context.stream_internal(select, Vec::new())).await?, FoundWindows::default());
         while let Some(batch) = batches.try_next().await? {
             for (min, max) in to_ticks(batch.column(0))?.values().iter().zip(to_ticks(batch.column(1))?.values()) {
+                found.first.get_or_insert(TimeRange { min: *min, max: *max });
                 if found.last.replace(TimeRange { min: *min, max: *max }).is_some() {
                     found.second_start.get_or_insert(*min);
                 }

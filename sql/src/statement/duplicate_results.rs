@@ -99,7 +99,7 @@ async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) ->
 /// Fails if SUBTABLE would give the name of a child table to a group with other tags.
 pub(crate) fn check_child_name(naming: &ChildNaming, name: &str, tags: &[Value]) -> Result<()> {
     let source = naming.affixes.as_ref().and_then(|(prefix, suffix)| name.strip_prefix(prefix)?.strip_suffix(suffix));
-    match source.filter(|source| tags != [Value::Text((*source).to_owned())]) {
+    match source.filter(|source| !tags.contains(&Value::Text((*source).to_owned()))) {
         Some(source) => Err(error!(
             InvalidName,
             "child table \"{name}\" must have the tag '{source}', because SUBTABLE gives that group its name"

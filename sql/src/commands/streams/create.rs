@@ -3,7 +3,11 @@
 use model::catalog::{CatalogChange, Database};
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::stream::{ChildNaming, Stream, StreamDefinition, StreamKind, Trigger};
+use model::{Precision, feature_level};
 use model::{Result, SqlState, Suid, error, fail};
+use syntax::parser::markers::Markers;
+use syntax::parser::markers::Unit;
+use syntax::pgvalue::TimeZone;
 
 use super::adoption::{self, Adoption};
 use super::shape::{QueryShape, Windowing};
@@ -40,6 +44,9 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     if create.is_recursive {
         inherit_functions(context, &mut create).await?;
     }
+    if create.includes_end {
+        extend_windows(context, &mut create.query.text, database.options.precision)?;
+    }
     let source = bind_source(context, &create).await?;
     let shape = QueryShape::analyze(context, &source.query, &source.database, &source.table).await?;
     let definition = StreamDefinition {
@@ -59,11 +66,7 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     };
     check_definition(&definition, &database, &source, &shape)?;
     check_subtable(&create, &database, &source, &shape)?;
-    if (shape.row_window.is_some() || shape.has_derived_bucket)
-        && catalog.database_level(database.id) < model::feature_level::ROW_WINDOW_STREAMS
-    {
-        return Err(model::feature_level::upgrade_required("has no streams with such windows"));
-    }
+    check_shape_level(&create, &shape, catalog.database_level(database.id))?;
     if database.relations.get(&table).is_none_or(|target| target.stream().is_none()) {
         topics::check_watcher_limit(&context.engine.plane, &source.database, &source.table).await?;
     }
@@ -80,6 +83,31 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         let _ = Box::pin(warn_of_final_window(context, &stream, &shape)).await;
     }
     start(context, &create, &stream, is_new).await
+}
+
+fn check_shape_level(create: &CreateStream, shape: &QueryShape, level: u32) -> Result<()> {
+    if (shape.row_window.is_some() || shape.has_derived_bucket) && level < feature_level::ROW_WINDOW_STREAMS {
+        return Err(feature_level::upgrade_required("has no streams with such windows"));
+    }
+    if create.affixes.is_some() && shape.tags.len() > 1 && level < feature_level::RELEASE_1_1 {
+        return Err(feature_level::upgrade_required("has no SUBTABLE with several keys"));
+    }
+    Ok(())
+}
+
+/// Lengthens the INTERVAL that ends a query by one tick, so that a row on a border belongs to both windows.
+fn extend_windows(context: &StatementContext, query: &mut String, precision: Precision) -> Result<()> {
+    let clauses = Markers::take(&mut parse_select(query)?).unwrap_or_default();
+    let is_utc = context.settings().zone() == TimeZone::UTC;
+    let width = clauses.interval.filter(|width| is_utc || width.unit < Unit::Day);
+    let ticks = width
+        .and_then(|width| width.ticks(precision))
+        .ok_or_else(|| refuse("<= _twend in windows of varying length"))?;
+    let offset = clauses.offset.map(|offset| format!(", {offset}")).unwrap_or_default();
+    let sliding = clauses.sliding.map_or_else(|| ticks.to_string(), |sliding| sliding.to_string());
+    query.truncate(query.rfind("INTERVAL(").unwrap_or(query.len()));
+    query.push_str(&format!("INTERVAL({}{offset}) SLIDING({sliding})", ticks.saturating_add(1)));
+    Ok(())
 }
 
 /// Warns if a new view omits the oldest rows of its source, because their window starts beyond its KEEP.
@@ -191,10 +219,16 @@ fn check_definition(
 /// Checks that SUBTABLE gives each group a name of its own.
 fn check_subtable(create: &CreateStream, database: &Database, source: &BoundSource, shape: &QueryShape) -> Result<()> {
     let Some((prefix, suffix)) = &create.affixes else { return Ok(()) };
-    let key = shape.source_column(shape.tags[0]).unwrap_or_default();
+    let key = shape.source_column(shape.tags[shape.find_naming_tag()]).unwrap_or_default();
     let is_text = key == "tbname" || source.table.tag(&key).is_some_and(|tag| tag.data_type.is_plain_text());
-    if shape.tags.len() > 1 || !is_text || create.naming_key.as_ref().is_some_and(|named| *named != key) {
-        fail!(FeatureNotSupported, "SUBTABLE needs tbname or a text tag as the only grouping key");
+    let is_fixed =
+        |at: &usize| shape.source_column(*at).is_some_and(|name| name == "tbname" || source.table.tag(&name).is_some());
+    let is_unique = shape.tags.len() == 1
+        || key == "tbname"
+            && shape.tags.iter().all(is_fixed)
+            && (create.naming_key.is_some() || shape.find_naming_tag() == 0);
+    if !is_unique || !is_text || create.naming_key.as_ref().is_some_and(|named| *named != key) {
+        fail!(FeatureNotSupported, "SUBTABLE needs one text tag as the grouping key, or tbname with any tags");
     }
     if prefix.is_empty() && suffix.is_empty() && database.id == source.database.id && key == "tbname" {
         fail!(DuplicateTable, "SUBTABLE would give the names of the source's tables");

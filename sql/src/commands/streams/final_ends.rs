@@ -69,6 +69,11 @@ impl FinalEnds<'_> {
         Ok(self.read_comments(children).await?.iter().filter_map(read_end).max())
     }
 
+    /// Returns the start of a table's last result before `border`.
+    pub(crate) async fn find_last_start(&self, border: i64, table: Option<Expr>) -> Result<Option<i64>> {
+        Ok(self.list_last_results(border, table).await?.into_values().map(|(_, start)| start).max())
+    }
+
     async fn read_comments(&self, children: Vec<String>) -> Result<Vec<String>> {
         let found = self.context.plane().lookup(self.stream.database.id, &children).await?;
         let read = |table| if let Some(Table::Child(child)) = table { child.comment } else { None };

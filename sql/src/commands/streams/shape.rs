@@ -168,6 +168,11 @@ impl QueryShape {
         Ok((!times.is_empty()).then(|| TimeRange::covering(times)))
     }
 
+    /// Returns the index of the target's tag from which SUBTABLE makes names.
+    pub(crate) fn find_naming_tag(&self) -> usize {
+        self.tags.iter().position(|at| self.source_column(*at).as_deref() == Some("tbname")).unwrap_or(0)
+    }
+
     /// Returns the source's column that the result has unchanged at this position.
     pub(crate) fn source_column(&self, at: usize) -> Option<String> {
         column_name(item_expr(&self.select.projection[at])?)

@@ -7,6 +7,7 @@ use super::preprocess::is_word;
 use super::stored_text::apply_edits;
 use super::{cursor, lexer};
 use crate::statement::ParserOptions;
+use crate::statement::streams::CreateStream;
 
 /// The names of TDengine 3.3.7 for the properties of a window, and their ordinary spellings.
 const WINDOW_PLACEHOLDERS: [(&str, &str); 3] =
@@ -92,9 +93,9 @@ pub(super) struct WindowQuery<'a> {
 }
 
 impl WindowQuery<'_> {
-    /// Converts a query over one window to a query over the source. If it selected the window's rows by `_twstart` and
-    /// `_twend`, also returns the column that it compared with them.
-    pub(super) fn rewrite(&self, text: &str) -> Result<(String, Option<String>)> {
+    /// Converts a query over one window to a query over the source, and records how it selected the window's rows.
+    pub(super) fn rewrite(&self, create: &mut CreateStream) -> Result<()> {
+        let text = &create.query.text;
         let mut tokens = lexer::lex(text, ParserOptions::default())?;
         tokens.retain(|token| token.token != Token::EOF);
         let words: Vec<String> = tokens.iter().map(|token| token.token.to_string().to_ascii_lowercase()).collect();
@@ -110,7 +111,15 @@ impl WindowQuery<'_> {
                         "Without PRE_FILTER, it can also read FROM %%tbname WHERE _c0 >= _twstart AND _c0 {end} _twend."
                     ))
             })?;
+            create.includes_end = self.is_interval && !rest[..length].contains(&"<");
+            let ends = if create.includes_end { subtract_added_tick(&words) } else { Vec::new() };
+            edits.extend(
+                ends.into_iter()
+                    .filter(|(at, _)| !(table..=start + length).contains(at))
+                    .map(|(at, new)| replace(&tokens[at], &tokens[at], &new)),
+            );
             edits.push(replace(&tokens[table], &tokens[start + length], "%%trows WHERE true"));
+            edits.sort();
             (bounded, rest) = (Some(column.trim_matches(['"', '`']).to_owned()), &rest[length..]);
         }
         // WHERE would also decide where the windows start and end.
@@ -121,7 +130,9 @@ impl WindowQuery<'_> {
             );
         }
         let filter = self.filter.as_ref().map(|condition| format!("\nWHERE {condition}")).unwrap_or_default();
-        Ok((expand_placeholders(&(apply_edits(text, edits) + &filter), Some(self.source), self.keys)?, bounded))
+        create.query.text = expand_placeholders(&(apply_edits(text, edits) + &filter), Some(self.source), self.keys)?;
+        create.bounded_column = bounded;
+        Ok(())
     }
 
     /// If `condition` starts by selecting exactly the rows of the window, returns its column and its number of tokens.
@@ -132,15 +143,29 @@ impl WindowQuery<'_> {
         };
         let (column, length) = match (condition, self.is_interval) {
             ([column, ">=", "_twstart", "and", again, "<", "_twend", ..], true)
-            | ([column, ">=", "_twstart", "and", again, "<=", "_twend", ..], false)
+            | ([column, ">=", "_twstart", "and", again, "<=", "_twend", ..], _)
                 if column == again =>
             {
                 (*column, 7)
             }
-            ([column, "between", "_twstart", "and", "_twend", ..], false) => (*column, 5),
+            ([column, "between", "_twstart", "and", "_twend", ..], _) => (*column, 5),
             _ => return None,
         };
         let is_conjunct = matches!(condition.get(length), None | Some(&"and")) && !condition.contains(&"or");
         (reads_group && is_conjunct && self.filter.is_none()).then_some((column, length))
     }
+}
+
+/// Returns the replacements for the end and the duration of a window that is lengthened to include its end.
+fn subtract_added_tick(words: &[&str]) -> Vec<(usize, String)> {
+    let (mut depth, mut replacements) = (0, Vec::new());
+    for (at, &[before, word, after]) in (1..).zip(words.array_windows()) {
+        depth += i32::from(word == "(") - i32::from(word == ")");
+        if let Some(property @ ("end" | "duration")) = word.strip_prefix("_tw") {
+            let is_output = depth == 0 && matches!((before, after), ("select" | ",", "from" | ","));
+            let alias = if is_output { format!(" AS _w{property}") } else { String::new() };
+            replacements.push((at, format!("(_w{property} - 1){alias}")));
+        }
+    }
+    replacements
 }

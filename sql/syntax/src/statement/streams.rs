@@ -54,6 +54,8 @@ pub struct CreateStream {
     pub is_recursive: bool,
     /// The column that the query compared with `_twstart` and `_twend`, before that condition was removed.
     pub bounded_column: Option<String>,
+    /// Whether an INTERVAL window includes the row at `_twend`.
+    pub includes_end: bool,
 }
 
 /// An action on an existing stream.

@@ -100,8 +100,8 @@ fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) 
         parse_subtable(create, &expand_placeholders(&subtable, None, &keys)?, None)?;
     }
     let query = WindowQuery { source: &source, keys: &keys, filter, is_interval: window == "INTERVAL" };
-    let (text, bounded_column) = query.rewrite(&create.query.text)?;
-    (create.query.text, create.bounded_column) = (format!("{text}\n{clauses}"), bounded_column);
+    query.rewrite(create)?;
+    create.query.text += &format!("\n{clauses}");
     Ok(())
 }
 
