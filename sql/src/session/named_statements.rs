@@ -119,6 +119,16 @@ impl NamedStatements {
 impl Session {
     /// Runs PREPARE.
     pub(super) async fn prepare_sql(&mut self, name: String, types: &[String], text: String) -> Result<String> {
+        let (catalog, path) = (self.context.plane().catalog(), self.context.search_path());
+        let is_enum = |name: &String| {
+            catalog
+                .database(&self.context.database)
+                .is_some_and(|database| database.find_enum(&path, std::slice::from_ref(name)).is_some())
+        };
+        if types.iter().any(|name| type_oid(name).is_err() && is_enum(name)) {
+            return Err(error!(FeatureNotSupported, "an enum in the type list of PREPARE is not supported")
+                .with_hint("Cast the parameter in the statement."));
+        }
         let types: Vec<u32> = types.iter().map(|name| type_oid(name)).collect::<Result<_>>()?;
         let command = Arc::clone(&self.context.text);
         let mut parameters: Vec<_> =

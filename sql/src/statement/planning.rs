@@ -54,6 +54,7 @@ impl StatementContext {
         context.postgres_values = settings.values().postgres_values;
         context.tdengine_functions = settings.tdengine_functions();
         context.tdengine_results = settings.tdengine_results();
+        context.has_safe_defaults = settings.has_safe_defaults();
         context.pushdown = settings.pushdown();
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
         context.text = self.text.clone();

@@ -111,7 +111,7 @@ pub struct Catalog {
     pub wal_topics: BTreeMap<String, String>,
     /// The evidence that this cluster may write to its object stores.
     pub store_ownership: crate::recovery::ownership::StoreOwnership,
-    /// What the last backup of a database lacks, by the URL of its store.
+    /// The parts that are missing from the last backup of a database, by the URL of its store.
     pub partial_backups: BTreeMap<DatabaseId, BTreeMap<String, String>>,
 }
 

@@ -52,6 +52,8 @@ pub const AS_NULLABLE: &str = "pg_maybe";
 
 /// The name of an identity function. A division by its result ignores the setting `division = 'double'`.
 pub const EXACT_DIVISOR: &str = "__divisor";
+/// Marks the argument for an integer parameter. The planner checks its type, and removes the call.
+pub const INTEGER_ARGUMENT: &str = "__integer_argument";
 
 /// Returns an identity function whose result is declared nullable even if its argument is not.
 pub fn as_nullable() -> &'static Arc<ScalarUDF> {
@@ -106,6 +108,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("array_ndims", int4_type, array_ndims),
         BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
+        BatchFunction::udf(INTEGER_ARGUMENT, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf(EXACT_DIVISOR, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf("array_length", int4_type, |_, args, count, _| {
             map_lengths(args, count, |n| (n > 0).then_some(n))

@@ -32,8 +32,8 @@ use std::sync::Arc;
 
 use arrays::any;
 pub use arrays::{
-    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, EXACT_DIVISOR, as_nullable, flatten_function, parse_array,
-    single_element_function, text_function, values_marker, vector_to_array, with_element_type,
+    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, EXACT_DIVISOR, INTEGER_ARGUMENT, as_nullable, flatten_function,
+    parse_array, single_element_function, text_function, values_marker, vector_to_array, with_element_type,
 };
 pub use casts::convert::{conversion, is_conversion};
 use casts::text_casts;
@@ -56,6 +56,7 @@ pub use session_state::{is_system_function, names_objects, reads_session};
 pub use tdengine::dialect::{as_decimal, as_double, as_timestamp};
 pub use tdengine::iso8601_function;
 use tdengine::{dialect, finalizers};
+pub use time::buckets::date_keeping_bucket;
 pub use time::infinity::difference;
 pub use time::zone_function;
 use time::{infinity, precision};

@@ -5,7 +5,7 @@
 //! as a timestamptz.
 
 pub mod borders;
-mod buckets;
+pub(super) mod buckets;
 mod constructors;
 pub mod datetime_ops;
 pub(crate) mod extract;

@@ -76,3 +76,16 @@ fn distinct_order(function: &mut Function) -> Option<&mut OrderByExpr> {
     let FunctionArgumentClause::OrderBy(order) = list.clauses.first_mut()? else { return None };
     order.first_mut()
 }
+
+/// Removes the quotes from the numbers in `sum(CASE … THEN '0' …)`, which DataFusion would take for text.
+pub(super) fn unquote_numbers(function: &mut Function) {
+    let FunctionArguments::List(list) = &mut function.args else { return };
+    let [FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Case { conditions, .. }))] = &mut list.args[..] else {
+        return;
+    };
+    for result in conditions.iter_mut().map(|branch| &mut branch.result) {
+        if let Some(value) = syntax::build::as_string_literal(result).and_then(|text| text.parse().ok()) {
+            *result = syntax::build::number(value);
+        }
+    }
+}

@@ -296,6 +296,9 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
     if function.name.0.len() > 1 {
         function.name = ObjectName::from(vec![Ident::new(name.clone())]);
     }
+    if matches!(name.as_str(), "sum" | "avg") {
+        aggregates::unquote_numbers(function);
+    }
     let args = || arguments(function).map(|args| args.into_iter().cloned().collect::<Vec<_>>());
     let unnest = |inner: &str| Some(call("unnest", vec![call(inner, args()?)]));
     let quoted =

@@ -102,7 +102,7 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Resul
     }
     if let Some(database) = context.catalog.database(if scope == SESSION_SCOPE { &context.database } else { scope }) {
         let path = if scope == SESSION_SCOPE { &context.search_path } else { &context.search_path.for_views() };
-        user_objects::expand(query, database, path, context.double_division)?;
+        user_objects::expand_query(query, database, path, context)?;
     }
     calls::lower_unit_arguments(query)?;
     crate::compat::rewrite(query)

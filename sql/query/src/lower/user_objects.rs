@@ -5,12 +5,15 @@ use std::ops::ControlFlow;
 use model::catalog::Database;
 use model::schema::definition::SqlFunction;
 use model::schema::namespace::SearchPath;
+use model::schema::namespace::stored_name;
 use model::{Result, error, fail};
+use sql_context::catalogs::names::parse_ident;
 use sql_context::catalogs::pg::user_objects::resolve_mention;
 use sql_functions::pg::casts::enums;
 use sqlparser::ast::{self, ArrayElemTypeDef, DataType, Expr};
 use syntax::build;
 use syntax::function_class::{FunctionClass, has_volatile_call};
+use syntax::parser::map_sequence_names;
 use syntax::parser::{list_arguments, parse_expression};
 use syntax::statement::definitions::DefinitionKind;
 use syntax::visit::{VisitMut, visit_expressions, visit_expressions_mut};
@@ -45,7 +48,8 @@ pub(crate) fn measure_calls(query: &ast::Query, names: &ResolvedNames, context: 
             }
             _ => ControlFlow::Continue(()),
         });
-        let mut expander = Expander { database, path, double_division: false, depth: 0, nodes: 0 };
+        let mut expander =
+            Expander { database, path, double_division: false, checks_integers: false, depth: 0, nodes: 0 };
         // Lowering reports the errors.
         let _ = search.is_break().then(|| expander.expand_tree(&mut query.clone()));
         expander.nodes as u64
@@ -61,8 +65,19 @@ pub(crate) fn measure_calls(query: &ast::Query, names: &ResolvedNames, context: 
 ///
 /// If a call fits no function, or cannot be expanded.
 pub fn expand(query: &mut impl VisitMut, database: &Database, path: &SearchPath, double_division: bool) -> Result<()> {
-    let mut expander = Expander { database, path, double_division, depth: 0, nodes: 0 };
-    query.visit(&mut expander).break_value().map_or_else(|| expander.expand_tree(query), Err)
+    Expander { database, path, double_division, checks_integers: false, depth: 0, nodes: 0 }.run(query)
+}
+
+/// Applies [`expand`] to a query with the session's settings.
+pub(super) fn expand_query(
+    query: &mut ast::Query,
+    database: &Database,
+    path: &SearchPath,
+    context: &PlanContext,
+) -> Result<()> {
+    let (double_division, checks_integers) =
+        (context.double_division, context.has_safe_defaults && !context.double_division);
+    Expander { database, path, double_division, checks_integers, depth: 0, nodes: 0 }.run(query)
 }
 
 fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Result<()>) -> Result<()> {
@@ -103,6 +118,7 @@ struct Expander<'a> {
     database: &'a Database,
     path: &'a SearchPath,
     double_division: bool,
+    checks_integers: bool,
     depth: usize,
     nodes: usize,
 }
@@ -124,6 +140,10 @@ impl syntax::visit::VisitorMut for Expander<'_> {
 }
 
 impl Expander<'_> {
+    fn run(mut self, query: &mut impl VisitMut) -> Result<()> {
+        query.visit(&mut self).break_value().map_or_else(|| self.expand_tree(query), Err)
+    }
+
     fn expand_tree(&mut self, tree: &mut impl VisitMut) -> Result<()> {
         try_visit(tree, |expr| {
             match expr {
@@ -149,6 +169,20 @@ impl Expander<'_> {
             }
             Ok(())
         })
+    }
+
+    /// Adds the database to the function's own sequences, because the session may use another one.
+    fn qualify_sequences(&self, function: &SqlFunction) -> Result<SqlFunction> {
+        let body = map_sequence_names(&function.body, |text| {
+            let Some([schema, name]) = parse_ident(text).and_then(|parts| <[String; 2]>::try_from(parts).ok()) else {
+                return Ok(None);
+            };
+            Ok(self
+                .database
+                .sequence(&stored_name(&schema, &name))
+                .map(|_| [self.database.name.as_str(), &schema, &name].map(model::quote::double_quote).join(".")))
+        })?;
+        Ok(SqlFunction { body, ..function.clone() })
     }
 
     fn find_enum(&self, data_type: &DataType) -> Option<String> {
@@ -189,7 +223,16 @@ impl Expander<'_> {
             Some(_) if self.double_division => build::call(sql_functions::pg::EXACT_DIVISOR, vec![divisor]),
             _ => divisor,
         };
-        let mut body = inline_function(name, function, &arguments, &mark_divisor)?;
+        for (argument, parameter) in arguments.iter_mut().zip(&function.parameters) {
+            if matches!(parameter.data_type.as_str(), "smallint" | "integer" | "bigint")
+                && self.checks_integers
+                && !build::is_placeholder(argument)
+                && build::as_string_literal(argument).is_none()
+            {
+                *argument = build::call(sql_functions::pg::INTEGER_ARGUMENT, vec![build::take(argument)]);
+            }
+        }
+        let mut body = inline_function(name, &self.qualify_sequences(function)?, &arguments, &mark_divisor)?;
         let (nodes, bytes) = measure_tree(&body);
         self.nodes += nodes + bytes / BYTES_PER_NODE;
         self.expand_tree(&mut body)?;

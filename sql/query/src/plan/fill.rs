@@ -208,6 +208,9 @@ fn to_clock_time(bound: ScalarValue, session_zone: TimeZone) -> Expr {
     match bound.data_type() {
         DataType::Timestamp(_, Some(_)) => at_zone("UTC", at_zone(&session_zone.at_time_zone_name(), lit(bound))),
         DataType::Timestamp(_, None) => at_zone("UTC", lit(bound)),
+        DataType::Date32 => {
+            at_zone("UTC", datafusion::logical_expr::cast(lit(bound), buckets::choose_time_type(&DataType::Date32)))
+        }
         _ => lit(bound),
     }
 }
@@ -312,7 +315,8 @@ impl FillPlanner {
         context: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let Some(fill) = node.as_any().downcast_ref::<FillNode>() else { return Ok(None) };
-        let input = Arc::clone(&inputs[0]);
+        let written_type = inputs[0].schema().field(0).data_type().clone();
+        let input = buckets::cast_time_column(Arc::clone(&inputs[0]), &buckets::choose_time_type(&written_type))?;
         let schema = input.schema();
         let time = schema.field(0).data_type();
         let DataType::Timestamp(unit, zone) = time else {
@@ -335,7 +339,11 @@ impl FillPlanner {
         let constants = fill.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
         let narrow = |range: TimeRange, (op, expr): &(Operator, Expr)| -> Result<TimeRange> {
             let value = evaluate(expr)?;
-            let value = to_bound(if value.data_type().is_integer() { value.cast_to(time)? } else { value })?;
+            let value = to_bound(if value.data_type().is_integer() || value.data_type() == written_type {
+                value.cast_to(time)?
+            } else {
+                value
+            })?;
             let bound = match op {
                 // The first point of INTERP is the tick that contains the start of RANGE.
                 Operator::GtEq if fill.spec.calls > 0 && !value.is_null() => {
@@ -368,8 +376,13 @@ impl FillPlanner {
             None => (FillGrid::Windows(spec.parse_windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
         };
         let filling = spec.resolve(grid, values, range, *unit, fill.schema.fields())?;
-        let schema = Arc::new(fill.schema.as_arrow().clone());
-        Ok(Some(Arc::new(FillExec::try_new(input, schema, filling)?)))
+        let fields = schema.fields().iter().take(1).chain(fill.schema.fields().iter().skip(1)).cloned();
+        let schema = if *time == written_type {
+            Arc::clone(fill.schema.inner())
+        } else {
+            Arc::new(arrow::datatypes::Schema::new(fields.collect::<Vec<_>>()))
+        };
+        buckets::cast_time_column(Arc::new(FillExec::try_new(input, schema, filling)?), &written_type).map(Some)
     }
 }
 

@@ -33,6 +33,7 @@ pub mod template;
 #[cfg(test)]
 mod tests;
 pub mod types;
+mod unsupported;
 mod views;
 pub(crate) mod workarounds;
 
@@ -252,7 +253,9 @@ impl Planner {
         let mut types = collect_parameter_types(query, parameter_types)?;
         let mut lowered = lower(query, &names, &context, &catalogs)?;
         let state = self.states.for_planning(&context, &catalogs);
-        let place = |error: model::Error| error_position::add_position(error, query);
+        let place = |error: model::Error| {
+            unsupported::explain_unknown_name(error_position::add_position(error, query), query, &context)
+        };
         let evaluate = |offset| self.evaluate_constant(&state, offset, &context, types.known(), values);
         frame_offsets::evaluate(&mut lowered.query, !values.is_empty(), evaluate)?;
         let has_unbound_frames = !types.known().is_empty()

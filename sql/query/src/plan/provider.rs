@@ -31,6 +31,7 @@ pub(super) struct StatementProvider<'a> {
     /// The expression planners: ours first, then DataFusion's.
     pub expr_planners: Vec<Arc<dyn ExprPlanner>>,
     tdengine_functions: bool,
+    has_safe_defaults: bool,
 }
 
 impl<'a> StatementProvider<'a> {
@@ -43,7 +44,13 @@ impl<'a> StatementProvider<'a> {
     ) -> Self {
         let early: Arc<dyn ExprPlanner> = Arc::new(EarlyCoercion(Arc::clone(context)));
         let expr_planners = std::iter::once(early).chain(state.shared().expr_planners().iter().cloned()).collect();
-        Self { state, tables, expr_planners, tdengine_functions: context.tdengine_functions }
+        Self {
+            state,
+            tables,
+            expr_planners,
+            tdengine_functions: context.tdengine_functions,
+            has_safe_defaults: context.has_safe_defaults,
+        }
     }
 }
 
@@ -81,6 +88,9 @@ impl ContextProvider for StatementProvider<'_> {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        if self.has_safe_defaults && name == "time_bucket" {
+            return Some(Arc::new(sql_functions::pg::date_keeping_bucket()));
+        }
         let function = self.state.scalar_functions().get(name).cloned()?;
         Some(if self.tdengine_functions && matches!(name, "greatest" | "least") {
             make_strict(function)

@@ -32,7 +32,7 @@ struct CachedViewColumns {
     /// The temporary schema, whose views only one session can plan.
     temporary: Option<Arc<str>>,
     /// The settings that affect result types: `division`, `functions` and `results`.
-    dialect: [bool; 4],
+    dialect: [bool; 5],
     columns: Arc<ViewColumns>,
 }
 
@@ -46,6 +46,7 @@ impl ViewColumnCache {
                 && known.dialect
                     == [
                         context.double_division,
+                        context.has_safe_defaults,
                         context.tdengine_functions,
                         context.tdengine_results,
                         context.postgres_values,
@@ -72,7 +73,13 @@ impl Planner {
         }
         let (database, meaning) = (
             context.database.clone(),
-            [context.double_division, context.tdengine_functions, context.tdengine_results, context.postgres_values],
+            [
+                context.double_division,
+                context.has_safe_defaults,
+                context.tdengine_functions,
+                context.tdengine_results,
+                context.postgres_values,
+            ],
         );
         let search_path = context.search_path.for_views();
         let own =

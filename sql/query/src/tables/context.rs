@@ -115,7 +115,7 @@ pub(crate) fn is_write_target(name: &ObjectName) -> bool {
     name.0.last().and_then(ObjectNamePart::as_ident).is_some_and(|last| last.span.end.line == WRITE_TARGET_LINE)
 }
 
-/// What planning finds out about SQL whose text or result is to be stored.
+/// The facts that the planner records about SQL whose text or result is to be stored.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// The strings that were read as times in the session's zone.
@@ -161,6 +161,8 @@ pub struct PlanContext {
     pub double_division: bool,
     /// Whether `postgres_values` is on, so that `char = varchar` ignores trailing spaces.
     pub postgres_values: bool,
+    /// Whether the session has `defaults = 2`.
+    pub has_safe_defaults: bool,
     /// Whether `functions = 'tdengine'` is set, so that functions that both systems have behave as in TDengine.
     pub tdengine_functions: bool,
     /// Whether `results = 'tdengine'` is set, so that a query returns TDengine's rows where they differ from
@@ -211,6 +213,7 @@ impl PlanContext {
             backend: 0,
             double_division: false,
             postgres_values: false,
+            has_safe_defaults: false,
             tdengine_functions: false,
             tdengine_results: false,
             pushdown: Pushdown::default(),
@@ -342,7 +345,7 @@ impl PlanContext {
     pub fn enter_table_definition(&mut self, database: &str) {
         database.clone_into(&mut self.database);
         (self.double_division, self.tdengine_functions, self.tdengine_results) = (false, false, false);
-        self.postgres_values = false;
+        (self.postgres_values, self.has_safe_defaults) = (false, false);
     }
 
     /// Returns the settings for parsing literals.
@@ -385,6 +388,7 @@ impl PlanContext {
             double_division,
             tdengine_functions,
             postgres_values,
+            has_safe_defaults,
             tdengine_results,
             pushdown,
             distributed_rows_min: _,
@@ -406,6 +410,7 @@ impl PlanContext {
             && *user == other.user
             && *read_access == other.read_access
             && *double_division == other.double_division
+            && *has_safe_defaults == other.has_safe_defaults
             && *postgres_values == other.postgres_values
             && *tdengine_functions == other.tdengine_functions
             && *tdengine_results == other.tdengine_results

@@ -7,9 +7,13 @@ use std::collections::{HashMap, HashSet};
 use model::Result;
 use model::catalog::Database;
 use model::schema::definition::DIALECT_SETTINGS;
+use model::schema::namespace::is_temporary_schema;
 use model::schema::property::Property;
+use model::schema::sequence::sequence_reference;
+use sql_context::catalogs::namespaces::find_sequence;
 use sql_context::catalogs::pg::user_objects::resolve_mention;
 use sql_query::plan::PlannedQuery;
+use syntax::parser::map_sequence_names;
 use syntax::parser::{map_string_literals, mentions, parse_expression};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, ValueSettings, decode, scalar_text};
@@ -24,6 +28,18 @@ pub(super) fn bind_names(context: &StatementContext, database: &Database, text: 
     if let Ok(bound) = mentions::qualify(text, find_schema) {
         *text = bound;
     }
+}
+
+/// Names the sequences of `database` by their schemas alone, so that a restored copy uses its own.
+pub(super) fn bind_own_sequences(context: &StatementContext, database: &Database, text: &str) -> Result<String> {
+    let catalogs = context.catalog_context();
+    map_sequence_names(text, |name| {
+        let own = find_sequence(&catalogs, name).ok().filter(|own| {
+            database.relations.get_by_suid(own.relation.suid).is_some()
+                && !is_temporary_schema(own.relation.schema_name())
+        });
+        Ok(own.map(|sequence| sequence_reference(&sequence.name)))
+    })
 }
 
 /// Returns the property that records the session's dialect, unless an older dnode could not store it.

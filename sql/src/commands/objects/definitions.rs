@@ -194,7 +194,8 @@ async fn create_function(
         *text = resolve_type(context, &database, text)?;
     }
     check_body(context, &name.name, &function).await.map_err(|error| error.at(name.position))?;
-    function.body = bind_times(context, &name.name, &function).await?;
+    function.body =
+        super::binding::bind_own_sequences(context, &database, &bind_times(context, &name.name, &function).await?)?;
     for parameter in &mut function.parameters {
         let is_instant = type_by_sql_name(&parameter.data_type).is_some_and(|known| known.name == "timestamptz");
         parameter.default =

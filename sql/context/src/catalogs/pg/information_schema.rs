@@ -26,6 +26,7 @@ pub(crate) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         | "constraint_table_usage"
         | "check_constraints"
         | "referential_constraints" => constraints::add_standard_rows(context, rows),
+        "routines" | "parameters" => super::user_objects::add_routines(context, rows),
         "sequences" => sequences::add_rows(context, rows),
         "view_table_usage" => dependencies::add_view_table_usage(context, rows),
         "information_schema_catalog_name" => rows.add([("catalog_name", (&context.database).into())]),

@@ -201,6 +201,55 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
 }
 
+/// Fills `information_schema.routines` or `parameters`.
+pub(super) fn add_routines(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let describe_type = |name: &str| match names::type_by_sql_name(name) {
+        Some(known) => [if name.ends_with("[]") { "ARRAY" } else { name }, "pg_catalog", known.name].map(Cell::from),
+        None => {
+            let mut parts = names::parse_ident(name).unwrap_or_default().into_iter();
+            ["USER-DEFINED".into(), parts.next().into(), parts.next().into()]
+        }
+    };
+    for record in context.current_database().into_iter().flat_map(|database| database.definitions()) {
+        let Some(function) = record.function() else { continue };
+        let (database, schema, name) = (context.database.as_str(), record.schema_name(), record.defined_name());
+        let specific: [(_, Cell); 3] = [
+            ("specific_catalog", database.into()),
+            ("specific_schema", schema.into()),
+            ("specific_name", format!("{name}_{}", relation_oid(record.suid)).into()),
+        ];
+        if rows.relation().name == "routines" {
+            let body = format!("SELECT {}", function.body);
+            let texts = [
+                ("routine_catalog", database),
+                ("routine_schema", schema),
+                ("routine_name", name),
+                ("routine_type", "FUNCTION"),
+                ("routine_body", "SQL"),
+                ("routine_definition", &body),
+                ("external_language", "SQL"),
+                ("security_type", "INVOKER"),
+                ("is_deterministic", if function.volatility == "IMMUTABLE" { "YES" } else { "NO" }),
+            ];
+            let result =
+                ["data_type", "type_udt_schema", "type_udt_name"].into_iter().zip(describe_type(&function.returns));
+            rows.add(specific.into_iter().chain(texts.map(|(column, text)| (column, text.into()))).chain(result));
+            continue;
+        }
+        for (parameter, position) in function.parameters.iter().zip(1_i64..) {
+            let cells = [
+                ("ordinal_position", position.into()),
+                ("parameter_mode", "IN".into()),
+                ("parameter_name", Some(&parameter.name).filter(|name| !name.is_empty()).into()),
+                ("parameter_default", parameter.default.as_ref().into()),
+            ];
+            let data_type =
+                ["data_type", "udt_schema", "udt_name"].into_iter().zip(describe_type(&parameter.data_type));
+            rows.add(specific.clone().into_iter().chain(cells).chain(data_type));
+        }
+    }
+}
+
 fn describe_function(context: &CatalogContext, function: &SqlFunction) -> Vec<(&'static str, Cell)> {
     let (parameters, type_oid) = (&function.parameters, |name: &str| i64::from(find_type(context, name).unwrap_or(0)));
     let names: Vec<String> = parameters.iter().map(|parameter| parameter.name.clone()).collect();

@@ -219,7 +219,8 @@ struct JsonEncoder {
 impl JsonEncoder {
     fn for_arguments(call: &Call<'_>, args: &[ArrayRef]) -> Result<Vec<Self>> {
         // Timestamps are written in ISO 8601 regardless of the session's DateStyle.
-        let settings = Arc::new(ValueSettings { time_zone: call.zone()?, ..ValueSettings::default() });
+        let oid_names = call.session.map(|session| Arc::clone(session) as _);
+        let settings = Arc::new(ValueSettings { time_zone: call.zone()?, oid_names, ..ValueSettings::default() });
         let encoder = |(values, field): (_, &FieldRef)| {
             Self::new(values, field, TypeLabel::from_field(field).as_ref(), &settings)
         };
@@ -238,7 +239,13 @@ impl JsonEncoder {
             }
         };
         let parts = match values.data_type() {
-            DataType::List(item) => vec![Self::new(values.as_list::<i32>().values(), item, label, settings)],
+            DataType::List(item) => {
+                let mut elements = Self::new(values.as_list::<i32>().values(), item, label, settings);
+                elements.pg = PgType::from_oid(PgType::from_field(field).element)
+                    .filter(|_| crate::pg::names_objects(field) && item.data_type().is_integer())
+                    .unwrap_or(elements.pg);
+                vec![elements]
+            }
             DataType::Struct(fields) => fields.iter().enumerate().map(part).collect(),
             _ => Vec::new(),
         };
@@ -280,7 +287,12 @@ impl JsonEncoder {
             _ if self.is_json => text,
             DataType::Boolean => (text == "t").to_string(),
             // JSON has no numbers for NaN and infinity, so those become strings.
-            of if of.is_numeric() && text.ends_with(|last: char| last.is_ascii_digit()) => text,
+            of if of.is_numeric()
+                && !self.pg.name.starts_with("reg")
+                && text.ends_with(|last: char| last.is_ascii_digit()) =>
+            {
+                text
+            }
             DataType::Timestamp(..) => {
                 let (time, era) = text.strip_suffix(" BC").map_or((text.as_str(), ""), |time| (time, " BC"));
                 let hours_only = matches!(time.as_bytes(), [.., b'+' | b'-', _, _]);

@@ -32,6 +32,17 @@ pub(super) fn functions() -> [ScalarUDF; 2] {
     ]
 }
 
+/// Returns the `time_bucket` of `defaults = 2`, which returns a date for a date unless a third argument is text.
+pub fn date_keeping_bucket() -> ScalarUDF {
+    let describe = |fields: &[FieldRef]| match fields {
+        [_, day, rest @ ..] if *day.data_type() == DataType::Date32 && !rest.iter().any(is_text) => {
+            time_bucket_type(fields).and_then(|_| result_field("time_bucket", fields, true, PgType::DATE))
+        }
+        _ => time_bucket_type(fields),
+    };
+    BatchFunction::udf("time_bucket", describe, time_bucket)
+}
+
 fn date_bin_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [_, time] | [_, time, _] => Ok(timestamp_field(time)),
@@ -52,7 +63,7 @@ fn time_bucket_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-fn read_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
+pub(super) fn read_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<IntervalMonthDayNanoArray> {
     if array.data_type().is_string() { parse_intervals(call, array) } else { to_intervals(array) }
 }
 
@@ -111,6 +122,24 @@ impl BucketOptions {
 }
 
 fn time_bucket(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
+    if *result.data_type() == DataType::Date32 {
+        let (mut args, local) = (args.to_vec(), result_field("time_bucket", &[], true, PgType::TIMESTAMP)?);
+        let strict = CastOptions { safe: false, ..CastOptions::default() };
+        if args[1]
+            .as_primitive::<arrow::datatypes::Date32Type>()
+            .iter()
+            .flatten()
+            .any(|day| i64::from(day).checked_mul(DAY_NS / 1000).is_none())
+        {
+            return Err(out_of_range("date"));
+        }
+        args[1] = cast_with_options(&args[1], local.data_type(), &strict)?;
+        return Ok(cast_with_options(&compute_buckets(call, &args, &local)?, &DataType::Date32, &strict)?);
+    }
+    compute_buckets(call, args, result)
+}
+
+fn compute_buckets(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef) -> Result<ArrayRef> {
     if result.data_type().is_numeric() {
         let args = args.iter().map(|arg| convert_argument(call, arg, PgType::INT8)).collect::<Result<Vec<_>>>()?;
         let value = |at: usize, row| args.get(at).map_or(0, |arg| arg.as_primitive::<Int64Type>().value(row));

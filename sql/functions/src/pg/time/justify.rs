@@ -12,6 +12,7 @@ use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 use crate::pg::batch_function::{BatchFunction, result_field};
+use crate::pg::scalar::Call;
 
 const DAY_NANOS: i128 = 86_400_000_000_000;
 const MONTH_DAYS: i128 = 30;
@@ -24,25 +25,27 @@ pub(in crate::pg) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf(
             "justify_hours",
             |fields| describe("justify_hours", fields),
-            |_, args, _, _| apply(&args[0], carry_hours),
+            |call, args, _, _| apply(call, &args[0], carry_hours),
         ),
         BatchFunction::udf(
             "justify_days",
             |fields| describe("justify_days", fields),
-            |_, args, _, _| apply(&args[0], carry_days),
+            |call, args, _, _| apply(call, &args[0], carry_days),
         ),
         BatchFunction::udf(
             "justify_interval",
             |fields| describe("justify_interval", fields),
-            |_, args, _, _| {
-                apply(&args[0], |[months, days, nanos]| carry_days(carry_hours([0, months * MONTH_DAYS + days, nanos])))
+            |call, args, _, _| {
+                apply(call, &args[0], |[months, days, nanos]| {
+                    carry_days(carry_hours([0, months * MONTH_DAYS + days, nanos]))
+                })
             },
         ),
     ]
 }
 
 fn describe(name: &str, fields: &[FieldRef]) -> Result<FieldRef> {
-    let accepted = matches!(fields, [only] if matches!(only.data_type(), DataType::Interval(_) | DataType::Duration(_) | DataType::Null));
+    let accepted = matches!(fields, [only] if matches!(only.data_type(), DataType::Interval(_) | DataType::Duration(_) | DataType::Null | DataType::Utf8));
     result_field(name, fields, accepted, PgType::INTERVAL)
 }
 
@@ -56,7 +59,12 @@ fn carry_days([months, days, nanos]: Fields) -> Fields {
     [total / MONTH_DAYS, total % MONTH_DAYS, nanos]
 }
 
-fn apply(values: &ArrayRef, carry: fn(Fields) -> Fields) -> Result<ArrayRef> {
+fn apply(call: &Call<'_>, values: &ArrayRef, carry: fn(Fields) -> Fields) -> Result<ArrayRef> {
+    let values = &if values.data_type().is_string() {
+        Arc::new(super::buckets::read_intervals(call, values)?)
+    } else {
+        Arc::clone(values)
+    };
     let values =
         cast_with_options(values, &PgType::INTERVAL.arrow(), &CastOptions { safe: false, ..CastOptions::default() })?;
     let justify = |value: IntervalMonthDayNano| {

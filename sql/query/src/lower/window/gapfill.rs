@@ -112,10 +112,18 @@ fn read_buckets(call: &Expr) -> Result<(Expr, [Expr; 4])> {
         }
         _ => bind_arguments(call, ["bucket_width", "ts", "timezone", "start", "finish"], 2)?,
     };
+    let counts_integers = width.to_string().parse::<i64>().is_ok();
     let bound = |bound: Expr| {
-        if build::is_placeholder(&bound) { crate::lower::calls::cast_to_timestamptz(bound) } else { as_time(&bound) }
+        if counts_integers {
+            build::cast(bound, DataType::BigInt(None))
+        } else if build::is_placeholder(&bound) {
+            crate::lower::calls::cast_to_timestamptz(bound)
+        } else {
+            as_time(&bound)
+        }
     };
-    let width = build::cast(width, DataType::Interval { fields: None, precision: None });
+    let width =
+        if counts_integers { width } else { build::cast(width, DataType::Interval { fields: None, precision: None }) };
     let zoned = (zone != build::null()).then(|| zone.clone());
     let bucket = build::call("time_bucket", [width.clone(), time].into_iter().chain(zoned).collect());
     let constants = [width, zone, bound(start), bound(finish)];

@@ -43,6 +43,7 @@ pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
 fn has_labels(plan: &LogicalPlan) -> Result<bool> {
     let stop_if = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
     let is_labelled = |expr: &Expr| match expr {
+        _ if find_collected_alias(expr).is_some() => true,
         Expr::ScalarFunction(call) => declares_label(call),
         Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
         _ => false,
@@ -59,6 +60,18 @@ fn has_labels(plan: &LogicalPlan) -> Result<bool> {
 /// Returns whether the result field of a call may have a label of its own.
 fn declares_label(call: &ScalarFunction) -> bool {
     is_json_function(call) || call.name().starts_with("pg_uuid") || call.name() == enums::CAST
+}
+
+/// Returns the type of the elements, if `expr` makes an array of casts to `regclass` or `regtype`.
+fn find_collected_alias(expr: &Expr) -> Option<TypeLabel> {
+    let (name, args) =
+        if let Expr::ScalarFunction(call) = expr { (call.name(), &call.args[..]) } else { as_aggregate_call(expr)? };
+    let ("array_agg" | "make_array", [Expr::ScalarFunction(element), ..]) = (name, args) else { return None };
+    match element.name() {
+        "pg_regclass" | "to_regclass" => Some(TypeLabel::Scalar(PgType::REGCLASS)),
+        "pg_regtype" | "to_regtype" => Some(TypeLabel::Scalar(PgType::REGTYPE)),
+        _ => None,
+    }
 }
 
 fn is_json_function(call: &ScalarFunction) -> bool {
@@ -204,6 +217,7 @@ impl LabelInference {
             }
             _ => match as_aggregate_call(expr) {
                 Some(("string_agg", _)) => None,
+                Some(_) if let Some(label) = find_collected_alias(expr) => Some(label),
                 Some((_, args)) => self.existing_label(args.first()?, site).filter(|_| can_hold_json()),
                 None => TypeLabel::from_expr(expr).filter(|label| **label != TypeLabel::TEXT).cloned(),
             },
@@ -225,9 +239,10 @@ impl LabelInference {
             Expr::BinaryExpr(binary) if binary.op == Operator::StringConcat => {
                 self.concatenation_label([&*binary.left, &*binary.right].into_iter(), site)
             }
-            Expr::ScalarFunction(call) => {
-                self.call_label(call, site).or_else(|| declares_label(call).then(declared)?)
-            }
+            Expr::ScalarFunction(call) => self
+                .call_label(call, site)
+                .or_else(|| find_collected_alias(expr))
+                .or_else(|| declares_label(call).then(declared)?),
             _ => None,
         }
     }

@@ -57,6 +57,7 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
 use sql_functions::aggregate::irreversible;
+use sql_functions::pg::INTEGER_ARGUMENT;
 use sqlparser::ast::BinaryOperator;
 
 use super::runtime::planner_pool::check_planning_cancelled;
@@ -185,6 +186,10 @@ impl ExprPlanner for EarlyCoercion {
             let right = rewriter.number_as_array(right, &left);
             return Ok(PlannerResult::Original(RawBinaryExpr { op: raw.op, left, right }));
         }
+        if op == Operator::StringConcat {
+            let [left, right] = [raw.left, raw.right].map(|operand| rewriter.print_branches(operand));
+            return Ok(PlannerResult::Planned(rewriter.coerce_binary(left, op, right)?));
+        }
         if op == Operator::Minus
             && let Some(deferred) = rewriter.defer_subtraction(&raw.left, &raw.right)
         {
@@ -261,6 +266,9 @@ impl Coercer<'_> {
                 Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
                 Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
                 Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
+                Expr::ScalarFunction(call) if call.name() == INTEGER_ARGUMENT => {
+                    Transformed::yes(self.check_integer_argument(call)?)
+                }
                 Expr::ScalarFunction(call) => {
                     self.record_time_arguments(&call);
                     Transformed::yes(self.coerce_call(self.coerce_local_times(self.coerce_tick_arguments(call)))?)
@@ -289,6 +297,32 @@ impl Coercer<'_> {
             };
             coerced.map_data(|expr| self.compare_elements(expr))
         })
+    }
+
+    fn check_integer_argument(&self, mut call: ScalarFunction) -> Result<Expr> {
+        let argument = call.args.pop().unwrap_or_default();
+        match self.expr_type(&argument).filter(|own| own.arrow.is_floating() || own.arrow.is_decimal()) {
+            Some(own) => Err(sql_context::error::to_datafusion(model::error!(
+                UndefinedFunction,
+                "the function takes an integer, not {}: add a cast",
+                own.name()
+            ))),
+            None => Ok(argument),
+        }
+    }
+
+    /// Converts the numerics of a CASE to text one by one, so that a literal keeps the digits that it was written with.
+    fn print_branches(&self, mut expr: Expr) -> Expr {
+        let Expr::Case(case) = &mut expr else { return expr };
+        let results: Vec<_> = case.when_then_expr.iter_mut().map(|(_, then)| then).chain(&mut case.else_expr).collect();
+        if results.iter().any(|result| result.as_literal().is_some())
+            && results.iter().all(|result| self.arrow_type(result).is_some_and(|own| own.is_decimal()))
+        {
+            for result in results {
+                **result = sql_functions::pg::conversion(std::mem::take(&mut **result), PgType::TEXT, DataType::Utf8);
+            }
+        }
+        expr
     }
 
     /// Adds the strings to the findings that a function will read as times in the session's zone.

@@ -2,10 +2,15 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::TimeUnit;
 use datafusion::arrow::datatypes::{DataType, Field, Schema};
 use datafusion::catalog::Session;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Operator, col, lit};
+use datafusion::physical_expr::PhysicalExprRef;
+use datafusion::physical_expr::expressions::{Column, cast};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::projection::ProjectionExec;
 use model::{TimeRange, error};
 
 use crate::exec::gapfill::{Buckets, GapFill};
@@ -22,10 +27,18 @@ pub(super) fn plan_buckets(
     range: &mut TimeRange,
     session: &dyn Session,
 ) -> Result<Buckets> {
+    let (mut arguments, mut function) = (arguments.to_vec(), "time_bucket");
+    if let [width, _, start, finish] = &mut arguments[..]
+        && width.data_type().is_integer()
+    {
+        *width = ScalarValue::new_interval_mdn(0, 0, width.cast_to(&DataType::Int64)?.try_into()?);
+        // The buckets of integers start at 0.
+        (*start, *finish, function) = (start.cast_to(time)?, finish.cast_to(time)?, "date_bin");
+    }
     let (
         [interval @ ScalarValue::IntervalMonthDayNano(Some(width)), zone, start, finish],
         DataType::Timestamp(unit, _),
-    ) = (arguments, time)
+    ) = (&arguments[..], time)
     else {
         return Err(to_datafusion(error!(InvalidParameterValue, "bucket width of time_bucket_gapfill cannot be NULL")));
     };
@@ -51,7 +64,32 @@ pub(super) fn plan_buckets(
     let schema = Arc::new(Schema::new(vec![Field::new("time", time.clone(), false)]));
     let has_zone = !zone.is_null();
     let arguments = [lit(interval.clone()), col("time")].into_iter().chain(has_zone.then(|| lit(zone.clone())));
-    let call = session.scalar_functions()["time_bucket"].call(arguments.collect());
+    let call = session.scalar_functions()[function].call(arguments.collect());
     let call = session.create_physical_expr(call, &DFSchema::try_from(Arc::clone(&schema))?)?;
     Ok(Buckets { call, schema, width: *width, has_zone, tick_nanos, methods: methods.to_vec() })
+}
+
+/// Returns the timestamp type in which the gaps between integers or dates are filled.
+pub(super) fn choose_time_type(written: &DataType) -> DataType {
+    match written {
+        DataType::Date32 => DataType::Timestamp(TimeUnit::Microsecond, None),
+        _ if written.is_integer() => DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into())),
+        _ => written.clone(),
+    }
+}
+
+/// Casts the first column of a plan.
+pub(super) fn cast_time_column(plan: Arc<dyn ExecutionPlan>, to: &DataType) -> Result<Arc<dyn ExecutionPlan>> {
+    let schema = plan.schema();
+    if schema.field(0).data_type() == to {
+        return Ok(plan);
+    }
+    let mut outputs: Vec<(PhysicalExprRef, _)> = schema
+        .fields()
+        .iter()
+        .enumerate()
+        .map(|(at, field)| (Arc::new(Column::new(field.name(), at)) as _, field.name().clone()))
+        .collect();
+    outputs[0].0 = cast(Arc::clone(&outputs[0].0), &schema, to.clone())?;
+    Ok(Arc::new(ProjectionExec::try_new(outputs, plan)?))
 }

@@ -201,6 +201,9 @@ fn decimal(cursor: &mut Cursor<'_>, position: u32) -> Result<DataType> {
         [digits, scale] => (*digits, *scale),
         _ => return Err(error!(InvalidParameterValue, "invalid NUMERIC type modifier").at(position)),
     };
+    if (39..=1000).contains(&digits) {
+        return Err(error!(FeatureNotSupported, "a NUMERIC precision above 38 is not supported").at(position));
+    }
     if !(1..=38).contains(&digits) || !(0..=digits).contains(&scale) {
         return Err(error!(InvalidParameterValue, "NUMERIC({digits},{scale}) is out of range")
             .with_hint("the precision must be between 1 and 38, and the scale between 0 and the precision")

@@ -194,6 +194,15 @@ impl Coercer<'_> {
                 Ok(ticks) => ticks,
                 Err(_) if nanos >= INFINITY_NANOS => i64::MAX,
                 Err(_) if nanos <= -INFINITY_NANOS => i64::MIN,
+                Err(_) if unit == TimeUnit::Nanosecond => {
+                    return Err(to_datafusion(
+                        model::error!(
+                            FeatureNotSupported,
+                            "nanoseconds are not supported before 1677 or after 2262: \"{text}\""
+                        )
+                        .with_hint("Use '-infinity' or 'infinity' as an open bound."),
+                    ));
+                }
                 Err(_) => return Err(to_datafusion(out_of_range(text))),
             };
             timestamp_scalar(unit, ticks, Arc::clone(zone))

@@ -1,0 +1,53 @@
+//! Recognizes the errors about unknown names that valid PostgreSQL can cause, and reports them as unsupported features.
+
+use std::ops::ControlFlow;
+
+use model::{Error, SqlState, error};
+use sqlparser::ast::{Query, TableFactor};
+use syntax::build::{fold_ident, fold_name_parts};
+use syntax::visit::{Visit, Visitor};
+
+use crate::tables::context::PlanContext;
+
+const MISSING_FUNCTIONS: [&str; 2] = ["array_fill", "pg_column_size"];
+
+/// Returns 0A000 in place of `error`, if the name in its message exists with another meaning.
+pub(super) fn explain_unknown_name(error: Error, query: &Query, context: &PlanContext) -> Error {
+    let name = error.fields().message.split(' ').nth(1).unwrap_or_default().trim_matches('"').to_owned();
+    let is_enum = || {
+        context
+            .catalog
+            .database(&context.database)
+            .is_some_and(|database| database.find_enum(&context.search_path, std::slice::from_ref(&name)).is_some())
+    };
+    match error.state() {
+        SqlState::UndefinedFunction if MISSING_FUNCTIONS.contains(&name.as_str()) => {
+            error!(FeatureNotSupported, "function {name} is not supported")
+        }
+        SqlState::UndefinedColumn if query.visit(&mut TableFinder(&name)).is_break() => {
+            error!(FeatureNotSupported, "the whole row of \"{name}\" is not supported here")
+                .with_hint("Convert the row in a subquery that reads its table.")
+        }
+        SqlState::UndefinedColumn if is_enum() && context.text.contains(&format!("{name} '")) => {
+            error!(FeatureNotSupported, "the name of an enum before a string is not supported").with_hint("Use a cast.")
+        }
+        _ => error,
+    }
+}
+
+/// Stops at a table with this name or alias.
+struct TableFinder<'a>(&'a str);
+
+impl Visitor for TableFinder<'_> {
+    type Break = ();
+
+    fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
+        let name = match factor {
+            TableFactor::Table { alias: Some(alias), args: None, .. }
+            | TableFactor::Derived { alias: Some(alias), .. } => Some(fold_ident(&alias.name)),
+            TableFactor::Table { name, args: None, .. } => fold_name_parts(name).pop(),
+            _ => None,
+        };
+        if name.as_deref() == Some(self.0) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
