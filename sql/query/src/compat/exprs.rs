@@ -288,6 +288,13 @@ fn expand_comparison(left: &Expr, op: &BinaryOperator, right: &Expr, joined: Bin
     all.reduce(join).map(|of| Expr::Nested(Box::new(of)))
 }
 
+/// Replaces `array_cat` with `||` if one operand is untyped, because the operator gives it the type of the other.
+fn rewrite_array_cat([left, right]: [Expr; 2]) -> Option<Expr> {
+    let is_untyped =
+        |operand| syntax::build::is_placeholder(operand) || syntax::build::as_string_literal(operand).is_some();
+    (is_untyped(&left) != is_untyped(&right)).then(|| syntax::build::binary(left, BinaryOperator::StringConcat, right))
+}
+
 /// Rewrites a call of a PostgreSQL function into its DataFusion equivalent: `variance` becomes `var_samp`, and
 /// `generate_series(…)` becomes `unnest(pg_series(…))`. Returns the replacement, or `None` if the call is unchanged or
 /// was modified in place.
@@ -334,14 +341,7 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
         // DataFusion's versions affect only the first match.
         "array_remove" => Some(call("pg_array_remove", args()?)),
         "array_replace" => Some(call("array_replace_all", args()?)),
-        // The operator gives an untyped operand the type of the other.
-        "array_cat" => {
-            let [left, right] = <[Expr; 2]>::try_from(args()?).ok()?;
-            let is_untyped =
-                |operand| syntax::build::is_placeholder(operand) || syntax::build::as_string_literal(operand).is_some();
-            (is_untyped(&left) != is_untyped(&right))
-                .then(|| syntax::build::binary(left, BinaryOperator::StringConcat, right))
-        }
+        "array_cat" => rewrite_array_cat(args()?.try_into().ok()?),
         "string_agg" => aggregates::string_agg(function),
         "array_agg" => Some(aggregates::collect_values(function)),
         "to_number" => fold_to_number(&args()?),

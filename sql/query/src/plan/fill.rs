@@ -78,6 +78,23 @@ pub fn insert_nodes(plan: LogicalPlan, fills: &HashMap<String, FillSpec>, now: O
 }
 
 impl FillNode {
+    /// Returns the range that covers all alternatives of WHERE. `narrow` applies one bound.
+    fn find_range(&self, narrow: impl Fn(TimeRange, &(Operator, Expr)) -> Result<TimeRange>) -> Result<TimeRange> {
+        let mut range = TimeRange::NONE;
+        for alternative in &self.alternatives {
+            let own = self.bounds[alternative.clone()]
+                .iter()
+                .filter(|(op, _)| *op != Operator::NotEq)
+                .try_fold(TimeRange::ALL, &narrow)?;
+            if range.is_empty() {
+                range = own;
+            } else if !own.is_empty() {
+                range = range.hull(own);
+            }
+        }
+        Ok(range)
+    }
+
     fn new(input: LogicalPlan, spec: FillSpec, now: Option<&Expr>) -> Result<Self> {
         let (input, constants) = split_constants(input, spec.constants)?;
         let (mut bounds, mut alternatives) = (Vec::new(), Vec::new());
@@ -356,18 +373,7 @@ impl FillPlanner {
                 || error!(DatatypeMismatch, "time bound of FILL must be a timestamp, not {}", value.data_type());
             Ok(range.intersect(bound.ok_or_else(not_a_time).map_err(to_datafusion)?))
         };
-        let mut range = TimeRange::NONE;
-        for alternative in &fill.alternatives {
-            let own = fill.bounds[alternative.clone()]
-                .iter()
-                .filter(|(op, _)| *op != Operator::NotEq)
-                .try_fold(TimeRange::ALL, narrow)?;
-            if range.is_empty() {
-                range = own;
-            } else if !own.is_empty() {
-                range = range.hull(own);
-            }
-        }
+        let mut range = fill.find_range(narrow)?;
         let (grid, values) = match &fill.spec.gap_fills {
             Some(methods) => {
                 let arguments = constants.iter().cloned().map(to_bound).collect::<Result<Vec<_>>>()?;

@@ -13,8 +13,7 @@ use model::schema::sequence::sequence_reference;
 use sql_context::catalogs::namespaces::find_sequence;
 use sql_context::catalogs::pg::user_objects::resolve_mention;
 use sql_query::plan::PlannedQuery;
-use syntax::parser::map_sequence_names;
-use syntax::parser::{map_string_literals, mentions, parse_expression};
+use syntax::parser::{map_sequence_names, map_string_literals, mentions, parse_expression};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, ValueSettings, decode, scalar_text};
 

@@ -3,10 +3,8 @@
 use model::catalog::{CatalogChange, Database};
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::stream::{ChildNaming, Stream, StreamDefinition, StreamKind, Trigger};
-use model::{Precision, feature_level};
-use model::{Result, SqlState, Suid, error, fail};
-use syntax::parser::markers::Markers;
-use syntax::parser::markers::Unit;
+use model::{Precision, Result, SqlState, Suid, error, fail, feature_level};
+use syntax::parser::markers::{Markers, Unit};
 use syntax::pgvalue::TimeZone;
 
 use super::adoption::{self, Adoption};
