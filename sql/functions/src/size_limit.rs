@@ -5,6 +5,7 @@
 //! reserved. For a string result, the reservation is held until the result is dropped.
 
 use std::hash::{Hash, Hasher};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
@@ -401,7 +402,7 @@ fn estimate_regexp_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultS
             most => {
                 let regex = compile_regex(pattern, &flags.replace('g', "")).ok();
                 // If the pattern matches the empty string, each match may be followed by an empty one.
-                let found = |regex: Regex| regex.find_iter(text).count() * if regex.is_match("") { 2 } else { 1 };
+                let found = |regex: Rc<Regex>| regex.find_iter(text).count() * if regex.is_match("") { 2 } else { 1 };
                 regex.map_or(most, |regex| times(found(regex)))
             }
         }

@@ -19,6 +19,9 @@ use crate::pg::numeric;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::numeric::NumericShape;
 
+/// The average number of consecutive rows of a group from which they are added up together.
+const RUN_ROWS_MIN: usize = 32;
+
 /// The divisor of an average.
 const COUNT: NumericShape = NumericShape::fixed(19, 0);
 
@@ -77,11 +80,20 @@ impl ExactTotal {
 trait WideType: Sized + ArrowPrimitiveType + std::fmt::Debug {
     fn widen(values: &ArrayRef) -> Result<PrimitiveArray<Self>>;
 
+    /// Returns the sum of a whole array, if that can be found without widening it.
+    fn sum_narrow(_: &ArrayRef) -> Option<Self::Native> {
+        None
+    }
+
     /// Computes the results from the sums, which are NULL for empty groups, and the counts.
     fn finish(call: &ExactTotal, sums: &PrimitiveArray<Self>, counts: &[u64]) -> Result<ArrayRef>;
 }
 
 impl WideType for Decimal128Type {
+    fn sum_narrow(values: &ArrayRef) -> Option<i128> {
+        arrow::compute::sum_checked(values.as_primitive_opt::<Int64Type>()?).ok()?.map(i128::from)
+    }
+
     fn widen(values: &ArrayRef) -> Result<PrimitiveArray<Self>> {
         Ok(match values.as_primitive_opt::<Int64Type>() {
             Some(signed) => signed.unary(i128::from),
@@ -152,6 +164,17 @@ impl<W: WideType> Totals<W> {
         Ok(())
     }
 
+    /// Adds all values to one group.
+    fn add_to_group(&mut self, values: &ArrayRef, group: usize) -> Result<()> {
+        let sum = match W::sum_narrow(values) {
+            Some(sum) => self.sums[group].add_checked(sum),
+            None => W::widen(values)?.iter().flatten().try_fold(self.sums[group], ArrowNativeTypeOp::add_checked),
+        };
+        self.sums[group] = sum.map_err(|_| self.call.overflow())?;
+        self.counts[group] += (values.len() - values.null_count()) as u64;
+        Ok(())
+    }
+
     fn to_array(&self, sums: Vec<W::Native>, counts: &[u64]) -> PrimitiveArray<W> {
         let valid: NullBuffer = counts.iter().map(|count| *count > 0).collect();
         PrimitiveArray::new(sums.into(), Some(valid)).with_data_type(state_type(&self.call.input))
@@ -171,7 +194,17 @@ impl<W: WideType> GroupsAccumulator for Totals<W> {
         filter: Option<&BooleanArray>,
         total: usize,
     ) -> Result<()> {
-        self.add(&W::widen(&values[0])?, groups, total, |row| passes_filter(filter, row).into())
+        let runs = || groups.chunk_by(usize::eq);
+        if filter.is_some() || runs().nth(groups.len() / RUN_ROWS_MIN).is_some() {
+            return self.add(&W::widen(&values[0])?, groups, total, |row| passes_filter(filter, row).into());
+        }
+        self.sums.resize(total, W::Native::ZERO);
+        self.counts.resize(total, 0);
+        runs()
+            .try_fold(0, |start, run| {
+                self.add_to_group(&values[0].slice(start, run.len()), run[0]).map(|()| start + run.len())
+            })
+            .map(drop)
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
@@ -202,11 +235,7 @@ impl<W: WideType> GroupsAccumulator for Totals<W> {
 
 impl<W: WideType> Accumulator for Totals<W> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for value in W::widen(&values[0])?.iter().flatten() {
-            self.sums[0] = self.sums[0].add_checked(value).map_err(|_| self.call.overflow())?;
-            self.counts[0] += 1;
-        }
-        Ok(())
+        self.add_to_group(&values[0], 0)
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {

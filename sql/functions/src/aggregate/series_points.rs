@@ -3,18 +3,22 @@
 //! Its result is a flat list of pairs. Each series is a pair that starts with its length, followed by its points in the
 //! order of `x`.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, Float64Array, StringArray};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array, Float64Builder, ListBuilder, StringBuilder};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
-use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::format_state_name;
-use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
+};
+use model::fast_hash::FastMap;
 use syntax::pgvalue::unit_nanos;
+
+use super::passes_filter;
 
 /// `x` and `y`.
 pub(crate) type Point = [f64; 2];
@@ -64,72 +68,171 @@ impl AggregateUDFImpl for SeriesPoints {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(PointsBySeries { groups: 1, ..PointsBySeries::default() }))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         Ok(Box::new(PointsBySeries::default()))
     }
 }
 
-#[derive(Debug, Default)]
+/// The points of all groups, in arrival order. Scans return the rows of a series together, so few names are looked up.
+#[derive(Clone, Debug, Default)]
 struct PointsBySeries {
-    series: BTreeMap<String, Vec<Point>>,
-    bytes: usize,
+    points: Vec<Point>,
+    runs: Vec<PointRun>,
+    names: Vec<Arc<str>>,
+    numbers: FastMap<Arc<str>, u32>,
+    name_bytes: usize,
+    groups: usize,
+}
+
+/// Consecutive points of one group and series.
+#[derive(Clone, Debug)]
+struct PointRun {
+    group: u32,
+    series: u32,
+    points: Range<usize>,
 }
 
 impl PointsBySeries {
-    fn add(&mut self, name: &str, points: &[Point]) {
-        // A vector can be half empty.
-        self.bytes += 2 * size_of_val(points);
-        match self.series.get_mut(name) {
-            Some(known) => known.extend(points),
-            None => {
-                self.bytes += name.len() + 2 * size_of::<(String, Vec<Point>)>();
-                self.series.insert(name.to_owned(), points.to_vec());
-            }
+    fn add(&mut self, group: usize, name: &str, points: &[Point]) {
+        let series = match self.runs.last() {
+            Some(last) if *self.names[last.series as usize] == *name => last.series,
+            _ => self.number_series(name),
+        };
+        let (group, added) = (group as u32, self.points.len()..self.points.len() + points.len());
+        self.points.extend_from_slice(points);
+        match self.runs.last_mut() {
+            Some(last) if (last.group, last.series) == (group, series) => last.points.end = added.end,
+            _ => self.runs.push(PointRun { group, series, points: added }),
         }
+    }
+
+    fn number_series(&mut self, name: &str) -> u32 {
+        self.numbers.get(name).copied().unwrap_or_else(|| {
+            let (name, number) = (Arc::<str>::from(name), self.names.len() as u32);
+            self.name_bytes += name.len() + 6 * size_of::<Arc<str>>();
+            self.names.push(Arc::clone(&name));
+            self.numbers.insert(name, number);
+            number
+        })
+    }
+
+    /// Removes groups, and returns the names, if wanted, and the points of their series. These are ordered by name, so
+    /// that sums over them are reproducible.
+    fn emit(&mut self, emit: EmitTo, has_names: bool) -> [ArrayRef; 2] {
+        let Self { points, mut runs, names, groups, .. } = std::mem::take(self);
+        let count = if let EmitTo::First(count) = emit { count } else { groups };
+        let (mut by_name, mut ranks) = (Vec::from_iter(0..names.len()), vec![0_u32; names.len()]);
+        by_name.sort_unstable_by_key(|series| &names[*series]);
+        by_name.into_iter().zip(0..).for_each(|(series, rank)| ranks[series] = rank);
+        runs.sort_by_key(|run| u64::from(run.group) << 32 | u64::from(ranks[run.series as usize]));
+        let (mut name_lists, mut point_lists) =
+            (ListBuilder::new(StringBuilder::new()), ListBuilder::new(Float64Builder::new()));
+        let (mut all, mut sorted) = (
+            runs.chunk_by(|one, next| (one.group, one.series) == (next.group, next.series)).peekable(),
+            Vec::<Point>::new(),
+        );
+        for group in 0..count as u32 {
+            while let Some(series) = all.next_if(|series| series[0].group == group) {
+                sorted.clear();
+                series.iter().for_each(|run| sorted.extend_from_slice(&points[run.points.clone()]));
+                sorted.sort_by(|one, other| one[0].total_cmp(&other[0]).then(one[1].total_cmp(&other[1])));
+                point_lists.values().append_slice(&[sorted.len() as f64, 0.0]);
+                point_lists.values().append_slice(sorted.as_flattened());
+                if has_names {
+                    name_lists.values().append_value(&names[series[0].series as usize]);
+                }
+            }
+            name_lists.append(true);
+            point_lists.append(true);
+        }
+        self.groups = groups - count;
+        all.flatten().for_each(|run| {
+            self.add(run.group as usize - count, &names[run.series as usize], &points[run.points.clone()])
+        });
+        [Arc::new(name_lists.finish()), Arc::new(point_lists.finish())]
     }
 }
 
-impl Accumulator for PointsBySeries {
-    fn update_batch(&mut self, arguments: &[ArrayRef]) -> Result<()> {
+impl GroupsAccumulator for PointsBySeries {
+    fn update_batch(
+        &mut self,
+        arguments: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        total: usize,
+    ) -> Result<()> {
         let (ys, xs, names) =
             (to_doubles(&arguments[0])?, to_doubles(&arguments[1])?, cast(&arguments[2], &DataType::Utf8)?);
-        for row in xs.iter().zip(&ys).zip(names.as_string::<i32>()) {
-            if let ((Some(x), Some(y)), Some(name)) = row {
-                self.add(name, &[[x, y]]);
+        self.groups = total;
+        for (row, values) in xs.iter().zip(&ys).zip(names.as_string::<i32>()).enumerate() {
+            if let ((Some(x), Some(y)), Some(name)) = values
+                && passes_filter(filter, row)
+            {
+                self.add(groups[row], name, &[[x, y]]);
             }
         }
         Ok(())
     }
 
-    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        for (names, list) in
-            states[0].as_list::<i32>().iter().flatten().zip(states[1].as_list::<i32>().iter().flatten())
-        {
+    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
+        self.groups = total;
+        for (state, group) in states[0].as_list::<i32>().iter().zip(states[1].as_list::<i32>().iter()).zip(groups) {
+            let (Some(names), Some(list)) = state else { continue };
             names
                 .as_string::<i32>()
                 .iter()
                 .flatten()
                 .zip(split_series(&list))
-                .for_each(|(name, points)| self.add(name, points));
+                .for_each(|(name, points)| self.add(*group, name, points));
         }
         Ok(())
     }
 
-    fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let names = Arc::new(StringArray::from_iter_values(self.series.keys()));
-        Ok(vec![SingleRowListArrayBuilder::new(names).build_list_scalar(), self.evaluate()?])
+    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
+        Ok(self.emit(emit, true).into())
     }
 
-    fn evaluate(&mut self) -> Result<ScalarValue> {
-        let mut list = Vec::new();
-        for points in self.series.values_mut() {
-            points.sort_by(|one, other| one[0].total_cmp(&other[0]).then(one[1].total_cmp(&other[1])));
-            list.extend([points.len() as f64, 0.0]);
-            list.extend(points.as_flattened());
-        }
-        Ok(SingleRowListArrayBuilder::new(Arc::new(Float64Array::from(list))).build_list_scalar())
+    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
+        let [_, points] = self.emit(emit, false);
+        Ok(points)
+    }
+
+    fn convert_to_state(&self, arguments: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        let (mut rows, groups) = (Self::default(), Vec::from_iter(0..arguments[0].len()));
+        GroupsAccumulator::update_batch(&mut rows, arguments, &groups, filter, groups.len())?;
+        Ok(rows.emit(EmitTo::All, true).into())
     }
 
     fn size(&self) -> usize {
-        size_of::<Self>() + self.bytes
+        self.points.capacity() * size_of::<Point>() + self.runs.capacity() * size_of::<PointRun>() + self.name_bytes
+    }
+}
+
+impl Accumulator for PointsBySeries {
+    fn update_batch(&mut self, arguments: &[ArrayRef]) -> Result<()> {
+        GroupsAccumulator::update_batch(self, arguments, &vec![0; arguments[0].len()], None, 1)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        GroupsAccumulator::merge_batch(self, states, &vec![0; states[0].len()], 1)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        self.clone().emit(EmitTo::All, true).iter().map(|list| ScalarValue::try_from_array(list, 0)).collect()
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        ScalarValue::try_from_array(&self.clone().emit(EmitTo::All, false)[1], 0)
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Self>() + GroupsAccumulator::size(self)
     }
 }

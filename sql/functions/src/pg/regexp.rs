@@ -3,6 +3,7 @@
 pub(crate) mod regex_translate;
 pub(crate) mod similar;
 
+use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanBuilder, ListBuilder, StringArray, StringBuilder};
@@ -54,7 +55,7 @@ fn row_functions() -> Vec<RowFunction> {
         RowFunction::new("regexp_instr", "tt?aaata", PgType::INT4, |_, args| {
             let given = text(&args[0])?;
             let found = find_nth_match(
-                &compile_argument("regexp_instr", &args[1], args.get(5))?,
+                &*compile_argument("regexp_instr", &args[1], args.get(5))?,
                 given,
                 [args.get(2), args.get(3), args.get(6)],
             )?;
@@ -149,7 +150,7 @@ fn reject_global_flag(function: &str, flags: &str) -> Result<()> {
     }))
 }
 
-fn compile_argument(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Result<Regex> {
+fn compile_argument(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Result<Rc<Regex>> {
     let flags = flags.map_or(Ok(""), text)?;
     reject_global_flag(function, flags)?;
     compile_regex(text(pattern)?, flags).map_err(to_datafusion)
@@ -294,7 +295,7 @@ impl RegexArguments {
 fn regexp_like(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let given = RegexArguments::new(args)?;
     let mut out = BooleanBuilder::with_capacity(count);
-    let mut known: Option<(&str, &str, Regex)> = None;
+    let mut known: Option<(&str, &str, Rc<Regex>)> = None;
     for row in 0..count {
         let Some((text, pattern, flags)) = given.row(row) else {
             out.append_null();

@@ -4,15 +4,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::Result;
 use datafusion::functions_aggregate::all_default_aggregate_functions;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
 use model::error;
 
 use super::{FrameQueue, PartialAggregate, SlidingAccumulator};
+use crate::aggregate::{SingleGroup, passes_filter};
 use crate::to_numbers;
 use sql_context::error::to_datafusion;
 
@@ -92,10 +93,10 @@ struct PairSums {
 }
 
 impl PairSums {
-    fn evaluate(self, formula: Formula) -> ScalarValue {
+    fn evaluate(self, formula: Formula) -> Option<f64> {
         let value = formula(self).filter(|_| self.count > 0.0);
         // Normalize NaN, because Arrow would sort a NaN according to its sign.
-        value.map(|value| if value.is_nan() { f64::NAN } else { value }).into()
+        value.map(|value| if value.is_nan() { f64::NAN } else { value })
     }
 }
 
@@ -133,38 +134,68 @@ impl PartialAggregate for PairSums {
     }
 }
 
-/// The accumulator of a statistic of pairs for one group.
+/// The accumulator of a statistic of pairs for each group.
 #[derive(Debug)]
 struct PairAccumulator {
-    sums: PairSums,
+    sums: Vec<PairSums>,
     formula: Formula,
 }
 
-impl Accumulator for PairAccumulator {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        PairSums::read(values, |pair| self.sums.add(pair))
+impl GroupsAccumulator for PairAccumulator {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        total: usize,
+    ) -> Result<()> {
+        let (ys, xs) = (to_numbers::<Float64Type>(&values[0])?, to_numbers::<Float64Type>(&values[1])?);
+        self.sums.resize(total, PairSums::default());
+        for (row, (y, x)) in ys.iter().zip(&xs).enumerate() {
+            if let Some(pair) = y.zip(x).filter(|_| passes_filter(filter, row)) {
+                self.sums[groups[row]].add(pair);
+            }
+        }
+        Ok(())
     }
 
-    fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(self.sums.evaluate(self.formula))
+    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
+        Ok(Arc::new(
+            emit.take_needed(&mut self.sums)
+                .into_iter()
+                .map(|sums| sums.evaluate(self.formula))
+                .collect::<Float64Array>(),
+        ))
     }
 
     fn size(&self) -> usize {
-        size_of_val(self)
+        self.sums.capacity() * size_of::<PairSums>()
     }
 
-    fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let PairSums { count, products, x, y } = self.sums;
-        let state: [f64; STATE_FIELDS] = [count, products, x.sum, x.squares, x.constant, y.sum, y.squares, y.constant];
-        Ok(state.map(ScalarValue::from).into())
+    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
+        let to_fields = |PairSums { count, products, x, y }| {
+            [count, products, x.sum, x.squares, x.constant, y.sum, y.squares, y.constant]
+        };
+        let rows: Vec<[f64; STATE_FIELDS]> = emit.take_needed(&mut self.sums).into_iter().map(to_fields).collect();
+        Ok((0..STATE_FIELDS)
+            .map(|at| Arc::new(Float64Array::from_iter_values(rows.iter().map(|row| row[at]))) as ArrayRef)
+            .collect())
     }
 
-    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        for row in 0..states[0].len() {
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        let (mut pairs, rows) = (Self { sums: Vec::new(), formula: self.formula }, values[0].len());
+        pairs.update_batch(values, &Vec::from_iter(0..rows), filter, rows)?;
+        pairs.state(EmitTo::All)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
+        self.sums.resize(total, PairSums::default());
+        // An outer join gives NULL states to rows without a partner.
+        for (row, group) in groups.iter().enumerate().filter(|(row, _)| states[0].is_valid(*row)) {
             let field = |at: usize| states[at].as_primitive::<Float64Type>().value(row);
             let [x, y] =
                 [2, 5].map(|at| VariableSums { sum: field(at), squares: field(at + 1), constant: field(at + 2) });
-            self.sums.merge(PairSums { count: field(0), products: field(1), x, y });
+            self.sums[*group].merge(PairSums { count: field(0), products: field(1), x, y });
         }
         Ok(())
     }
@@ -212,13 +243,21 @@ impl AggregateUDFImpl for PairStatistic {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(PairAccumulator { sums: PairSums::default(), formula: self.formula(&args)? }))
+        Ok(Box::new(SingleGroup(PairAccumulator { sums: Vec::new(), formula: self.formula(&args)? })))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(Box::new(PairAccumulator { sums: Vec::new(), formula: self.formula(&args)? }))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let formula = self.formula(&args)?;
         Ok(SlidingAccumulator::boxed(move |queue: &FrameQueue<PairSums>| {
-            Ok(queue.aggregate_in_order().evaluate(formula))
+            Ok(queue.aggregate_in_order().evaluate(formula).into())
         }))
     }
 }

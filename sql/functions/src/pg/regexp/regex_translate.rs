@@ -5,6 +5,7 @@
 //! the first one that matches is used, not the longest.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::str::Chars;
 
 use model::{Result, error, fail};
@@ -14,29 +15,30 @@ use regex::Regex;
 const CACHE_SIZE: usize = 4;
 
 thread_local! {
-    static REGEX_CACHE: RefCell<Vec<(String, String, Regex)>> = const { RefCell::new(Vec::new()) };
+    static REGEX_CACHE: RefCell<Vec<(String, String, Rc<Regex>)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Compiles `pattern` with the given flags, or returns it from the cache. The flags must not include `g`.
+/// It is shared, because a clone of a `Regex` has to build its matcher again.
 ///
 /// # Errors
 ///
 /// 2201B for an invalid pattern, 22023 for an unknown flag, and 0A000 for an unsupported feature.
-pub(crate) fn compile_regex(pattern: &str, flags: &str) -> Result<Regex> {
+pub(crate) fn compile_regex(pattern: &str, flags: &str) -> Result<Rc<Regex>> {
     REGEX_CACHE.with_borrow_mut(|known| {
         if let Some(at) = known.iter().position(|(own, own_flags, _)| own == pattern && own_flags == flags) {
             // Move the entry to the front, so that the least recently used one is evicted first.
             known[..=at].rotate_right(1);
-            return Ok(known[0].2.clone());
+            return Ok(Rc::clone(&known[0].2));
         }
         let translated = translate_pattern(pattern, flags)?;
-        let regex = Regex::new(&translated).map_err(|fault| {
+        let regex = Regex::new(&translated).map(Rc::new).map_err(|fault| {
             let fault = fault.to_string();
             let reason = fault.rsplit("error: ").next().unwrap_or_default().trim();
             error!(InvalidRegularExpression, "invalid regular expression: {reason}")
         })?;
         known.truncate(CACHE_SIZE - 1);
-        known.insert(0, (pattern.to_owned(), flags.to_owned(), regex.clone()));
+        known.insert(0, (pattern.to_owned(), flags.to_owned(), Rc::clone(&regex)));
         Ok(regex)
     })
 }
