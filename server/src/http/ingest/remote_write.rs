@@ -6,7 +6,7 @@ use axum::response::IntoResponse;
 use model::{Precision, Result, error};
 use sql::commands::ingest::PointWriter;
 use sql::statement::StatementContext;
-use syntax::points::samples::{Sample, SeriesKey};
+use syntax::points::samples::{EncodedSeries, Sample, SeriesKey};
 
 use super::histograms::{accumulate, native, read_native};
 use super::protobuf::{Field, Message, malformed_message};
@@ -88,9 +88,15 @@ async fn write_request(
     let mut sink = SampleSink::new(session, writer, choose_batch_bytes(bytes));
     for series in request.list(version.series) {
         let series = series?;
+        if symbols.is_none()
+            && let Some((labels, sample)) = read_single_sample(series)
+        {
+            sink.push_encoded(labels, sample).await?;
+            continue;
+        }
         let key = match &symbols {
             Some(symbols) => build_key(resolve_labels(series.nested(SERIES_LABELS)?, symbols)),
-            None => build_key(series.list(SERIES_LABELS).map(|label| label.and_then(read_label))),
+            None => decode_labels(series.0),
         };
         for field in series {
             match field? {
@@ -105,6 +111,31 @@ async fn write_request(
         tokio::task::consume_budget().await;
     }
     sink.flush().await
+}
+
+/// Reads a series of version 1 in its usual form: the name, the other labels and one sample.
+fn read_single_sample(series: Message<'_>) -> Option<(EncodedSeries<'_>, (i128, Option<f64>))> {
+    let mut rest = series;
+    let (SERIES_LABELS, Field::Bytes(first)) = rest.next()?.ok()? else { return None };
+    let ("__name__", metric) = read_label(Message(first)).ok()? else { return None };
+    loop {
+        let labels = &series.0[..series.0.len() - rest.0.len()];
+        match rest.next()?.ok()? {
+            _ if labels.len() > syntax::points::SERIES_BYTES_MAX => return None,
+            (SERIES_LABELS, _) => {}
+            (SERIES_SAMPLES, Field::Bytes(sample)) if rest.0.is_empty() => {
+                return Some((
+                    EncodedSeries { metric, labels, decoder: decode_labels },
+                    read_time_and_value(Message(sample)).ok()?,
+                ));
+            }
+            _ => return None,
+        }
+    }
+}
+
+fn decode_labels(series: &[u8]) -> Result<SeriesKey> {
+    build_key(Message(series).list(SERIES_LABELS).map(|label| label.and_then(read_label)))
 }
 
 fn read_label(label: Message<'_>) -> Result<(&str, &str)> {
@@ -140,10 +171,15 @@ fn build_key<'a>(labels: impl Iterator<Item = Result<(&'a str, &'a str)>>) -> Re
 }
 
 fn read_sample(key: &Result<SeriesKey>, sample: Message<'_>) -> Result<Sample> {
+    let (time_ns, value) = read_time_and_value(sample)?;
+    Ok(Sample { series: key.clone()?, time_ns, value })
+}
+
+fn read_time_and_value(sample: Message<'_>) -> Result<(i128, Option<f64>)> {
     let (bits, time_ms) =
         (sample.number(SAMPLE_VALUE)?.unwrap_or(0), sample.number(SAMPLE_TIME)?.unwrap_or(0).cast_signed());
     let value = (bits != STALE_MARKER).then(|| f64::from_bits(bits));
-    Ok(Sample { series: key.clone()?, time_ns: i128::from(time_ms) * 1_000_000, value })
+    Ok((i128::from(time_ms) * 1_000_000, value))
 }
 
 /// The number of native histograms in a request, and of the samples that they have become.

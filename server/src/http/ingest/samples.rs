@@ -7,7 +7,7 @@ use model::{Result, fail};
 use sql::commands::ingest::PointWriter;
 use sql::statement::StatementContext;
 use syntax::points::PointSource;
-use syntax::points::samples::{Sample, SampleBatch, SeriesKey};
+use syntax::points::samples::{EncodedSeries, Sample, SampleBatch, SeriesKey};
 
 /// The maximum size of an unpacked request.
 pub(super) const MESSAGE_BYTES_MAX: u64 = 32 << 20;
@@ -48,6 +48,19 @@ impl<'a> SampleSink<'a> {
     /// Adds a sample, or the reason why one is rejected.
     pub(super) async fn push(&mut self, sample: Result<Sample>) -> Result<()> {
         self.batch.push(self.data_point, sample);
+        self.flush_if_full().await
+    }
+
+    pub(super) async fn push_encoded(
+        &mut self,
+        series: EncodedSeries<'_>,
+        (time_ns, value): (i128, Option<f64>),
+    ) -> Result<()> {
+        self.batch.push_encoded(series, time_ns, value);
+        self.flush_if_full().await
+    }
+
+    async fn flush_if_full(&mut self) -> Result<()> {
         if self.batch.bytes() >= self.batch_bytes { self.flush().await } else { Ok(()) }
     }
 

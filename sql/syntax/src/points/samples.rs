@@ -73,7 +73,7 @@ fn split_key(key: &str) -> Series<'_> {
 
 /// Returns the prefix that keeps a label apart from the name `reserved`, and from other labels that get the prefix.
 fn escape_prefix(label: &str, reserved: &str) -> &'static str {
-    if label.trim_start_matches("exported_") == reserved { "exported_" } else { "" }
+    if label.ends_with(reserved) && label.trim_start_matches("exported_") == reserved { "exported_" } else { "" }
 }
 
 /// Returns the label that is stored in a tag.
@@ -97,16 +97,58 @@ pub struct Sample {
 /// Consecutive samples of one request. An error stands for a sample that cannot be stored.
 #[derive(Debug, Default)]
 pub struct SampleBatch {
-    samples: Vec<(u64, Result<Sample>)>,
-    bytes: usize,
+    samples: Vec<(u64, Result<BatchedSample>)>,
+    /// The keys of all series. Each is a [`SeriesKey`], or a metric's name, NUL, [`ENCODED_LABELS`] and the labels.
+    keys: Vec<u8>,
+    decoder: Option<LabelDecoder>,
+    error_bytes: usize,
+}
+
+/// Precedes labels in the encoding of a request. No text has this byte.
+const ENCODED_LABELS: u8 = 0xff;
+
+type LabelDecoder = fn(&[u8]) -> Result<SeriesKey>;
+
+/// The labels of a series as a request has them. They are decoded only if the series is not cached.
+#[derive(Clone, Copy)]
+pub struct EncodedSeries<'a> {
+    /// The name of the metric, for messages.
+    pub metric: &'a str,
+    /// All labels, including the name.
+    pub labels: &'a [u8],
+    /// Decodes and checks `labels`.
+    pub decoder: LabelDecoder,
+}
+
+#[derive(Debug)]
+struct BatchedSample {
+    key: std::ops::Range<usize>,
+    time_ns: i128,
+    value: Option<f64>,
 }
 
 impl SampleBatch {
     /// Appends a sample, with its [`Point::data_point`].
     pub fn push(&mut self, data_point: u64, sample: Result<Sample>) {
-        let heap_bytes = sample.as_ref().map_or(2 * size_of::<model::error::Fields>(), |sample| sample.series.0.len());
-        self.bytes += size_of::<(u64, Result<Sample>)>() + heap_bytes;
-        self.samples.push((data_point, sample));
+        match sample {
+            Ok(Sample { series, time_ns, value }) => self.append(data_point, &[series.0.as_bytes()], time_ns, value),
+            Err(error) => {
+                self.error_bytes += 2 * size_of::<model::error::Fields>();
+                self.samples.push((data_point, Err(error)));
+            }
+        }
+    }
+
+    /// Appends a sample without decoding its labels.
+    pub fn push_encoded(&mut self, series: EncodedSeries<'_>, time_ns: i128, value: Option<f64>) {
+        self.decoder = Some(series.decoder);
+        self.append(0, &[series.metric.as_bytes(), &[0, ENCODED_LABELS], series.labels], time_ns, value);
+    }
+
+    fn append(&mut self, data_point: u64, key: &[&[u8]], time_ns: i128, value: Option<f64>) {
+        let start = self.keys.len();
+        key.iter().for_each(|part| self.keys.extend_from_slice(part));
+        self.samples.push((data_point, Ok(BatchedSample { key: start..self.keys.len(), time_ns, value })));
     }
 }
 
@@ -119,18 +161,26 @@ impl PointSource for SampleBatch {
         point.number = position.number;
         Some(sample.as_ref().map_err(Clone::clone).map(|sample| {
             let value = sample.value.map_or(Value::Null, Value::Float);
-            (point.series_key, point.time_ns) = (sample.series.0.as_bytes(), Some(sample.time_ns));
+            (point.series_key, point.time_ns) = (&self.keys[sample.key.clone()], Some(sample.time_ns));
             point.fields.clear();
             point.fields.push(Field { name: Cow::Borrowed(VALUE_COLUMN), data_type: DataType::Double, value });
         }))
     }
 
     fn decode_series<'a>(&self, key: &'a [u8]) -> Result<Series<'a>> {
+        if let Some((decode, marker)) = self.decoder.zip(key.iter().position(|byte| *byte == ENCODED_LABELS)) {
+            let (key, own) = (decode(&key[marker + 1..])?, |text: Cow<'_, str>| Cow::Owned(text.into_owned()));
+            let Series { measurement, tags } = key.decode();
+            return Ok(Series {
+                measurement: own(measurement),
+                tags: tags.into_iter().map(|(name, value)| (own(name), own(value))).collect(),
+            });
+        }
         let key = std::str::from_utf8(key).map_err(|_| error!(CharacterNotInRepertoire, "invalid UTF-8"))?;
         Ok(split_key(key))
     }
 
     fn bytes(&self) -> usize {
-        self.bytes
+        self.error_bytes + self.keys.len() + size_of_val(&self.samples[..])
     }
 }
