@@ -46,7 +46,7 @@ pub(crate) fn rewrite_as_joins(plan: LogicalPlan, names: &AliasGenerator) -> Res
     if !has_subqueries(&plan)? {
         return Ok(plan);
     }
-    let joined = plan.rewrite_nodes_up(|node| match node {
+    let joined = plan.rewrite_nodes_down(filter_before_lateral)?.data.rewrite_nodes_up(|node| match node {
         LogicalPlan::Join(join) => match decorrelate_lateral(&join, names)? {
             Some(plan) => Ok(Transformed::yes(plan)),
             None => decorrelate_node(LogicalPlan::Join(join), names),
@@ -276,14 +276,43 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
 /// satisfy them. These conditions also connect the tables of a FROM list.
 fn filter_input_first(node: LogicalPlan) -> Result<LogicalPlan> {
     let LogicalPlan::Filter(filter) = &node else { return Ok(node) };
-    let is_simple = |part: &Expr| {
-        !part.is_volatile() && !part.contains_outer() && !super::runtime::shared_states::has_subquery(part)
-    };
     let (simple, rest): (Vec<_>, Vec<_>) =
-        split_conjunction_owned(filter.predicate.clone()).into_iter().partition(is_simple);
+        split_conjunction_owned(filter.predicate.clone()).into_iter().partition(is_simple_condition);
     let (Some(simple), Some(rest)) = (conjunction(simple), conjunction(rest)) else { return Ok(node) };
     let input = LogicalPlan::Filter(Filter::try_new(simple, Arc::clone(&filter.input))?);
     Filter::try_new(rest, Arc::new(input)).map(LogicalPlan::Filter)
+}
+
+fn is_simple_condition(part: &Expr) -> bool {
+    !part.is_volatile() && !part.contains_outer() && !super::runtime::shared_states::has_subquery(part)
+}
+
+/// Moves conditions on the left side of a join below it, so that LATERAL is computed only for the rows that pass.
+fn filter_before_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if let LogicalPlan::Filter(filter) = &node
+        && let LogicalPlan::Join(join @ Join { join_type: JoinType::Inner | JoinType::Left, .. }) = &*filter.input
+        && filter.input.exists(|part| Ok(matches!(part, LogicalPlan::Subquery(_))))?
+        && !super::asof_join::has_asof_join(&filter.input)?
+    {
+        let is_left = |part: &Expr| {
+            is_simple_condition(part)
+                && part
+                    .column_refs()
+                    .iter()
+                    .all(|own| join.left.schema().has_column(own) && !join.right.schema().has_column(own))
+        };
+        let (early, rest): (Vec<_>, Vec<_>) =
+            split_conjunction_owned(filter.predicate.clone()).into_iter().partition(is_left);
+        if let Some(early) = conjunction(early) {
+            let left = Arc::new(LogicalPlan::Filter(Filter::try_new(early, Arc::clone(&join.left))?));
+            let join = LogicalPlan::Join(Join { left, ..join.clone() });
+            return Ok(Transformed::yes(match conjunction(rest) {
+                Some(rest) => LogicalPlan::Filter(Filter::try_new(rest, Arc::new(join))?),
+                None => join,
+            }));
+        }
+    }
+    Ok(Transformed::no(node))
 }
 
 /// Builds the new input of a plan node, by joining each of its subqueries to the original input.

@@ -17,7 +17,9 @@ use datafusion::logical_expr::expr::{
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
-use datafusion::logical_expr::{BinaryExpr, Expr, Filter, JoinType, LogicalPlan, Operator, Subquery, lit, when};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, lit, when,
+};
 
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
 use crate::tree::{PlanTree, Tree};
@@ -59,8 +61,11 @@ pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
 
 /// Rewrites `EXISTS (…)` as `(SELECT count(1) > 0 FROM …)`.
 pub(super) fn exists_as_count(query: &Subquery, negated: bool) -> Result<Expr> {
-    let rows = || count(lit(1_i64));
-    aggregate_subquery(query, vec![rows()], |columns| {
+    let query = match outer_columns(&query.subquery)?.is_empty() {
+        true => to_subquery(LogicalPlanBuilder::from(Arc::clone(&query.subquery)).limit(0, Some(1))?.build()?),
+        false => query.clone(),
+    };
+    aggregate_subquery(&query, vec![count(lit(1_i64))], |columns| {
         let [count] = columns else { return lit(true) };
         if negated { count.clone().eq(lit(0_i64)) } else { count.clone().gt(lit(0_i64)) }
     })
