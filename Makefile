@@ -230,7 +230,7 @@ bench-long: bench-build ## Runs the long benchmarks at full size, which takes ho
 	target/release/bench disorder --hours 3 --form binary --report $(RESULTS)
 	target/release/bench cardinality --form binary --report $(RESULTS)
 	target/release/bench recovery --hours 6 --form csv,binary --report $(RESULTS)
-	target/release/bench flat --form binary --report $(RESULTS)
+	target/release/bench live --hosts 20000 --rows 30000000 --report $(RESULTS)
 	target/release/bench size --hours 3 --form binary --report $(RESULTS)
 	target/release/bench suite --hours 12 --form binary --no-peer --embedded --report $(RESULTS)
 	target/release/bench suite --shape devops --hosts 400 --report $(RESULTS)

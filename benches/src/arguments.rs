@@ -13,7 +13,7 @@ pub(crate) enum Mode {
     Disorder,
     Cardinality,
     Recovery,
-    Flat,
+    Live,
     History,
     Latest,
     Year,
@@ -45,7 +45,7 @@ const MODES: [(&str, Mode); 29] = [
     ("disorder", Mode::Disorder),
     ("cardinality", Mode::Cardinality),
     ("recovery", Mode::Recovery),
-    ("flat", Mode::Flat),
+    ("live", Mode::Live),
     ("history", Mode::History),
     ("latest", Mode::Latest),
     ("year", Mode::Year),
@@ -80,7 +80,7 @@ bench [MODE] [OPTIONS]
   disorder      the same rows with 0, 5 and 30 % of them late, in turns
   cardinality   the same number of rows over 1,000, 100,000 and 1,000,000 series, in turns
   recovery      kill -9 after a load without a flush: time until ready, log replayed per second
-  flat          the same one-hour queries with 1 h, 12 h and 168 h of data stored
+  live          remote write and panels next to VictoriaMetrics, the latest rows before a flush, and a refreshed panel
   history       last values, short ranges and whole scans while more and more days are stored
   latest        each way to query the latest row of each device, next to last_row
   year          a billion rows with 2 GiB: load, restart after kill -9, queries next to DuckDB, backup and restore
@@ -96,7 +96,7 @@ bench [MODE] [OPTIONS]
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
   composite     inserts and scans with ten rows for each timestamp, next to a table without a composite key
   keys          lookups by key and inserts in a small and a large plain table
-  small         single INSERTs, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
+  small         single and batched writes, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
   lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
   dashboards    the same for the queries of Grafana, BI tools and analysts, in UTC and across a clock change
@@ -105,7 +105,7 @@ bench [MODE] [OPTIONS]
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
 
   --shape S        cpu, devops, iot or meters (cpu)
-  --hosts N        hosts, trucks or meters that report (4000; flat and answers 100)
+  --hosts N        hosts, trucks or meters that report (4000; answers 100)
   --hours N        hours of data, a row of each every ten seconds (1; scan 3, latency 2, memory and walks 12)
   --days N         year: days of data, a row of each host every two minutes; streams: of 1 % of the hosts (365)
   --clients N,…    concurrent connections that load or query (1; ingest 1,4,50; points 1,8; latency 4; year 2)
@@ -116,10 +116,10 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain, composite, keys, small, dashboards, dnodes, functions: rows per run (4000000)
+  --rows N         cardinality, plain, composite, keys, small, dashboards, dnodes, functions, live: rows per run (4000000)
   --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)
-  --steps N,…      flat: hours of data; history and latest: days (1,12,168)
+  --steps N,…      history and latest: days (1,12,168)
   --instances N    instances of each query, each with different hosts and times (10)
   --seconds N      scan, points and small: how long each query is repeated (2)
   --against FILE   suite, points and cardinality: next to this other build of the server instead of PostgreSQL; small, tpch and dashboards: next to both
@@ -164,7 +164,7 @@ impl Arguments {
         Self {
             mode,
             shape: Shape::Cpu,
-            hosts: if matches!(mode, Mode::Flat | Mode::Answers) { 100 } else { 4_000 },
+            hosts: if mode == Mode::Answers { 100 } else { 4_000 },
             hours: match mode {
                 Mode::Scan => 3,
                 Mode::Latency => 2,
@@ -245,10 +245,7 @@ impl Arguments {
             "--series" => self.series = parse_list(&value()?, parse_positive)?,
             "--rows" => self.rows = parse_positive(&value()?)?,
             "--late" => self.late = parse_list(&value()?, parse_percent)?,
-            "--steps" if matches!(self.mode, Mode::History | Mode::Latest) => {
-                self.steps = parse_list(&value()?, |days| Ok(parse_positive(days)? as i64))?
-            }
-            "--steps" => self.steps = parse_list(&value()?, parse_hours)?,
+            "--steps" => self.steps = parse_list(&value()?, |days| Ok(parse_positive(days)? as i64))?,
             "--instances" => self.instances = parse_positive(&value()?)?,
             "--seconds" => self.seconds = parse_positive(&value()?)?,
             "--scale" => {

@@ -11,6 +11,17 @@ pub(crate) fn seconds(pid: u32) -> f64 {
     readings[1]
 }
 
+/// Returns the CPU milliseconds of one call of `work`, which is repeated for many clock ticks.
+pub(crate) async fn measure_ms(pid: u32, runs: usize, mut work: impl AsyncFnMut()) -> f64 {
+    work().await;
+    let (before, started, mut count) = (seconds(pid), std::time::Instant::now(), 0.0);
+    while started.elapsed().as_millis() < 100 * runs as u128 {
+        work().await;
+        count += 1.0;
+    }
+    (seconds(pid) - before) * 1e3 / count
+}
+
 fn read_seconds(pid: u32) -> f64 {
     let processes = std::fs::read_dir("/proc").expect("Linux has /proc").flatten();
     let own_and_children = processes.filter_map(|entry| {

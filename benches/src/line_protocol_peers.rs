@@ -24,11 +24,11 @@ const BATCH: usize = 10_000;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running peer server, which is killed on drop.
-struct HttpPeer {
+pub(crate) struct HttpPeer {
     name: &'static str,
-    child: Child,
-    folder: TempDir,
-    http: HttpClient,
+    pub(crate) child: Child,
+    pub(crate) folder: TempDir,
+    pub(crate) http: HttpClient,
 }
 
 impl Drop for HttpPeer {
@@ -132,7 +132,7 @@ async fn load_lines(http: &HttpClient, pid: u32, credentials: &str, arguments: &
 }
 
 /// Returns the peer if it started, and otherwise reports why it did not.
-fn ok_or_report(peer: Result<HttpPeer, String>, package: &str, report: &mut Report) -> Option<HttpPeer> {
+pub(crate) fn ok_or_report(peer: Result<HttpPeer, String>, package: &str, report: &mut Report) -> Option<HttpPeer> {
     peer.map_err(|why| {
         report.line(&format!("{package} is not measured: {why} (`scripts/bench-peers` fetches {package}).\n"))
     })
@@ -148,7 +148,7 @@ fn find_program(name: &str) -> Result<PathBuf, String> {
 }
 
 impl HttpPeer {
-    async fn start_victoria() -> Result<Self, String> {
+    pub(crate) async fn start_victoria() -> Result<Self, String> {
         let folder = tempfile::tempdir().map_err(|fault| fault.to_string())?;
         let port = ::tests::free_port();
         let mut command = Command::new(find_program("victoria-metrics")?);

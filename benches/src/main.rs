@@ -74,7 +74,7 @@ const fn title(arguments: &Arguments) -> &'static str {
         Mode::Disorder => "Late rows",
         Mode::Cardinality => "Many series",
         Mode::Recovery => "Recovery",
-        Mode::Flat => "Flat cost",
+        Mode::Live => "A running server",
         Mode::History => "Growing history",
         Mode::Latest => "The latest row of each device",
         Mode::Year => "A year on one dnode",
@@ -104,7 +104,7 @@ const fn title(arguments: &Arguments) -> &'static str {
 async fn run_mode(arguments: &Arguments, report: &mut Report) -> bool {
     match arguments.mode {
         Mode::Suite => return modes::suite::run(arguments, report).await,
-        Mode::Flat => return modes::flat::run(arguments, report).await,
+        Mode::Live => modes::live::run(arguments, report).await,
         Mode::History => return modes::history::run(arguments, report).await,
         Mode::Latest => return modes::latest::run(arguments, report).await,
         Mode::Year => return modes::year::run(arguments, report).await,

@@ -151,6 +151,8 @@ async fn measure_duckdb(workload: &Workload<'_>, arguments: &Arguments, report: 
     let mut statements = vec![format!("SET threads = {}; SET TimeZone = '{}'", count_cores(), workload.zone)];
     for (name, create) in (workload.define_tables)(Dialect::DuckDb) {
         let file = workload.folder.join(name).display().to_string().replace('\'', "''");
+        // In UTC, the type without a zone gives the same answers faster.
+        let create = if workload.zone == "UTC" { create.replace("timestamptz", "timestamp") } else { create };
         statements.extend([create, format!("COPY {name} FROM '{file}' (FORMAT csv, DELIMITER '|', HEADER false)")]);
     }
     statements.push("CHECKPOINT".to_owned());

@@ -66,7 +66,10 @@ impl MarigraphServer {
     pub(crate) async fn connect(&self, name: &str, clients: usize) -> BenchSubject {
         let mut connections = Vec::new();
         for _ in 0..clients {
-            connections.push(self.server.connect(DATABASE).await);
+            let client = self.server.connect(DATABASE).await;
+            // A repeated query must read its rows, as it does in the peers. Older builds lack the setting.
+            let _ = client.batch_execute("SET aggregate_cache = off").await;
+            connections.push(client);
         }
         let (port, pid) = (self.server.port, self.server.pid());
         BenchSubject { name: name.to_owned(), dialect: Dialect::Marigraph, connections, port, pid }

@@ -65,7 +65,7 @@ fn load_modes_finish() {
         ("disorder --hosts 4 --form binary", "30 %"),
         ("cardinality --series 4,40 --rows 400 --form csv", "tables created/s"),
         ("recovery --hosts 4 --form binary", "s per GiB"),
-        ("flat --hosts 50 --steps 1,2 --instances 1 --form binary", "growth"),
+        ("live --hosts 200 --rows 50000 --instances 1", "refresh"),
         ("history --hosts 3 --steps 1,40 --instances 1", "silent device"),
         ("latest --hosts 3 --steps 2 --instances 1", "NOT EXISTS"),
         ("year --hosts 9 --days 12 --instances 1", "No row was lost"),

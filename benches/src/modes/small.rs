@@ -33,11 +33,22 @@ const STATEMENTS: [(&str, &str, bool, &str); 8] = [
 /// The number of statements in one pipeline.
 const BATCH_STATEMENTS: usize = 200;
 /// The name and the text of each statement that is sent in batches.
-const BATCHES: [(&str, &str); 4] = [
+const BATCHES: [(&str, &str); 5] = [
+    ("tags", "INSERT INTO readings (tbname, device, ts, v) VALUES ('d1', 1, to_timestamp(:second::float8), :row)"),
     ("casts", "INSERT INTO events VALUES (timestamptz 'epoch' + :second::int * interval '1 s', :row::int)"),
     ("a function", "INSERT INTO events VALUES (to_timestamp(:second::float8), :row)"),
     ("RETURNING", "INSERT INTO events VALUES (to_timestamp(:second::float8), :row) RETURNING ts"),
     ("a SERIAL key and RETURNING", "INSERT INTO orders (v) VALUES (:row) RETURNING id"),
+];
+
+/// The name and the text of each statement that changes a row by its key.
+const CHANGES: [(&str, &str); 3] = [
+    ("UPDATE", "UPDATE accounts SET balance = balance + 1 WHERE id = :row"),
+    (
+        "upsert",
+        "INSERT INTO accounts VALUES (:row, 'new', 1) ON CONFLICT (id) DO UPDATE SET balance = accounts.balance + excluded.balance",
+    ),
+    ("DELETE", "DELETE FROM accounts WHERE id = :row"),
 ];
 
 /// Runs the mode. It panics if a statement fails or returns a wrong row.
@@ -81,6 +92,30 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             )
         }),
     );
+    head[0] = "statements per CPU second";
+    report.table(&head, &measure_changes(&subjects, arguments).await);
+}
+
+async fn measure_changes(subjects: &[BenchSubject], arguments: &Arguments) -> Vec<Vec<String>> {
+    let compare = |name: &str, measure: &dyn Fn(&BenchSubject) -> f64| {
+        format_rates(name, &subjects.iter().map(measure).collect::<Vec<_>>())
+    };
+    let mut rows = vec![compare("INSERT", &|subject| measure_cpu_rate(subject, INSERT, arguments))];
+    for (name, sql) in CHANGES {
+        let each = format!("\\set row random(0, {} - 1)\n{sql}", arguments.rows);
+        rows.push(compare(name, &|subject| measure_cpu_rate(subject, sql, arguments)));
+        rows.push(compare(&format!("{name}, batched"), &|subject| measure_batches(subject, &each, arguments)));
+    }
+    for subject in subjects {
+        subject.run("CREATE TABLE status AS SELECT id, 0 AS n FROM generate_series(1, 100) AS g (id)").await;
+        for _ in 0..1000 {
+            subject.run("UPDATE status SET n = n + 1").await;
+        }
+    }
+    rows.push(compare("reading 100 rows after 1,000 updates", &|subject| {
+        measure_cpu_rate(subject, "SELECT * FROM status", arguments)
+    }));
+    rows
 }
 
 fn format_rates(name: &str, rates: &[f64]) -> Vec<String> {
@@ -92,9 +127,13 @@ fn format_rates(name: &str, rates: &[f64]) -> Vec<String> {
 fn measure_batches(subject: &BenchSubject, sql: &str, arguments: &Arguments) -> f64 {
     let statements = format!("\\set second :second + 1\n{sql};\n").repeat(BATCH_STATEMENTS);
     let script = format!("\\set second 1790000000 + :row\n\\startpipeline\n{statements}\\endpipeline");
+    measure_cpu_rate(subject, &script, arguments) * BATCH_STATEMENTS as f64
+}
+
+fn measure_cpu_rate(subject: &BenchSubject, script: &str, arguments: &Arguments) -> f64 {
     let before = crate::cpu::seconds(subject.pid);
-    let batches = run_pgbench(subject, "prepared", &script, arguments) * arguments.seconds as f64;
-    batches * BATCH_STATEMENTS as f64 / (crate::cpu::seconds(subject.pid) - before)
+    run_pgbench(subject, "prepared", script, arguments) * arguments.seconds as f64
+        / (crate::cpu::seconds(subject.pid) - before)
 }
 
 async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
@@ -105,7 +144,7 @@ async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
             "CREATE TABLE events (ts timestamp, v int)",
         ),
         _ => (
-            "CREATE TABLE readings (tbname text, ts timestamptz, v int, device int, PRIMARY KEY (device, ts))",
+            "CREATE TABLE readings (tbname text, ts timestamptz, v int, device int); CREATE INDEX ON readings (device, ts)",
             "CREATE TABLE events (ts timestamptz, v int); CREATE INDEX ON events (ts)",
         ),
     };
