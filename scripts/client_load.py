@@ -91,6 +91,9 @@ class ClientLoad:
     def read(self, connection: psycopg.Connection, client: int, _number: int) -> None:
         writer = (client + 1) % DNODES
         newest = self.completed["time-series write"][writer]
+        # A newer dnode must send these conditions in a form that older ones read.
+        panel = f"SELECT count(*) FILTER (WHERE v <> -1) FROM d.m WHERE v NOT IN (-2, -3) AND ts = {START_MS} INTERVAL(1m)"
+        connection.execute(panel)
         rows = connection.execute(f"SELECT v FROM d.m WHERE client = {writer} AND ts = {START_MS + newest}").fetchall()
         if newest and rows != [(newest,)] * TABLES:
             self.faults.append(f"a stale read of write {newest}: {rows}")

@@ -13,9 +13,14 @@ SELECT * FROM fleet WHERE level LIKE '%1' ORDER BY ts DESC, tbname LIMIT 5 => to
 SELECT region, ts::date, avg(w), sum(rated) FROM fleet JOIN owners USING (device) GROUP BY 1, 2 => VgroupAggregate => 50
 SELECT count(*), sum(n) FROM fleet JOIN owners USING (device) WHERE rated = 15 => VgroupAggregate => 1
 SELECT sum(n) FROM fleet WHERE extract(hour FROM ts) > 4 AND extract(day FROM ts) < 6 => VgroupAggregate => 50
+SELECT * FROM flat WHERE device = 'd1' ORDER BY ts DESC LIMIT 1 => top 1 by ts => 10
+SELECT avg(w) FROM flat WHERE device = 'd1' => VgroupAggregate => 1
+SELECT avg(w) FROM fleet WHERE level IN ('l0', 'l1') AND n <> 7 AND x IS NULL => VgroupAggregate => 4
+SELECT avg(w) FILTER (WHERE level = 'l1'), sum(CASE WHEN n > 9 THEN 1 ELSE 0 END) FROM fleet => VgroupAggregate => 4
 SELECT count(DISTINCT device), avg(w) FROM fleet => VgroupAggregate => 6
 SELECT sum(10 / site * n) FROM fleet JOIN owners USING (device) WHERE rated = 0 => HashJoin => 2400
 SELECT device, ts::date, sum(w * 2) FROM fleet GROUP BY 1, 2 => RunAggregate => 2400
+SELECT device, round(corr(w, n) * 100) FROM fleet GROUP BY 1 => RunAggregate => 2400
 SELECT ts::date, tbname, sum(n) FROM fleet GROUP BY 1, 2 ORDER BY 1, 2 => GroupSortExec => 50
 SELECT count(*) FROM fleet WHERE n > 95 OR w < -9 => any of 2 filters => 2000
 SELECT sum(w * 2) FROM fleet => not aggregated because of sum( => 2400

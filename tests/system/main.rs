@@ -4,6 +4,7 @@
 //! runs the examples in the documentation. These tests are quick and need only psql. Others belong in `../extended`.
 
 mod access_control;
+mod aggregate_cache;
 mod audit;
 mod cardinality;
 mod catalogs;
@@ -31,6 +32,7 @@ mod panics;
 mod prepared_inserts;
 mod process;
 mod restore;
+mod reused_writes;
 mod roles;
 mod shell;
 mod table_backups;

@@ -142,3 +142,15 @@ async fn parameters_accept_any_format_and_type() {
     let rows = "SELECT concat_ws(' ', tbname, a) FROM meters ORDER BY tbname";
     assert_eq!(column(&client, rows).await, ["d1 6", "d2", "d3 5"]);
 }
+
+#[tokio::test]
+async fn batch_with_tags_creates_missing_tables_and_reports_other_tags() {
+    let (_folder, server) = start_server().await;
+    let (client, mut raw) = (server.connect("d").await, RawClient::connect(server.port, "d"));
+    send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts, a) VALUES ($1, $2, $3, 1)", &[])]);
+    let mut send = |rows: [[&str; 3]; 3]| send_pipeline(&mut raw, &rows.map(|row| bind_execute("tags", &row))).concat();
+    assert!(!send([["d1", "1", "1"], ["d4", "4", "1"], ["d4", "4", "2"]]).contains("warning"));
+    client.batch_execute("DROP TABLE d4").await.unwrap();
+    assert!(send([["d1", "1", "2"], ["d4", "5", "3"], ["d4", "6", "4"]]).contains("warning"));
+    assert_eq!(column(&client, "SELECT g FROM meters ORDER BY ts").await, ["1", "1", "5", "5"]);
+}

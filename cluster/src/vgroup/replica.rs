@@ -493,7 +493,7 @@ impl Replica {
     }
 
     /// Translates the table names of a write to ids. Set `reads` if that also needs rows from disk, as for an UPDATE or
-    /// DELETE. The work then runs on a blocking thread.
+    /// DELETE. Unless a few cached blocks suffice, the work then runs on a blocking thread.
     async fn resolve(
         &self,
         vnode: &Arc<Vnode>,
@@ -503,6 +503,11 @@ impl Replica {
     ) -> Result<Vec<ResolvedStep>, ReplicaError> {
         if !reads {
             return resolve::resolve(vnode, part, &self.uids, &keep_floors).map_err(ReplicaError::Rejected);
+        }
+        if resolve::reads_few_rows(part)
+            && let Ok(resolved) = Vnode::read_from_cache(|| resolve::resolve(vnode, part, &self.uids, &keep_floors))
+        {
+            return Ok(resolved);
         }
         let (vnode, part, uids) = (Arc::clone(vnode), part.clone(), self.uids.clone());
         let resolved = run_blocking(move || resolve::resolve(&vnode, &part, &uids, &keep_floors)).await;

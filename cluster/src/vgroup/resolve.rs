@@ -234,3 +234,13 @@ pub(crate) fn halt_to_error(halt: Halt) -> model::Error {
         Halt::Closed => model::error!(CannotConnectNow, "the vnode is closed"),
     }
 }
+
+/// Returns whether an entry batch changes a few locked rows, whose blocks were just read.
+pub(crate) fn reads_few_rows(part: &EntryBatch) -> bool {
+    let count_rows = |step: &BatchStep| match &step.operation {
+        Operation::Write(chunk) => Some(chunk.keys.len()),
+        Operation::DeleteKeys { keys, .. } => Some(keys.len()),
+        _ => None,
+    };
+    part.lease.is_some() && part.steps.iter().map(count_rows).sum::<Option<usize>>().is_some_and(|rows| rows <= 16)
+}

@@ -53,17 +53,21 @@ pub(super) async fn start_scan(
     if vnode.may_read_cold(&request, &point) {
         return start_cold_scan(vnode, request, point).await;
     }
-    if *CORES > 1
-        && let Some(parts) = vnode.divide_scan(&request, &point, *CORES)
-    {
-        let scan = ParallelScan { parts, running: VecDeque::new(), part_rows: PART_ROWS_MIN };
-        return Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {
+    let open = move || -> Result<RowStream, Halt> {
+        if *CORES > 1
+            && let Some(parts) = vnode.divide_scan(&request, &point, *CORES)
+        {
+            let scan = ParallelScan { parts, running: VecDeque::new(), part_rows: PART_ROWS_MIN };
+            return Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {
+                Ok(scan.next_batch().await?.map(|batch| (batch, scan)))
+            })));
+        }
+        let scan = PrefetchingScan::new(read_batches(vnode.scan_at(request, &point)?, FIRST_TASK)?);
+        Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {
             Ok(scan.next_batch().await?.map(|batch| (batch, scan)))
-        })));
-    }
-    let opened = run_blocking(move || read_batches(vnode.scan_at(request, &point)?, FIRST_TASK)).await;
-    let scan = PrefetchingScan::new(opened.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))??);
-    Ok(Box::pin(stream::try_unfold(scan, |mut scan| async { Ok(scan.next_batch().await?.map(|batch| (batch, scan))) })))
+        })))
+    };
+    Ok(run_blocking(open).await.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))??)
 }
 
 /// Starts a scan whose time range includes cold runs. It first tries without the store, because it must not queue

@@ -56,9 +56,13 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// The error of the write. The transaction ends in either case.
+    /// The error of the write. An implicit transaction ends in either case.
     pub async fn end_implicit(&mut self) -> Result<()> {
         if self.context.transaction.is_block() {
+            // The client must learn of wrong tags together with the statements that gave them.
+            if self.context.pending_rows.as_ref().is_some_and(|pending| pending.buffer.has_tags) {
+                flush_pending_rows(&mut self.context).await.inspect_err(|_| self.abort_transaction())?;
+            }
             return Ok(());
         }
         let committed = match flush_pending_rows(&mut self.context).await {

@@ -46,18 +46,6 @@ impl RowQuery {
         Ok(Self { tables, precision: table.precision() })
     }
 
-    /// Plans the evaluation of `values` for the rows that satisfy `condition`.
-    pub(crate) async fn plan_values(
-        &self,
-        context: &StatementContext,
-        values: Vec<Expr>,
-        condition: Option<Expr>,
-        planning: Arc<PlanContext>,
-        types: &[Option<PgType>],
-    ) -> Result<PlannedQuery> {
-        self.plan(context, numbered_items(values), condition, planning, types).await
-    }
-
     /// Plans a select list for the rows that satisfy `condition`.
     pub(crate) async fn plan(
         &self,

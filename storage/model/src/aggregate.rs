@@ -10,11 +10,14 @@ use arrow::datatypes::{DataType as Arrow, Field, Schema, SchemaRef};
 use serde::{Deserialize, Serialize};
 
 use crate::id::ColumnId;
-use crate::scan::RowsRequest;
+use crate::scan::{ColumnFilter, RowsRequest};
 use crate::types::DataType;
 
 /// The precision, in decimal digits, of a sum of integers.
 pub const SUM_DIGITS: u8 = 38;
+
+/// The key in the metadata of a result's first batch that tells how many states came from the cache of windows.
+pub const CACHE_HITS: &str = "cache_hits";
 
 /// A request to group and aggregate the rows of one vgroup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,9 +36,58 @@ pub struct AggregateRequest {
     pub newest: Option<usize>,
     /// Whether block statistics may be used instead of decoding the rows. This affects only the speed, not the result.
     pub statistics: bool,
+    /// The caches to use, and the filters of single aggregates.
+    pub options: AggregateOptions,
+}
+
+/// The optional parts of an [`AggregateRequest`]. All but `last_cache` need [`crate::feature_level::RELEASE_1_1`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "EncodedOptions", into = "EncodedOptions")]
+pub struct AggregateOptions {
     /// Whether the vgroup may answer from its cache of each table's latest values. The database's CACHEMODEL option
     /// must also enable that cache.
     pub last_cache: bool,
+    /// Whether the vgroup may reuse the states of windows from earlier requests.
+    pub window_cache: bool,
+    /// Conditions that apply only to the aggregate with the given index. Its column must pass
+    /// [`crate::scan::Ranking::supports`], and its function must not select a row.
+    pub filters: Vec<(usize, ColumnFilter)>,
+}
+
+impl AggregateOptions {
+    /// Returns options that decide only about the cache of latest values.
+    #[must_use]
+    pub fn with_last_cache(last_cache: bool) -> Self {
+        Self { last_cache, ..Self::default() }
+    }
+}
+
+/// The first two variants are encoded like the `bool` that 1.0.0 has in this place.
+#[derive(Serialize, Deserialize)]
+enum EncodedOptions {
+    None,
+    LastCache,
+    All(bool, bool, Vec<(usize, ColumnFilter)>),
+}
+
+impl From<AggregateOptions> for EncodedOptions {
+    fn from(AggregateOptions { last_cache, window_cache, filters }: AggregateOptions) -> Self {
+        match last_cache {
+            _ if window_cache || !filters.is_empty() => Self::All(last_cache, window_cache, filters),
+            true => Self::LastCache,
+            false => Self::None,
+        }
+    }
+}
+
+impl From<EncodedOptions> for AggregateOptions {
+    fn from(encoded: EncodedOptions) -> Self {
+        match encoded {
+            EncodedOptions::None => Self::default(),
+            EncodedOptions::LastCache => Self::with_last_cache(true),
+            EncodedOptions::All(last_cache, window_cache, filters) => Self { last_cache, window_cache, filters },
+        }
+    }
 }
 
 /// A table attribute or column by which rows are grouped.

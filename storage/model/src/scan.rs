@@ -18,6 +18,10 @@ use crate::time::{Precision, TimeRange};
 use crate::types::Value;
 use crate::write::Overlay;
 
+mod filter;
+
+pub use filter::{ColumnFilter, ValueTest};
+
 /// A stream of record batches that ends after the last batch or the first error. Dropping the stream cancels the scan.
 pub type RowStream = Pin<Box<dyn Stream<Item = Result<RecordBatch>> + Send>>;
 
@@ -135,8 +139,9 @@ pub struct RowsRequest {
     pub range: TimeRange,
     /// Inexact filters: every row that satisfies all of them is returned, but other rows may be returned too.
     pub filters: Vec<ColumnFilter>,
-    /// Exact filters: a row that fails one of them is not returned. They are allowed only on non-key columns whose type
-    /// passes [`crate::aggregate::supports_exact_filter`]. NaN is greater than every number.
+    /// Exact filters: a row that fails one of them is not returned. They are allowed only on non-key columns with numbers
+    /// or timestamps, and from [`crate::feature_level::RELEASE_1_1`] on also with text, dates and booleans.
+    /// NaN is greater than every number.
     pub conditions: Vec<ColumnFilter>,
     /// The order in which rows must be returned.
     pub order: Order,
@@ -188,17 +193,6 @@ pub enum Order {
     TimeAscending,
     /// By descending timestamp, across all tables.
     TimeDescending,
-}
-
-/// A range filter on one column: `min <= value <= max`. NULL never satisfies it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ColumnFilter {
-    /// The filtered column.
-    pub column: ColumnId,
-    /// The inclusive lower bound.
-    pub min: Option<Value>,
-    /// The inclusive upper bound.
-    pub max: Option<Value>,
 }
 
 /// A request to list tables and their tags.
@@ -258,6 +252,14 @@ impl TagsRequest {
 }
 
 impl RowsRequest {
+    /// Returns the columns and the values of the conditions with [`ValueTest::Indexed`], if there are any.
+    #[must_use]
+    pub fn find_indexed_key(&self) -> Option<(Vec<ColumnId>, Vec<Value>)> {
+        let parts = self.conditions.iter().filter(|condition| condition.test == ValueTest::Indexed);
+        let key: (Vec<_>, Vec<_>) = parts.filter_map(|part| Some((part.column, part.min.clone()?))).unzip();
+        (!key.0.is_empty()).then_some(key)
+    }
+
     /// Returns the schema of the result. All columns are nullable except the key, the table name and the sid.
     ///
     /// # Panics

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef};
+use arrow::array::ArrayRef;
 use arrow::buffer::BooleanBuffer;
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +86,19 @@ pub enum Change {
 }
 
 impl Change {
+    /// Estimates the memory size of the change, for memory budgets.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Rows(rows) => rows.bytes(),
+            Self::CreateTables { tables, .. } => tables.len() * 128,
+            Self::DeleteKeys { keys, second_keys, .. } => {
+                keys.len() * 16 + second_keys.iter().map(SecondKey::bytes).sum::<usize>()
+            }
+            _ => 64,
+        }
+    }
+
     /// Returns the relation that the change applies to.
     #[must_use]
     pub const fn suid(&self) -> Suid {
@@ -211,9 +224,9 @@ impl RowBatch {
     #[must_use]
     pub fn bytes(&self) -> usize {
         // Count values rather than buffers, because the columns of a batch that was read from a file share one buffer.
-        let of = |values: &ArrayRef| values.to_data().get_slice_memory_size();
-        let of = |column: &WriteColumn| of(&column.values).unwrap_or_else(|_| column.values.get_array_memory_size());
-        self.columns.iter().map(of).sum::<usize>() + self.rows() * 12 + self.tables.len() * 64
+        self.columns.iter().map(|column| crate::scan::column_bytes(&column.values)).sum::<usize>()
+            + self.rows() * 12
+            + self.tables.len() * 64
     }
 }
 
@@ -221,15 +234,7 @@ impl WriteBatch {
     /// Estimates the memory size of the batch, for memory budgets.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let of = |change: &Change| match change {
-            Change::Rows(rows) => rows.bytes(),
-            Change::CreateTables { tables, .. } => tables.len() * 128,
-            Change::DeleteKeys { keys, second_keys, .. } => {
-                keys.len() * 16 + second_keys.iter().map(SecondKey::bytes).sum::<usize>()
-            }
-            _ => 64,
-        };
-        self.changes.iter().map(of).sum()
+        self.changes.iter().map(Change::bytes).sum()
     }
 }
 

@@ -330,6 +330,11 @@ impl Header {
         codec::CodedTexts::decode(column.location.slice(chunk)?, self.rows, rows)
     }
 
+    /// Returns whether [`Header::decode_versions`] gives ranks in the run's dictionary instead of versions.
+    pub(crate) fn has_version_ranks(&self, chunk: &[u8]) -> bool {
+        self.versions.is_some_and(|place| matches!(place.slice(chunk), Ok([codec::FORMAT_RANKS, ..])))
+    }
+
     /// Decodes the versions of `rows` from the bytes of [`Header::versions_chunk`]. If the block has no such chunk,
     /// `chunk` may be empty.
     ///

@@ -37,7 +37,8 @@ pub fn inspect(header: &[u8], chunks: &[Vec<u8>]) -> Result<String, Corrupt> {
         let _ = write!(out, ": {}", described.join(", "));
     }
     let _ = writeln!(out);
-    let _ = writeln!(out, "versions {}..={}", header.version_min, header.version_max);
+    let size = header.versions.map(|place| format!(": {}B", place.length)).unwrap_or_default();
+    let _ = writeln!(out, "versions {}..={}{size}", header.version_min, header.version_max);
     for column in &header.columns {
         let _ = write!(out, "{} {} in chunk {}", column.id, column.data_type, column.chunk());
         if let Some(chunk) = chunks.get(usize::from(column.chunk())) {

@@ -85,6 +85,11 @@ pub struct EncodedBlock {
 /// [`rows_that_fit`] to split the rows into valid blocks.
 #[must_use]
 pub fn encode(input: &BlockInput<'_>) -> EncodedBlock {
+    encode_with(input, codec::encode_versions)
+}
+
+/// Like [`encode`], with another encoding of the versions.
+pub(crate) fn encode_with(input: &BlockInput<'_>, encode_versions: impl FnOnce(&[u64], &mut Vec<u8>)) -> EncodedBlock {
     check_input(input);
     let mut chunks = ChunkPacker::default();
     let mut bytes = Vec::new();
@@ -93,7 +98,7 @@ pub fn encode(input: &BlockInput<'_>) -> EncodedBlock {
     let (version_min, version_max) = min_max(input.versions.iter().copied());
     let versions = (version_min != version_max).then(|| {
         bytes.clear();
-        codec::encode_versions(input.versions, &mut bytes);
+        encode_versions(input.versions, &mut bytes);
         chunks.add(&bytes)
     });
     let directory = build_directory(input.sids);

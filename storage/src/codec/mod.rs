@@ -42,7 +42,7 @@ pub use corrupt::Corrupt;
 pub use keys::Keys;
 pub(crate) use keys::decode_keys;
 pub(crate) use numbers::{Number, NumberBuffer, decode_numbers};
-pub(crate) use versions::{decode_versions, encode_versions};
+pub(crate) use versions::{FORMAT_RANKS, decode_versions, encode_ranks, encode_versions};
 
 /// The number of values in a vector, which is the unit that is encoded and decoded independently.
 pub const VECTOR_ROWS: usize = 1024;

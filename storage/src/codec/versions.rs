@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! format u8 = 3 | byte length of the milliseconds varint | milliseconds | counters     both as columns
+//! format u8 = 5 | ranks in the run's dictionary of versions                           as a column
 //! ```
 //!
 //! The two parts are stored separately because the counters are all 0 when rows arrive one by one, and would otherwise
@@ -15,6 +16,7 @@ use crate::codec::bytes::{Reader, put_varint};
 use crate::codec::{Corrupt, decode_longs, encode_longs};
 
 const FORMAT_SPLIT: u8 = 3;
+pub(crate) const FORMAT_RANKS: u8 = 5;
 const ERROR_CONTEXT: &str = "versions";
 
 /// Encodes at most [`crate::codec::ROWS_MAX`] row versions and appends them to `out`.
@@ -36,7 +38,14 @@ pub(crate) fn encode_versions(versions: &[u64], out: &mut Vec<u8>) {
     out.extend_from_slice(&part(|version| version & ((1 << COUNTER_BITS) - 1)));
 }
 
-/// Decodes `rows` of the `total` versions that [`encode_versions`] wrote.
+/// Encodes the positions of row versions in a dictionary.
+pub(crate) fn encode_ranks(ranks: &[i64]) -> Vec<u8> {
+    let mut column = Vec::new();
+    encode_longs(ranks, &mut column);
+    [&[FORMAT_RANKS], &column[..]].concat()
+}
+
+/// Decodes `rows` of the `total` numbers that [`encode_versions`] or [`encode_ranks`] wrote.
 ///
 /// # Errors
 ///
@@ -47,7 +56,10 @@ pub(crate) fn encode_versions(versions: &[u64], out: &mut Vec<u8>) {
 /// If `rows` extends past `total`, or `total` exceeds [`crate::codec::ROWS_MAX`].
 pub(crate) fn decode_versions(bytes: &[u8], total: usize, rows: Range<usize>) -> Result<Vec<u64>, Corrupt> {
     if bytes.first() != Some(&FORMAT_SPLIT) {
-        return Ok(decode_longs(bytes, total, rows)?.into_iter().map(|version| version as u64).collect());
+        return Ok(decode_longs(bytes.strip_prefix(&[FORMAT_RANKS]).unwrap_or(bytes), total, rows)?
+            .into_iter()
+            .map(|version| version as u64)
+            .collect());
     }
     let mut reader = Reader::new(&bytes[1..], ERROR_CONTEXT);
     let length = reader.varint_up_to(bytes.len())?;

@@ -31,6 +31,7 @@ pub(crate) const KIND_CHUNK: u8 = 0;
 pub(crate) const KIND_HEADER: u8 = 1;
 pub(crate) const KIND_RUN: u8 = 2;
 pub(crate) const KIND_SERIES: u8 = 3;
+const KIND_VERSIONS: u8 = 4;
 
 /// The length of the key prefix that holds bucket, run and kind.
 const PREFIX_BYTES: usize = 9;
@@ -158,6 +159,11 @@ pub(crate) fn chunk_key(bucket: i32, run: u32, block: BlockId, chunk: u16) -> Ve
 
 fn be32(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.get(..4)?.try_into().ok()?))
+}
+
+/// Returns the key of a page of a run's dictionary of versions.
+pub(crate) fn versions_key(bucket: i32, run: u32, page: u64) -> Vec<u8> {
+    [&kind_prefix(bucket, run, KIND_VERSIONS)[..], &page.to_be_bytes()].concat()
 }
 
 /// Extracts the bucket and the run number from a data key.

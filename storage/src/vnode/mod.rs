@@ -45,6 +45,7 @@ use model::{ColumnId, Sid, Suid};
 
 use crate::halt::Halt;
 use crate::kv::BlockStore;
+use crate::vnode::read::aggregate::window_cache::VnodeWindows;
 use crate::vnode::read::last_cache::LastCache;
 use crate::vnode::read::layers::VersionGaps;
 pub use crate::vnode::read::parts::ScanParts;
@@ -137,6 +138,7 @@ pub struct Vnode {
     halted: Mutex<Option<Halt>>,
     durable: watch::Sender<Option<Position>>,
     last_cache: LastCache,
+    windows: VnodeWindows,
     snapshots: ReadSnapshots,
     weak_self: Weak<Self>,
 }

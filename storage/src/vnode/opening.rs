@@ -17,6 +17,7 @@ use crate::halt::Halt;
 use crate::kv::{BlockStore, LogTail};
 use crate::vnode::meta::Identity;
 use crate::vnode::options::TornStore;
+use crate::vnode::read::aggregate::window_cache::VnodeWindows;
 use crate::vnode::read::last_cache;
 use crate::vnode::runs::run::Run;
 use crate::vnode::runs::write_stats;
@@ -119,6 +120,7 @@ impl Vnode {
             metrics: write_stats::WriteMetrics::new(options.vgroup),
             options,
             budget_usage: share,
+            windows: VnodeWindows::new(&env.windows),
             snapshots: super::ReadSnapshots::new(env.memtables()),
             series_usage: SeriesUsage::new(env.series(), &state.series),
             env,

@@ -12,6 +12,7 @@ use parking_lot::RwLock;
 use crate::files::DiskSpace;
 use crate::halt::Halt;
 use crate::kv::{BlockStore, LogTail, MemoryStores, RocksShared, RocksStore};
+use crate::vnode::read::aggregate::window_cache::WindowCache;
 use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::runs::rate_limit::RateLimiter;
 use crate::vnode::runs::scheduler::Scheduler;
@@ -91,6 +92,10 @@ impl ColumnOptions {
         self.feature_level.load(Ordering::Relaxed) >= model::feature_level::PACKED_FLOATS
     }
 
+    pub(crate) fn allows_version_ranks(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::RELEASE_1_1
+    }
+
     pub(crate) fn allows_series_pages(&self) -> bool {
         self.feature_level.load(Ordering::Relaxed) >= model::feature_level::SERIES_PAGES
     }
@@ -168,6 +173,7 @@ pub struct StorageEnv {
     scheduler: Scheduler,
     rate_limiter: RateLimiter,
     headers: Arc<HeaderCache>,
+    pub(super) windows: Arc<WindowCache>,
     memtables: Arc<MemtableBudget>,
     series: Arc<SeriesMemory>,
     /// The free space tracker of the disk. If it is unset, space is unlimited.
@@ -230,11 +236,13 @@ impl StorageEnv {
     ///
     /// If RocksDB cannot start its threads.
     pub fn new(options: &EnvOptions) -> Result<Arc<Self>, Halt> {
+        let headers = Arc::new(HeaderCache::new(options.header_bytes_max));
         Ok(Arc::new(Self {
             stores: StoreBackend::Rocks(RocksShared::new(options.block_cache_bytes)?),
             scheduler: Scheduler::start(options.workers, options.merge_workers),
             rate_limiter: RateLimiter::new(if options.workers == 0 { 0 } else { options.merge_bytes_per_second }),
-            headers: Arc::new(HeaderCache::new(options.header_bytes_max)),
+            windows: WindowCache::new(&headers),
+            headers,
             memtables: MemtableBudget::new(options.memtable_bytes_max),
             series: SeriesMemory::new(options.series_bytes),
             space: OnceLock::new(),
@@ -252,11 +260,13 @@ impl StorageEnv {
     /// Creates an in-memory environment on existing `stores`, which can outlive it as a disk outlives a process.
     #[must_use]
     pub fn with_stores(stores: MemoryStores) -> Arc<Self> {
+        let headers = Arc::new(HeaderCache::new(64 << 20));
         Arc::new(Self {
             stores: StoreBackend::Memory(stores),
             scheduler: Scheduler::start(0, 0),
             rate_limiter: RateLimiter::new(0),
-            headers: Arc::new(HeaderCache::new(64 << 20)),
+            windows: WindowCache::new(&headers),
+            headers,
             memtables: MemtableBudget::new(1 << 30),
             series: SeriesMemory::new(1 << 30),
             space: OnceLock::new(),

@@ -47,6 +47,8 @@ pub fn list_statements(is_postgres: bool) -> [Vec<String>; 2] {
         plain("flat"),
         fill("fleet"),
         fill("flat"),
+        "CREATE INDEX ON flat (device, ts DESC)".to_owned(),
+        "CREATE INDEX ON flat (n)".to_owned(),
         "CREATE TABLE owners (device TEXT, region INT, rated INT)".to_owned(),
         "INSERT INTO owners SELECT 'd' || nullif(n % 4 * 2 + 1, n + 3), nullif(n % 3, n - 3), nullif(n, 4) * 15 \
          FROM generate_series(0, 6) g (n)"

@@ -41,6 +41,7 @@ pub const SERVER_VERSION: &str = "15.18";
 pub const SERVER_VERSION_NUM: &str = "150018";
 
 settings! {
+    "aggregate_cache" = "on", Check::Bool, false, "Whether vgroups reuse the aggregates of unchanged time windows. Turn off to compare.";
     "application_name" = "", Check::Text, true, "Application name that the client reports.";
     "backslashes" = "plain", Check::OneOf(&["plain", "escape"]), false, "Meaning of a backslash in a string: plain, or an escape as in TDengine.";
     "block_statistics" = "on", Check::Bool, false, "Whether block statistics may be used instead of reading the rows. Turn off to compare.";
@@ -98,7 +99,7 @@ settings! {
     "postgres_values" = "off", Check::Bool, false, "Whether `char(n)` is returned with its padding, `char = varchar` ignores trailing spaces, and new `numeric` columns of plain tables hold 76 digits.";
     "privileges" = "open", Check::ReadOnly, false, "The checks of privileges in the cluster: open, enforced or strict. ALTER SYSTEM changes it.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
-    "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate numeric conditions themselves. Turn off to compare.";
+    "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate conditions on columns themselves. Turn off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups skip tables and time ranges that have no match on the other side of a join. Turn off to \
          compare.";
     "results" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whether queries return PostgreSQL's or TDengine's results where they differ: the order of NULL, LIMIT \

@@ -52,6 +52,7 @@ impl DerivedSettings {
                 statistics: optimizer && is("block_statistics", "on"),
                 conditions: distributed && is("push_conditions", "on"),
                 limits: distributed,
+                aggregate_cache: optimizer && is("aggregate_cache", "on"),
                 last_cache: optimizer && is("last_cache", "on"),
                 joins: distributed && is("push_joins", "on"),
                 keys: distributed && is("use_keys", "on"),

@@ -11,13 +11,15 @@ pub struct Pushdown {
     /// `block_statistics`: whether a query may be answered from the statistics stored with each block of rows, without
     /// decoding the rows.
     pub statistics: bool,
-    /// `push_conditions`: whether vgroups evaluate numeric predicates.
+    /// `push_conditions`: whether vgroups evaluate conditions on columns.
     pub conditions: bool,
     /// `distributed`: whether LIMIT is pushed down, so that vgroups return only their first rows, and whether large
     /// queries get stages.
     pub limits: bool,
     /// `last_cache`: whether queries may be answered from the vgroups' cache of newest values.
     pub last_cache: bool,
+    /// `aggregate_cache`: whether vgroups reuse the states of time windows.
+    pub aggregate_cache: bool,
     /// `push_joins`: whether vgroups skip tables and time ranges that have no match on the other side of a join.
     pub joins: bool,
     /// `use_keys`: whether rows of plain tables are looked up by primary key, and child tables by tag.
@@ -36,6 +38,7 @@ impl Default for Pushdown {
             conditions: true,
             limits: true,
             last_cache: true,
+            aggregate_cache: true,
             joins: true,
             keys: true,
             hash_joins: true,

@@ -15,14 +15,14 @@ use datafusion::common::{Result, Statistics};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExprRef};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
-use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricBuilder};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
     StatisticsArgs, apply_expression_roots,
 };
 use futures::StreamExt;
-use model::aggregate::{Aggregate, AggregateRequest, SeriesKey, Windows};
+use model::aggregate::{Aggregate, AggregateRequest, CACHE_HITS, SeriesKey, Windows};
 use model::scan::{Output, ScanRequest, Series, cell_bytes};
 use model::{ColumnId, DataPlane, VgroupId};
 use serde::{Deserialize, Serialize};
@@ -210,7 +210,13 @@ impl DisplayAs for VgroupAggregateExec {
             None => {}
         }
         for filter in &request.rows.conditions {
-            write!(f, ", {} in [{:?}, {:?}]", name(filter.column), filter.min, filter.max)?;
+            write!(f, ", {} {filter}", name(filter.column))?;
+        }
+        for (aggregate, filter) in &request.options.filters {
+            write!(f, ", state {} where {} {filter}", aggregate + 1, name(filter.column))?;
+        }
+        if request.rows.find_indexed_key().is_some() {
+            write!(f, ", keys=1")?;
         }
         self.derived.keys.iter().try_for_each(|key| write!(f, ", then by {key}"))?;
         self.derived.conditions.iter().try_for_each(|condition| write!(f, ", then where {condition}"))?;
@@ -256,8 +262,14 @@ impl ExecutionPlan for VgroupAggregateExec {
             partition,
         );
         let (output, derived) = (Arc::clone(&schema), Arc::clone(&self.derived));
+        let mut metrics = Some(self.metrics.clone());
         let batches = groups.map(move |batch| {
             let batch = batch?;
+            if let Some(metrics) = metrics.take()
+                && let Some(hits) = batch.schema_ref().metadata().get(CACHE_HITS)
+            {
+                MetricBuilder::new(&metrics).counter(CACHE_HITS, partition).add(hits.parse().unwrap_or(0));
+            }
             baseline.record_output(batch.num_rows());
             if let Some(batch_rows) = batch_rows {
                 check_row_width(cell_bytes(&batch), batch.num_rows(), batch_rows)?;

@@ -14,7 +14,7 @@ use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::MemoryConsumer;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey};
 use model::scan::{Output, RowsRequest};
 use model::{ColumnId, VgroupId};
 use parking_lot::Mutex;
@@ -84,7 +84,18 @@ impl EndRows {
         };
         let positions = rows.output.iter().map(locate).collect();
         let Pushdown { statistics, last_cache, .. } = pushdown;
-        (AggregateRequest { rows, series, windows: None, aggregates, newest: None, statistics, last_cache }, positions)
+        (
+            AggregateRequest {
+                rows,
+                series,
+                windows: None,
+                aggregates,
+                newest: None,
+                statistics,
+                options: AggregateOptions::with_last_cache(last_cache),
+            },
+            positions,
+        )
     }
 
     /// Returns each table's oldest or newest row. `answer` is the vgroup's response to `request`.

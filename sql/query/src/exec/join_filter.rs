@@ -258,8 +258,8 @@ fn extract_bounds(predicate: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Vec<
             _ => return None,
         }));
         match binary.op() {
-            Operator::GtEq => Some(ColumnFilter { column, min: value, max: None }),
-            Operator::LtEq => Some(ColumnFilter { column, min: None, max: value }),
+            Operator::GtEq => Some(ColumnFilter::between(column, value, None)),
+            Operator::LtEq => Some(ColumnFilter::between(column, None, value)),
             _ => None,
         }
     };

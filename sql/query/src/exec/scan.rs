@@ -328,11 +328,12 @@ pub(crate) struct ScanTargets {
     pub(crate) bounds: Vec<ColumnFilter>,
     /// Inexact bounds of which a row must satisfy one.
     pub(crate) alternatives: Vec<ColumnFilter>,
-    /// Bounds on column values that the rows must satisfy. When a cached plan is reused, the bounds may change but the
-    /// length of this list does not.
+    /// Bounds on column values that the rows must satisfy.
     pub(crate) conditions: Vec<ColumnFilter>,
     /// The keys to look up, if the predicates list them.
     pub(crate) keys: Option<KeyList>,
+    /// The uncommitted writes that this execution sees.
+    pub(crate) overlay: model::write::Overlay,
 }
 
 impl VgroupScanExec {
@@ -435,18 +436,24 @@ impl VgroupScanExec {
 }
 
 /// Returns a copy of `rows`, the request of a cached plan, for a new execution. The copy takes its tables from
-/// `series`, and its time range and predicates from `places`. It keeps any predicates that were added when an aggregate
-/// was pushed down. Returns `None` if the row order could change.
+/// `series`, and its time range and predicates from `places`.
+/// Returns `None` if the row order could change.
 pub(super) fn retarget_request(rows: &RowsRequest, series: &Series, places: &ScanTargets) -> Option<RowsRequest> {
     let alike = match (&rows.series, series) {
         (Series::All, Series::All) | (Series::Sids(_), Series::Sids(_)) => true,
         (Series::Named(old), Series::Named(new)) => (old.len() == 1) == (new.len() == 1),
         _ => false,
     };
-    let later = rows.conditions.get(places.conditions.len()..)?;
-    let conditions = places.conditions.iter().chain(later).cloned().collect();
+    let conditions = places.conditions.clone();
     let filters = if rows.filters.is_empty() { Vec::new() } else { places.bounds.clone() };
-    alike.then(|| RowsRequest { series: series.clone(), range: places.range, conditions, filters, ..rows.clone() })
+    alike.then(|| RowsRequest {
+        series: series.clone(),
+        range: places.range,
+        conditions,
+        filters,
+        overlay: places.overlay.clone(),
+        ..rows.clone()
+    })
 }
 
 impl fmt::Debug for VgroupScanExec {
@@ -476,14 +483,16 @@ impl DisplayAs for VgroupScanExec {
                 describe_requests(f, requests)?;
                 if let ScanRequest::Keyed(keyed) = request {
                     write!(f, ", keys={}", keyed.keys.len())?;
+                } else if rows.find_indexed_key().is_some() {
+                    write!(f, ", keys=1")?;
                 }
                 for filter in &rows.filters {
-                    write!(f, ", {} in [{:?}, {:?}]", filter.column, filter.min, filter.max)?;
+                    write!(f, ", {} {filter}", filter.column)?;
                 }
                 for condition in &rows.conditions {
                     let column = rows.relation.columns.iter().find(|column| column.id == condition.column);
                     let name = column.map_or("", |column| &column.name);
-                    write!(f, ", where {name} in [{:?}, {:?}]", condition.min, condition.max)?;
+                    write!(f, ", where {name} {condition}")?;
                 }
                 match rows.order {
                     Order::TimeAscending => write!(f, ", by time")?,

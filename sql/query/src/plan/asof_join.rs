@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use futures::TryStreamExt;
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey};
 use model::scan::{Output, RowsRequest, ScanRequest};
 use model::{ColumnId, TimeRange, error};
 
@@ -238,7 +238,7 @@ async fn find_lookback_start(scan: &VgroupScanExec, until: i64) -> Result<i64> {
             aggregates: vec![Aggregate { function: Function::LastRow, column: ColumnId::KEY }],
             newest: None,
             statistics: true,
-            last_cache: false,
+            options: AggregateOptions::default(),
         };
         let times = request.state_offsets()[0];
         let mut batches = scan.plane().scan(*vgroup, ScanRequest::Aggregate(request)).await.map_err(to_datafusion)?;

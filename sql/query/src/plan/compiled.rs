@@ -114,6 +114,15 @@ impl CompiledExpressions {
         input: Option<&RecordBatch>,
         parameter: &dyn Fn(usize) -> Option<ScalarValue>,
     ) -> Option<Vec<ArrayRef>> {
+        self.try_evaluate(input, parameter)?.ok()
+    }
+
+    /// Like [`Self::evaluate`], but returns the errors of the expressions themselves.
+    pub(super) fn try_evaluate(
+        &self,
+        input: Option<&RecordBatch>,
+        parameter: &dyn Fn(usize) -> Option<ScalarValue>,
+    ) -> Option<datafusion::common::Result<Vec<ArrayRef>>> {
         let (mut columns, rows) = input.map_or((Vec::new(), 1), |input| (input.columns().to_vec(), input.num_rows()));
         for ParameterUse { index, may_be_time } in &self.parameters {
             let value = parameter(*index)
@@ -127,7 +136,7 @@ impl CompiledExpressions {
             &RecordBatchOptions::new().with_row_count(Some(rows)),
         )
         .ok()?;
-        self.exprs.iter().map(|expr| expr.evaluate(&batch).ok()?.into_array(rows).ok()).collect()
+        Some(self.exprs.iter().map(|expr| expr.evaluate(&batch)?.into_array(rows)).collect())
     }
 
     /// Evaluates expressions that read no columns.
@@ -153,7 +162,7 @@ fn is_unbounded(expr: &Expr) -> bool {
     expr.exists(is_unbounded).unwrap_or(true)
 }
 
-/// A compiled query that has only a select list, over no table or over one table of changed rows.
+/// A compiled query that has only a select list, over no table or over tables of changed rows side by side.
 pub struct CompiledSelect {
     /// The select list.
     pub expressions: CompiledExpressions,
@@ -175,8 +184,11 @@ impl Planner {
     /// Compiles a query, if it has the shape of a [`CompiledSelect`].
     pub fn compile_select(&self, planned: &PlannedQuery) -> Option<CompiledSelect> {
         let LogicalPlan::Projection(list) = &planned.plan else { return None };
+        // Tables of changed rows are joined only by their row numbers.
+        let has_partners = planned.context.changed_rows.len() > 1;
         let is_bare = super::scans::all_nodes(&planned.plan, |node| {
             std::ptr::eq(node, &planned.plan)
+                || has_partners && matches!(node, LogicalPlan::Join(_) | LogicalPlan::Filter(_))
                 || matches!(
                     node,
                     LogicalPlan::EmptyRelation(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)

@@ -13,6 +13,7 @@ use datafusion::physical_plan::metrics::{MetricValue, MetricsSet};
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
 use datafusion_distributed::NetworkBoundaryExt;
 use futures::StreamExt;
+use model::aggregate::CACHE_HITS;
 use model::scan::RowStream;
 use model::{DnodeId, Result, VgroupId};
 use syntax::statement::ExplainFormat;
@@ -274,7 +275,7 @@ fn format_metrics(metrics: &MetricsSet) -> String {
     }
     for metric in metrics.iter() {
         match metric.value() {
-            MetricValue::Count { name, count } if name.contains("bytes") => {
+            MetricValue::Count { name, count } if name.contains("bytes") || name == CACHE_HITS => {
                 parts.push(format!("{name}={}", count.value()));
             }
             MetricValue::SpillCount(count) if count.value() > 0 => parts.push(format!("spills={}", count.value())),
@@ -294,6 +295,9 @@ fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> ser
         && let Some(metrics) = plan.metrics()
     {
         let metrics = metrics.aggregate_by_name();
+        if let Some(hits) = metrics.sum_by_name(CACHE_HITS) {
+            node["Cache Hits"] = hits.as_usize().into();
+        }
         node["Actual Rows"] = metrics.output_rows().into();
         node["Actual Total Time"] = metrics.elapsed_compute().map(|nanos| nanos as f64 / 1e6).into();
         let dnode = |(dnode, (of, _)): (DnodeId, (ReadStats, Vec<VgroupId>))| {

@@ -45,7 +45,7 @@ impl PlannedQuery {
     /// Returns whether the plan is cacheable, or would be if it did not contain the current time.
     pub fn is_cacheable_except_for_time(&self) -> bool {
         let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog) && self.unbound_frames.is_none();
-        known && self.context.overlay.is_empty() && all_tables(&self.plan, |_| true)
+        known && all_tables(&self.plan, |_| true)
     }
 
     /// Returns whether a statement in `context` would be planned in the same way.
@@ -69,7 +69,22 @@ impl PlannedQuery {
         }
         let context = context.with_precision(self.context.table_precision);
         let catalogs = system::catalog_context(plane, &context.catalog, &context);
-        Ok(Some(Self { context, catalogs, ..self.clone() }))
+        Ok(Some(Self { catalogs, ..self.bind_context(context)? }))
+    }
+
+    /// Returns a copy of a cacheable plan that keeps no uncommitted rows in memory.
+    pub fn without_overlay(&self) -> Option<Self> {
+        self.bind_context(Arc::new(PlanContext { overlay: Default::default(), ..PlanContext::clone(&self.context) }))
+            .ok()
+    }
+
+    pub(super) fn bind_context(&self, context: Arc<PlanContext>) -> Result<Self> {
+        let mut copy = Self { context, ..self.clone() };
+        if !self.context.overlay.is_empty() || !copy.context.overlay.is_empty() {
+            copy.plan =
+                super::scans::bind_overlay(copy.plan, &copy.context).map_err(sql_context::error::from_datafusion)?;
+        }
+        Ok(copy)
     }
 
     /// Returns whether the names that were looked up in vgroups still resolve to the same tables.

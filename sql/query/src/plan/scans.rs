@@ -72,3 +72,8 @@ pub(super) fn map_tables(
     })
     .data()
 }
+
+/// Makes the scans of a plan see the uncommitted writes of `context`, and no others.
+pub(super) fn bind_overlay(plan: LogicalPlan, context: &crate::tables::PlanContext) -> Result<LogicalPlan> {
+    map_tables(plan, |table| table.with_overlay(context.find_overlay(table.suid())))
+}

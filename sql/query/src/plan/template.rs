@@ -13,8 +13,9 @@
 
 mod derived;
 pub mod literal_type;
+mod outputs;
 mod physical;
-pub(crate) mod relative_time;
+pub mod relative_time;
 
 use std::mem::Discriminant;
 use std::sync::Arc;
@@ -42,13 +43,14 @@ use super::rules::tuning::{has_join, is_large_aggregation, tune_plan};
 use super::runtime::inline;
 use super::runtime::query_state::QueryState;
 use super::runtime::shared_states::PlanShape;
-use super::scans::{all_nodes, list_scans, map_tables, number_scans};
+use super::scans::{all_nodes, bind_overlay, list_scans, map_tables, number_scans};
 use super::snapshots::QuerySnapshots;
 use super::{PlannedQuery, Planner, parameter_field, planning_error, with_deadline};
 use crate::tables::PlanContext;
 use crate::tables::filter::{ScanPredicate, has_parameter};
 use crate::tables::table::RelationTable;
 use crate::tree::{PlanTree, Tree};
+use outputs::OutputList;
 use physical::{CachedPhysicalPlan, PlanInstance, TemplateTargets, is_optimized_away};
 use syntax::pgtype::{OutputColumn, PgType};
 
@@ -63,6 +65,10 @@ pub struct PlanTemplate {
     is_simple: bool,
     /// The indexes of the parameters in LIMIT and OFFSET.
     limit_parameters: Vec<usize>,
+    /// The indexes of all parameters in `plan`. It is not valid if one of them is NULL.
+    used_parameters: Vec<usize>,
+    /// The select list, if it is computed outside `plan`.
+    outputs: Option<OutputList>,
     /// The distances from `now()` of the parameters after the client's, which the template supplies itself.
     time_offsets: Vec<i64>,
     /// Computes the parameters after those.
@@ -119,6 +125,11 @@ impl PlanTemplate {
         Arc::clone(&self.planned.columns)
     }
 
+    /// Returns the query with its parameters, for describing its result.
+    pub fn planned(&self) -> &PlannedQuery {
+        &self.planned
+    }
+
     /// Returns whether the plan reads one table, without subqueries or window functions.
     pub fn is_simple(&self) -> bool {
         self.is_simple
@@ -141,7 +152,7 @@ impl PlanTemplate {
     fn bind_filters(&self, values: &[ScalarValue]) -> Option<Vec<Vec<Expr>>> {
         // LIMIT 0 needs a different plan, which returns no rows.
         let nothing = self.limit_parameters.iter().any(|at| values.get(*at) == Some(&ScalarValue::Int64(Some(0))));
-        if nothing || values.iter().any(ScalarValue::is_null) {
+        if nothing || self.used_parameters.iter().any(|at| values.get(*at).is_none_or(ScalarValue::is_null)) {
             return None;
         }
         self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
@@ -159,16 +170,19 @@ impl PlanTemplate {
         state: &QueryState,
         filters: &[Vec<Expr>],
         child: Option<&str>,
-        now_us: i64,
+        context: &PlanContext,
         snapshots: &QuerySnapshots,
     ) -> DataFusionResult<TemplateTargets> {
         let (mut scans, mut narrow) = (Vec::new(), self.scans.len() <= 1);
         for (scan, filters) in self.scans.iter().zip(filters) {
             let other = child.map(|name| scan.table.with_child(name));
             let other = snapshots.bind_table(other.as_ref().unwrap_or(&scan.table)).or(other);
-            let found = other.as_ref().unwrap_or(&scan.table).scan_targets(state, filters, now_us).await?;
+            let found = other.as_ref().unwrap_or(&scan.table).scan_targets(state, filters, context.now_us).await?;
             narrow &= found.as_ref().is_some_and(|(_, narrow)| *narrow);
-            scans.push(found.map(|(targets, _)| targets));
+            scans.push(found.map(|(targets, _)| crate::exec::scan::ScanTargets {
+                overlay: context.find_overlay(scan.table.suid()),
+                ..targets
+            }));
         }
         if narrow && matches!(&scans[..], [Some(only)] if only.keys.is_none()) {
             narrow = !is_large_aggregation(state, &self.plan).await?;
@@ -251,17 +265,26 @@ impl Planner {
         original: &LogicalPlan,
     ) -> Option<PlanTemplate> {
         let is_simple = PlanShape::from_plan(&planned.plan).simple;
-        let lasting = !planned.large
-            && planned.is_cacheable()
-            && (is_simple || planned.context.pushdown.hash_joins)
-            && has_only_cacheable_functions(&planned.plan);
-        if !lasting || values.iter().any(ScalarValue::is_null) {
+        if planned.large
+            || !planned.is_cacheable()
+            || !(is_simple || planned.context.pushdown.hash_joins)
+            || !has_only_cacheable_functions(&planned.plan)
+        {
             return None;
         }
         let context = Arc::new(planned.context.detached());
         let catalogs = crate::tables::system::catalog_context(&self.plane, &context.catalog, &context);
+        let planned =
+            PlannedQuery { catalogs: Arc::clone(&catalogs), ..planned.bind_context(Arc::clone(&context)).ok()? };
+        let (outputs, plan, original) =
+            match (is_simple && context.has_write_target()).then(|| OutputList::split_off(&planned.plan)).flatten() {
+                Some((list, rest)) if list.compile(self, &planned, values).is_some() => {
+                    (Some(list), rest, OutputList::split_off(original)?.1)
+                }
+                _ => (None, planned.plan.clone(), original.clone()),
+            };
         let state = self.states.for_execution(&planned.plan, &context, &catalogs);
-        let (plan, derived) = derived::extract_parameters(planned.plan.clone(), values.len()).ok()?;
+        let (plan, derived) = derived::extract_parameters(plan, values.len()).ok()?;
         let derived = if derived.is_empty() {
             None
         } else {
@@ -286,22 +309,22 @@ impl Planner {
         let bound = bind_plan(&plan, values, &state).ok()?;
         // Use a fresh state, so that the optimizer generates the same aliases again.
         let state = self.states.for_execution(&planned.plan, &context, &catalogs);
-        let wanted = Session::optimize(&state, original).ok()?;
-        let planned = PlannedQuery { context, catalogs, ..planned.clone() };
-        let counts = find_limit_parameters(&plan);
+        let wanted = Session::optimize(&state, &original).ok()?;
         are_plans_equivalent(&bound, &wanted).then(|| PlanTemplate {
+            limit_parameters: find_parameters(&plan, |node| matches!(node, LogicalPlan::Limit(_))),
+            used_parameters: find_parameters(&plan, |_| true),
+            outputs,
             planned,
             plan,
             scans,
             is_simple,
-            limit_parameters: counts,
             time_offsets: Vec::new(),
             derived,
             cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: !keeps_physical }),
         })
     }
 
-    /// Runs a template with `values`, none of which may be NULL. Returns `None` if the statement must be planned from
+    /// Runs a template with `values`. Returns `None` if the statement must be planned from
     /// scratch instead. `child` replaces the child table that the template reads, and must have the same
     /// [`PlanTemplate::parent_of`].
     ///
@@ -321,6 +344,11 @@ impl Planner {
             return Ok(None);
         }
         let values = &relative_time::append_values(values, &template.time_offsets, context.now_us);
+        let outputs = match &template.outputs {
+            Some(list) if let Some(compiled) = list.compile(self, &template.planned, values) => Some((list, compiled)),
+            Some(_) => return Ok(None),
+            None => None,
+        };
         let Some(values) = &append_derived(values, template.derived.as_ref()) else { return Ok(None) };
         let Some(filters) = template.bind_filters(values) else { return Ok(None) };
         let snapshots = match template.is_simple && self.snapshot.is_none() {
@@ -332,7 +360,7 @@ impl Planner {
                 return Ok(None);
             }
             match self
-                .instantiate_template(template, values, &filters, child, context.now_us, &snapshots)
+                .instantiate_template(template, values, &filters, child, context, &snapshots)
                 .await
                 .map_err(planning_error)
             {
@@ -351,14 +379,20 @@ impl Planner {
         {
             return Ok(None);
         }
-        let schema = plan.schema();
+        let mut schema = plan.schema();
         let may_restart = snapshots.can_be_replaced() || !runs_inline && Strategy::FASTEST.fallback(&plan).is_some();
         let mut stream =
             snapshots.keep_for(if runs_inline { inline::run(&plan, tasks)? } else { self.run_plan(plan, tasks)? });
-        if may_restart {
+        if let Some((list, compiled)) = outputs {
+            (schema, stream) = list.apply(compiled, values.clone(), stream);
+        }
+        if may_restart || template.outputs.is_some() {
             stream = match stream.next().await {
                 // When planned from scratch, the query can fall back to a plan that needs less memory.
-                Some(Err(error)) if matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) => {
+                Some(Err(error))
+                    if template.outputs.is_some()
+                        || matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) =>
+                {
                     return Ok(None);
                 }
                 first => futures::stream::iter(first).chain(stream).boxed(),
@@ -375,20 +409,21 @@ impl Planner {
         values: &[ScalarValue],
         filters: &[Vec<Expr>],
         child: Option<&str>,
-        now_us: i64,
+        context: &PlanContext,
         snapshots: &QuerySnapshots,
     ) -> DataFusionResult<PlanInstance> {
         let (cache, mut targets) = (template.cache.lock().clone(), None);
         if let Some(first) = cache.plans.first() {
-            let targets = targets.insert(template.find_targets(&first.state, filters, child, now_us, snapshots).await?);
+            let targets =
+                targets.insert(template.find_targets(&first.state, filters, child, context, snapshots).await?);
             if let Some(found) = cache.plans.iter().find_map(|plan| plan.instantiate(values, targets).transpose()) {
                 return found;
             }
         }
-        let context = PlanContext { now_us, ..template.planned.context.as_ref().clone() };
-        let mut state = self.states.for_execution(&template.plan, &context, &template.planned.catalogs);
+        let own = PlanContext { now_us: context.now_us, ..template.planned.context.as_ref().clone() };
+        let mut state = self.states.for_execution(&template.plan, &own, &template.planned.catalogs);
         if targets.is_none() && !cache.disabled {
-            targets = Some(template.find_targets(&state, filters, child, now_us, snapshots).await?);
+            targets = Some(template.find_targets(&state, filters, child, context, snapshots).await?);
         }
         if targets.as_ref().is_some_and(|targets| targets.narrow) {
             state.use_single_partition();
@@ -398,20 +433,26 @@ impl Planner {
             plan = map_tables(plan, |table| table.with_child(name))?;
         }
         let plan = Box::pin(tune_plan(&mut state, snapshots.bind_plan(plan)?)).await?;
-        let root = state.query_planner().create_physical_plan(&plan, &state).await?;
-        let has_room =
-            !cache.disabled && cache.plans.len() < CACHED_PLANS_MAX && !is_optimized_away(&root, template.scans.len())?;
-        let fresh = PlanInstance { root, tasks: state.task_ctx(), runs_inline: false };
-        let Some(targets) = targets.filter(|_| has_room) else { return Ok(fresh) };
-        if let Some(plan) = CachedPhysicalPlan::new(template, values, Arc::clone(&fresh.root), targets.narrow, state)
-            && let Some(instance) = plan.instantiate(values, &targets)?
-        {
-            let plans = &mut template.cache.lock().plans;
-            plans.extend((plans.len() < CACHED_PLANS_MAX).then(|| Arc::new(plan)));
-            return Ok(instance);
+        let (planner, state, mut root) = (state.query_planner(), Arc::new(state), None);
+        if let Some(targets) = targets.filter(|_| !cache.disabled && cache.plans.len() < CACHED_PLANS_MAX) {
+            let root = root.insert(planner.create_physical_plan(&plan, &*state).await?);
+            if !is_optimized_away(root, template.scans.len())? {
+                if let Some(plan) =
+                    CachedPhysicalPlan::new(template, values, Arc::clone(root), targets.narrow, Arc::clone(&state))
+                    && let Some(instance) = plan.instantiate(values, &targets)?
+                {
+                    let plans = &mut template.cache.lock().plans;
+                    plans.extend((plans.len() < CACHED_PLANS_MAX).then(|| Arc::new(plan)));
+                    return Ok(instance);
+                }
+                template.cache.lock().disabled = true;
+            }
         }
-        template.cache.lock().disabled = true;
-        Ok(fresh)
+        let root = match root.filter(|_| context.overlay.is_empty()) {
+            Some(root) => root,
+            None => planner.create_physical_plan(&bind_overlay(plan, context)?, &*state).await?,
+        };
+        Ok(PlanInstance { root, tasks: state.task_ctx(), runs_inline: false })
     }
 }
 
@@ -444,11 +485,11 @@ fn has_only_bindable_parameters(plan: &LogicalPlan) -> bool {
     })
 }
 
-/// Returns the indexes of the parameters in LIMIT and OFFSET.
-fn find_limit_parameters(plan: &LogicalPlan) -> Vec<usize> {
+/// Returns the indexes of the parameters in some nodes of a plan.
+fn find_parameters(plan: &LogicalPlan, is_searched: fn(&LogicalPlan) -> bool) -> Vec<usize> {
     let mut places = Vec::new();
     let _ = plan.visit_nodes(|node| {
-        if let LogicalPlan::Limit(_) = node {
+        if is_searched(node) {
             node.visit_exprs(|expr| {
                 expr.apply(|expr| {
                     places.extend(parameter_index(expr));

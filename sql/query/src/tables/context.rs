@@ -268,10 +268,20 @@ impl PlanContext {
             child,
             layouts: &self.layouts,
             now_us: self.now_us,
-            overlay: self.overlay.get(&relation.suid).cloned().unwrap_or_default(),
+            overlay: self.find_overlay(relation.suid),
             exact_filters: self.pushdown.conditions,
             use_keys: self.can_look_up_keys(),
         })
+    }
+
+    /// Returns the transaction's uncommitted writes to one relation.
+    pub(crate) fn find_overlay(&self, suid: Suid) -> Overlay {
+        self.overlay.get(&suid).cloned().unwrap_or_default()
+    }
+
+    /// Returns whether the query finds the rows of an UPDATE or DELETE.
+    pub fn has_write_target(&self) -> bool {
+        matches!(self.read_access, ReadAccess::WriteTarget(..))
     }
 
     /// Returns whether the session's settings and the cluster's feature level allow lookups by primary key.
@@ -279,13 +289,20 @@ impl PlanContext {
         self.pushdown.keys && self.catalog.level >= model::feature_level::KEY_LOOKUPS
     }
 
-    /// Returns a copy that shares no mutable state with the session, and has no deadline or statement text.
+    /// Returns a copy that shares no mutable state with the session, and has no rows, deadline or statement text.
     pub(crate) fn detached(&self) -> Self {
         let catalogs = self.catalogs.as_ref().map(|own| {
             let settings = own.settings.detached_copy();
             Arc::new(CatalogContext { settings, observer: None, sequences: None, ..own.as_ref().clone() })
         });
-        Self { catalogs, deadline: None, text: Arc::from(""), embeds_now: Arc::default(), ..self.clone() }
+        Self {
+            catalogs,
+            deadline: None,
+            overlay: HashMap::new(),
+            text: Arc::from(""),
+            embeds_now: Arc::default(),
+            ..self.clone()
+        }
     }
 
     /// Returns the value of `now()`, and marks the plan as valid only for this statement.
@@ -366,7 +383,7 @@ impl PlanContext {
     /// Returns whether both contexts produce the same plan for a query that reads neither the current time nor a system
     /// table.
     ///
-    /// The catalogs are not compared. A plan's dependencies do that.
+    /// The catalogs are not compared. A plan's dependencies do that. Uncommitted rows are bound for each execution.
     #[must_use]
     pub fn is_plan_compatible(&self, other: &Self) -> bool {
         // List every field, so that a new one causes a compile error here.
@@ -394,7 +411,7 @@ impl PlanContext {
             distributed_rows_min: _,
             follower_read: near,
             ddl_overlay,
-            overlay,
+            overlay: _,
             changed_rows,
             catalogs: _,
             deadline: _,
@@ -418,8 +435,6 @@ impl PlanContext {
             && *near == other.follower_read
             && ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
                 == other.ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
-            && overlay.is_empty()
-            && other.overlay.is_empty()
             && changed_rows.is_empty()
             && other.changed_rows.is_empty()
     }

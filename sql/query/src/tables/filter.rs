@@ -3,7 +3,7 @@
 //!
 //! DataFusion passes the conjuncts one at a time.
 //!
-//! Start reading at [`classify`].
+//! Start reading at `classify`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -21,6 +21,7 @@ use model::scan::ColumnFilter;
 use model::schema::{Column, Relation, RelationKind};
 use model::{ColumnId, DataType, Precision, TimeRange, Value};
 
+use super::conditions::ConditionBuilder;
 use crate::exec::time_bounds::{EMPTY_RANGE, comparison_to_range};
 use crate::tree::Tree;
 use sql_functions::pg::arrays::any::{in_set_bounds, in_set_values};
@@ -38,7 +39,7 @@ pub enum ScanPredicate {
     InexactRange(TimeRange),
     /// The predicate selects exactly the tables with these names. The set is empty if no row can satisfy it.
     Names(BTreeSet<String>),
-    /// The predicate selects exactly the rows within these bounds on a numeric or timestamp column.
+    /// The predicate selects exactly the rows that satisfy this condition.
     ExactBounds(ColumnFilter),
     /// The predicate depends only on tags and the table name, so it selects whole tables.
     Tags,
@@ -50,15 +51,15 @@ pub enum ScanPredicate {
     Unsupported,
 }
 
-/// Determines how a scan of `relation` can use `filter`.
+/// Determines how a scan can use `filter`.
 ///
 /// If the filter has typed parameters, the result holds for most of their values. The caller must classify the filter
 /// again after binding the actual values.
 #[must_use]
-pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> ScanPredicate {
+pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanPredicate {
+    let ConditionBuilder { relation, precision, .. } = conditions;
     if has_parameter(filter) {
-        return bind_sample_values(filter)
-            .map_or(ScanPredicate::Unsupported, |filter| classify(&filter, relation, precision));
+        return bind_sample_values(filter).map_or(ScanPredicate::Unsupported, |filter| classify(&filter, conditions));
     }
     // DataFusion offers the conjuncts again after simplifying them. A predicate that the scan has already accepted,
     // such as `g <> NULL`, may have become a constant NULL by then.
@@ -84,20 +85,20 @@ pub fn classify(filter: &Expr, relation: &Relation, precision: Precision) -> Sca
     if relation.kind == RelationKind::Super && !columns.is_empty() && columns.iter().all(|c| is_tag(&c.name)) {
         return ScanPredicate::Tags;
     }
-    if let Some(condition) = exact_bounds(filter, relation, precision) {
+    if let Some(condition) = conditions.translate(filter) {
         return ScanPredicate::ExactBounds(condition);
     }
     if let Some(bounds) = inexact_bounds(filter, relation, precision) {
         return ScanPredicate::InexactBounds(bounds);
     }
-    list_alternatives(filter, relation, precision).map_or(ScanPredicate::Unsupported, ScanPredicate::Alternatives)
+    list_alternatives(filter, conditions).map_or(ScanPredicate::Unsupported, ScanPredicate::Alternatives)
 }
 
 /// Returns bounds for each operand of an OR, if all have some.
-fn list_alternatives(filter: &Expr, relation: &Relation, precision: Precision) -> Option<Vec<ColumnFilter>> {
+fn list_alternatives(filter: &Expr, conditions: ConditionBuilder<'_>) -> Option<Vec<ColumnFilter>> {
+    let ConditionBuilder { relation, precision, .. } = conditions;
     let find_bounds = |operand: &Expr| {
-        let bounds =
-            exact_bounds(operand, relation, precision).or_else(|| inexact_bounds(operand, relation, precision))?;
+        let bounds = conditions.translate(operand).or_else(|| inexact_bounds(operand, relation, precision))?;
         let column = relation.column_by_id(bounds.column).filter(|column| column.id != ColumnId::KEY)?;
         (supports_exact_filter(column.data_type) || column.data_type.is_plain_text()).then_some(bounds)
     };
@@ -290,110 +291,6 @@ fn text_of(value: &ScalarValue) -> Option<String> {
     value.try_as_str().flatten().map(str::to_owned)
 }
 
-/// Converts a predicate to exact bounds on a numeric or timestamp column. Supports comparisons, BETWEEN and IS NOT
-/// NULL.
-fn exact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> Option<ColumnFilter> {
-    let exact = |name: &str| {
-        let column = relation.column(name)?;
-        let counts = supports_exact_filter(column.data_type) || column.data_type.is_timestamp();
-        (counts && column.id != ColumnId::KEY).then_some(column)
-    };
-    if let Expr::IsNotNull(operand) = filter {
-        return Some(ColumnFilter { column: exact(column_under_cast(operand, None)?)?.id, min: None, max: None });
-    }
-    if let Expr::Between(Between { expr, negated: false, low, high }) = filter {
-        let column = exact(column_under_cast(expr, None)?)?;
-        let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };
-        let (min, max) = (to_column_value(low, column, precision)?, to_column_value(high, column, precision)?);
-        return Some(ColumnFilter { column: column.id, min: Some(min), max: Some(max) });
-    }
-    let Some((name, op, value)) = split_comparison(filter, None) else {
-        return decimal_comparison_bounds(filter, exact);
-    };
-    let column = exact(name)?;
-    let (min, max) = inclusive_bounds(op, to_column_value(value, column, precision)?)?;
-    Some(ColumnFilter { column: column.id, min, max })
-}
-
-/// Converts the comparison of an integer column with a decimal, such as `i > 90.0` or `i <= 4.5`, to exact bounds.
-/// `exact` looks up the column.
-fn decimal_comparison_bounds<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>) -> Option<ColumnFilter> {
-    let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
-    let (cast, op, value) = match (left.as_ref(), right.as_ref()) {
-        (Expr::Cast(cast), Expr::Literal(value, _)) => (cast, *op, value),
-        (Expr::Literal(value, _), Expr::Cast(cast)) => (cast, op.swap()?, value),
-        _ => return None,
-    };
-    // An integer has at most 20 digits, so a cast to such a type is lossless and never fails.
-    let wide = |digits: u8, scale: i8| scale >= 0 && i16::from(digits) - i16::from(scale) >= 20;
-    let holds_all = match cast.field.data_type() {
-        Arrow::Decimal128(digits, scale) | Arrow::Decimal256(digits, scale) => wide(*digits, *scale),
-        _ => false,
-    };
-    let Expr::Column(name) = cast.expr.as_ref() else { return None };
-    let column = exact(&name.name).filter(|column| holds_all && !column.data_type.is_float())?;
-    let (unscaled, scale) = match value {
-        ScalarValue::Decimal128(Some(value), _, scale) => (*value, *scale),
-        ScalarValue::Decimal256(Some(value), _, scale) => (value.to_i128()?, *scale),
-        _ => return None,
-    };
-    let unit = 10_i128.checked_pow(u32::try_from(scale).ok()?)?;
-    let floor = unscaled.div_euclid(unit);
-    let whole = unscaled.rem_euclid(unit) == 0;
-    let ceil = if whole { floor } else { floor + 1 };
-    let (min, max) = match op {
-        Operator::Eq if whole => (Some(floor), Some(floor)),
-        Operator::Gt => (Some(floor + 1), None),
-        Operator::GtEq => (Some(ceil), None),
-        Operator::Lt => (None, Some(ceil - 1)),
-        Operator::LtEq => (None, Some(floor)),
-        _ => return None,
-    };
-    let unsigned = column.data_type.arrow(Precision::Milli).is_unsigned_integer();
-    let value = |bound: Option<i128>| match bound {
-        None => Some(None),
-        Some(bound) if unsigned => u64::try_from(bound).ok().map(|bound| Some(Value::UInt(bound))),
-        Some(bound) => i64::try_from(bound).ok().map(|bound| Some(Value::Int(bound))),
-    };
-    Some(ColumnFilter { column: column.id, min: value(min)?, max: value(max)? })
-}
-
-/// Returns the inclusive bounds of the numbers `n` for which `n op value` holds: for integers, `n > 5` has the
-/// minimum 6. Returns `None` unless `op` is `=`, `<`, `<=`, `>` or `>=`, and for `<` or `>` with an infinity.
-///
-/// An impossible comparison such as `n > i64::MAX` yields empty bounds rather than `None`, so that an integer
-/// comparison can be pushed down whatever its value.
-#[must_use]
-pub fn inclusive_bounds(op: Operator, value: Value) -> Option<(Option<Value>, Option<Value>)> {
-    match (op, &value) {
-        (Operator::Gt, Value::Int(i64::MAX)) | (Operator::Lt, Value::Int(i64::MIN)) => {
-            return Some((Some(Value::Int(i64::MAX)), Some(Value::Int(i64::MIN))));
-        }
-        (Operator::Gt, Value::UInt(u64::MAX)) | (Operator::Lt, Value::UInt(0)) => {
-            return Some((Some(Value::UInt(u64::MAX)), Some(Value::UInt(0))));
-        }
-        _ => {}
-    }
-    Some(match op {
-        Operator::Eq => (Some(value.clone()), Some(value)),
-        Operator::GtEq => (Some(value), None),
-        Operator::LtEq => (None, Some(value)),
-        Operator::Gt => (Some(adjacent_value(value, true)?), None),
-        Operator::Lt => (None, Some(adjacent_value(value, false)?)),
-        _ => return None,
-    })
-}
-
-/// Returns the next larger number if `up` is set, and the next smaller one otherwise. Returns `None` if there is none.
-fn adjacent_value(value: Value, up: bool) -> Option<Value> {
-    Some(match value {
-        Value::Int(value) => Value::Int(if up { value.checked_add(1)? } else { value.checked_sub(1)? }),
-        Value::UInt(value) => Value::UInt(if up { value.checked_add(1)? } else { value.checked_sub(1)? }),
-        Value::Float(value) if value.is_finite() => Value::Float(if up { value.next_up() } else { value.next_down() }),
-        _ => return None,
-    })
-}
-
 /// Returns the boolean column of the predicate `flag` or `NOT flag`, and the value that it requires.
 pub(super) fn as_boolean_test(filter: &Expr) -> Option<(&str, bool)> {
     match filter {
@@ -414,11 +311,11 @@ fn inexact_bounds(filter: &Expr, relation: &Relation, precision: Precision) -> O
             let left = bounds_of(left).filter(|left| left.column == right.column)?;
             let min = left.min.zip(right.min).map(|(left, right)| if left < right { left } else { right });
             let max = left.max.zip(right.max).map(|(left, right)| if left > right { left } else { right });
-            (min.is_some() || max.is_some()).then_some(ColumnFilter { column: left.column, min, max })
+            (min.is_some() || max.is_some()).then_some(ColumnFilter::between(left.column, min, max))
         }
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => match (bounds_of(left), bounds_of(right)) {
             (Some(left), Some(right)) if left.column == right.column => {
-                Some(ColumnFilter { column: left.column, min: left.min.or(right.min), max: left.max.or(right.max) })
+                Some(ColumnFilter::between(left.column, left.min.or(right.min), left.max.or(right.max)))
             }
             (left, right) => left.or(right),
         },
@@ -432,16 +329,16 @@ fn comparison_bounds(filter: &Expr, relation: &Relation, precision: Precision) -
         let column = relation.column(column_under_cast(expr, None)?)?;
         let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };
         let (min, max) = (to_column_value(low, column, precision), to_column_value(high, column, precision));
-        return (min.is_some() || max.is_some()).then_some(ColumnFilter { column: column.id, min, max });
+        return (min.is_some() || max.is_some()).then_some(ColumnFilter::between(column.id, min, max));
     }
     if let Some((name, yes)) = as_boolean_test(filter) {
         let (column, value) = (relation.column(name)?, Some(Value::Bool(yes)));
-        return Some(ColumnFilter { column: column.id, min: value.clone(), max: value });
+        return Some(ColumnFilter::between(column.id, value.clone(), value));
     }
     if let Some((expr, least, greatest)) = in_list_extremes(filter) {
         let column = relation.column(column_under_cast(expr, None)?)?;
         let (min, max) = (to_column_value(least, column, precision)?, to_column_value(greatest, column, precision)?);
-        return Some(ColumnFilter { column: column.id, min: Some(min), max: Some(max) });
+        return Some(ColumnFilter::between(column.id, Some(min), Some(max)));
     }
     let (name, op, value) = split_comparison(filter, None)?;
     let column = relation.column(name)?;
@@ -452,7 +349,7 @@ fn comparison_bounds(filter: &Expr, relation: &Relation, precision: Precision) -
         Operator::Lt | Operator::LtEq => (None, Some(value)),
         _ => return None,
     };
-    Some(ColumnFilter { column: column.id, min, max })
+    Some(ColumnFilter::between(column.id, min, max))
 }
 
 /// Converts a literal to the column's type. Returns `None` if that would change its value.

@@ -7,7 +7,7 @@ use datafusion::arrow::datatypes::DataType as Arrow;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
-use model::scan::TagFilter;
+use model::scan::{ColumnFilter, TagFilter, ValueTest};
 use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Precision, Value};
 
@@ -143,6 +143,24 @@ impl<'a> LookupKey<'a> {
         };
         values.filter(|value| !value.as_ref().is_some_and(ScalarValue::is_null)).map(to_pattern).collect()
     }
+}
+
+/// Marks the conditions that imply a single key which is not unique, and returns whether they do. The scan can then
+/// rank and aggregate like any other, and the vgroup decides whether the index helps.
+pub(super) fn mark_indexed(relation: &Relation, (columns, keys): &KeyList, conditions: &mut Vec<ColumnFilter>) -> bool {
+    let [key] = &keys[..] else { return false };
+    if *columns == relation.primary_key
+        || relation.indexes().any(|index| index.unique && index.columns().as_ref() == Some(columns))
+    {
+        return false;
+    }
+    let parts: Vec<_> = columns.iter().zip(key).map(|(column, value)| ColumnFilter::equal_to(*column, value)).collect();
+    let is_implied = parts.iter().all(|part| conditions.contains(part));
+    if is_implied {
+        conditions.retain(|condition| !parts.contains(condition));
+        conditions.extend(parts.into_iter().map(|part| ColumnFilter { test: ValueTest::Indexed, ..part }));
+    }
+    is_implied
 }
 
 /// Returns a filter for each of `tags` that `predicate` limits to a short list of values.

@@ -3,6 +3,7 @@
 //! Start reading at [`names::resolve`], and then at [`table::RelationTable`], which presents a table to DataFusion.
 
 pub mod changed_rows;
+pub(crate) mod conditions;
 pub mod context;
 mod derived_times;
 pub mod filter;

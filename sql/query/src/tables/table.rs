@@ -28,6 +28,7 @@ use model::schema::{Relation, RelationKind};
 use model::write::Overlay;
 use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
+use super::conditions::ConditionBuilder;
 use super::filter::{ScanPredicate, classify};
 use super::keys::{LookupKey, extract_tag_filters};
 use super::layout::{LayoutCache, TableLayout};
@@ -77,8 +78,7 @@ pub struct RelationTable {
     /// If the scan is given the start time of its statement, it uses that instead.
     now_us: i64,
     overlay: Overlay,
-    /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
-    /// scan.
+    /// Whether the vgroups apply conditions to every row, so that no filter is needed above the scan.
     exact_filters: bool,
     /// Whether rows may be looked up by primary key, and tables by tag.
     use_keys: bool,
@@ -113,8 +113,7 @@ pub struct RelationTableArgs<'a> {
     pub now_us: i64,
     /// The transaction's uncommitted writes to the relation.
     pub overlay: Overlay,
-    /// Whether the vgroups apply predicates on numeric columns to every row, so that no filter is needed above the
-    /// scan.
+    /// Whether the vgroups apply conditions to every row, so that no filter is needed above the scan.
     pub exact_filters: bool,
     /// Whether rows may be looked up by primary key, and tables by tag.
     pub use_keys: bool,
@@ -247,6 +246,10 @@ impl RelationTable {
         &self.plane
     }
 
+    pub(crate) fn with_overlay(&self, overlay: Overlay) -> Self {
+        Self { overlay, ..self.clone() }
+    }
+
     pub(crate) fn with_plane(&self, plane: Arc<dyn DataPlane>) -> Self {
         Self { plane, ..self.clone() }
     }
@@ -261,7 +264,7 @@ impl RelationTable {
 
     /// Returns whether `filters` list keys that the scan looks up.
     pub(crate) fn has_keys(&self, filters: &[Expr]) -> bool {
-        self.collect_restrictions(filters, self.now_us).keys.is_some()
+        self.lookup_keys().iter().any(|key| key.extract_keys(filters).is_some())
     }
 
     /// Returns the number of primary keys that `filters` list, if they do.
@@ -280,7 +283,18 @@ impl RelationTable {
 
     /// Determines how a scan of this table can use `filter`.
     pub(crate) fn classify(&self, filter: &Expr) -> ScanPredicate {
-        classify(filter, &self.relation, self.precision)
+        classify(
+            filter,
+            ConditionBuilder {
+                relation: &self.relation,
+                precision: self.precision,
+                allows_all_tests: self.allows_all_tests(),
+            },
+        )
+    }
+
+    fn allows_all_tests(&self) -> bool {
+        self.exact_filters && self.catalog.level >= model::feature_level::RELEASE_1_1
     }
 
     /// Returns the kind of pushdown that `filter` gets, such as a time range or a tag filter, without the specific
@@ -294,10 +308,9 @@ impl RelationTable {
         self.single_table.as_deref()
     }
 
-    /// Returns whether the scan reads committed rows and nothing else. This is false if it reads only tags, or includes
-    /// the transaction's uncommitted writes.
+    /// Returns false if the scan reads only tags.
     pub(crate) fn reads_stored_rows(&self) -> bool {
-        !self.tags_only && self.overlay.is_empty()
+        !self.tags_only
     }
 
     /// Determines what a scan with `filters` reads: its tables, time range and column predicates. Rows that have
@@ -319,8 +332,10 @@ impl RelationTable {
         let narrow = tables.is_some_and(|tables| tables <= NARROW_TABLES_MAX);
         let ScanRestrictions { range, bounds, alternatives, conditions, keys, .. } = chosen;
         let plane = Arc::clone(&self.plane);
-        Ok((!targets.is_empty())
-            .then_some((ScanTargets { plane, targets, range, bounds, alternatives, conditions, keys }, narrow)))
+        Ok((!targets.is_empty()).then_some((
+            ScanTargets { plane, targets, range, bounds, alternatives, conditions, keys, overlay: Vec::new() },
+            narrow,
+        )))
     }
 
     /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
@@ -631,6 +646,9 @@ impl RelationTable {
                 ScanPredicate::Alternatives(_) | ScanPredicate::Unsupported => {}
             }
         }
+        chosen.keys.take_if(|keys| {
+            self.allows_all_tests() && super::keys::mark_indexed(&self.relation, keys, &mut chosen.conditions)
+        });
         chosen
     }
 }

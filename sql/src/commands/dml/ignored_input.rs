@@ -29,6 +29,7 @@ pub(super) fn warn_of_rounding(context: &mut StatementContext, batches: &[Insert
 /// Returns whether a batch gives tags to a child table.
 pub(super) fn has_tags(batch: &InsertBatch) -> bool {
     batch.losses.table_with_other_tags.is_some()
+        || !batch.losses.later_tags.is_empty()
         || batch.rows.tables.iter().any(|table| table.create.as_ref().is_some_and(|tags| !tags.is_empty()))
 }
 
@@ -82,6 +83,11 @@ async fn compare_tags(
     for tables in batch.rows.tables.chunks(LOOKUP_TABLES_MAX) {
         let names: Vec<String> = tables.iter().map(|table| table.name.to_string()).collect();
         for (found, table) in context.plane().lookup(batch.database, &names).await?.iter().zip(tables) {
+            if let Some(tags) = batch.losses.later_tags.get(table.name.as_str())
+                && !matches!(found, Some(Table::Child(child)) if !has_other_tags(child, tags))
+            {
+                different.insert(table.name.to_string());
+            }
             match (found, &table.create) {
                 (Some(Table::Child(child)), Some(tags)) if has_other_tags(child, tags) => {
                     different.insert(child.name.clone());

@@ -315,7 +315,7 @@ async fn evaluate_cells(
     Ok(values)
 }
 
-fn table_names(insert: &Insert) -> Vec<TableName> {
+pub(super) fn table_names(insert: &Insert) -> Vec<TableName> {
     let targets = insert.targets.iter();
     targets
         .flat_map(|target| [Some(&target.table), target.using.as_ref().map(|using| &using.stable)])

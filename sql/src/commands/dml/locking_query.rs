@@ -23,10 +23,11 @@ use super::upsert::take_rows;
 use crate::statement::StatementContext;
 use crate::statement::constraints::keys::KeyConstraint;
 use crate::statement::internal_queries::{inline_parameters, to_ticks};
+use crate::statement::plan_cache::generated::GeneratedQuery;
+use crate::statement::plan_cache::reuse::PlanCell;
 use crate::statement::row_query::{collect_batch, numbered_items};
 use crate::values::{BoundParameters, Rows};
 use sql_context::plain_table::PlainTable;
-use sql_query::plan::PlannedQuery;
 use sql_query::tables::names::{self, ResolvedTable};
 use syntax::build;
 
@@ -75,14 +76,15 @@ pub(crate) async fn run(
     let row_ids = tables.iter().map(|locked| build::qualified(&locked.qualifier, "_rowid")).collect();
     select.projection.extend(numbered_items(row_ids));
     let reserved = context.planner.memory().query_reservation("the rows of FOR UPDATE");
-    let mut locking = LockingQuery { context, bound, query: extended, tables, reserved };
+    let mut locking = LockingQuery { context, bound, query: extended, tables, reserved, cell: PlanCell::default() };
     // The query has been planned before, so it fails here only if it aggregates or depends on an outer query.
     let Ok(planned) = locking.plan().await else {
         // Two sessions that kept their intent locks would deadlock.
         context.locks.release_since(first_lock).await;
         return lock_whole_tables(context, query, locking.tables[0].options).await.map(|()| None);
     };
-    let columns: Arc<[_]> = planned.columns[..planned.columns.len() - locking.tables.len()].into();
+    let columns = &planned.describe().columns;
+    let columns: Arc<[_]> = columns[..columns.len() - locking.tables.len()].into();
     let batch = match locking.tables.iter().any(|locked| locked.options.nonblock == Some(NonBlock::SkipLocked)) {
         true => locking.read_unlocked_rows().await?,
         false => locking.read_and_lock(planned).await?,
@@ -192,20 +194,21 @@ async fn lock_whole_tables(context: &StatementContext, query: &Query, options: L
 struct LockingQuery<'a> {
     context: &'a StatementContext,
     bound: &'a BoundParameters<'a>,
+    cell: PlanCell,
     query: Box<Query>,
     tables: Vec<LockedTable>,
     reserved: MemoryReservation,
 }
 
 impl LockingQuery<'_> {
-    async fn plan(&self) -> Result<PlannedQuery> {
-        let types: Vec<_> = self.bound.types.iter().copied().map(Some).collect();
-        Box::pin(self.context.plan(&self.query, &types)).await
+    async fn plan(&self) -> Result<GeneratedQuery<'_>> {
+        GeneratedQuery::prepare(self.context, &self.query, self.context.plan_context(), self.bound.types, &self.cell)
+            .await
     }
 
-    async fn read(&self, planned: &PlannedQuery) -> Result<RecordBatch> {
+    async fn read(&self, planned: GeneratedQuery<'_>) -> Result<RecordBatch> {
         self.reserved.free();
-        let rows = self.context.run_planned(planned, self.context.parameter_values(self.bound)?).await?;
+        let rows = planned.run(self.context, self.bound).await?;
         collect_batch(rows, Some(&self.reserved)).await
     }
 
@@ -220,10 +223,10 @@ impl LockingQuery<'_> {
     }
 
     /// Repeats the query until all its rows are locked and current.
-    async fn read_and_lock(&self, mut planned: PlannedQuery) -> Result<RecordBatch> {
+    async fn read_and_lock<'s>(&'s self, mut planned: GeneratedQuery<'s>) -> Result<RecordBatch> {
         let mut lockers = self.create_lockers().await?;
         loop {
-            let (mut batch, mut is_current) = (self.read(&planned).await?, true);
+            let (mut batch, mut is_current) = (self.read(planned).await?, true);
             for (column, locker) in (batch.num_columns() - lockers.len()..).zip(&mut lockers) {
                 match self.query.limit_clause {
                     Some(_) => locker.add(&batch, column)?,
@@ -246,8 +249,9 @@ impl LockingQuery<'_> {
         loop {
             let limit = i64::try_from(window).ok().map(build::number);
             self.query.limit_clause = Some(LimitClause::LimitOffset { limit, offset: None, limit_by: Vec::new() });
+            self.cell = PlanCell::default();
             let lockers = self.create_lockers().await?;
-            let batch = self.read(&self.plan().await?).await?;
+            let batch = self.read(self.plan().await?).await?;
             let (chosen, is_stale) = self.lock_first_rows(&lockers, &batch, wanted).await?;
             if chosen.len() >= wanted || (batch.num_rows() < window && (!is_stale || reads >= STALE_READS_MAX)) {
                 return take_rows(&batch, chosen.into_iter().take(wanted).skip(offset).collect());

@@ -24,13 +24,13 @@ use crate::staging::StagingBuffer;
 use crate::statement::StatementContext;
 use crate::statement::constraints::rows::rows_from_query;
 use crate::statement::internal_queries::{to_strings, to_ticks};
-use crate::statement::plan_cache::reuse::{PlanCell, reuse_or_plan};
+use crate::statement::plan_cache::generated::GeneratedQuery;
+use crate::statement::plan_cache::reuse::PlanCell;
 use crate::statement::scan_retry::ScanRetries;
 use crate::values::{BoundParameters, Outcome};
 use sql_context::access::Need;
 use sql_context::error::from_datafusion;
 use sql_context::plain_table::row_values;
-use sql_query::plan::PlannedQuery;
 use syntax::insert::InsertBatch;
 use syntax::statement::{Modification, RowAction};
 
@@ -57,8 +57,7 @@ pub(crate) async fn run_modification(
     let mut table = context.lock_by_name(&statement.table.name, mode, true, need).await?;
     context.authorizer().check_modification(statement, &mut table).await?;
     let (target, command) = (TargetQuery::build(context, statement, table)?, statement.command());
-    let mut planned = reuse_or_plan(context, cell, &target.query, target.context(context), bound.types).await?;
-    if let Some(rows) = try_range_delete(context, &target, &planned, bound).await? {
+    if let Some(rows) = try_range_delete(context, &target, cell, bound).await? {
         return Ok(Outcome::Command(format!("{command} {rows}")));
     }
     let engine = Arc::clone(&context.engine);
@@ -72,7 +71,7 @@ pub(crate) async fn run_modification(
         if locker.is_none() {
             lock.begin_read();
         }
-        let changes = RowChanges::collect(context, &target, &planned, bound, locker.as_mut()).await;
+        let changes = RowChanges::collect(context, &target, cell, bound, locker.as_mut()).await;
         let mut changes = if retries.should_retry(&changes) { None } else { Some(changes?) };
         let is_current = match (&mut locker, &mut changes) {
             (Some(locker), _) => locker.confirm(context).await?,
@@ -84,9 +83,6 @@ pub(crate) async fn run_modification(
         if let Some(changes) = changes.filter(|_| is_current) {
             break changes;
         }
-        // Plan again, because the parts that a plan computes only once would be based on the old rows.
-        planned =
-            reuse_or_plan(context, &PlanCell::default(), &target.query, target.context(context), bound.types).await?;
     };
     let returned = match changes.returning.take() {
         Some(returning) => Some(returning.evaluate(context, bound, command).await?),
@@ -125,7 +121,7 @@ impl<'a> RowChanges<'a> {
     async fn collect(
         context: &StatementContext,
         target: &'a TargetQuery<'a>,
-        planned: &PlannedQuery,
+        cell: &PlanCell,
         bound: &BoundParameters<'_>,
         mut locker: Option<&mut RowLocker>,
     ) -> Result<Self> {
@@ -133,6 +129,7 @@ impl<'a> RowChanges<'a> {
             RowAction::Update(_) => "the rows to update",
             RowAction::Delete => "the rows to delete",
         };
+        let query = GeneratedQuery::prepare(context, &target.query, target.context(context), bound.types, cell).await?;
         let mut changes = Self {
             target,
             editor: target
@@ -145,10 +142,10 @@ impl<'a> RowChanges<'a> {
             tables: TableNumbers::default(),
             seen: HashSet::new(),
             updated: staging_buffer(context, "UPDATE"),
-            returning: target.returning(context, planned)?,
+            returning: target.returning(context, query.describe())?,
             reserved: context.planner.memory().query_reservation(purpose),
         };
-        let (_, mut batches) = context.planner.execute(planned, context.parameter_values(bound)?).await?;
+        let mut batches = query.run(context, bound).await?.stream;
         while let Some(batch) = batches.try_next().await? {
             let mut batch = changes.remove_repeated_rows(batch)?;
             if let Some(locker) = &mut locker {

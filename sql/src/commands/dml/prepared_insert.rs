@@ -19,7 +19,6 @@ use crate::statement::pending_rows::{PendingRows, ResolvedInsert, ReturnedColumn
 use crate::statement::plan_cache::select_lists::{SelectList, evaluate_list, read_parameters};
 use crate::values::{BoundParameters, Outcome, scalar_to_cell};
 use sql_context::plain_table::PlainTable;
-use syntax::insert::TableResolver;
 use syntax::insert::template::{InsertBuffer, InsertTemplate};
 use syntax::literal::to_query_array;
 use syntax::pgvalue::ValueSettings;
@@ -103,7 +102,8 @@ pub(crate) fn try_insert_sync(
     let computed = match &template.expressions[..] {
         [] => Vec::new(),
         items => {
-            let list = context.plans.find_list(SelectList { items, types: bound.types, rows: None })?;
+            let list =
+                context.plans.find_list(SelectList { items, types: bound.types, rows: None, defined_in: None })?;
             list.expressions.evaluate_values(&read_parameters(context, bound))?
         }
     };
@@ -130,8 +130,8 @@ async fn register_insert(
     template: &Arc<InsertTemplate>,
     bound: &BoundParameters<'_>,
 ) -> Result<Option<usize>> {
-    let tables = resolve_insert_tables(context, std::slice::from_ref(&template.table)).await?;
-    let Some(table) = tables.resolve(&template.table) else { return Ok(None) };
+    let tables = resolve_insert_tables(context, &super::insert::table_names(insert)).await?;
+    let Some(table) = template.resolve_table(&tables) else { return Ok(None) };
     identity::check_template(template, table)?;
     let returning = match insert.returning.is_empty() {
         true => None,

@@ -10,8 +10,8 @@ use sqlparser::ast::{self, Expr};
 use super::target_query::TargetQuery;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::{format_target_table, internal_select, to_ticks};
+use crate::statement::plan_cache::reuse::{PlanCell, reuse_or_plan};
 use crate::values::BoundParameters;
-use sql_query::plan::PlannedQuery;
 use sql_query::tables::context::ReadAccess;
 use syntax::build;
 use syntax::statement::{Modification, RowAction, TargetTable};
@@ -27,7 +27,7 @@ pub(super) fn is_simple_delete(context: &StatementContext, statement: &Modificat
 pub(super) async fn try_range_delete(
     context: &mut StatementContext,
     target: &TargetQuery<'_>,
-    planned: &PlannedQuery,
+    cell: &PlanCell,
     bound: &BoundParameters<'_>,
 ) -> Result<Option<u64>> {
     let Modification { table, condition, .. } = target.statement;
@@ -39,6 +39,7 @@ pub(super) async fn try_range_delete(
         return Ok(None);
     }
     context.lock_table_exclusive(&target.relation).await?;
+    let planned = &Box::pin(reuse_or_plan(context, cell, &target.query, target.context(context), bound.types)).await?;
     let values = context.parameter_values(bound)?;
     let Some((tables, range)) = context.planner.plan_range_delete(planned, values).await? else {
         return Ok(None);

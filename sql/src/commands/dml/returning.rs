@@ -18,7 +18,7 @@ use sqlparser::ast::SelectItem;
 
 use super::returned_sources::{ALL_TABLES, ReturnedSources, select_all_of};
 use crate::statement::StatementContext;
-use crate::statement::plan_cache::select_lists::{SelectList, read_parameters};
+use crate::statement::plan_cache::select_lists::{COMPILED_ROWS_MAX, SelectList, read_parameters};
 use crate::statement::resolve::{ResolvedObject, TableOrView};
 use crate::statement::row_query::{RowQuery, empty_table_like};
 use crate::values::{BoundParameters, Description, Rows, typed_field};
@@ -31,9 +31,6 @@ use syntax::pgtype::{OutputColumn, PgType};
 /// The name prefix of a separator column. The query of an UPDATE or DELETE returns one separator before the columns of
 /// each table in FROM or USING. For table `t`, it is called `#columns of t`.
 pub(super) const SEPARATOR: &str = "#columns of ";
-
-/// The most rows for which RETURNING is evaluated on the connection's task.
-const COMPILED_ROWS_MAX: usize = 1024;
 
 /// A RETURNING clause, with the changed rows collected so far.
 pub(super) struct Returning<'a> {
@@ -128,13 +125,14 @@ impl<'a> Returning<'a> {
         context: &StatementContext,
         types: &[PgType],
     ) -> Option<Arc<CompiledSelect>> {
-        if let ([table], None) = (&self.query.tables[..], &self.compiled) {
-            let empty = RowQuery {
-                tables: vec![ChangedRowsTable { batches: Vec::new(), rows: 0, ..table.clone() }],
-                precision: self.query.precision,
-            };
-            self.compiled =
-                context.plans.compile_list(context, SelectList { items: &self.items, types, rows: Some(&empty) }).await;
+        if let ([_], None) = (&self.query.tables[..], &self.compiled) {
+            self.compiled = context
+                .plans
+                .compile_list(
+                    context,
+                    SelectList { items: &self.items, types, rows: Some(&self.query), defined_in: None },
+                )
+                .await;
         }
         self.compiled.clone()
     }

@@ -24,7 +24,7 @@ use super::returning::Returning;
 use crate::statement::StatementContext;
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::constraints::RowChecker;
-use crate::statement::internal_queries::{format_target_table, internal_select};
+use crate::statement::plan_cache::generated::GeneratedQuery;
 use crate::statement::plan_cache::reuse::PlanCell;
 use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::{numbered_items, stored_column_names};
@@ -35,7 +35,7 @@ use sql_query::tables::PlanContext;
 use sql_query::tables::context::{ReadAccess, mark_write_target};
 use syntax::build;
 use syntax::pgtype::PgType;
-use syntax::statement::{Modification, RowAction};
+use syntax::statement::{Modification, RowAction, TargetTable};
 use syntax::visit::visit_expressions;
 
 /// The query that finds the rows of an UPDATE or DELETE, with what is needed to interpret its columns.
@@ -71,7 +71,7 @@ impl<'a> TargetQuery<'a> {
                 false => build::null(),
             }));
         }
-        let mut select = select_from_tables(statement)?;
+        let mut select = select_from_tables(statement);
         select.projection = numbered_items(values);
         if !statement.returning.is_empty() {
             select.projection.extend(ReturnedSources::new(statement).select_items());
@@ -130,6 +130,17 @@ pub(crate) async fn describe_modification(
     let target = TargetQuery::build(context, statement, table)?;
     let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
     infer_assigned_parameters(&target.assignments, &mut types);
+    if let Some(types) = types.iter().copied().collect::<Option<Vec<_>>>()
+        && let Some(known) = GeneratedQuery::find_shared(context, &target.query, &target.context(context), &types)
+    {
+        let Some(mut returning) = target.returning(context, known.template.planned())? else {
+            return Ok((types, None));
+        };
+        return match returning.compile(context, &types).await.filter(|_| !context.text.contains('$')) {
+            Some(compiled) => Ok((types, Some(Arc::clone(&compiled.columns)))),
+            None => returning.describe(context, &types).await,
+        };
+    }
     for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
         reject_multi_row_value(context, &target, value, &types).await?;
     }
@@ -157,7 +168,7 @@ async fn reject_multi_row_value(
         return Ok(());
     }
     let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
-    let query = build::query(ast::Select { selection, ..select_from_tables(target.statement)? });
+    let query = build::query(ast::Select { selection, ..select_from_tables(target.statement) });
     match context.planner.plan_query(&query, target.context(context), types).await {
         Err(error) if error.fields().message.contains("WHERE") => {
             Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
@@ -177,12 +188,15 @@ fn key_names(relation: &Relation) -> Vec<&str> {
 }
 
 /// Builds `SELECT 1` from the statement's table and its FROM or USING tables.
-fn select_from_tables(statement: &Modification) -> Result<ast::Select> {
-    let table = format_target_table(&statement.table);
-    let mut select = internal_select(&format!("SELECT 1 FROM {table}"))?;
+fn select_from_tables(statement: &Modification) -> ast::Select {
+    let TargetTable { name, alias } = &statement.table;
+    let parts: Vec<_> = name.qualifier.iter().chain([&name.name]).map(|part| build::ident(part)).collect();
+    let from = build::from(build::table(parts.into(), alias.as_deref().map(build::alias)));
+    let mut select =
+        ast::Select { projection: vec![ast::SelectItem::UnnamedExpr(build::number(1))], from, ..build::empty_select() };
     mark_write_target(&mut select.from[0].relation);
     select.from.extend_from_slice(&statement.sources);
-    Ok(select)
+    select
 }
 
 /// Returns the name or alias of each table in one item of a FROM list.

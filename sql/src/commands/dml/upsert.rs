@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
 
+use arrow::array::{ArrayRef, AsArray};
 use datafusion::arrow::array::{RecordBatch, UInt64Array};
 use datafusion::arrow::compute::{concat_batches, interleave_record_batch, take_record_batch};
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -30,8 +31,9 @@ use crate::statement::StatementContext;
 use crate::statement::constraints::keys::{KeyConstraint, KeySet};
 use crate::statement::constraints::rows::check_rows;
 use crate::statement::internal_queries::to_ticks;
+use crate::statement::plan_cache::select_lists::{SelectList, evaluate_rows};
 use crate::statement::resolve::ResolvedObject;
-use crate::statement::row_query::{RowQuery, collect_batch};
+use crate::statement::row_query::{RowQuery, collect_batch, numbered_items};
 use crate::values::{BoundParameters, Outcome, declared_or_text};
 use sql_context::plain_table::{PlainTable, row_values};
 use sql_query::plan::PlannedQuery;
@@ -271,21 +273,52 @@ impl<'a> Upsert<'a> {
         }
         let (origins, partners) = decision.conflicts.iter().copied().unzip();
         let (excluded, old) = (take_rows(proposed, origins)?, take_rows(&decision.existing, partners)?);
-        let types: Vec<_> = bound.types.iter().copied().map(Some).collect();
-        let planned = self.plan_update(context, &old, &excluded, &types).await?;
-        if decision.conflicts.is_empty() {
-            return Ok((old, Vec::new()));
+        let values = match self.evaluate_compiled(context, &old, &excluded, bound).await {
+            Some(values) => values,
+            None => {
+                let types: Vec<_> = bound.types.iter().copied().map(Some).collect();
+                let planned = self.plan_update(context, &old, &excluded, &types).await?;
+                if decision.conflicts.is_empty() {
+                    return Ok((old, Vec::new()));
+                }
+                collect_batch(context.run_planned(&planned, context.parameter_values(bound)?).await?, None)
+                    .await?
+                    .columns()
+                    .to_vec()
+            }
+        };
+        let accepted = to_ticks(&values[self.assignments.len()])?;
+        if accepted.is_empty() {
+            return Ok((old.slice(0, 0), Vec::new()));
         }
-        let values =
-            collect_batch(context.run_planned(&planned, context.parameter_values(bound)?).await?, None).await?;
-        let accepted = to_ticks(values.column(self.assignments.len()))?;
         let (origins, partners): (_, Vec<_>) =
             accepted.values().iter().map(|row| decision.conflicts[*row as usize]).unzip();
         if partners.iter().collect::<HashSet<_>>().len() < partners.len() {
             return Err(affected_twice());
         }
-        let assigned = assigned_values(context, &self.assignments, values.columns(), self.table.precision())?;
+        let assigned = assigned_values(context, &self.assignments, &values, self.table.precision())?;
         Ok((editor.change(context, &take_rows(&decision.existing, partners)?, &assigned).await?, origins))
+    }
+
+    fn list_values(&self) -> impl Iterator<Item = Expr> {
+        self.assignments.iter().map(|(_, value)| value.clone()).chain([build::qualified(EXCLUDED, ROW_NUMBER)])
+    }
+
+    /// Returns the result of [`Self::plan_update`] without a plan, if the session has repeated the clause.
+    async fn evaluate_compiled(
+        &self,
+        context: &StatementContext,
+        old: &RecordBatch,
+        excluded: &RecordBatch,
+        bound: &BoundParameters<'_>,
+    ) -> Option<Vec<ArrayRef>> {
+        let query =
+            RowQuery::over_whole_rows(context, &self.table, &[(self.qualifier, old), (EXCLUDED, excluded)]).ok()?;
+        let items = numbered_items(self.list_values().chain(self.condition.clone()).collect());
+        let list = SelectList { items: &items, types: bound.types, rows: Some(&query), defined_in: None };
+        let mut values = evaluate_rows(context, list, bound).await?;
+        let Some(mask) = values.pop_if(|_| self.condition.is_some()) else { return Some(values) };
+        values.iter().map(|column| arrow::compute::filter(column, mask.as_boolean_opt()?).ok()).collect()
     }
 
     /// Plans the query for the new values and the position of each conflict that satisfies the WHERE clause.
@@ -297,12 +330,9 @@ impl<'a> Upsert<'a> {
         types: &[Option<PgType>],
     ) -> Result<PlannedQuery> {
         let query = RowQuery::over_whole_rows(context, &self.table, &[(self.qualifier, old), (EXCLUDED, excluded)])?;
-        let values =
-            self.assignments.iter().map(|(_, value)| value.clone()).chain([build::qualified(EXCLUDED, ROW_NUMBER)]);
         let planning =
             context.plan_context().with_target_columns(self.assignments.iter().map(|(column, _)| Some(column)));
-        let values = values.collect();
-        query.plan_values(context, values, self.condition.clone(), planning, types).await
+        query.plan(context, numbered_items(self.list_values().collect()), self.condition.clone(), planning, types).await
     }
 }
 

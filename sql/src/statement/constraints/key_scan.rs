@@ -151,7 +151,7 @@ impl KeyConstraint {
     /// Returns a filter that lets a scan skip blocks if the first column of the key is an integer.
     fn range_filter(&self, keys: &KeySet) -> Option<ColumnFilter> {
         let (IndexKey::Column(column), (min, max)) = (&self.index.keys[0], keys.range?) else { return None };
-        let filter = ColumnFilter { column: *column, min: Some(Value::Int(min)), max: Some(Value::Int(max)) };
+        let filter = ColumnFilter::between(*column, Some(Value::Int(min)), Some(Value::Int(max)));
         let data_type = self.table.relation.column_by_id(*column)?.data_type;
         data_type.arrow(self.table.precision()).is_signed_integer().then_some(filter)
     }

@@ -10,7 +10,9 @@ use sqlparser::ast::Expr;
 
 use super::violations::check_violation;
 use crate::statement::StatementContext;
-use crate::statement::row_query::{RowQuery, collect_batch};
+use crate::statement::plan_cache::select_lists::{SelectList, evaluate_rows};
+use crate::statement::row_query::{RowQuery, collect_batch, numbered_items};
+use crate::values::BoundParameters;
 use sql_context::plain_table::{PlainTable, write_column};
 use syntax::insert::is_generated;
 use syntax::insert::stage::not_null_violation;
@@ -43,10 +45,14 @@ pub(crate) async fn evaluate_for_rows(
     if expressions.is_empty() {
         return Ok(Vec::new());
     }
-    let mut planning = context.committed_context();
-    planning.enter_table_definition(&table.database.name);
-    let query = RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?;
-    let planned = Box::pin(query.plan_values(context, expressions, None, Arc::new(planning), &[])).await?;
+    let (query, items) =
+        (RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?, numbered_items(expressions));
+    let list = SelectList { items: &items, types: &[], rows: Some(&query), defined_in: Some(&table.database.name) };
+    if let Some(values) = Box::pin(evaluate_rows(context, list, &BoundParameters { values: &[], types: &[] })).await {
+        return Ok(values);
+    }
+    let planning = Arc::new(list.build_context(context));
+    let planned = Box::pin(query.plan(context, items, None, planning, &[])).await?;
     Ok(collect_batch(context.run_planned(&planned, Vec::new()).await?, None).await?.columns().to_vec())
 }
 

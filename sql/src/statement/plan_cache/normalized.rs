@@ -32,7 +32,7 @@ use syntax::visit::visit_expressions_mut;
 
 /// The maximum length in bytes of a query that is looked up in the plan cache. Longer queries are slow enough that
 /// caching gains little.
-const TEXT_MAX: usize = 8 << 10;
+pub(super) const TEXT_MAX: usize = 8 << 10;
 
 /// The character that replaces each numeric literal when a query's text is turned into a plan cache key.
 const NUMBER_PLACEHOLDER: char = '\u{2}';
@@ -41,12 +41,12 @@ const NUMBER_PLACEHOLDER: char = '\u{2}';
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NormalizedText {
     /// The text with each literal replaced by [`NUMBER_PLACEHOLDER`] or `'?'`.
-    key: String,
-    literals: Vec<String>,
+    pub(super) key: String,
+    pub(super) literals: Vec<String>,
     /// The position of each literal in the text, in characters, starting at 1.
-    positions: Vec<u32>,
+    pub(super) positions: Vec<u32>,
     /// The name of a child table that was taken out of the key.
-    child: Option<ChildName>,
+    pub(super) child: Option<ChildName>,
 }
 
 impl NormalizedText {
@@ -154,7 +154,7 @@ impl PlanCache {
         self.current.lock().cache_hit = None;
         self.start_timer();
         let settings = context.settings.snapshot();
-        if !settings.caches_plans() || context.status() == TransactionStatus::Failed || context.transaction.is_dirty() {
+        if !settings.caches_plans() || context.status() == TransactionStatus::Failed {
             return None;
         }
         let mut normalized = NormalizedText::parse(text, settings.parser_options())?;
@@ -201,9 +201,7 @@ impl PlanCache {
     /// this work does not delay the client's result.
     pub(crate) async fn cache_last_plan(&self, context: &StatementContext) {
         let candidate = self.current.lock().cache_candidate.take();
-        let Some(candidate) =
-            candidate.filter(|candidate| candidate.planned.context.overlay.is_empty() && !candidate.planned.large)
-        else {
+        let Some(candidate) = candidate.filter(|candidate| !candidate.planned.large) else {
             return;
         };
         let known = Box::pin(build_cached_plan(context, &candidate)).await;
@@ -211,14 +209,18 @@ impl PlanCache {
     }
 }
 
-async fn build_cached_plan(context: &StatementContext, candidate: &CacheCandidate) -> Option<CachedPlan> {
+pub(super) async fn build_cached_plan(context: &StatementContext, candidate: &CacheCandidate) -> Option<CachedPlan> {
     let CacheCandidate { normalized, query, offset, planned } = candidate;
     if !planned.is_cacheable_except_for_time() {
         return None;
     }
     let planner = &context.planner;
-    let to_cached =
-        |template, slots| CachedPlan { child: ChildSlot::new(normalized.child.as_ref(), &template), template, slots };
+    let to_cached = |template, slots| CachedPlan {
+        child: ChildSlot::new(normalized.child.as_ref(), &template),
+        template,
+        slots,
+        query: None,
+    };
     let mut before = None;
     for most in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
         let Some(ParameterizedQuery { query, slots, fields, values }) =
@@ -251,7 +253,7 @@ enum ParameterizeLevel {
     Texts,
     /// Strings and numbers that are compared with columns become parameters of the cached plan.
     Numbers,
-    /// Like `Numbers`, but the values of LIMIT and OFFSET also become parameters of the cached plan.
+    /// Like `Numbers`, but the values of LIMIT, OFFSET and SET also become parameters of the cached plan.
     Counts,
 }
 
@@ -302,6 +304,13 @@ fn parameterize(
     if let Some(selection) = &mut select.selection {
         replacing.visit_conjuncts(selection);
     }
+    if planned.context.has_write_target() && !planned.context.tdengine_functions && most == ParameterizeLevel::Counts {
+        for item in &mut select.projection {
+            if let ast::SelectItem::ExprWithAlias { expr, .. } = item {
+                replacing.replace_new_value(expr, true);
+            }
+        }
+    }
     replacing.replace_limit(&mut query.limit_clause);
     let Parameterizer { slots, extracted: mut found, .. } = replacing;
     // Parameters are numbered in the order of the text, which is also the order of their values.
@@ -311,7 +320,11 @@ fn parameterize(
     for (at, one) in found.into_iter().enumerate() {
         own[one.index] = at + 1;
         let name = format!("${}", at + 1);
-        fields.push(Arc::new(Field::new(name, one.value.data_type(), true)));
+        let data_type = match &slots[one.index] {
+            LiteralSlot::Parameter(LiteralType::Operand(own)) => own.arrow(),
+            _ => one.value.data_type(),
+        };
+        fields.push(Arc::new(Field::new(name, data_type, true)));
         values.push(one.value);
     }
     renumber_placeholders(&mut query, &own);
@@ -396,6 +409,31 @@ impl<'a> Parameterizer<'a> {
         // A number that the column's type cannot represent would change the comparison.
         if quoted || self.level >= ParameterizeLevel::Numbers {
             self.replace_literal(place, LiteralType::for_column(column, quoted), expr);
+        }
+    }
+
+    /// Turns the literals in a value of SET into parameters. A string must be the whole value, or be cast to a time.
+    fn replace_new_value(&mut self, expr: &mut Expr, allows_text: bool) {
+        use BinaryOperator::{Minus, Multiply, Plus};
+        match expr {
+            Expr::Nested(inner) | Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner } => {
+                self.replace_new_value(inner, false)
+            }
+            Expr::Cast { expr: inner, data_type: ast::DataType::Timestamp(..) | ast::DataType::Date, .. }
+                if syntax::build::as_string_literal(inner).is_some() =>
+            {
+                self.replace_new_value(inner, true)
+            }
+            Expr::BinaryOp { left, op: Plus | Minus | Multiply, right } => {
+                [left, right].into_iter().for_each(|operand| self.replace_new_value(operand, false))
+            }
+            _ => match self.find_literal(expr) {
+                Some((place, true)) => self.replace_literal(place, allows_text.then_some(LiteralType::Text), expr),
+                Some((place, false)) => {
+                    self.replace_literal(place, LiteralType::for_operand(&self.normalized.literals[place]), expr)
+                }
+                None => {}
+            },
         }
     }
 

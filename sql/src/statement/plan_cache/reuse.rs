@@ -120,11 +120,13 @@ impl PlanCell {
     /// on the first execution, because the statement may never run again.
     fn should_build_template(&self) -> bool {
         let mut plan = self.0.lock();
+        if let Some(planned) = plan.planned.take_if(|planned| !planned.context.overlay.is_empty()) {
+            plan.planned = planned.without_overlay();
+        }
         std::mem::replace(&mut plan.has_run, true) && plan.template.is_none() && !plan.template_failed
     }
 
-    /// Stores `planned` if a later execution can reuse it. Other plans are not stored, because they may refer to
-    /// uncommitted writes and would keep those from being freed.
+    /// Stores `planned` if a later execution can reuse it.
     pub(crate) fn store_if_reusable(&self, planned: &PlannedQuery) {
         if planned.is_cacheable() {
             self.store_plan(planned);
@@ -132,14 +134,14 @@ impl PlanCell {
     }
 
     fn store_plan(&self, planned: &PlannedQuery) {
-        *self.0.lock() = PlanState { planned: Some(planned.clone()), ..PlanState::default() };
+        *self.0.lock() = PlanState { planned: planned.without_overlay(), ..PlanState::default() };
     }
 
     /// Stores a plan that contains the current time. Each execution is planned again until the plan has a template.
     /// Returns whether to build the template now.
     fn store_timed_plan(&self, planned: &PlannedQuery) -> bool {
         let mut plan = self.0.lock();
-        (plan.planned, plan.template) = (Some(planned.clone()), None);
+        (plan.planned, plan.template) = (planned.without_overlay(), None);
         drop(plan);
         self.should_build_template()
     }

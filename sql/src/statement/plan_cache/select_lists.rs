@@ -1,12 +1,14 @@
-//! Compiles the select lists that the writes of a session repeat: the expressions of VALUES, defaults and RETURNING.
+//! Compiles the select lists that the writes of a session repeat: VALUES, defaults, checks, ON CONFLICT and RETURNING.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::common::ScalarValue;
 use sql_query::plan::compiled::CompiledSelect;
+use sql_query::plan::template::relative_time::replace_current_time;
+use sql_query::tables::PlanContext;
 use sql_query::tables::changed_rows::ChangedRowsTable;
-use sqlparser::ast::{self, Expr, SelectItem};
+use sqlparser::ast::{self, SelectItem};
 use syntax::build;
 use syntax::pgtype::PgType;
 
@@ -14,6 +16,8 @@ use crate::statement::StatementContext;
 use crate::statement::row_query::RowQuery;
 use crate::values::BoundParameters;
 
+/// The most rows for which a list is evaluated on the connection's task.
+pub(crate) const COMPILED_ROWS_MAX: usize = 1024;
 const LISTS_MAX: usize = 32;
 /// The lists of longer statements are not kept.
 const TEXT_BYTES_MAX: usize = 32 << 10;
@@ -25,14 +29,32 @@ const COMPILE_AT_USE: usize = 3;
 pub(crate) struct SelectList<'a> {
     pub(crate) items: &'a [SelectItem],
     pub(crate) types: &'a [PgType],
-    /// The table that it reads, without rows.
+    /// The tables that it reads.
     pub(crate) rows: Option<&'a RowQuery>,
+    /// The database of the table, if the list is a part of its definition.
+    pub(crate) defined_in: Option<&'a str>,
+}
+
+impl SelectList<'_> {
+    pub(crate) fn build_context(&self, context: &StatementContext) -> PlanContext {
+        let mut planning = context.committed_context();
+        self.defined_in.into_iter().for_each(|database| planning.enter_table_definition(database));
+        planning
+    }
+
+    fn copy_empty_tables(&self) -> Vec<ChangedRowsTable> {
+        self.rows
+            .iter()
+            .flat_map(|rows| &rows.tables)
+            .map(|table| ChangedRowsTable { batches: Vec::new(), rows: 0, ..table.clone() })
+            .collect()
+    }
 }
 
 pub(super) struct ListEntry {
     items: Vec<SelectItem>,
     types: Vec<PgType>,
-    table: Option<ChangedRowsTable>,
+    tables: Vec<ChangedRowsTable>,
     uses: usize,
     compiled: Option<Arc<CompiledSelect>>,
 }
@@ -48,7 +70,7 @@ impl ListEntry {
         };
         self.types == list.types
             && self.items == list.items
-            && self.table.as_ref().map(identify) == list.rows.map(|rows| identify(&rows.tables[0]))
+            && self.tables.iter().map(identify).eq(list.rows.iter().flat_map(|rows| &rows.tables).map(identify))
     }
 }
 
@@ -68,7 +90,7 @@ impl super::PlanCache {
             return None;
         }
         let mut entry = self.take_list(list);
-        if entry.compiled.take_if(|compiled| !compiled.is_valid_for(&context.committed_context())).is_some() {
+        if entry.compiled.take_if(|compiled| !compiled.is_valid_for(&list.build_context(context))).is_some() {
             entry.uses = 0;
         }
         entry.uses += 1;
@@ -87,7 +109,7 @@ impl super::PlanCache {
             ListEntry {
                 items: list.items.to_vec(),
                 types: list.types.to_vec(),
-                table: list.rows.map(|rows| rows.tables[0].clone()),
+                tables: list.copy_empty_tables(),
                 uses: 0,
                 compiled: None,
             }
@@ -96,20 +118,20 @@ impl super::PlanCache {
 }
 
 async fn compile(context: &StatementContext, list: SelectList<'_>) -> Option<CompiledSelect> {
-    let (planner, planning, mut items) = (&context.planner, Arc::new(context.committed_context()), list.items.to_vec());
+    let (planner, planning, mut items) = (&context.planner, Arc::new(list.build_context(context)), list.items.to_vec());
     let types: Vec<_> = list.types.iter().copied().chain([PgType::TIMESTAMPTZ]).map(Some).collect();
+    // The time is the parameter after the client's. In RETURNING, a bare call also names its column.
+    for item in items.iter_mut().filter(|item| list.rows.is_none() || matches!(item, SelectItem::ExprWithAlias { .. }))
+    {
+        replace_current_time(item, types.len());
+    }
     let planned = match list.rows {
-        Some(rows) => rows.plan(context, items, None, planning, &types).await,
+        Some(rows) => {
+            RowQuery { tables: list.copy_empty_tables(), precision: rows.precision }
+                .plan(context, items, None, planning, &types)
+                .await
+        }
         None => {
-            // The time is the parameter after the client's.
-            let _ = syntax::visit::visit_expressions_mut(&mut items, |expr| {
-                if matches!(expr, Expr::Function(_))
-                    && matches!(expr.to_string().to_ascii_lowercase().as_str(), "now()" | "current_timestamp")
-                {
-                    *expr = Expr::value(ast::Value::Placeholder(format!("${}", types.len())));
-                }
-                ControlFlow::<()>::Continue(())
-            });
             planner
                 .plan_query(&build::query(ast::Select { projection: items, ..build::empty_select() }), planning, &types)
                 .await
@@ -139,6 +161,22 @@ pub(crate) async fn evaluate_list(
     if items.is_empty() {
         return Some(Vec::new());
     }
-    let compiled = context.plans.compile_list(context, SelectList { items, types: bound.types, rows: None }).await?;
+    let compiled = context
+        .plans
+        .compile_list(context, SelectList { items, types: bound.types, rows: None, defined_in: None })
+        .await?;
     compiled.expressions.evaluate_values(&read_parameters(context, bound))
+}
+
+/// Evaluates a list for its rows. Returns `None` if the caller must run it as a query.
+pub(crate) async fn evaluate_rows(
+    context: &StatementContext,
+    list: SelectList<'_>,
+    bound: &BoundParameters<'_>,
+) -> Option<Vec<ArrayRef>> {
+    let tables =
+        &list.rows.filter(|rows| rows.tables[0].rows <= COMPILED_ROWS_MAX && rows.tables[0].batches.len() == 1)?.tables;
+    let compiled = context.plans.compile_list(context, list).await?;
+    let columns = tables.iter().flat_map(|table| table.batches[0].columns()).map(|column| ("", Arc::clone(column)));
+    compiled.expressions.evaluate(Some(&RecordBatch::try_from_iter(columns).ok()?), &read_parameters(context, bound))
 }

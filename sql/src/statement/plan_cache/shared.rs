@@ -46,6 +46,8 @@ pub(crate) struct CachedPlan {
     /// For each literal in the query text, in order, whether it must match exactly or is a parameter of the plan.
     pub(crate) slots: Vec<LiteralSlot>,
     pub(super) child: super::child_names::ChildSlot,
+    /// The query without its literals, if the key is only a hash of that.
+    pub(super) query: Option<Box<sqlparser::ast::Query>>,
 }
 
 impl CachedPlan {
@@ -104,7 +106,7 @@ impl Default for CacheState {
 #[derive(Default)]
 pub(crate) struct SharedPlans {
     inner: Mutex<CacheState>,
-    hasher: RandomState,
+    pub(super) hasher: RandomState,
     hits: PlanningCounter,
     misses: PlanningCounter,
 }
@@ -158,6 +160,11 @@ impl SharedPlans {
             inner.seen.clear();
         }
         if inner.seen.insert(hash) { CacheLookup::Unseen } else { CacheLookup::SeenBefore }
+    }
+
+    /// Returns the plans for a text, without remembering it.
+    pub(super) fn list_plans(&self, text: &str) -> Vec<Arc<CachedPlan>> {
+        self.inner.lock().entries.peek(text).map(|entry| entry.plans.clone()).unwrap_or_default()
     }
 
     /// Returns whether it is worth building another cached plan for this query text. It is not once earlier attempts

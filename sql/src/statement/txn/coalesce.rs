@@ -49,7 +49,9 @@ pub(super) fn coalesce<L: Copy>(
 }
 
 fn fit_together(left: &Change, right: &Change) -> bool {
-    let (Change::Rows(left), Change::Rows(right)) = (left, right) else { return true };
+    let (Change::Rows(left), Change::Rows(right)) = (left, right) else {
+        return left.bytes().max(right.bytes()) < SMALL_BYTES_MAX;
+    };
     let is_simple =
         |rows: &RowBatch| rows.bytes() < SMALL_BYTES_MAX && rows.columns.iter().all(|column| column.absent.is_none());
     let shape = |rows: &RowBatch| rows.columns.iter().map(|column| (column.id, column.data_type)).collect::<Vec<_>>();

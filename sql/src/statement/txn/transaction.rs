@@ -23,7 +23,7 @@ use sql_context::settings::Settings;
 pub(crate) const BUFFERED_BYTES_MAX: usize = 256 << 20;
 
 /// The number of new changes at which small ones are joined.
-const COALESCE_INTERVAL: usize = 64;
+const COALESCE_INTERVAL: usize = 8;
 
 /// The transaction of a session: its state, buffered writes and savepoints.
 pub(crate) struct Transaction {
@@ -208,8 +208,10 @@ impl Transaction {
 
     /// Joins the small changes since the last savepoint if there are many. Call it between statements.
     pub(crate) fn coalesce(&mut self, is_plain: &dyn Fn(Suid) -> bool) -> Result<()> {
-        let start = self.coalesced.max(self.savepoints.last().map_or(0, |savepoint| savepoint.change_count));
-        if self.buffered.len() >= start + COALESCE_INTERVAL {
+        let saved = self.savepoints.last().map_or(0, |savepoint| savepoint.change_count);
+        if self.buffered.len() >= self.coalesced.max(saved) + COALESCE_INTERVAL {
+            // The latest results are joined again, until they are large.
+            let start = self.coalesced.saturating_sub(2 * COALESCE_INTERVAL).max(saved);
             let recent: Vec<_> =
                 self.buffered[start..].iter().map(|held| (held.database, Arc::clone(&held.change))).collect();
             let joined = super::coalesce::coalesce(&recent, is_plain)?;

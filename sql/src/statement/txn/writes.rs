@@ -15,6 +15,8 @@ pub(crate) const WRITE_ATTEMPTS_MAX: usize = 8;
 
 /// The size in bytes from which a write may take several log entries.
 const LARGE_WRITE_BYTES: usize = 4 << 20;
+/// For more child tables than this, a log entry that creates the missing ones costs less than looking them up.
+const LOOKUP_TABLES_MAX: usize = 64;
 
 impl StatementContext {
     /// Sends the transaction's buffered writes to the cluster. The transaction ends even if they fail.
@@ -146,7 +148,12 @@ impl StatementContext {
             let Change::Rows(rows) = change else { continue };
             let create =
                 |table: &mut TableRef| Some(NewTable { name: table.name.to_string(), tags: table.create.take()? });
-            let tables: Vec<NewTable> = rows.tables.iter_mut().filter_map(create).collect();
+            let mut tables: Vec<NewTable> = rows.tables.iter_mut().filter_map(create).collect();
+            if (1..=LOOKUP_TABLES_MAX).contains(&tables.len()) {
+                let names: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
+                let mut found = self.engine.plane.lookup(batch.database, &names).await?.into_iter();
+                tables.retain(|_| !matches!(found.next(), Some(Some(model::schema::Table::Child(child))) if child.parent.suid == rows.suid));
+            }
             if !tables.is_empty() {
                 changes.push(Change::CreateTables { suid: rows.suid, tables, if_not_exists: true });
             }

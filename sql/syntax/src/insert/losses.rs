@@ -11,6 +11,8 @@ pub struct InputLosses {
     pub has_rounded_keys: bool,
     /// A child table whose rows disagree about its tags.
     pub table_with_other_tags: Option<String>,
+    /// For each child table, the tags that later rows have, but not its first one. They are lost if the table is new.
+    pub later_tags: std::collections::BTreeMap<String, Vec<(ColumnId, Value)>>,
 }
 
 impl InputLosses {
@@ -26,8 +28,17 @@ impl InputLosses {
         later: &[(ColumnId, Value)],
         context: &LiteralContext,
     ) -> Result<()> {
-        let find_first = |id| first.iter().find(|(tag, _)| *tag == id).map_or(&Value::Null, |(_, value)| value);
-        if context.checks_tags && later.iter().any(|(id, value)| differs_from_tag(value, find_first(*id))) {
+        let mut differs = |(id, value): &(ColumnId, Value)| {
+            let mut known = first.iter().chain(self.later_tags.get(table).into_iter().flatten());
+            if let Some((_, known)) = known.find(|(tag, known)| tag == id && *known != Value::Null) {
+                return differs_from_tag(value, known);
+            }
+            if *value != Value::Null {
+                self.later_tags.entry(table.to_owned()).or_default().push((*id, value.clone()));
+            }
+            false
+        };
+        if context.checks_tags && later.iter().any(&mut differs) {
             if context.has_safe_defaults {
                 return Err(ignored_tags_error(table));
             }

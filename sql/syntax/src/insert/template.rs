@@ -8,9 +8,11 @@ use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use model::schema::Column;
+use model::schema::Table;
 use model::{Catalog, Result, error};
 use sqlparser::ast::{Expr, SelectItem, UnaryOperator, Value as Sql};
 
+use super::TableResolver;
 use super::constants::clock_word;
 use super::stage::{RowStage, RowTarget, Slot};
 use super::{CellValue, InsertBatch, ResolvedTable};
@@ -32,6 +34,8 @@ pub struct InsertTemplate {
     /// The RETURNING clause, and the alias by which it knows the table.
     returning: (Vec<SelectItem>, Option<String>),
     columns: Option<Vec<ColumnName>>,
+    /// The super table, the tag list and the number of tags of USING. Rows then start with the name and the tags.
+    using: Option<(TableName, Option<Vec<ColumnName>>, usize)>,
     rows: Vec<TemplateRow>,
     /// The number of values in each row.
     width: usize,
@@ -86,13 +90,27 @@ impl InsertTemplate {
     pub fn from_insert(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
         let (InsertSource::Values(values), None) = (&target.source, target.overriding) else { return None };
-        if insert.on_conflict.is_some() || target.using.is_some() {
+        let using = target.using.as_ref();
+        let has_options = using.is_some_and(|using| {
+            using.ttl_days > 0
+                || !using.comment.is_empty()
+                || !insert.returning.is_empty()
+                || !using.values.iter().all(super::is_literal)
+        });
+        if insert.on_conflict.is_some() || has_options {
             return None;
         }
-        let width = values.first()?.values.len();
+        let name = crate::build::text(&target.table.name);
+        let prefix: Vec<_> = using
+            .iter()
+            .flat_map(|using| {
+                [(&name, &target.table.position)].into_iter().chain(using.values.iter().zip(&using.positions))
+            })
+            .collect();
+        let width = prefix.len() + values.first()?.values.len();
         let (mut rows, mut expressions) = (Vec::with_capacity(values.len()), Vec::new());
         for row in values {
-            let items = row.values.iter().zip(&row.positions);
+            let items = prefix.iter().copied().chain(row.values.iter().zip(&row.positions));
             let items = items.map(|(expr, position)| {
                 let value = match TemplateValue::from_expr(expr) {
                     None if !super::is_literal(expr) => {
@@ -107,7 +125,38 @@ impl InsertTemplate {
             rows.push(TemplateRow { position: row.position, items });
         }
         let returning = (insert.returning.clone(), target.alias.clone());
-        Some(Self { table: target.table.clone(), returning, columns: target.columns.clone(), expressions, rows, width })
+        let using = using.map(|using| (using.stable.clone(), using.tags.clone(), using.values.len()));
+        Some(Self {
+            table: target.table.clone(),
+            using,
+            returning,
+            columns: target.columns.clone(),
+            expressions,
+            rows,
+            width,
+        })
+    }
+
+    /// Returns the table whose columns the rows fill: the super table of USING, or else the written one.
+    pub fn resolve_table<'r>(&self, resolver: &'r dyn TableResolver) -> Option<&'r ResolvedTable> {
+        match &self.using {
+            Some((stable, ..)) => super::tags::resolve_stable(resolver, &self.table, stable).ok(),
+            None => resolver.resolve(&self.table),
+        }
+    }
+
+    /// Returns the column list of the INSERT into a super table that is equivalent to one with USING.
+    fn list_using_columns(&self, table: &ResolvedTable) -> Option<Vec<ColumnName>> {
+        let ((_, tags, count), Table::Relation(relation)) = (self.using.as_ref()?, &table.table) else { return None };
+        let to_name = |name: &str| ColumnName { name: name.to_owned(), position: 0 };
+        let choose = |listed: &Option<Vec<ColumnName>>, all: &[Column]| match listed {
+            Some(listed) => {
+                listed.iter().all(|own| all.iter().any(|column| column.name == own.name)).then(|| listed.clone())
+            }
+            None => Some(all.iter().map(|column| to_name(&column.name)).collect()),
+        };
+        let tags = choose(tags, &relation.tags).filter(|tags| tags.len() == *count)?;
+        Some([vec![to_name("tbname")], tags, choose(&self.columns, &relation.columns)?].concat())
     }
 
     /// Returns PostgreSQL's command tag for one execution of this INSERT, such as `INSERT 0 3`.
@@ -153,13 +202,23 @@ pub struct InsertBuffer {
     checked_rows: usize,
     /// Whether the buffer should be passed on for writing before more rows are added.
     large: bool,
+    /// Whether a statement gives tags, which are checked only when the rows are written.
+    pub has_tags: bool,
 }
 
 impl InsertBuffer {
     /// Creates an empty buffer for tables resolved in `catalog`.
     #[must_use]
     pub fn new(catalog: Arc<Catalog>, reading: LiteralContext) -> Self {
-        Self { stage: RowStage::new(reading), catalog, targets: Vec::new(), rows: 0, checked_rows: 0, large: false }
+        Self {
+            stage: RowStage::new(reading),
+            catalog,
+            targets: Vec::new(),
+            rows: 0,
+            checked_rows: 0,
+            large: false,
+            has_tags: false,
+        }
     }
 
     /// Returns whether the buffer was created for this version of the catalog, so that rows may still be added.
@@ -178,14 +237,18 @@ impl InsertBuffer {
     }
 
     /// Registers a prepared INSERT into `table`, and returns the index to pass to `append_rows`. Returns `None` if this
-    /// buffer cannot handle the INSERT, for example because it sets tags, so that it must run as an ordinary statement.
+    /// buffer cannot handle the INSERT, so that it must run as an ordinary statement.
     pub fn add_template(&mut self, template: &Arc<InsertTemplate>, table: &ResolvedTable) -> Option<usize> {
-        let target = self.stage.add_target(&template.table, table, None, template.columns.as_deref()).ok()?;
-        let tags = target.slots.iter().any(|slot| matches!(slot, Slot::Tag(_)));
+        let listed = if template.using.is_some() { Some(template.list_using_columns(table)?) } else { None };
+        let target = self
+            .stage
+            .add_target(&template.table, table, None, listed.as_deref().or(template.columns.as_deref()))
+            .ok()?;
+        self.has_tags |= target.slots.iter().any(|slot| matches!(slot, Slot::Tag(_)));
 
         let mut items = template.rows.iter().flat_map(|row| target.slots.iter().zip(&row.items));
         let needs_cast = items.any(|(slot, item)| item.value == TemplateValue::Now && *slot != Slot::Key);
-        if tags || needs_cast || target.slots.len() != template.width {
+        if needs_cast || target.slots.len() != template.width {
             return None;
         }
         self.targets.push((Arc::clone(template), target));

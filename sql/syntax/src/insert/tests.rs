@@ -371,7 +371,8 @@ fn executions_of_a_template_share_a_stage() {
     }
     let (once, general) = execute_template("INSERT INTO p (id, name) VALUES ($1, $2)", &[&[text("1"), text("a")]]);
     assert_eq!(once, general);
-    assert_eq!(execute_template("INSERT INTO st (tbname, ts, g) VALUES ('d1', $1, $2)", &[]).0, "general");
+    let (once, general) = execute_template("INSERT INTO st (tbname, ts, g) VALUES ('d1', now, $1)", &[&[text("7")]]);
+    assert_eq!(once, general);
 }
 
 #[test]
@@ -379,7 +380,7 @@ fn template_refuses_what_needs_the_general_path() {
     for text in [
         "INSERT INTO d1 VALUES ('2026-01-01' + 1s, $1)",
         "INSERT INTO d1 VALUES ($1, DEFAULT)",
-        "INSERT INTO d9 USING st TAGS ('x', 1) VALUES ($1)",
+        "INSERT INTO d9 USING st TAGS (lower('x'), 1) VALUES ($1)",
         "INSERT INTO d1 VALUES ($1) d2 VALUES ($2)",
         "INSERT INTO d1 VALUES ($1), ($2, 1)",
         "INSERT INTO d1 SELECT $1",

@@ -240,7 +240,7 @@ impl Inner {
             }
             (taken, latest) = (taken + rows.rows() as u64, latest.max(rows.version_max));
             state.watchers.record_rows(chunk.suid, &rows);
-            self.active.push(chunk.suid, rows, options.precision);
+            self.active.push(chunk.suid, rows, options.precision, true);
         }
         for delete in &page.deletes {
             if !state.dropped.contains(&delete.suid) {

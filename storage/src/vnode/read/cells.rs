@@ -161,19 +161,22 @@ impl<'a> ColumnView<'a> {
         !matches!(self, Self::AllNull) && self.valid().is_none_or(|valid| valid.value(row))
     }
 
-    /// Returns a bitmap of the cells that satisfy a condition, or `None` if the whole column is NULL.
-    pub(crate) fn mask(self, condition: &ColumnFilter, data_type: DataType) -> Option<BooleanBuffer> {
-        let found = match self {
-            Self::AllNull => return None,
-            Self::Longs(longs, _) => filter::mask_signed(condition, longs),
-            Self::Singles(singles, _) => filter::mask_floats(condition, singles),
-            Self::Doubles(doubles, _) => filter::mask_floats(condition, doubles),
-            Self::Array(array) => return Some(filter::mask(condition, array, data_type)),
-        };
-        Some(match self.valid() {
-            Some(valid) => &found & valid,
-            None => found,
-        })
+    /// Returns a bitmap of those of the `rows` cells that satisfy a condition.
+    pub(crate) fn mask(self, condition: &ColumnFilter, rows: usize, data_type: DataType) -> BooleanBuffer {
+        match self {
+            Self::AllNull if condition.test == model::scan::ValueTest::Null => BooleanBuffer::new_set(rows),
+            Self::AllNull => BooleanBuffer::new_unset(rows),
+            Self::Longs(longs, valid) => {
+                filter::apply_test(condition, rows, valid, |range| filter::mask_signed(range, longs))
+            }
+            Self::Singles(singles, valid) => {
+                filter::apply_test(condition, rows, valid, |range| filter::mask_floats(range, singles))
+            }
+            Self::Doubles(doubles, valid) => {
+                filter::apply_test(condition, rows, valid, |range| filter::mask_floats(range, doubles))
+            }
+            Self::Array(array) => filter::mask(condition, array, data_type),
+        }
     }
 
     /// Returns the cell in `row` as a value of `data_type`.

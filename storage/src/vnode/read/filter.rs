@@ -1,28 +1,55 @@
-//! Evaluates one range condition on a column exactly: for a whole block from its statistics, or otherwise row by row.
+//! Evaluates one condition on a column exactly: for a whole block from its statistics, or otherwise row by row.
 
 use std::ops::Range;
 
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
-use model::scan::ColumnFilter;
+use model::scan::{ColumnFilter, ValueTest};
 use model::{DataType, Value};
 
 use crate::block::{ColumnMeta, Header};
-use crate::codec::native_values;
+use crate::codec::{CodedTexts, native_values};
 use crate::vnode::read::kernels::test_values;
 use crate::vnode::read::view::is_less;
 
 /// Whether none, some or all rows of a block satisfy a condition. `Some` means that the rows must be checked
 /// individually.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BlockMatch {
     None,
     Some,
     All,
 }
 
+impl BlockMatch {
+    const fn negate(self) -> Self {
+        match self {
+            Self::None => Self::All,
+            Self::Some => Self::Some,
+            Self::All => Self::None,
+        }
+    }
+}
+
 /// Evaluates a condition against a block's statistics. A column that the block lacks is NULL in every row.
 pub(crate) fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch {
+    let match_any = |values: &[Value]| {
+        values
+            .iter()
+            .map(|value| match_range(header, &ColumnFilter::equal_to(filter.column, value)))
+            .max()
+            .unwrap_or(BlockMatch::None)
+    };
+    match &filter.test {
+        ValueTest::Range | ValueTest::Indexed => match_range(header, filter),
+        ValueTest::OneOf(values) => match_any(values),
+        ValueTest::NoneOf(values) => match_any(values).negate().min(match_range(header, filter)),
+        ValueTest::Null => match_range(header, filter).negate(),
+    }
+}
+
+/// Evaluates only the bounds of a condition. Without any, they select all values but NULL.
+fn match_range(header: &Header, filter: &ColumnFilter) -> BlockMatch {
     let Some(ColumnMeta { statistics, .. }) = header.column(filter.column) else { return BlockMatch::None };
     if !statistics.is_complete() || statistics.nan {
         return BlockMatch::Some;
@@ -50,9 +77,16 @@ fn same_kind(a: &Value, b: &Value) -> bool {
     std::mem::discriminant(a) == std::mem::discriminant(b) && !matches!(a, Value::Decimal(_))
 }
 
-/// Returns a bitmap of the cells that satisfy a condition. NULL never does, and NaN is greater than every number.
+/// Returns a bitmap of the cells that satisfy a condition. NaN is greater than every number.
 pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType) -> BooleanBuffer {
-    let found = match data_type {
+    let valid = cells.nulls().map(|nulls| nulls.inner());
+    apply_test(filter, cells.len(), valid, |filter| match data_type {
+        DataType::Bool => {
+            let [of_false, of_true] = [false, true]
+                .map(|value| Some(Value::Bool(value)))
+                .map(|value| filter.min <= value && (filter.max.is_none() || value <= filter.max));
+            cells.as_boolean().values().iter().map(|value| if value { of_true } else { of_false }).collect()
+        }
         DataType::TinyInt => mask_signed(filter, &native_values::<i8>(cells)),
         DataType::SmallInt => mask_signed(filter, &native_values::<i16>(cells)),
         DataType::Int | DataType::Date => mask_signed(filter, &native_values::<i32>(cells)),
@@ -69,10 +103,40 @@ pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType)
             .map(|text| matches_text(filter, text.unwrap_or_default().as_bytes()))
             .collect(),
         _ => mask_signed(filter, &native_values::<i64>(cells)),
+    })
+}
+
+/// Evaluates a condition on `rows` cells. `mask_range` evaluates a range, and may return anything for NULL.
+pub(crate) fn apply_test(
+    filter: &ColumnFilter,
+    rows: usize,
+    valid: Option<&BooleanBuffer>,
+    mask_range: impl Fn(&ColumnFilter) -> BooleanBuffer,
+) -> BooleanBuffer {
+    let mask_any = |values: &[Value]| {
+        values.iter().fold(BooleanBuffer::new_unset(rows), |any, value| {
+            &any | &mask_range(&ColumnFilter::equal_to(filter.column, value))
+        })
     };
-    match cells.nulls() {
-        Some(nulls) => &found & nulls.inner(),
-        None => found,
+    let found = match &filter.test {
+        ValueTest::Range | ValueTest::Indexed => mask_range(filter),
+        ValueTest::OneOf(values) => mask_any(values),
+        ValueTest::NoneOf(values) => !&mask_any(values),
+        ValueTest::Null => return valid.map_or_else(|| BooleanBuffer::new_unset(rows), |valid| !valid),
+    };
+    valid.into_iter().fold(found, |found, valid| &found & valid)
+}
+
+/// Evaluates a condition once for each entry of a dictionary.
+pub(crate) fn mask_texts(filter: &ColumnFilter, texts: &CodedTexts) -> BooleanBuffer {
+    let is_among = |values: &[Value], text: &[u8]| {
+        values.iter().any(|value| matches!(value, Value::Text(own) if own.as_bytes() == text))
+    };
+    match &filter.test {
+        ValueTest::Range | ValueTest::Indexed => texts.test(|text| matches_text(filter, text)),
+        ValueTest::OneOf(values) => texts.test(|text| is_among(values, text)),
+        ValueTest::NoneOf(values) => texts.test(|text| !is_among(values, text)),
+        ValueTest::Null => !&texts.test(|_| true),
     }
 }
 
@@ -94,8 +158,8 @@ fn mask_decimals(filter: &ColumnFilter, all: &[i128]) -> BooleanBuffer {
     test_values(all, move |value| (min <= value) & (value <= max))
 }
 
-/// Returns whether a text satisfies a condition.
-pub(crate) fn matches_text(filter: &ColumnFilter, text: &[u8]) -> bool {
+/// Returns whether a text is within the bounds of a condition.
+fn matches_text(filter: &ColumnFilter, text: &[u8]) -> bool {
     !matches!(&filter.min, Some(Value::Text(min)) if text < min.as_bytes())
         && !matches!(&filter.max, Some(Value::Text(max)) if text > max.as_bytes())
 }

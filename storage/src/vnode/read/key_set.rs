@@ -54,7 +54,7 @@ impl KeySet {
             let values = || self.keys.iter().map(|(_, key)| &key[index]);
             let min = values().reduce(|min, value| if is_less(value, min) { value } else { min });
             let max = values().reduce(|max, value| if is_less(max, value) { value } else { max });
-            ColumnFilter { column: column.id, min: min.cloned(), max: max.cloned() }
+            ColumnFilter::between(column.id, min.cloned(), max.cloned())
         };
         self.columns.iter().enumerate().map(column_bounds).collect()
     }

@@ -13,6 +13,7 @@ use model::scan::ColumnFilter;
 
 use crate::halt::Halt;
 use crate::kv::cache_only;
+use crate::vnode::read::filter::{BlockMatch, match_header};
 use crate::vnode::read::key_set::{KeySet, hash_rows};
 use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
 use crate::vnode::read::scan::ScanInput;
@@ -32,6 +33,9 @@ const INDEXED_ROWS_MIN: usize = 16;
 /// Row ids that are at most this far apart are read as one range, so that a block is not decoded once for each row.
 const ROW_GAP_MAX: i64 = if cfg!(test) { 2 } else { 1024 };
 
+/// A key that more than one in this many rows has is in nearly every vector of a run.
+const ROWS_PER_COMMON_KEY: usize = if cfg!(test) { 4 } else { 512 };
+
 /// The result of a search for keys.
 #[derive(Default)]
 pub(crate) struct Candidates {
@@ -41,12 +45,18 @@ pub(crate) struct Candidates {
     pub(crate) rows_hashed: usize,
 }
 
-/// Searches the runs, the memtable and the uncommitted rows of a scan for `keys`.
-pub(crate) fn find_candidates(input: &ScanInput, keys: &KeySet) -> Result<Candidates, Halt> {
+/// Searches the runs, the memtable and the uncommitted rows of a scan for `keys`. If `scan_conditions` imply
+/// the keys, a run is left to the scan wherever they skip about as many blocks as an index would.
+pub(crate) fn find_candidates(
+    input: &ScanInput,
+    keys: &KeySet,
+    scan_conditions: &[ColumnFilter],
+) -> Result<Candidates, Halt> {
     let columns = keys.columns.clone();
     let mut search = KeySearch {
         view: &input.view,
         keys,
+        scan_conditions,
         bounds: keys.bounds(),
         index_columns: columns.iter().map(|column| (column.id, column.data_type)).collect(),
         conditions: Arc::new(Conditions::for_key(keys)),
@@ -80,6 +90,7 @@ pub(crate) fn find_candidates(input: &ScanInput, keys: &KeySet) -> Result<Candid
 struct KeySearch<'a> {
     view: &'a View,
     keys: &'a KeySet,
+    scan_conditions: &'a [ColumnFilter],
     bounds: Vec<ColumnFilter>,
     index_columns: IndexColumns,
     /// Selects the key columns of all rows. It has no tombstones, because an index also serves other snapshots.
@@ -105,6 +116,10 @@ impl KeySearch<'_> {
         blocks.retain(|block| self.may_have_keys(block));
         let bytes = KeyIndex::bytes_for(rows);
         let has_many_blocks = blocks.len() > SEARCHED_BLOCKS_MAX;
+        if has_many_blocks && self.prefers_scan(run, &blocks)? {
+            self.found.ranges.extend(blocks.iter().map(|block| block.keys()));
+            return Ok(());
+        }
         let is_frequent = || {
             run.unindexed_lookups.fetch_add(1, Ordering::Relaxed) >= rows / ROWS_PER_LOOKUP
                 && run.cache.has_key_index_room(bytes)
@@ -120,11 +135,38 @@ impl KeySearch<'_> {
             if has_many_blocks {
                 // Leave the work to the scan, which can be cancelled.
                 self.found.ranges.push(block.keys());
-            } else if let Some(segment) =
-                read_block(run, &block, !self.conditions.is_empty(), &self.spec, &self.conditions)?
-            {
-                self.search_segment(&segment);
+            } else {
+                self.search_block(run, &block)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the scan's other conditions leave few of `blocks`, or each of a sample of them has the key.
+    fn prefers_scan(&mut self, run: &Run, blocks: &[Arc<Block>]) -> Result<bool, Halt> {
+        if self.scan_conditions.is_empty() {
+            return Ok(false);
+        }
+        let headers = self.view.run_headers(run, &self.spec, self.scan_conditions.iter().map(|own| own.column))?;
+        let may_match = |block: &&Arc<Block>| {
+            self.scan_conditions.iter().all(|own| match_header(&block.header, own) != BlockMatch::None)
+        };
+        if headers.iter().filter(may_match).count() <= SEARCHED_BLOCKS_MAX {
+            return Ok(true);
+        }
+        for block in blocks.iter().step_by(blocks.len().div_ceil(SEARCHED_BLOCKS_MAX)) {
+            let known = self.found.ranges.len();
+            self.search_block(run, block)?;
+            if self.found.ranges.drain(known..).len() == 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn search_block(&mut self, run: &Run, block: &Block) -> Result<(), Halt> {
+        if let Some(segment) = read_block(run, block, !self.conditions.is_empty(), &self.spec, &self.conditions)? {
+            self.search_segment(&segment);
         }
         Ok(())
     }
@@ -148,7 +190,12 @@ impl KeySearch<'_> {
             None => Arc::clone(slot.insert(self.build_run_index(run, rows)?)),
         };
         drop(slot);
-        self.search_index(&index);
+        let common = (rows / ROWS_PER_COMMON_KEY).max(ROWS_PER_COMMON_KEY);
+        if !self.scan_conditions.is_empty() && index.find(self.keys.hashes()).nth(common).is_some() {
+            self.found.ranges.push(run.header.key_range);
+        } else {
+            self.search_index(&index);
+        }
         Ok(())
     }
 

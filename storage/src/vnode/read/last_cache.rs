@@ -177,7 +177,7 @@ fn is_cacheable(request: &AggregateRequest) -> bool {
         (Function::Last, model) => matches!(model, CacheModel::LastValue | CacheModel::Both),
         _ => false,
     };
-    request.last_cache
+    request.options.last_cache
         && request.windows.is_none()
         && rows.conditions.is_empty()
         && rows.overlay.is_empty()
@@ -261,7 +261,7 @@ impl CacheEntry {
         series: SeriesFilter,
         range: TimeRange,
     ) -> Result<(), Halt> {
-        let prepared = ScanInput { view: view.clone(), overlay: OverlayData::default(), series };
+        let prepared = ScanInput { view: view.clone(), overlay: OverlayData::default(), series, ranges: None };
         let rows = RowsRequest { series: Series::All, range, ..request.rows.clone() };
         let request = AggregateRequest {
             rows,

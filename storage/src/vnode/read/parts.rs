@@ -10,6 +10,7 @@ use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest};
 
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::Aggregation;
+use crate::vnode::read::aggregate::refresh::{Refresh, RefreshPart};
 use crate::vnode::read::aggregate::states::RangeEnd;
 use crate::vnode::read::scan::{PinnedScan, RowsScan, ScanInput};
 use crate::vnode::read::segment::SeriesFilter;
@@ -30,12 +31,16 @@ pub struct ScanParts {
     /// The estimated number of rows of each series.
     series_rows: u64,
     aggregate: Option<AggregateRequest>,
+    /// The states from the cache of windows, which are the first part.
+    cached: Option<Batches>,
+    refresh: Option<RefreshPart>,
     started_parts: usize,
     vnode: Arc<Vnode>,
 }
 
 impl Vnode {
     /// Takes a snapshot for a scan in parts on `cores` threads. Returns `None` if [`Vnode::scan`] is better.
+    /// It may read the disk, and leaves errors to that scan.
     #[must_use]
     pub fn divide_scan(
         &self,
@@ -59,13 +64,18 @@ impl Vnode {
         if !is_divisible || !rows.overlay.is_empty() || self.check_running().is_err() {
             return None;
         }
-        let (input, vnode) = (self.prepare_scan(rows, point), self.weak_self.upgrade()?);
+        let (mut input, vnode) = (self.prepare_indexed_scan(rows, point).ok()?, self.weak_self.upgrade()?);
         // Parts would fetch the same pages.
         if input.view.runs.cold_keys.overlaps(rows.range) {
             return None;
         }
-        let series_rows = input.view.estimate_stored_rows(rows.range).checked_div(input.view.list.len() as u64)?;
-        (series_rows * input.count_series(&input.series) as u64 >= DIVIDED_ROWS_MIN).then(|| ScanParts {
+        estimate_series_rows(&input, rows.range)?;
+        let refresh =
+            aggregate.map(|request| Refresh::plan(&self.windows, &mut input, request)).transpose().ok()?.flatten();
+        let series_rows = estimate_series_rows(&input, rows.range)?;
+        Some(ScanParts {
+            cached: refresh.as_ref().map(|refresh| refresh.read_cached(&input)),
+            refresh,
             unread: TimeRange::NONE,
             later_series: input.sids().into_iter(),
             series_rows,
@@ -79,10 +89,18 @@ impl Vnode {
     }
 }
 
+/// Estimates the number of rows to read from each series. Returns `None` if all together are too few to divide.
+fn estimate_series_rows(input: &ScanInput, range: TimeRange) -> Option<u64> {
+    let ranges = input.ranges.as_deref().unwrap_or(&[TimeRange::ALL]).iter().filter(|own| own.overlaps(range));
+    let rows: u64 = ranges.map(|own| input.view.estimate_stored_rows(own.intersect(range))).sum();
+    rows.checked_div(input.view.list.len() as u64)
+        .filter(|rows| rows * input.count_series(&input.series) as u64 >= DIVIDED_ROWS_MIN)
+}
+
 /// Returns false if block headers, or the rows at the ends of the range, answer a request.
-fn decodes_many_rows(request: &AggregateRequest) -> bool {
+pub(super) fn decodes_many_rows(request: &AggregateRequest) -> bool {
     let needs_all_rows = request.aggregates.iter().any(|aggregate| RangeEnd::for_aggregate(*aggregate).is_none());
-    let uses_headers = request.statistics && request.rows.conditions.is_empty();
+    let uses_headers = request.statistics && request.rows.conditions.is_empty() && request.options.filters.is_empty();
     request.newest.is_none()
         && (request.windows.is_some() || request.groups_by_text() || (needs_all_rows && !uses_headers))
 }
@@ -100,10 +118,17 @@ impl ScanParts {
     ///
     /// As [`Vnode::scan`].
     pub fn next_part(&mut self, rows: usize) -> Result<Option<Batches>, Halt> {
+        if let Some(cached) = self.cached.take() {
+            return Ok(Some(cached));
+        }
         if self.unread.is_empty() {
             let sids: Arc<[u32]> = self.later_series.by_ref().take((rows / self.series_rows as usize).max(1)).collect();
             if sids.is_empty() {
-                return Ok(None);
+                // Storing the states takes time, so it is a part too.
+                let finish = |part: RefreshPart| {
+                    Box::new(std::iter::once_with(|| part.finish()).filter_map(|()| None)) as Batches
+                };
+                return Ok(self.refresh.take().map(finish));
             }
             (self.input.series, self.unread) = (SeriesFilter::Set(sids), self.rows.range);
         }
@@ -119,6 +144,7 @@ impl ScanParts {
             self.input.view.restrict_to(self.unread);
         }
         let batches: Batches = match self.aggregate.clone() {
+            _ if let Some(refresh) = &self.refresh => refresh.split().scan(input, rows)?,
             Some(aggregate) => Box::new(Aggregation::start(input, AggregateRequest { rows, ..aggregate })?),
             None => Box::new(RowsScan::new(input, rows, None, &self.alternatives)),
         };

@@ -238,7 +238,7 @@ impl MatchCollector {
                 if !std::mem::replace(&mut decoded[*at], true) {
                     reading.cells(want, span.clone(), cells)?;
                 }
-                matches.extend(cells.column().mask(filter, want.data_type));
+                matches.push(cells.column().mask(filter, span.len(), want.data_type));
             }
             let Some(found) = matches.into_iter().reduce(|left, right| &left | &right) else { return Ok(()) };
             mask = &mask & &found;
@@ -335,7 +335,7 @@ impl BlockReader<'_> {
     /// Evaluates a condition on `rows`, once for each entry of a dictionary. Returns `None` unless the column has text.
     fn match_texts(&mut self, condition: &ColumnFilter, rows: Range<usize>) -> Result<Option<BooleanBuffer>, Halt> {
         let Some(texts) = self.read_texts(condition.column, rows)? else { return Ok(None) };
-        Ok(Some(texts.test(|text| filter::matches_text(condition, text))))
+        Ok(Some(filter::mask_texts(condition, &texts)))
     }
 
     /// Decodes only the selected rows of a column. Returns `None` unless it has text and only some rows are selected.

@@ -29,8 +29,9 @@ impl Vnode {
         if let ScanRequest::Aggregate(aggregate) = &mut request {
             // The last-value cache may have to be filled for all tables, or be locked by a thread that fills it.
             aggregate.rows.cachemodel = CacheModel::None;
+            aggregate.options.window_cache = false;
         }
-        cache_only::run(READS_MAX, || {
+        Self::read_from_cache(|| {
             let (mut batches, mut bytes) = (Vec::new(), 0);
             for batch in self.scan_at(request, point).ok()? {
                 bytes += batches.last().map_or(0, cell_bytes);
@@ -40,13 +41,18 @@ impl Vnode {
         })
     }
 
+    /// Runs `work`, whose reads fail unless they are few and cached.
+    pub fn read_from_cache<T>(work: impl FnOnce() -> T) -> T {
+        cache_only::run(READS_MAX, work)
+    }
+
     fn is_small_request(&self, request: &ScanRequest) -> bool {
         match request {
             ScanRequest::Statistics(_) => true,
             ScanRequest::Tags(tags) | ScanRequest::TagLookup(tags, _) => {
                 tags.series.count().unwrap_or_else(|| self.view(tags.relation.suid).list.len()) <= EXAMINED_ROWS_MAX
             }
-            ScanRequest::Keyed(keyed) => keyed.keys.len() <= SERIES_MAX && keyed.rows.overlay.is_empty(),
+            ScanRequest::Keyed(keyed) => keyed.keys.len() <= SERIES_MAX && has_small_overlay(&keyed.rows),
             ScanRequest::Rows(rows)
             | ScanRequest::Top(rows, _)
             | ScanRequest::AnyOf(rows, _)
@@ -60,15 +66,22 @@ impl Vnode {
     }
 
     fn has_few_rows(&self, request: &RowsRequest) -> bool {
-        let Some(series) = request.series.count().filter(|count| *count <= SERIES_MAX && request.overlay.is_empty())
+        let Some(series) = request.series.count().filter(|count| *count <= SERIES_MAX && has_small_overlay(request))
         else {
             return false;
         };
-        if request.order == Order::TimeDescending && request.limit == Some(1) && request.conditions.is_empty() {
+        if request.find_indexed_key().is_some()
+            || request.order == Order::TimeDescending && request.limit == Some(1) && request.conditions.is_empty()
+        {
             return true;
         }
         let view = self.view(request.relation.suid);
         let chunks = view.chunks.iter().filter(|chunk| chunk.key_range.overlaps(request.range));
         chunks.map(|chunk| chunk.rows()).sum::<usize>() * series / view.list.len().max(1) <= EXAMINED_ROWS_MAX
     }
+}
+
+fn has_small_overlay(request: &RowsRequest) -> bool {
+    request.overlay.len() <= READS_MAX
+        && request.overlay.iter().map(|change| change.bytes()).sum::<usize>() <= RESULT_BYTES_MAX
 }

@@ -212,7 +212,12 @@ impl View {
         wanted: &ScanSpec,
         mut visit: impl FnMut(&Arc<ScanSpec>) -> Result<(), Halt>,
     ) -> Result<(), Halt> {
-        let prepared = ScanInput { view: self.clone(), overlay: OverlayData::default(), series: wanted.series.clone() };
+        let prepared = ScanInput {
+            view: self.clone(),
+            overlay: OverlayData::default(),
+            series: wanted.series.clone(),
+            ranges: None,
+        };
         let mut steps = ScanSteps::new(wanted.series.clone(), wanted.range, Order::Any);
         Arc::<crate::vnode::ColdAccess>::default().run(|| {
             while let Some(step) = steps.next(&prepared, wanted)? {

@@ -51,13 +51,13 @@ impl Vnode {
         self.check_running()?;
         let batches: Batches = match request {
             ScanRequest::Rows(request) => {
-                Box::new(RowsScan::new(self.prepare_scan(&request, point), request, None, &[]))
+                Box::new(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &[]))
             }
             ScanRequest::AnyOf(request, alternatives) => {
-                Box::new(RowsScan::new(self.prepare_scan(&request, point), request, None, &alternatives))
+                Box::new(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &alternatives))
             }
             ScanRequest::Top(request, ranking) => {
-                Box::new(TopScan::new(self.prepare_scan(&request, point), request, ranking))
+                Box::new(TopScan::new(self.prepare_indexed_scan(&request, point)?, request, ranking))
             }
             ScanRequest::Tags(request) => Box::new(self.scan_tags(request, point, &[])),
             ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, point, &filters)),
@@ -116,17 +116,25 @@ impl Vnode {
                 SeriesFilter::Set(sids.into())
             }
         };
-        ScanInput { view, overlay: overlaid, series }
+        ScanInput { view, overlay: overlaid, series, ranges: None }
+    }
+
+    /// Like [`Self::prepare_scan`], but skips rows by an index if the conditions give a key that few rows have.
+    pub(super) fn prepare_indexed_scan(&self, request: &RowsRequest, point: &ReadPoint) -> Result<ScanInput, Halt> {
+        let mut input = self.prepare_scan(request, point);
+        if let Some((columns, key)) = request.find_indexed_key() {
+            let keys = KeySet::new(&KeyedRequest { rows: request.clone(), columns, keys: [key].into() });
+            input.ranges = Some(find_candidates(&input, &keys, &request.conditions)?.ranges.into());
+        }
+        Ok(input)
     }
 
     /// Starts a scan of only those rows that may have one of the requested keys.
     fn scan_keys(&self, request: KeyedRequest, point: &ReadPoint) -> Result<RowsScan, Halt> {
         let (input, keys) = (self.prepare_scan(&request.rows, point), KeySet::new(&request));
-        let candidates = find_candidates(&input, &keys)?;
+        let candidates = find_candidates(&input, &keys, &[])?;
         tracing::trace!(ranges = candidates.ranges.len(), rows_hashed = candidates.rows_hashed, "searched for keys");
-        let mut scan = RowsScan::new(input, request.rows, Some(keys), &[]);
-        scan.steps.restrict_to(&candidates.ranges);
-        Ok(scan)
+        Ok(RowsScan::new(ScanInput { ranges: Some(candidates.ranges.into()), ..input }, request.rows, Some(keys), &[]))
     }
 
     /// Starts a scan of the rows that a round of a consumer group has taken.
@@ -134,10 +142,8 @@ impl Vnode {
         let taken = self.inner.read().state.watchers.taken(&request.watcher, request.round).unwrap_or_default();
         let mut input = self.prepare_scan(&request.rows, point);
         input.series = SeriesFilter::Set(input.sids().into_iter().filter(|sid| taken.has_table(*sid)).collect());
-        let ranges: Vec<_> = merge_ranges(&[&taken], request.rows.range).into_iter().map(|(range, _)| range).collect();
-        let mut scan = RowsScan::new(input, request.rows, None, &[]);
-        scan.steps.restrict_to(&ranges);
-        RowsScan { taken: Some(taken), ..scan }
+        input.ranges = Some(merge_ranges(&[&taken], request.rows.range).into_iter().map(|(range, _)| range).collect());
+        RowsScan { taken: Some(taken), ..RowsScan::new(input, request.rows, None, &[]) }
     }
 
     /// Returns the number of tables, the estimated number of rows, and the stored bytes of a relation.
@@ -172,6 +178,8 @@ pub(crate) struct ScanInput {
     pub(crate) view: View,
     pub(crate) overlay: OverlayData,
     pub(crate) series: SeriesFilter,
+    /// Ascending, disjoint ranges of keys. If they are set, no other rows are read.
+    pub(crate) ranges: Option<Arc<[model::TimeRange]>>,
 }
 
 impl ScanInput {

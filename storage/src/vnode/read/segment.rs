@@ -15,11 +15,12 @@ use model::{ColumnId, DataType, Precision, TimeRange};
 use crate::block::{Header, KEYS_CHUNK, Keys};
 use crate::halt::Halt;
 use crate::kv::StoredValue;
+use crate::vnode::runs::run::{Block, Run};
+use crate::vnode::runs::version_dictionary;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::{MemChunk, Versions, as_type, if_any_set};
 
-/// A scan of at most this many series searches for each series separately. A scan of more series goes through the rows
-/// and tests each one's series id.
+/// For at most this many series, searching for each is always the fastest way.
 const FEW_SERIES: usize = 16;
 
 /// If a scan needs less than `1 / FEW_ROWS_DIVISOR` of a memtable chunk's rows, it copies these rows. Otherwise it
@@ -108,6 +109,11 @@ impl SeriesFilter {
 }
 
 impl ScanSpec {
+    /// Selects only the keys and versions of all rows in `range`, including the deleted ones.
+    pub(crate) const fn for_keys(range: TimeRange) -> Self {
+        Self { columns: Vec::new(), series: SeriesFilter::All, range, tombstones: Vec::new() }
+    }
+
     /// Returns whether a block or memtable chunk with the inclusive series id range `sids` and the time range `keys`
     /// may hold rows that this scan reads.
     pub(crate) fn overlaps(&self, sids: (u32, u32), keys: TimeRange) -> bool {
@@ -173,6 +179,12 @@ impl Segment {
     /// Returns the sid and key of a row.
     pub(crate) fn row_key(&self, row: usize) -> (u32, i64) {
         (self.sids[row], self.keys[row])
+    }
+
+    /// Returns whether the sid and key of any row lie in `first..=last`.
+    pub(crate) fn has_between(&self, first: (u32, i64), last: (u32, i64)) -> bool {
+        let row = partition_point(self.rows(), |row| self.row_key(row) < first);
+        row < self.rows() && self.row_key(row) <= last
     }
 
     /// Returns whether two rows are versions of the same row.
@@ -270,28 +282,24 @@ impl Segment {
         Self { sids, keys, second_keys, versions, index: None, columns, repeats, width, complete, filtered: true }
     }
 
-    /// Decodes the requested rows of a block, fetching its chunks with `read`. Returns `None` if there are no such
-    /// rows.
-    pub(crate) fn from_block<'a>(
-        header: &Header,
-        wanted: &ScanSpec,
-        mut read: impl FnMut(u16) -> Result<StoredValue<'a>, Halt>,
-        corrupt: impl Fn(crate::Corrupt) -> Halt,
-    ) -> Result<Option<Self>, Halt> {
+    /// Decodes the requested rows of a block. Returns `None` if there are none.
+    pub(crate) fn from_block(run: &Run, block: &Block, wanted: &ScanSpec) -> Result<Option<Self>, Halt> {
+        let (header, mut read) = (&block.header, |chunk: u16| run.chunk(block, chunk));
+        let corrupt = |corrupt: crate::Corrupt| run.corrupt(block.id, &corrupt);
         let mut chunks = ChunkCache::default();
         let keys_chunk = chunks.get(KEYS_CHUNK, &mut read)?;
-        let keys = header.keys(keys_chunk, wanted.range).map_err(&corrupt)?;
+        let keys = header.keys(keys_chunk, wanted.range).map_err(corrupt)?;
         let mut ranges = wanted_ranges(header, Some(&keys), wanted);
         let bounds = (header.sid_min().0, header.sid_max().0);
         let key_range = TimeRange { min: header.key_min, max: header.key_max };
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
         let mut span = first.start..last.end;
         let versions_chunk = chunks.get(header.versions_chunk().unwrap_or(KEYS_CHUNK), &mut read)?;
-        let mut versions = header.decode_versions(versions_chunk, span.clone()).map_err(&corrupt)?;
+        let mut versions = version_dictionary::decode_versions(run, block, versions_chunk, span.clone())?;
         let mut second_keys = SecondKeys::Absent;
         if let Some(column) = header.column(ColumnId::SECOND_KEY) {
             let chunk = chunks.get(column.chunk(), &mut read)?;
-            second_keys = SecondKeys::new(&header.decode_column(column, chunk, span.clone()).map_err(&corrupt)?.0);
+            second_keys = SecondKeys::new(&header.decode_column(column, chunk, span.clone()).map_err(corrupt)?.0);
         }
         let decoded = span.clone();
         if wanted.may_hide_any(bounds, key_range, header.version_min) {
@@ -313,7 +321,7 @@ impl Segment {
                 continue;
             };
             let chunk = chunks.get(column.chunk(), &mut read)?;
-            let (values, absent) = header.decode_column(column, chunk, span.clone()).map_err(&corrupt)?;
+            let (values, absent) = header.decode_column(column, chunk, span.clone()).map_err(corrupt)?;
             columns.push(Some(Cells { values: as_type(&values, &want.arrow), absent }));
         }
         let sids = header.sids(span.clone());
@@ -380,27 +388,43 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
         let at = *row as usize;
         !touched || !wanted.hides(chunk.sids[at], chunk.keys[at], chunk.second_keys.get(at), chunk.versions.get(at))
     };
-    let find = |wanted: (u32, i64), after: bool| {
-        partition_point(chunk.rows(), |at| if after { place(at) <= wanted } else { place(at) < wanted })
+    // Each search starts where the last one ended, with doubling steps.
+    let mut position = 0;
+    let mut find = |wanted: (u32, i64), after: bool| {
+        let is_before = |offset: usize| {
+            position + offset < chunk.rows()
+                && if after { place(position + offset) <= wanted } else { place(position + offset) < wanted }
+        };
+        let mut step = 1;
+        while is_before(step) {
+            step *= 2;
+        }
+        position += step / 2 + partition_point(step - step / 2, |offset| is_before(step / 2 + offset));
+        position
     };
     let examined = metrics::counter!("storage_memtable_examined_rows_total");
-    if let Some(sids) = wanted.series.few() {
-        let ranges = sids.iter().map(|sid| find((*sid, wanted.range.min), false)..find((*sid, wanted.range.max), true));
-        return ranges
-            .inspect(|range| examined.increment(range.len() as u64))
-            .flatten()
-            .map(row_at)
-            .filter(alive)
-            .collect();
-    }
     let inside = |row: &u32| {
         let at = *row as usize;
         wanted.range.contains(chunk.keys[at]) && wanted.series.contains(chunk.sids[at])
     };
     let is_wanted = |row: &u32| inside(row) && alive(row);
-    if let Some(ranks) = chunk.ranks_in_narrow_range(wanted.range) {
+    if wanted.series.few().is_none()
+        && let Some(ranks) = chunk.ranks_in_narrow_range(wanted.range)
+    {
         examined.increment(ranks.len() as u64);
         return ranks.into_iter().map(|rank| row_at(rank as usize)).filter(is_wanted).collect();
+    }
+    if let SeriesFilter::Set(sids) = &wanted.series {
+        let sids = &sids[sids.partition_point(|sid| *sid < chunk.sid_range.0)
+            ..sids.partition_point(|sid| *sid <= chunk.sid_range.1)];
+        if sids.len() <= chunk.rows() {
+            let ranges =
+                sids.iter().map(|sid| find((*sid, wanted.range.min), false)..find((*sid, wanted.range.max), true));
+            let mut rows: Vec<u32> = ranges.flatten().map(row_at).collect();
+            examined.increment(rows.len() as u64);
+            rows.retain(alive);
+            return rows;
+        }
     }
     let (first, last) = wanted.series.bounds();
     let range = find((first, i64::MIN), false)..find((last, i64::MAX), true);

@@ -31,20 +31,10 @@ impl ScanSteps {
         Self { order, pending: if is_empty { Vec::new() } else { vec![(series, range)] } }
     }
 
-    /// Restricts a scan of one series to `ranges`, which are ascending and disjoint. Call it before the first step.
-    pub(crate) fn restrict_to(&mut self, ranges: &[TimeRange]) {
-        let Some((series, whole)) = self.pending.pop() else { return };
-        let ranges = ranges.iter().map(|range| range.intersect(whole)).filter(|range| !range.is_empty());
-        self.pending = ranges.map(|range| (series.clone(), range)).collect();
-        if self.order != Order::TimeDescending {
-            self.pending.reverse();
-        }
-    }
-
     /// Returns the next part of the scan, as a copy of `wanted` narrowed to that part's series and time range. Returns
     /// `None` when the scan is complete.
     pub(crate) fn next(&mut self, prepared: &ScanInput, wanted: &ScanSpec) -> Result<Option<Arc<ScanSpec>>, Halt> {
-        let Some((mut series, mut range)) = self.pending.pop() else { return Ok(None) };
+        let Some((mut series, mut range)) = self.pop_within(prepared.ranges.as_deref()) else { return Ok(None) };
         if self.order == Order::SeriesTime {
             series = self.split_series(prepared, series, range);
         }
@@ -64,6 +54,26 @@ impl ScanSteps {
         }
         let (columns, tombstones) = (wanted.columns.clone(), wanted.tombstones.clone());
         Ok(Some(Arc::new(ScanSpec { columns, series, range, tombstones })))
+    }
+
+    /// Takes the next pending rows that lie in one of `ranges`.
+    fn pop_within(&mut self, ranges: Option<&[TimeRange]>) -> Option<(SeriesFilter, TimeRange)> {
+        loop {
+            let (series, whole) = self.pending.pop()?;
+            let Some(ranges) = ranges else { return Some((series, whole)) };
+            let ranges = &ranges[ranges.partition_point(|range| range.max < whole.min)..];
+            let ranges = &ranges[..ranges.partition_point(|range| range.min <= whole.max)];
+            if let Some((next, rest)) =
+                if self.order == Order::TimeDescending { ranges.split_last() } else { ranges.split_first() }
+            {
+                self.pending.extend(
+                    rest.first()
+                        .zip(rest.last())
+                        .map(|(first, last)| (series.clone(), first.hull(*last).intersect(whole))),
+                );
+                return Some((series, next.intersect(whole)));
+            }
+        }
     }
 
     /// Tells the prefetching which rows follow, starting with those of `series` in `range`.

@@ -224,7 +224,7 @@ impl ThresholdSearch {
             (_, float) => Some(Value::Float(float)),
         };
         let (min, max) = if descending { (bound, None) } else { (None, bound) };
-        request.conditions.insert(0, ColumnFilter { column, min, max });
+        request.conditions.insert(0, ColumnFilter::between(column, min, max));
         request
     }
 }

@@ -8,6 +8,7 @@ use model::{ColumnId, Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
+use crate::vnode::keys::BlockId;
 use crate::vnode::read::merge::Source;
 use crate::vnode::read::predicate_pushdown::{self, Conditions, FilteringSource};
 use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
@@ -98,6 +99,37 @@ impl View {
     /// Estimates the number of rows that the runs hold in `range`.
     pub(crate) fn estimate_stored_rows(&self, range: TimeRange) -> u64 {
         self.runs.slices(range).iter().map(|slice| slice.estimate_rows(range)).sum()
+    }
+
+    /// Returns the keys and the row count of each time slice and memtable chunk that overlaps `range`.
+    fn list_extents(&self, range: TimeRange) -> impl Iterator<Item = (TimeRange, u64)> {
+        let chunks = self.chunks.iter().map(|chunk| (chunk.key_range, chunk.rows() as u64));
+        self.runs
+            .slices(range)
+            .iter()
+            .map(|slice| (slice.keys, slice.rows))
+            .chain(chunks)
+            .filter(move |(keys, _)| keys.overlaps(range))
+    }
+
+    /// Estimates the number of rows in `range`, including those of the memtable.
+    pub(crate) fn estimate_rows(&self, range: TimeRange) -> u64 {
+        let length = |keys: TimeRange| keys.max.abs_diff(keys.min) as f64 + 1.0;
+        self.list_extents(range)
+            .map(|(keys, rows)| rows as f64 * length(keys.intersect(range)) / length(keys))
+            .sum::<f64>() as u64
+    }
+
+    /// Returns the part of `range` between its oldest and its newest rows.
+    pub(crate) fn find_stored_range(&self, range: TimeRange) -> Option<TimeRange> {
+        self.list_extents(range).map(|(keys, _)| keys.intersect(range)).reduce(TimeRange::hull)
+    }
+
+    /// Estimates how much of `range` has rows, so that a stray timestamp does not count as years of them.
+    pub(crate) fn measure_stored_time(&self, range: TimeRange) -> u64 {
+        let lengths =
+            self.list_extents(range).map(|(keys, _)| keys.intersect(range)).map(|keys| keys.max.abs_diff(keys.min));
+        lengths.fold(0, u64::saturating_add).min(range.max.abs_diff(range.min))
     }
 
     /// Removes the runs for which `keep` returns false from this view.
@@ -245,8 +277,19 @@ impl View {
 
     /// Returns the blocks of one run that may have rows for the scan `spec`.
     pub(crate) fn run_blocks(&self, run: &Run, spec: &ScanSpec) -> Result<Vec<Arc<Block>>, Halt> {
-        let mut columns: Vec<ColumnId> = spec.columns.iter().map(|column| column.id).collect();
+        self.run_headers(run, spec, spec.columns.iter().map(|column| column.id))
+    }
+
+    /// Returns the same blocks, with the statistics of at least `columns`.
+    pub(crate) fn run_headers(
+        &self,
+        run: &Run,
+        spec: &ScanSpec,
+        columns: impl Iterator<Item = ColumnId>,
+    ) -> Result<Vec<Arc<Block>>, Halt> {
+        let mut columns: Vec<ColumnId> = columns.collect();
         columns.sort_unstable();
+        columns.dedup();
         self.headers.find_blocks(run, self.suid, spec, &columns)
     }
 
@@ -265,13 +308,13 @@ impl View {
                 continue;
             }
             let chunks = self.chunks.iter().chain(more).filter(|chunk| chunk.key_range.overlaps(slice.keys));
-            let mut neighbours = OverlapChecker::new(&all, chunks);
+            let mut neighbours = OverlapChecker::new(&all, chunks, wanted.range);
             for (at, (run, blocks)) in all.iter().enumerate() {
                 let mark = |block: &Arc<Block>| {
                     let is_touched = wanted.may_hide_any(block.sids(), block.keys(), block.header.version_min);
-                    (Arc::clone(block), !is_touched && neighbours.is_disjoint(at, block))
+                    Ok((Arc::clone(block), !is_touched && neighbours.is_disjoint(at, block)?))
                 };
-                marked.push((Arc::clone(run), blocks.iter().map(mark).collect()));
+                marked.push((Arc::clone(run), blocks.iter().map(mark).collect::<Result<_, Halt>>()?));
             }
         }
         Ok(marked)
@@ -314,27 +357,32 @@ struct OverlapChecker<'a> {
     /// For each run file, the index of the block at which the next overlap search starts. Earlier blocks end before the
     /// block that was checked last, so they cannot overlap later ones.
     next: Vec<usize>,
+    /// The keys of the scan. Other rows do not matter.
+    range: TimeRange,
+    /// For each run file, the block whose keys were read last, and those keys.
+    sparse: Vec<Option<(BlockId, Option<Arc<Segment>>)>>,
 }
 
 impl<'a> OverlapChecker<'a> {
-    fn new(all: &'a [RunBlocks], chunks: impl Iterator<Item = &'a Arc<MemChunk>>) -> Self {
-        Self { all, chunks: chunks.collect(), run: 0, next: vec![0; all.len()] }
+    fn new(all: &'a [RunBlocks], chunks: impl Iterator<Item = &'a Arc<MemChunk>>, range: TimeRange) -> Self {
+        Self { all, chunks: chunks.collect(), run: 0, next: vec![0; all.len()], range, sparse: vec![None; all.len()] }
     }
 
     /// Returns whether `block` can be read without a merge, because it holds the only version of each of its rows. `at`
     /// is the index of its run file in `self.all`.
-    fn is_disjoint(&mut self, at: usize, block: &Block) -> bool {
+    fn is_disjoint(&mut self, at: usize, block: &Block) -> Result<bool, Halt> {
         let run = &self.all[at].0.header;
         if run.layered && block.header.version_min < block.header.version_max {
-            return false;
+            return Ok(false);
         }
         if self.run != at {
             self.run = at;
             self.next.fill(0);
         }
-        let (first, last, keys) = (block.first(), block.last(), block.keys());
+        let (first, last, keys) = (block.first(), block.last(), block.keys().intersect(self.range));
+        let (first, last) = ((first.0, first.1.max(keys.min)), (last.0, last.1.min(keys.max)));
         let others = self.all.iter().zip(&mut self.next).enumerate().filter(|(other, _)| *other != at);
-        for (_, ((_, blocks), next)) in others {
+        for (index, ((run, blocks), next)) in others {
             let ends_before = |other: &Arc<Block>| other.last() < first;
             // Usually the next block is the right one, so no search is needed.
             if blocks.get(*next).is_some_and(ends_before) {
@@ -343,12 +391,22 @@ impl<'a> OverlapChecker<'a> {
                     *next += blocks[*next..].partition_point(ends_before);
                 }
             }
-            let mut among = blocks[*next..].iter().take_while(|other| other.first() <= last);
-            if among.any(|other| other.keys().overlaps(keys)) {
-                return false;
+            let among = blocks[*next..].iter().take_while(|other| other.first() <= last);
+            for other in among.filter(|other| other.keys().overlaps(keys)) {
+                // A few updated or late rows make a block that spans many others without touching them.
+                if run.cold().is_some() || other.first() >= block.first() || other.last() <= block.last() {
+                    return Ok(false);
+                }
+                let (_, rows) = match &mut self.sparse[index] {
+                    Some(known) if known.0 == other.id => known,
+                    slot => slot.insert((other.id, run.read(other, &ScanSpec::for_keys(self.range))?)),
+                };
+                if rows.as_ref().is_some_and(|rows| rows.has_between(first, last)) {
+                    return Ok(false);
+                }
             }
         }
-        !self.chunks.iter().any(|chunk| chunk.key_range.overlaps(keys) && chunk.has_between(first, last))
+        Ok(!self.chunks.iter().any(|chunk| chunk.key_range.overlaps(keys) && chunk.has_between(first, last)))
     }
 }
 

@@ -22,6 +22,7 @@ use crate::vnode::runs::policy::{self, RunSize};
 use crate::vnode::runs::rate_limit::Load;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
+use crate::vnode::runs::version_dictionary::{VersionEncoder, list_versions};
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::{Inner, Vnode, VnodeOptions};
 
@@ -287,7 +288,13 @@ impl Vnode {
         let replaces = job.input.runs.iter().map(|run| run.number).chain(job.retired.iter().copied()).collect();
         let header = RunHeader { is_final: job.is_final, ..RunHeader::new(position, job.horizon, job.tier, replaces) };
         let place = (job.bucket, job.number);
-        let mut writer = RunWriter::new(&*self.store, place, &self.options, header, job.gaps.clone());
+        let versions = VersionEncoder::new(
+            list_versions(&job.input.runs),
+            job.input.runs.iter().map(|run| run.header.rows).sum(),
+            self.env.headers(),
+        );
+        let mut writer =
+            RunWriter::new(&*self.store, place, &self.options, header, job.gaps.clone()).with_versions(versions);
         let throttle = Arc::clone(throttle);
         self.write_merged(&job.input, &mut writer, move |bytes| throttle.acquire(bytes))?;
         let mut made = (0, 0);

@@ -22,6 +22,7 @@ use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
+use crate::vnode::runs::version_dictionary::{VersionEncoder, VersionSource};
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::{MemChunk, Memtable};
 use crate::vnode::{Vnode, meta};
@@ -219,7 +220,18 @@ impl Vnode {
         let header = RunHeader::new(frozen.position, frozen.horizon, 0, Vec::new());
         let place = (bucket, frozen.number);
         let gaps = self.inner.read().version_gaps(bucket, &[], frozen.horizon);
-        let mut writer = RunWriter::new(&*self.store, place, &self.options, header, gaps);
+        let range = bucket_range(bucket, self.options.duration_ticks);
+        // Backfilled chunks span many buckets, and would be listed for each.
+        let own = || {
+            suids
+                .iter()
+                .flat_map(|suid| frozen.memtable.chunks(*suid))
+                .filter(|chunk| range.contains(chunk.key_range.min) || range.contains(chunk.key_range.max))
+        };
+        let source: VersionSource<'_> =
+            Box::new(|add| _ = own().flat_map(|chunk| chunk.versions.iter()).copied().all(add));
+        let versions = VersionEncoder::new(source, own().map(|chunk| chunk.rows() as u64).sum(), self.env.headers());
+        let mut writer = RunWriter::new(&*self.store, place, &self.options, header, gaps).with_versions(versions);
         writer.limit_memory(self.budget_usage.budget());
         for suid in suids {
             let relation = &frozen.relations[suid];
@@ -227,7 +239,7 @@ impl Vnode {
             let wanted = ScanSpec {
                 columns: columns_of(chunks, self.options.precision),
                 series: relation.series.clone(),
-                range: bucket_range(bucket, self.options.duration_ticks),
+                range,
                 tombstones: relation.tombstones.clone(),
             };
             let sources = chunk_sources(chunks, &wanted);
@@ -256,6 +268,7 @@ impl RunHeader {
             is_final: false,
             layered: false,
             has_second_keys: false,
+            has_version_ranks: false,
         }
     }
 }

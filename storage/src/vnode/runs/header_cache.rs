@@ -1,7 +1,8 @@
 //! The dnode's cache of decoded block headers, organised in pages of adjacent blocks.
 //!
 //! A page holds all blocks in a range of block ids. Pages have no fixed boundaries, so a lookup of one device loads
-//! only that device's headers. Eviction uses the clock algorithm. The key indexes of runs share the budget.
+//! only that device's headers. Eviction uses the clock algorithm. The key indexes of runs and their
+//! dictionaries of versions share the budget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +17,9 @@ use crate::vnode::runs::run::Block;
 /// The bytes charged to the cache for each entry (a page of block headers) in addition to the headers themselves, for
 /// its struct and its slot in the map.
 const PAGE_OVERHEAD: usize = 192;
+/// The bytes charged for a page of a dictionary of versions.
+const VERSION_PAGE_BYTES: usize = super::version_dictionary::PAGE_VERSIONS * size_of::<u64>() + PAGE_OVERHEAD;
+
 /// The percentage of the budget that key indexes may use.
 const KEY_INDEX_PERCENT: usize = 40;
 
@@ -28,7 +32,7 @@ pub(crate) struct HeaderPage {
     pub(crate) bytes: usize,
 }
 
-/// Identifies an open run among those of all vnodes.
+/// Identifies an open run or vnode among those of the dnode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct CacheId(u64);
 
@@ -51,8 +55,18 @@ struct Contents {
     page_bytes: usize,
     reserved_bytes: usize,
     key_indexes: KeyIndexCache,
+    versions: VersionPages,
     /// The clock hand, which points to the page that was evicted last.
     hand: Option<PageKey>,
+}
+
+/// The decoded pages of dictionaries of versions, by run and page number.
+struct VersionPages(lru::LruCache<(CacheId, u64), Arc<[u64]>>);
+
+impl Default for VersionPages {
+    fn default() -> Self {
+        Self(lru::LruCache::unbounded())
+    }
 }
 
 /// A page with its reference bit for the clock algorithm.
@@ -77,8 +91,8 @@ impl HeaderCache {
         self.contents.lock().bytes()
     }
 
-    /// Allocates the cache id for a newly opened run.
-    pub(crate) fn register_run(&self) -> CacheId {
+    /// Allocates the cache id for a newly opened run or vnode.
+    pub(crate) fn allocate_id(&self) -> CacheId {
         CacheId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
@@ -87,6 +101,33 @@ impl HeaderCache {
         let mut contents = self.contents.lock();
         contents.remove_within(run, BlockId::MIN, BlockId::MAX);
         contents.key_indexes.remove_run(run);
+        let pages: Vec<_> = contents.versions.0.iter().map(|(key, _)| *key).filter(|key| key.0 == run).collect();
+        pages.iter().for_each(|key| drop(contents.versions.0.pop(key)));
+    }
+
+    /// Returns how many pages of versions fit into their tenth of the budget.
+    pub(crate) const fn version_pages_max(&self) -> usize {
+        self.capacity / 10 / VERSION_PAGE_BYTES
+    }
+
+    /// Returns a page of a run's dictionary of versions, which `load` reads on a cache miss.
+    pub(crate) fn find_version_page<E>(
+        &self,
+        run: CacheId,
+        number: u64,
+        load: impl FnOnce() -> Result<Vec<u64>, E>,
+    ) -> Result<Arc<[u64]>, E> {
+        if let Some(page) = self.contents.lock().versions.0.get(&(run, number)) {
+            return Ok(Arc::clone(page));
+        }
+        let page = load()?.into();
+        let mut contents = self.contents.lock();
+        contents.versions.0.put((run, number), Arc::clone(&page));
+        if contents.versions.0.len() > self.version_pages_max() {
+            contents.versions.0.pop_lru();
+        }
+        contents.evict(self.capacity);
+        Ok(page)
     }
 
     /// Returns the bytes that all key indexes together may use.
@@ -148,8 +189,8 @@ impl HeaderCache {
 }
 
 impl Contents {
-    const fn bytes(&self) -> usize {
-        self.page_bytes + self.reserved_bytes + self.key_indexes.bytes()
+    fn bytes(&self) -> usize {
+        self.page_bytes + self.reserved_bytes + self.key_indexes.bytes() + self.versions.0.len() * VERSION_PAGE_BYTES
     }
 
     fn remove(&mut self, key: PageKey) {
@@ -190,6 +231,10 @@ impl CacheReservation {
     /// Creates an empty reservation.
     pub(crate) fn new(cache: &Arc<HeaderCache>) -> Self {
         Self { cache: Arc::clone(cache), bytes: 0 }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Changes the reservation to `bytes`. Returns false, and changes nothing, if all reservations together would

@@ -15,4 +15,5 @@ pub(crate) mod run;
 pub(crate) mod run_writer;
 pub(crate) mod scheduler;
 pub(crate) mod series_set;
+pub(crate) mod version_dictionary;
 pub(crate) mod write_stats;

@@ -49,10 +49,15 @@ pub(crate) struct RunHeader {
     /// Whether some rows have a composite key. Format version 4 implies it, and has `layered` in the trailing byte.
     #[serde(skip)]
     pub(crate) has_second_keys: bool,
+    /// Whether the run has a dictionary of versions. Format version 5 implies it, and has all flags in the trailing byte.
+    #[serde(skip)]
+    pub(crate) has_version_ranks: bool,
 }
 
-/// The newest format version of run headers, for rows with a composite key. Older releases would merge them.
-const FORMAT: u32 = 4;
+/// The newest format version of run headers, for runs with a dictionary of versions.
+const FORMAT: u32 = 5;
+/// The format version for rows with a composite key. Older releases would merge them.
+const FORMAT_COMPOSITE: u32 = 4;
 
 /// The format version of runs that store several versions of one row. Older releases would count each as a row.
 const FORMAT_LAYERED: u32 = 3;
@@ -64,7 +69,10 @@ impl RunHeader {
     /// Encodes the header in the oldest format version that can represent it.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (format, flags) = match (self.has_second_keys, self.layered) {
-            (true, layered) => (FORMAT, u8::from(layered) << 1),
+            (composite, layered) if self.has_version_ranks => {
+                (FORMAT, u8::from(composite) << 2 | u8::from(layered) << 1)
+            }
+            (true, layered) => (FORMAT_COMPOSITE, u8::from(layered) << 1),
             (false, true) => (FORMAT_LAYERED, 0),
             (false, false) => (FORMAT_PLAIN, 0),
         };
@@ -86,9 +94,13 @@ impl RunHeader {
             postcard::take_from_bytes(rest).map_err(|error| Halt::corrupt(format!("{place}: {error}")))?;
         match (format, rest) {
             (1, []) => Ok(header),
-            (FORMAT, [flags @ 0..=3]) => {
-                Ok(Self { is_final: flags & 1 != 0, layered: flags & 2 != 0, has_second_keys: true, ..header })
-            }
+            (FORMAT_COMPOSITE, [flags @ 0..=3]) | (FORMAT, [flags @ 0..=7]) => Ok(Self {
+                is_final: flags & 1 != 0,
+                layered: flags & 2 != 0,
+                has_second_keys: format == FORMAT_COMPOSITE || flags & 4 != 0,
+                has_version_ranks: format == FORMAT,
+                ..header
+            }),
             (FORMAT_PLAIN | FORMAT_LAYERED, [last @ 0..=1]) => {
                 Ok(Self { is_final: *last == 1, layered: format == FORMAT_LAYERED, ..header })
             }
@@ -227,7 +239,7 @@ impl Run {
             stored_suids: None,
             store,
             cache: Arc::clone(cache),
-            cache_id: cache.register_run(),
+            cache_id: cache.allocate_id(),
             unindexed_lookups: AtomicUsize::new(0),
             place,
             series: OnceLock::new(),
@@ -419,6 +431,13 @@ impl Run {
         ))
     }
 
+    /// Reads a page of the dictionary of versions.
+    pub(super) fn read_version_page(&self, page: u64) -> Result<StoredValue<'_>, Halt> {
+        self.store
+            .get(&keys::versions_key(self.bucket, self.number, page))?
+            .ok_or_else(|| Halt::corrupt(format!("{}: page {page} of the versions is missing", self.place)))
+    }
+
     /// Reads a chunk of a block.
     pub(crate) fn chunk(&self, block: &Block, chunk: u16) -> Result<StoredValue<'_>, Halt> {
         let key = keys::chunk_key(self.bucket, self.number, block.id, chunk);
@@ -449,9 +468,7 @@ impl Run {
 
     /// Reads the requested rows of a block. Returns `None` if it has none.
     pub(crate) fn read(&self, block: &Block, wanted: &ScanSpec) -> Result<Option<Arc<Segment>>, Halt> {
-        let read = |chunk: u16| self.chunk(block, chunk);
-        let segment = Segment::from_block(&block.header, wanted, read, |corrupt| self.corrupt(block.id, &corrupt))?;
-        Ok(segment.map(Arc::new))
+        Ok(Segment::from_block(self, block, wanted)?.map(Arc::new))
     }
 }
 
@@ -495,12 +512,16 @@ mod tests {
         let layered = RunHeader { layered: true, ..header.clone() };
         assert_eq!((bytes[0], layered.encode()[0]), (2, 3), "each in the lowest format that holds it");
         assert_eq!(RunHeader::decode(&layered.encode(), "x").expect("format 3"), layered);
+        for has_second_keys in [false, true] {
+            let ranked = RunHeader { has_version_ranks: true, has_second_keys, ..layered.clone() };
+            assert_eq!(RunHeader::decode(&ranked.encode(), "x").expect("format 5"), ranked);
+        }
         let mut old = bytes[..bytes.len() - 1].to_vec();
         old[0] = 1;
         assert_eq!(RunHeader::decode(&old, "x").expect("format 1"), RunHeader { is_final: false, ..header });
         let mut newer = bytes.clone();
         newer[0] = FORMAT as u8 + 1;
-        assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 5, known: 4, .. })));
+        assert!(matches!(RunHeader::decode(&newer, "x"), Err(Halt::Newer { found: 6, known: 5, .. })));
         for damaged in [&bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
             assert!(matches!(RunHeader::decode(damaged, "x"), Err(Halt::Corrupt { .. })));
         }

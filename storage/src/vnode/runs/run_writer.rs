@@ -21,6 +21,7 @@ use crate::vnode::read::segment::{Cells, ScanColumn};
 use crate::vnode::runs::policy;
 use crate::vnode::runs::run::RunHeader;
 use crate::vnode::runs::series_set::SeriesSet;
+use crate::vnode::runs::version_dictionary::VersionEncoder;
 use crate::vnode::write::budget::MemtableBudget;
 use crate::vnode::write::memtable::if_any_set;
 
@@ -55,6 +56,7 @@ pub(crate) struct RunWriter<'a> {
     /// separately if such a range lies between them.
     gaps: VersionGaps,
     step_bytes: usize,
+    versions: VersionEncoder<'a>,
 }
 
 /// Merged rows that have not been written to a block yet.
@@ -100,12 +102,18 @@ impl<'a> RunWriter<'a> {
             header,
             gaps,
             step_bytes,
+            versions: VersionEncoder::default(),
         }
     }
 
     /// Writes to `file` instead of a file of the store.
     pub(crate) fn with_file(self, file: Box<dyn FileWriter + 'a>) -> Self {
         Self { file: Some(file), ..self }
+    }
+
+    /// Allows a dictionary of versions if all dnodes can read one. Only local runs may have it.
+    pub(crate) fn with_versions(self, versions: VersionEncoder<'a>) -> Self {
+        if self.options.columns.allows_version_ranks() { Self { versions, ..self } } else { self }
     }
 
     /// Limits each batch of rows that the writer processes to a sixteenth of the memtable budget, for dnodes with
@@ -206,7 +214,7 @@ impl<'a> RunWriter<'a> {
             versions: &rows.versions[low..high],
             columns: present.collect(),
         };
-        let encoded = block::encode(&input);
+        let encoded = block::encode_with(&input, |versions, out| self.versions.encode(versions, out));
         let id = BlockId { suid, sid: rows.sids[high - 1], key: rows.keys[high - 1], part: 0 };
         let id = self.headers.last().and_then(|(last, _)| last.successor()).map_or(id, |free| id.max(free));
         let mut bytes = encoded.header.len();
@@ -276,10 +284,15 @@ impl<'a> RunWriter<'a> {
             let bytes = self.header.relations.iter().map(|(.., bytes)| bytes).sum();
             self.header.level = policy::tier_of(bytes, self.options.merge_trigger);
         }
+        let versions = std::mem::take(&mut self.versions).finish();
+        self.header.has_version_ranks = !versions.is_empty();
         let bytes = self.header.encode();
         self.put(&keys::run_key(self.bucket, self.number), &bytes)?;
         let series = SeriesSet::new(std::mem::take(&mut self.sids));
         self.put(&keys::kind_prefix(self.bucket, self.number, keys::KIND_SERIES), &series.encode())?;
+        for (number, page) in (0..).zip(versions) {
+            self.put(&keys::versions_key(self.bucket, self.number, number), &page)?;
+        }
         match self.file.take() {
             Some(file) => Ok(Some((file.finish()?, self.header))),
             None => Ok(None),

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::util::display::array_value_to_string;
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey, Windows};
 use model::command::Target;
 use model::scan::{ColumnFilter, Order, ScanRequest, Series};
 use model::schema::RelationKind;
@@ -27,10 +27,18 @@ fn different_rows_at_equal_indices_are_distinguished() {
     bench.vnode().flush().expect("flush");
     let mut rows = request(&relation(7, RelationKind::Super), Order::Any);
     rows.series = Series::Named((20..128).chain(168..TABLES).map(|table| format!("t{table}")).collect());
-    rows.conditions = vec![ColumnFilter { column: A, min: Some(Value::Int(1000)), max: None }];
+    rows.conditions = vec![ColumnFilter::between(A, Some(Value::Int(1000)), None)];
     let (windows, aggregates) = (Some(Windows::Fixed { step: 10, offset: 0 }), vec![new_aggregate(Function::Sum, A)]);
     let (series, newest, statistics, last_cache) = (Vec::new(), None, true, false);
-    let request = AggregateRequest { rows, series, windows, aggregates, newest, statistics, last_cache };
+    let request = AggregateRequest {
+        rows,
+        series,
+        windows,
+        aggregates,
+        newest,
+        statistics,
+        options: AggregateOptions::with_last_cache(last_cache),
+    };
     let batches = bench.batches(ScanRequest::Aggregate(request));
     let sums: Vec<String> =
         batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| format_cell(batch.column(1), row))).collect();
@@ -144,7 +152,7 @@ pub(super) fn check(
     let groups = request.series.len() + usize::from(request.windows.is_some());
     let once = request.series.is_empty() || request.series.contains(&SeriesKey::TableName);
     for batch in batches {
-        assert_eq!(batch.schema(), request.schema());
+        assert_eq!(batch.schema().fields(), request.schema().fields());
         let mut in_batch = BTreeSet::new();
         for row in 0..batch.num_rows() {
             let text = |column: usize| {

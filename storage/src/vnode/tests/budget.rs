@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::ColumnId;
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey};
 use model::command::{Operation, Target};
 use model::options::CacheModel;
 use model::scan::{Order, ScanRequest};
@@ -74,7 +74,15 @@ fn last_values_are_cached_if_memory_allows() {
             let aggregates = vec![Aggregate { function: Function::LastRow, column: ColumnId(1) }];
             let series = vec![SeriesKey::TableName];
             let (windows, newest, statistics) = (None, None, true);
-            let request = AggregateRequest { rows, series, windows, aggregates, newest, statistics, last_cache: true };
+            let request = AggregateRequest {
+                rows,
+                series,
+                windows,
+                aggregates,
+                newest,
+                statistics,
+                options: AggregateOptions::with_last_cache(true),
+            };
             let batches = vnode.scan(ScanRequest::Aggregate(request)).expect("scan");
             batches.flat_map(|batch| lines(&batch.expect("batch"))).collect::<Vec<_>>()
         };

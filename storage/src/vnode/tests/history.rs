@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey};
 use model::command::Target;
 use model::scan::{Order, RowsRequest, ScanRequest, Series};
 use model::schema::RelationKind;
@@ -43,7 +43,7 @@ fn aggregate(table: Option<&str>, functions: &[Function], series: Vec<SeriesKey>
         aggregates,
         newest: None,
         statistics: true,
-        last_cache: false,
+        options: AggregateOptions::default(),
     })
 }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::command::{Chunk, Operation, Target};
-use model::scan::{KeyedRequest, Order, ScanRequest};
+use model::scan::{ColumnFilter, KeyedRequest, Order, ScanRequest, ValueTest};
 use model::schema::RelationKind;
 use model::write::{Change, Keys, RowBatch, TableRef};
 use model::{ColumnId, DataType, Suid, TimeRange, Value};
@@ -155,6 +155,16 @@ fn lookups_match_scans_over_random_histories() {
                 Arc::make_mut(&mut request.rows.relation).columns[0].data_type = DataType::BigInt;
             }
             matches += compare_with_scan(&bench, &request);
+            if request.keys[0].iter().all(|value| matches!(value, Value::Int(_) | Value::Text(_))) {
+                let [scanned, indexed] = [ValueTest::Range, ValueTest::Indexed].map(|test| {
+                    let parts = request.columns.iter().zip(&request.keys[0]);
+                    request.rows.conditions = parts
+                        .map(|(id, value)| ColumnFilter { test: test.clone(), ..ColumnFilter::equal_to(*id, value) })
+                        .collect();
+                    bench.scan(ScanRequest::Rows(request.rows.clone()))
+                });
+                assert_eq!(indexed, scanned);
+            }
         }
     }
     assert!(matches > 1000, "only {matches} rows matched");
@@ -176,7 +186,7 @@ fn large_table(env: Arc<StorageEnv>, dir: &Path) -> TestVnode {
 fn measure(bench: &TestVnode, column_ids: &[u16], number: usize) -> (usize, i64, usize) {
     let request = lookup(column_ids, &[numbered_row(number)]);
     let candidates =
-        find_candidates(&bench.vnode().prepare_scan(&request.rows, &Default::default()), &KeySet::new(&request))
+        find_candidates(&bench.vnode().prepare_scan(&request.rows, &Default::default()), &KeySet::new(&request), &[])
             .expect("search");
     let proposed = candidates.ranges.iter().map(|range| range.max - range.min + 1).sum();
     (candidates.rows_hashed, proposed, compare_with_scan(bench, &request))

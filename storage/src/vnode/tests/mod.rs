@@ -17,6 +17,8 @@ mod restoring;
 mod rows;
 mod script;
 mod splitting;
+mod versions;
+mod window_cache;
 
 use std::path::Path;
 use std::sync::Arc;

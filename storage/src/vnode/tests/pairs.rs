@@ -281,6 +281,9 @@ impl TestPair {
             ApplyOutcome::Rejected(Rejection::Stale) if was_delayed => side.rounds[part] = wish.cursor,
             ApplyOutcome::Rejected(why) => panic!("a page was refused: {why:?}"),
         }
+        if !given.rows.is_empty() || !given.page.deletes.is_empty() {
+            super::window_cache::check_panels(&vnode, side.bench.log.len() as u64);
+        }
         is_news || was_delayed
     }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey, Windows};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey, Windows};
 use model::command::{ApplyOutcome, Operation, Target};
 use model::options::CacheModel;
-use model::scan::{ColumnFilter, Order, Output, ScanRequest, Series};
+use model::scan::{ColumnFilter, Order, Output, ScanRequest, Series, ValueTest};
 use model::schema::RelationKind;
 use model::types::Value;
 use model::write::{Change, Keys, RowBatch, TableRef, Tables};
@@ -31,6 +31,10 @@ enum Step {
     DeleteRange(Option<usize>, TimeRange),
     DeleteKeys(Vec<(usize, i64)>),
     DropTable(usize),
+    /// Retention deletes the buckets before this time.
+    Expire(i64),
+    /// Each row is written by its own entry, which fills the memtable with overwritten rows.
+    Overwrite(Vec<Row>),
     SetTag(usize, i64),
     Flush,
     Merge,
@@ -148,6 +152,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => prop::collection::vec((0..TABLES, -120..320i64), 1..5).prop_map(Step::DeleteKeys),
         1 => (0..TABLES).prop_map(Step::DropTable),
         1 => (0..TABLES, 0..9i64).prop_map(|(table, tag)| Step::SetTag(table, tag)),
+        1 => (-1..2i64).prop_map(|bucket| Step::Expire(bucket * 100)),
+        1 => prop::collection::vec((0..2usize, 0..3i64, cells()), 20..70).prop_map(Step::Overwrite),
         5 => Just(Step::Flush),
         2 => Just(Step::Merge),
         1 => Just(Step::Compact),
@@ -214,23 +220,7 @@ fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {
             bench.apply(vec![operation]);
             assert_eq!(counted, model.delete(*table, *range), "rows counted by a delete");
         }
-        Step::DeleteKeys(rows) => {
-            let names: Vec<Name> = (0..TABLES).map(|table| name(table).into()).collect();
-            let ordinals: Vec<u32> = rows.iter().map(|(table, _)| *table as u32).collect();
-            let keys: Vec<i64> = rows.iter().map(|(_, key)| *key).collect();
-            let resolved = bench.vnode().resolve_keys(Suid(SUID), &names, &ordinals, &keys).expect("resolve");
-            let counted = resolved.counted;
-            let operation = Operation::DeleteKeys {
-                suid: Suid(SUID),
-                sids: resolved.sids,
-                keys: resolved.keys,
-                counted,
-                second_keys: Vec::new(),
-            };
-            bench.apply(vec![operation]);
-            let gone = rows.iter().map(|(table, key)| model.delete(Some(*table), TimeRange { min: *key, max: *key }));
-            assert_eq!(counted, gone.sum::<u64>(), "rows counted by a delete");
-        }
+        Step::DeleteKeys(rows) => delete_keys(bench, model, rows),
         Step::DropTable(table) => {
             let operation = Operation::DropTables { suid: Suid(SUID), names: vec![name(*table)] };
             let done = matches!(bench.apply(vec![operation]), ApplyOutcome::Done(_));
@@ -241,6 +231,12 @@ fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {
             bench.apply(vec![Operation::SetTags { suid: Suid(SUID), name: name(*table), values }]);
             model.tags.entry(name(*table)).and_modify(|old| *old = *tag);
         }
+        Step::Overwrite(rows) => rows.iter().for_each(|row| run(bench, model, &Step::Write(vec![row.clone()]))),
+        Step::Expire(floor) => {
+            bench.vnode().flush().expect("flush");
+            bench.apply(bench.vnode().retention_deletes(*floor));
+            model.delete(None, TimeRange { min: i64::MIN, max: floor - 1 });
+        }
         Step::Flush => drop(bench.vnode().flush().expect("flush")),
         Step::Merge => drop(bench.vnode().run_due_compactions().expect("merge")),
         Step::Compact => bench.vnode().compact().expect("compact"),
@@ -248,6 +244,24 @@ fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {
         Step::Snapshot => bench.move_to_snapshot(),
         Step::Crash(changes) => crash(bench, *changes),
     }
+}
+
+fn delete_keys(bench: &mut TestVnode, model: &mut Model, rows: &[(usize, i64)]) {
+    let names: Vec<Name> = (0..TABLES).map(|table| name(table).into()).collect();
+    let ordinals: Vec<u32> = rows.iter().map(|(table, _)| *table as u32).collect();
+    let keys: Vec<i64> = rows.iter().map(|(_, key)| *key).collect();
+    let resolved = bench.vnode().resolve_keys(Suid(SUID), &names, &ordinals, &keys).expect("resolve");
+    let counted = resolved.counted;
+    let operation = Operation::DeleteKeys {
+        suid: Suid(SUID),
+        sids: resolved.sids,
+        keys: resolved.keys,
+        counted,
+        second_keys: Vec::new(),
+    };
+    bench.apply(vec![operation]);
+    let gone = rows.iter().map(|(table, key)| model.delete(Some(*table), TimeRange { min: *key, max: *key }));
+    assert_eq!(counted, gone.sum::<u64>(), "rows counted by a delete");
 }
 
 /// Makes the disk fail during a flush or compaction, then reopens the vnode and replays its log.
@@ -293,7 +307,7 @@ pub(super) fn check_scans(bench: &TestVnode, all: &[Vec<String>], probe: (TimeRa
     }
 
     let mut filtered = request(&relation, Order::Any);
-    filtered.filters = vec![ColumnFilter { column: ColumnId(1), min: Some(Value::Int(50)), max: None }];
+    filtered.filters = vec![ColumnFilter::between(ColumnId(1), Some(Value::Int(50)), None)];
     let satisfies = |line: &&Vec<String>| line[2].parse::<i32>().is_ok_and(|a| a >= 50);
     let ordered = rows(model::scan::RowsRequest { order: Order::SeriesTime, ..filtered.clone() });
     let ordered: Vec<_> = ordered.iter().filter(satisfies).collect();
@@ -320,13 +334,9 @@ fn check_conditions(
     range: TimeRange,
     limit: usize,
 ) {
-    let number = |value: &Value| match value {
-        Value::Int(value) => *value as f64,
-        Value::Float(value) => *value,
-        other => panic!("{other:?} is no number"),
-    };
-    let a = |min, max| ColumnFilter { column: ColumnId(1), min, max };
-    let c = |min, max| ColumnFilter { column: ColumnId(3), min, max };
+    let text = |text: &str| Value::Text(text.to_owned());
+    let a = |min, max| ColumnFilter::between(ColumnId(1), min, max);
+    let c = |min, max| ColumnFilter::between(ColumnId(3), min, max);
     let int = |value: i64| Some(Value::Int(value));
     let conditions = [
         vec![a(int(50), None)],
@@ -336,21 +346,21 @@ fn check_conditions(
         vec![a(int(1000), None)],
         vec![a(int(-5), int(500))],
         vec![a(int(30), None), a(None, int(29))],
+        vec![ColumnFilter::new(ColumnId(2), ValueTest::OneOf(vec![text(""), text("a")]))],
+        vec![
+            ColumnFilter::new(ColumnId(2), ValueTest::NoneOf(vec![text("")])),
+            ColumnFilter::new(ColumnId(1), ValueTest::Null),
+        ],
+        vec![
+            ColumnFilter::new(ColumnId(3), ValueTest::NoneOf(vec![Value::Float(0.5)])),
+            ColumnFilter::new(ColumnId(2), ValueTest::Null),
+        ],
     ];
     for (conditions, order) in
         conditions.iter().flat_map(|c| [(c, Order::SeriesTime), (c, Order::TimeAscending), (c, Order::TimeDescending)])
     {
-        let satisfies = |line: &&Vec<String>| {
-            conditions.iter().all(|one| {
-                let cell = line[usize::from(one.column.0) + 1].parse::<f64>().ok();
-                cell.is_some_and(|cell| {
-                    one.min.as_ref().is_none_or(|min| number(min) <= cell)
-                        && one.max.as_ref().is_none_or(|max| cell <= number(max))
-                })
-            })
-        };
         let mut expected: Vec<Vec<String>> =
-            all.iter().filter(|line| range.contains(key(line))).filter(satisfies).cloned().collect();
+            all.iter().filter(|line| range.contains(key(line)) && satisfies(conditions, line)).cloned().collect();
         match order {
             Order::TimeAscending => expected.sort_by_key(|line| key(line)),
             Order::TimeDescending => expected.sort_by_key(|line| std::cmp::Reverse(key(line))),
@@ -370,16 +380,24 @@ fn check_conditions(
     }
 }
 
-/// Returns whether a formatted row has a number within the bounds of each condition.
-fn satisfies(filters: &[ColumnFilter], line: &[String]) -> bool {
+/// Returns whether a formatted row satisfies each condition.
+pub(super) fn satisfies(filters: &[ColumnFilter], line: &[String]) -> bool {
     let bound = |value: &Option<Value>, open: f64| match value {
         Some(Value::Int(value)) => *value as f64,
         Some(Value::Float(value)) => *value,
         _ => open,
     };
     filters.iter().all(|filter| {
-        let value = line[usize::from(filter.column.0) + 1].parse::<f64>();
-        value.is_ok_and(|value| bound(&filter.min, f64::MIN) <= value && value <= bound(&filter.max, f64::MAX))
+        let cell = &line[usize::from(filter.column.0) + 1];
+        let value = cell.parse().map_or_else(|_| Value::Text(cell.clone()), Value::Float);
+        match &filter.test {
+            ValueTest::Null => cell == "-",
+            ValueTest::OneOf(values) => values.contains(&value),
+            ValueTest::NoneOf(values) => cell != "-" && !values.contains(&value),
+            _ => cell
+                .parse()
+                .is_ok_and(|value: f64| (bound(&filter.min, f64::MIN)..=bound(&filter.max, f64::MAX)).contains(&value)),
+        }
     })
 }
 
@@ -405,8 +423,8 @@ fn check_groups(
         Some(Windows::Fixed { step: 7, offset: 3 }),
         Some(Windows::Starts(starts)),
     ];
-    let above = ColumnFilter { column: ColumnId(1), min: Some(Value::Int(30)), max: Some(Value::Int(80)) };
-    let below = ColumnFilter { column: ColumnId(3), min: None, max: Some(Value::Float(1.5)) };
+    let above = ColumnFilter::between(ColumnId(1), Some(Value::Int(30)), Some(Value::Int(80)));
+    let below = ColumnFilter::between(ColumnId(3), None, Some(Value::Float(1.5)));
     for (windows, by_series, statistics, filters) in windowings.iter().flat_map(|w| {
         [
             (w, false, true, vec![]),
@@ -423,9 +441,8 @@ fn check_groups(
         rows.conditions.clone_from(&filters);
         let aggregates = aggregates.to_vec();
         let series = if by_series { vec![SeriesKey::TableName, SeriesKey::Tag(ColumnId(9))] } else { Vec::new() };
-        let (newest, windows_of) = (None, windows.clone());
-        let wanted =
-            AggregateRequest { rows, series, windows: windows_of, aggregates, newest, statistics, last_cache: false };
+        let (newest, windows_of, options) = (None, windows.clone(), AggregateOptions::default());
+        let wanted = AggregateRequest { rows, series, windows: windows_of, aggregates, newest, statistics, options };
         let mut expected: BTreeMap<Vec<String>, Vec<&Vec<String>>> = BTreeMap::new();
         for line in all.iter().filter(|line| range.contains(key(line)) && satisfies(&filters, line)) {
             let mut group = if by_series { vec![line[0].clone(), line[5].clone()] } else { Vec::new() };
@@ -468,8 +485,16 @@ pub(super) fn check_last_cache(bench: &TestVnode, range: TimeRange) {
         (rows.range, rows.cachemodel) = (range, CacheModel::Both);
         let aggregates = aggregates.to_vec();
         let (windows, newest, statistics) = (None, None, true);
-        let kept = AggregateRequest { rows, series, windows, aggregates, newest, statistics, last_cache: true };
-        let read = AggregateRequest { last_cache: false, ..kept.clone() };
+        let kept = AggregateRequest {
+            rows,
+            series,
+            windows,
+            aggregates,
+            newest,
+            statistics,
+            options: AggregateOptions::with_last_cache(true),
+        };
+        let read = AggregateRequest { options: AggregateOptions::default(), ..kept.clone() };
         let what = format!("{range:?}, {:?} by {:?}", kept.aggregates, kept.series);
         assert_eq!(newest_of(bench, kept), newest_of(bench, read), "{what}");
     }
@@ -529,6 +554,7 @@ fn run_history(bench: &mut TestVnode, steps: &[Step], probe: (TimeRange, usize),
     for (number, step) in steps.iter().enumerate() {
         run(bench, &mut model, step);
         check_last_cache(bench, probe.0);
+        super::window_cache::check_panels(bench.vnode(), (probe.1 * 100 + number) as u64);
         if number % 7 == 6 {
             check_scans(bench, &model.lines(), probe);
         }

@@ -20,7 +20,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use goldenscript::{ArgumentConsumer, Command, Context};
-use model::aggregate::{Aggregate, AggregateRequest, Function, SeriesKey};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey};
 use model::command::{ApplyOutcome, Chunk, Entry, Operation, Target};
 use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest};
 use model::schema::{Relation, RelationKind};
@@ -40,7 +40,15 @@ fn latest_request(rows: RowsRequest, function: Function) -> ScanRequest {
     aggregates.extend((1..=3).map(|id| Aggregate { function, column: ColumnId(id) }));
     let series = vec![SeriesKey::TableName, SeriesKey::Tag(ColumnId(9))];
     let (windows, newest, statistics, last_cache) = (None, None, true, false);
-    ScanRequest::Aggregate(AggregateRequest { rows, series, windows, aggregates, newest, statistics, last_cache })
+    ScanRequest::Aggregate(AggregateRequest {
+        rows,
+        series,
+        windows,
+        aggregates,
+        newest,
+        statistics,
+        options: AggregateOptions::with_last_cache(last_cache),
+    })
 }
 
 /// Merges the partial states that answer [`latest_request`] into one line per table: name, key, cells and tag.
@@ -237,7 +245,7 @@ impl Runner {
                 }
                 if let Some(min) = args.take_key("min_a") {
                     let min = Some(Value::Int(min.parse()?));
-                    rows.filters = vec![ColumnFilter { column: ColumnId(1), min, max: None }];
+                    rows.filters = vec![ColumnFilter::between(ColumnId(1), min, None)];
                 }
                 match name {
                     "scan" => ScanRequest::Rows(rows),

@@ -10,6 +10,7 @@ use model::scan::{Order, ScanRequest};
 use model::schema::RelationKind;
 
 use crate::vnode::tests::concurrency::{entry, position};
+use crate::vnode::tests::window_cache::check_panels;
 use crate::vnode::tests::{Cell, chunk, creation, lines, options, relation, request};
 use crate::vnode::{EnvOptions, StorageEnv, Vnode, VnodeOptions};
 use crate::wal::Position;
@@ -45,6 +46,7 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
     let apply = |number: u64, entry: Entry| whole.apply(position(number), &entry).expect("apply");
     for number in 1..=60 {
         assert!(matches!(apply(number, entry(number, rows(number))), ApplyOutcome::Done(_)));
+        check_panels(&whole, number);
         if number.is_multiple_of(9) {
             whole.flush().expect("flush");
             whole.run_due_compactions().expect("merge");
@@ -71,6 +73,7 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
         let expected: Vec<Vec<String>> = expected.iter().filter(own).cloned().collect();
         assert!(!expected.is_empty());
         assert_eq!(all(&vnode), expected);
+        (0..3).for_each(|seed| check_panels(&vnode, seed));
         // The new vnode remembers the original's requests, and its flushed and compacted data survives a crash.
         let next = |index| Position { term: 1, node: 9, index };
         let known = vnode.apply(next(2), &Entry { epoch: 1, ..entry(5, Vec::new()) }).expect("apply");
@@ -80,6 +83,7 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
         let cells = [[Cell::Int(5), Cell::Absent, Cell::Absent]];
         let later = Entry { epoch: 1, ..entry(99, vec![chunk(SUID, target, Vec::new(), vec![1000], &cells)]) };
         assert!(matches!(vnode.apply(next(3), &later).expect("apply"), ApplyOutcome::Done(of) if of.written == 1));
+        (0..3).for_each(|seed| check_panels(&vnode, seed));
         let after = all(&vnode);
         assert_eq!(after.len(), expected.len() + 1);
         vnode.compact().expect("compact");

@@ -389,7 +389,7 @@ impl Inner {
             Step::Rows { suid, chunk } => {
                 state.watchers.record_rows(suid, &chunk);
                 let active: &mut Memtable = &mut self.active;
-                active.push(suid, *chunk, options.precision);
+                active.push(suid, *chunk, options.precision, state.pairing.is_some());
             }
             Step::RowIds { suid, rows } => {
                 if rows > 0 {

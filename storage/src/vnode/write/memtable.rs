@@ -30,7 +30,7 @@ const CHUNK_BYTES_MAX: usize = 512 << 10;
 /// the chunk spans.
 const NARROW_RANGE_RATIO: u64 = if cfg!(test) { 2 } else { 16 };
 
-/// An immutable batch of rows of one relation, in arrival order.
+/// An immutable batch of rows of one relation. The versions of a row are in arrival order.
 #[derive(Debug)]
 pub(crate) struct MemChunk {
     /// The series id of each row.
@@ -211,11 +211,12 @@ impl MemChunk {
     /// Returns a copy with only the rows for which `keep(index)` is true, or `None` if no row is left.
     pub(crate) fn retain(&self, keep: impl Fn(usize) -> bool) -> Option<Self> {
         let rows: Vec<u32> = (0..self.rows() as u32).filter(|row| keep(*row as usize)).collect();
-        if rows.is_empty() {
-            return None;
-        }
+        (!rows.is_empty()).then(|| self.select(&rows))
+    }
+
+    fn select(&self, rows: &[u32]) -> Self {
         let pick = |column: &WriteColumn| {
-            let indices = arrow::array::UInt32Array::from(rows.clone());
+            let indices = arrow::array::UInt32Array::from(rows.to_vec());
             let values = arrow::compute::take(&column.values, &indices, None).expect("rows are inside the chunk");
             let absent =
                 column.absent.as_ref().map(|absent| rows.iter().map(|row| absent.value(*row as usize)).collect());
@@ -225,7 +226,37 @@ impl MemChunk {
         let sids = rows.iter().map(|row| self.sids[*row as usize]).collect();
         let keys = rows.iter().map(|row| self.keys[*row as usize]).collect();
         let versions = Versions::Each(rows.iter().map(|row| self.versions.get(*row as usize)).collect());
-        Some(Self::from_parts(sids, keys, versions, columns, self.level))
+        Self::from_parts(sids, keys, versions, columns, self.level)
+    }
+
+    /// Removes the versions whose cells have all been overwritten. A delete that hides a newer version hides them too.
+    fn remove_overwritten(self) -> Self {
+        let order = self.order();
+        let rows = (0..self.rows()).map(|rank| order.map_or(rank, |order| order[rank] as usize));
+        let replaces = |newer: usize, row: usize| {
+            self.row_key(newer) == self.row_key(row)
+                && self.second_keys.get(newer) == self.second_keys.get(row)
+                && self.versions.get(newer) >= self.versions.get(row)
+        };
+        if !rows.clone().skip(1).zip(rows.clone()).any(|(newer, row)| replaces(newer, row)) {
+            return self;
+        }
+        let (mut kept, mut is_written, mut newer) = (Vec::new(), vec![false; self.columns.len()], None);
+        for row in rows.rev() {
+            let mut is_needed = !newer.replace(row).is_some_and(|newer| replaces(newer, row));
+            if is_needed {
+                is_written.fill(false);
+            }
+            for (column, is_written) in self.columns.iter().zip(&mut is_written) {
+                if column.absent.as_ref().is_none_or(|absent| !absent.value(row)) {
+                    is_needed |= !std::mem::replace(is_written, true);
+                }
+            }
+            kept.extend(is_needed.then_some(row as u32));
+        }
+        kept.reverse();
+        // A chunk that has hardly grown is concatenated with the next writes again.
+        Self { level: self.level - u8::from(kept.len() * 4 <= self.rows()), ..self.select(&kept) }
     }
 
     /// Concatenates chunks, which are ordered oldest first.
@@ -391,7 +422,8 @@ pub(crate) struct Memtable {
 
 impl Memtable {
     /// Adds a chunk to a relation, and concatenates small chunks once enough of them have accumulated.
-    pub(crate) fn push(&mut self, suid: Suid, chunk: MemChunk, precision: Precision) {
+    /// Unless the vnode `is_paired`, that drops overwritten rows. They still count, so that flushes keep the log short.
+    pub(crate) fn push(&mut self, suid: Suid, chunk: MemChunk, precision: Precision, is_paired: bool) {
         self.rows += chunk.rows();
         self.bytes += chunk.bytes();
         let chunks = self.relations.entry(suid).or_default();
@@ -408,7 +440,7 @@ impl Memtable {
             let merged = MemChunk::concat(&chunks[at..], precision);
             self.bytes = self.bytes + merged.bytes() - before;
             chunks.truncate(at);
-            chunks.push(Arc::new(merged));
+            chunks.push(Arc::new(if is_paired { merged } else { merged.remove_overwritten() }));
         }
     }
 

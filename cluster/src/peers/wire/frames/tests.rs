@@ -34,7 +34,7 @@ fn request(overlay: Overlay) -> ScanRequest {
         range: TimeRange { min: -5, max: 9 },
         filters: Vec::new(),
         order: Order::TimeDescending,
-        conditions: vec![ColumnFilter { column: ColumnId(1), min: Some(Value::Float(0.5)), max: None }],
+        conditions: vec![ColumnFilter::between(ColumnId(1), Some(Value::Float(0.5)), None)],
         limit: Some(3),
         overlay,
         cachemodel: CacheModel::Both,

@@ -10,6 +10,7 @@
 //!
 //! Start reading at [`PushdownRule`].
 
+mod filters;
 mod grouping;
 mod input;
 mod joins;
@@ -29,10 +30,11 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+use filters::{ConditionalArgument, translate_filter};
 use grouping::Grouping;
 use input::ScanInput;
-use model::aggregate::{Aggregate, AggregateRequest, Function};
-use model::scan::{Output, RowsRequest, ScanRequest};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function};
+use model::scan::{ColumnFilter, Output, Ranking, RowsRequest, ScanRequest};
 use model::{ColumnId, DataType};
 
 use super::memoize::is_simple_partial;
@@ -127,12 +129,11 @@ fn rewrite_aggregate(
     let half = PartialAggregate {
         groups: aggregate.group_expr().expr(),
         functions: aggregate.aggr_expr(),
+        filters: aggregate.filter_expr(),
         schema: aggregate.schema(),
     };
     let obstacle = if !is_simple {
         "grouping sets or ordered aggregates".to_owned()
-    } else if aggregate.filter_expr().iter().any(Option::is_some) {
-        "FILTER".to_owned()
     } else {
         match half.push_down(input, greatest, pushdown) {
             Ok(leaf) => return Ok(Some(Arc::new(leaf))),
@@ -151,6 +152,7 @@ fn rewrite_aggregate(
 pub(crate) struct PartialAggregate<'a> {
     pub(crate) groups: &'a [(Arc<dyn PhysicalExpr>, String)],
     pub(crate) functions: &'a [Arc<AggregateFunctionExpr>],
+    pub(crate) filters: &'a [Option<Arc<dyn PhysicalExpr>>],
     pub(crate) schema: SchemaRef,
 }
 
@@ -165,7 +167,7 @@ impl PartialAggregate<'_> {
     ) -> Result<VgroupAggregateExec, String> {
         let input = ScanInput::find(input).ok_or("the input")?;
         let scan = input.scan;
-        let is_filtered = !input.bounds.is_empty() || !input.other_conditions.is_empty();
+        let is_filtered = !input.other_conditions.is_empty();
         let requests: Option<Vec<_>> = scan
             .requests()
             .iter()
@@ -179,30 +181,40 @@ impl PartialAggregate<'_> {
             .collect();
         let requests = requests.unwrap_or_default();
         let (_, rows) = requests.first().ok_or("this kind of scan")?;
-        let mut pushing = RequestBuilder { input: &input, rows, aggregates: Vec::new() };
+        let has_options = scan.plane().catalog().level >= model::feature_level::RELEASE_1_1;
+        let mut pushing = RequestBuilder {
+            input: &input,
+            rows,
+            aggregates: Vec::new(),
+            filter: Vec::new(),
+            allows_filters: has_options && pushdown.conditions,
+        };
         let keys: Vec<_> =
             self.groups.iter().map(|(expr, _)| input.inline(expr)).collect::<Option<_>>().ok_or("GROUP BY")?;
         let grouping = Grouping::plan(&input, rows, &keys)
             .ok_or_else(|| Grouping::plan(&input, rows, &[]).map_or("WHERE", |_| "GROUP BY"))?;
-        let wanted =
-            self.functions.iter().map(|function| pushing.add_function(function).ok_or_else(|| describe_call(function)));
+        let wanted = self
+            .functions
+            .iter()
+            .zip(self.filters)
+            .map(|(function, filter)| pushing.add_call(function, filter.as_ref()));
         let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
         if pushing.aggregates.is_empty() && keys.is_empty() {
             return Err("an empty list of aggregates".to_owned());
         }
         let newest = greatest.filter(|greatest| grouping.follows_windows(greatest.column));
         let requests_of = |rows: &RowsRequest| AggregateRequest {
-            rows: RowsRequest {
-                filters: Vec::new(),
-                conditions: rows.conditions.iter().chain(&input.bounds).cloned().collect(),
-                ..rows.clone()
-            },
+            rows: RowsRequest { filters: Vec::new(), ..rows.clone() },
             series: grouping.series.clone(),
             windows: grouping.windows.clone(),
-            aggregates: pushing.aggregates.clone(),
+            aggregates: pushing.aggregates.iter().map(|(aggregate, _)| *aggregate).collect(),
             newest: newest.map(|newest| newest.rows),
             statistics: pushdown.statistics,
-            last_cache: pushdown.last_cache,
+            options: AggregateOptions {
+                last_cache: pushdown.last_cache,
+                window_cache: has_options && pushdown.aggregate_cache,
+                filters: pushing.list_filters(),
+            },
         };
         let request = requests_of(rows);
         if request.groups_by_text() && request.aggregates.iter().any(|aggregate| aggregate.function.selects_row()) {
@@ -239,10 +251,43 @@ enum StateSource {
 struct RequestBuilder<'a> {
     input: &'a ScanInput<'a>,
     rows: &'a RowsRequest,
-    aggregates: Vec<Aggregate>,
+    aggregates: Vec<(Aggregate, Vec<ColumnFilter>)>,
+    /// The conditions of the call that is being added.
+    filter: Vec<ColumnFilter>,
+    allows_filters: bool,
 }
 
 impl RequestBuilder<'_> {
+    fn list_filters(&self) -> Vec<(usize, ColumnFilter)> {
+        self.aggregates
+            .iter()
+            .enumerate()
+            .flat_map(|(at, (_, filter))| filter.iter().map(move |own| (at, own.clone())))
+            .collect()
+    }
+
+    /// Calls [`Self::add_function`] with a FILTER. The error names the obstacle.
+    fn add_call(
+        &mut self,
+        function: &AggregateFunctionExpr,
+        filter: Option<&Arc<dyn PhysicalExpr>>,
+    ) -> Result<Vec<StateSource>, String> {
+        self.filter.clear();
+        if let Some(filter) = filter {
+            self.input.inline(filter).and_then(|filter| self.add_condition(&filter)).ok_or("FILTER")?;
+        }
+        self.add_function(function).ok_or_else(|| describe_call(function))
+    }
+
+    fn add_condition(&mut self, predicate: &Arc<dyn PhysicalExpr>) -> Option<()> {
+        self.filter.extend(translate_filter(predicate, self.input.scan, self.rows).filter(|_| self.allows_filters)?);
+        Some(())
+    }
+
+    fn add_row_count(&mut self) -> StateSource {
+        StateSource::Unchanged(self.add_aggregate(Function::Rows, ColumnId::KEY), 0)
+    }
+
     /// Returns the scan output that `expr` refers to, if it is a column.
     fn scan_output(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<Output> {
         self.input.scan.output(expr.downcast_ref::<Column>()?.index())
@@ -250,7 +295,7 @@ impl RequestBuilder<'_> {
 
     /// Adds an aggregate to the request unless it is already there, and returns its index.
     fn add_aggregate(&mut self, function: Function, column: ColumnId) -> usize {
-        let wanted = Aggregate { function, column };
+        let wanted = (Aggregate { function, column }, self.filter.clone());
         self.aggregates.iter().position(|known| *known == wanted).unwrap_or_else(|| {
             self.aggregates.push(wanted);
             self.aggregates.len() - 1
@@ -277,18 +322,46 @@ impl RequestBuilder<'_> {
         let args: Vec<_> = function.expressions().iter().map(|arg| self.input.inline(arg)).collect::<Option<_>>()?;
         let name = function.fun().name();
         let first = args.first()?;
-        if let Some(literal) = first.downcast_ref::<Literal>() {
-            let all = name == "count" && args.len() == 1 && !literal.value().is_null();
-            return all.then(|| vec![StateSource::Unchanged(self.add_aggregate(Function::Rows, ColumnId::KEY), 0)]);
-        }
         // `sum` and `avg` cast their argument to a wider type.
         let widens = matches!(name, "sum" | "avg");
         let cast = first.downcast_ref::<CastExpr>().filter(|_| widens);
         let inner = cast.map_or(first, CastExpr::expr);
         let is_exact = !cast.is_some_and(|cast| cast.cast_type().is_floating());
-        let Output::Column(id) = self.scan_output(inner)? else { return None };
+        let inner = match ConditionalArgument::find(inner) {
+            Some((condition, ConditionalArgument::Value(value))) => self.add_condition(condition).map(|()| value)?,
+            Some((condition, ConditionalArgument::Indicator))
+                if widens
+                    && is_exact
+                    && self.filter.is_empty()
+                    && cast.is_none_or(|cast| cast.cast_type().is_integer()) =>
+            {
+                let divisor = (name == "avg").then(|| self.add_row_count());
+                self.add_condition(condition)?;
+                return Some([self.add_row_count()].into_iter().chain(divisor).collect());
+            }
+            _ => Arc::clone(inner),
+        };
+        if let Some(literal) = inner.downcast_ref::<Literal>() {
+            return (name == "count" && args.len() == 1 && !literal.value().is_null())
+                .then(|| vec![self.add_row_count()]);
+        }
+        let Output::Column(id) = self.scan_output(&inner)? else { return None };
+        self.add_column_function(name, id, &args, is_exact)
+    }
+
+    /// Does the same for a function of the column `id`. Unless it `is_exact`, it adds integers as doubles.
+    fn add_column_function(
+        &mut self,
+        name: &str,
+        id: ColumnId,
+        args: &[Arc<dyn PhysicalExpr>],
+        is_exact: bool,
+    ) -> Option<Vec<StateSource>> {
         let column = self.rows.relation.columns.iter().find(|column| column.id == id);
         let data_type = column.map_or(DataType::BigInt, |column| column.data_type);
+        if !self.filter.is_empty() && (args.len() > 1 || !Ranking::supports(data_type)) {
+            return None;
+        }
         let floats = data_type.is_float();
         let takes = |function: Function| function.supports(data_type);
         Some(match name {
@@ -321,7 +394,7 @@ impl RequestBuilder<'_> {
             }
             // The time of the first or last value.
             "__at_first" | "__at_last"
-                if id == ColumnId::KEY && self.scan_output(args.get(2)?) == self.scan_output(first) =>
+                if id == ColumnId::KEY && self.scan_output(args.get(2)?) == self.scan_output(&args[0]) =>
             {
                 let Output::Column(of) = self.scan_output(&args[1])? else { return None };
                 let at = self.add_aggregate(if name == "__at_first" { Function::First } else { Function::Last }, of);

@@ -23,6 +23,8 @@ pub enum LiteralType {
     Number(DataType),
     /// The row count of LIMIT or OFFSET.
     Count,
+    /// A number in the new value of a column, with the type that its digits give it.
+    Operand(PgType),
 }
 
 impl LiteralType {
@@ -47,6 +49,18 @@ impl LiteralType {
         })
     }
 
+    /// Returns the type of a number that stands by itself, unless it is long or has an exponent.
+    pub fn for_operand(digits: &str) -> Option<Self> {
+        let is_plain = digits.len() <= 18 && digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+        is_plain.then(|| {
+            Self::Operand(match digits.parse::<i32>() {
+                Ok(_) => PgType::INT4,
+                Err(_) if digits.contains('.') => PgType::NUMERIC,
+                Err(_) => PgType::INT8,
+            })
+        })
+    }
+
     /// Parses the text of a literal, given without its quotes. Returns `None` if the type cannot represent the value
     /// exactly, because the comparison would then need a different plan.
     pub fn parse(&self, text: &str, context: &PlanContext) -> Option<ScalarValue> {
@@ -55,6 +69,9 @@ impl LiteralType {
             Self::Uuid => decode(PgType::UUID, false, text.as_bytes(), &ValueSettings::default()).ok(),
             Self::Time(unit, zone) => parse_timestamp(text, *unit, zone, context),
             Self::Number(data_type) => parse_number(text, data_type),
+            Self::Operand(pg_type) => decode(*pg_type, false, text.as_bytes(), &ValueSettings::default())
+                .ok()
+                .filter(|_| Self::for_operand(text).as_ref() == Some(self)),
             Self::Count => text.parse::<u32>().ok().map(|rows| ScalarValue::from(i64::from(rows))),
         }
     }

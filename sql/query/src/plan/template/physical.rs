@@ -68,7 +68,7 @@ pub(super) struct CachedPhysicalPlan {
     limits: Vec<(usize, ScalarValue)>,
     /// The predicate of the plan's only filter, if it has parameters.
     predicate: Option<Expr>,
-    pub(super) state: QueryState,
+    pub(super) state: Arc<QueryState>,
     tasks: Arc<TaskContext>,
 }
 
@@ -80,7 +80,7 @@ impl CachedPhysicalPlan {
         values: &[ScalarValue],
         root: Arc<dyn ExecutionPlan>,
         narrow: bool,
-        state: QueryState,
+        state: Arc<QueryState>,
     ) -> Option<Self> {
         let is_fixed =
             |node: &LogicalPlan| !matches!(node, LogicalPlan::Filter(filter) if has_parameter(&filter.predicate));
@@ -183,10 +183,13 @@ fn find_lookup_predicate(template: &PlanTemplate, root: &Arc<dyn ExecutionPlan>)
     let mut operators = std::iter::successors(Some(root), |node| node.children().first().copied());
     operators.find(|node| node.is::<FilterExec>())?;
     let scan: &VgroupScanExec = operators.find(|node| !node.is::<CooperativeExec>())?.downcast_ref()?;
-    let is_lookup = matches!(
-        (&*filter.input, scan.requests()),
-        (LogicalPlan::TableScan(_), [(_, model::scan::ScanRequest::Keyed(_))])
-    );
+    let is_lookup = matches!(&*filter.input, LogicalPlan::TableScan(_))
+        && match scan.requests() {
+            [(_, model::scan::ScanRequest::Rows(rows))] => {
+                rows.find_indexed_key().is_some() && scan.unlimited_requests().is_some()
+            }
+            requests => matches!(requests, [(_, model::scan::ScanRequest::Keyed(_))]),
+        };
     (template.is_simple && is_lookup).then(|| without_qualifiers(filter.predicate.clone()).ok())?
 }
 

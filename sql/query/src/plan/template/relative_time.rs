@@ -31,7 +31,25 @@ pub(crate) fn replace_with_parameters(query: &mut ast::Query, existing: usize, c
         }
         ControlFlow::<()>::Continue(())
     });
+    if let ast::SetExpr::Select(select) = &mut *query.body
+        && context.has_write_target()
+    {
+        offsets.push(0);
+        replace_current_time(&mut select.projection, existing + offsets.len());
+    }
     offsets
+}
+
+/// Replaces `now()` and `current_timestamp` with the parameter of this number.
+pub fn replace_current_time(tree: &mut impl syntax::visit::VisitMut, number: usize) {
+    let _ = visit_expressions_mut(tree, |expr| {
+        if matches!(expr, Expr::Function(_))
+            && matches!(expr.to_string().to_ascii_lowercase().as_str(), "now()" | "current_timestamp")
+        {
+            *expr = Expr::value(ast::Value::Placeholder(format!("${number}")));
+        }
+        ControlFlow::<()>::Continue(())
+    });
 }
 
 /// Returns `values`, followed by the values of the parameters with these offsets.

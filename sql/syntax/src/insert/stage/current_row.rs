@@ -68,7 +68,10 @@ impl super::StagedRows {
         context: &crate::literal::LiteralContext,
     ) -> model::Result<()> {
         let table = &self.tables[ordinal as usize];
-        let Some(first) = table.create.as_ref().filter(|_| self.has_tags && context.checks_tags) else { return Ok(()) };
+        if !self.has_tags || !context.checks_tags {
+            return Ok(());
+        }
+        let first = table.create.as_deref().unwrap_or_default();
         let mut expected = first.iter();
         let mut given = self.relation.tags.iter().zip(&self.tags).filter(|(_, builder)| !builder.is_empty());
         if given.all(|(tag, builder)| {

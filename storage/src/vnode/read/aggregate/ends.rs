@@ -8,6 +8,10 @@ use crate::vnode::read::aggregate::states::{AggregateStates, RangeEnd};
 use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::read::steps::{ScanSteps, split_range};
+use crate::vnode::read::view::View;
+
+/// The rows of each series that the first rounds read, where the newest rows need a merge.
+const NARROW_ROUND_ROWS: [u64; 2] = [2, 32];
 
 /// Finds first or last values without a full scan. The search starts at one end of the query's time range and moves
 /// inwards in rounds, reading ever larger time spans.
@@ -70,7 +74,30 @@ impl EndSearch {
         self.rounds += 1;
         let (range, rest) =
             split_range(prepared, &self.series, unread, self.rounds.div_ceil(2), self.end == RangeEnd::Newest)?;
+        if self.end == RangeEnd::Newest
+            && (self.series.few().is_none() || cfg!(test))
+            && let Some(min) =
+                NARROW_ROUND_ROWS.get(self.rounds - 1).and_then(|rows| find_newest_rows(&prepared.view, range, *rows))
+        {
+            self.unread = Some(TimeRange { max: min - 1, ..unread });
+            return Ok(Some(ScanSteps::new(self.series.clone(), TimeRange { min, ..range }, Order::Any)));
+        }
         self.unread = rest;
         Ok(Some(ScanSteps::new(self.series.clone(), range, Order::Any)))
     }
+}
+
+/// Returns the time from which each series has about `rows` rows in `range`. Returns `None` if the whole range has few
+/// more, or if block headers probably answer the search.
+fn find_newest_rows(view: &View, range: TimeRange, rows: u64) -> Option<i64> {
+    let needs_merge = view.chunks.iter().any(|chunk| chunk.key_range.overlaps(range))
+        || view.runs.slices(range).iter().any(|slice| view.runs.runs_of(slice).len() > 1);
+    let wanted = rows * view.list.len() as u64;
+    let TimeRange { min: mut enough, max: mut too_late } =
+        view.find_stored_range(range).filter(|_| needs_merge && view.estimate_rows(range) > 2 * wanted)?;
+    while too_late.abs_diff(enough) > 1 {
+        let min = enough.midpoint(too_late);
+        if view.estimate_rows(TimeRange { min, ..range }) >= wanted { enough = min } else { too_late = min }
+    }
+    (enough > range.min).then_some(enough)
 }

@@ -5,12 +5,16 @@
 //! group and its statistics suffice for the conditions and the aggregates. Otherwise only its requested columns are
 //! decoded. All remaining rows go through the same merge as in a row scan.
 
+mod columns;
 mod ends;
 mod extremes;
+mod group_batch;
 mod groups;
 mod output;
+pub(super) mod refresh;
 pub(super) mod states;
 mod text_groups;
+pub(crate) mod window_cache;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -19,19 +23,21 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::buffer::BooleanBuffer;
-use model::aggregate::{Aggregate, AggregateRequest, Function, Windows};
-use model::scan::{ColumnFilter, Order};
-use model::{ColumnId, DataType, TimeRange, Value};
+use model::aggregate::{AggregateRequest, Function, Windows};
+use model::scan::Order;
+use model::{ColumnId, TimeRange, Value};
 
 use crate::block::Keys;
 use crate::codec::CodedTexts;
 use crate::halt::Halt;
+use crate::vnode::read::aggregate::columns::{InputColumns, InputRows};
 use crate::vnode::read::aggregate::ends::EndSearch;
 use crate::vnode::read::aggregate::groups::{GroupSpan, Groups};
+use crate::vnode::read::aggregate::refresh::{Refresh, RefreshPart};
 use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, RangeEnd, Rows, count_valid};
 use crate::vnode::read::aggregate::text_groups::TextGroups;
 use crate::vnode::read::cells::{CellBuffer, ColumnView, widen_to_i64};
-use crate::vnode::read::filter::{self, BlockMatch};
+use crate::vnode::read::filter::BlockMatch;
 use crate::vnode::read::merge::{MergedRows, SeriesMerge};
 use crate::vnode::read::readahead::ReadaheadBuffer;
 use crate::vnode::read::scan::{ScanInput, TableLookup};
@@ -46,8 +52,6 @@ use crate::vnode::{BATCH_ROWS_MAX, Batches, Vnode};
 const STEP_ROWS: usize = 1 << 20;
 /// Reading one block header counts as this many rows towards [`STEP_ROWS`], the work limit of one step.
 const HEADER_COST: usize = 16;
-/// If fewer than one in so many rows match, they are listed instead of masked.
-const SPARSE_MASK_ROWS: usize = 32;
 /// The factor by which a query for the newest N time windows extends its scan into the past, when it found fewer than N
 /// windows with rows.
 const WIDEN_FACTOR: i64 = 8;
@@ -59,13 +63,16 @@ impl Vnode {
         mut request: AggregateRequest,
         point: &crate::vnode::ReadPoint,
     ) -> Result<Batches, Halt> {
-        let prepared = self.prepare_scan(&request.rows, point);
+        let mut prepared = self.prepare_indexed_scan(&request.rows, point)?;
         // The cache may be newer than a snapshot.
-        request.last_cache &= point.view(prepared.view.suid).is_none();
+        request.options.last_cache &= point.view(prepared.view.suid).is_none();
         if let Some(kept) = self.query_last_cache(&prepared, &request)? {
             return Ok(Box::new(std::iter::once(Ok(kept))));
         }
-        Ok(Box::new(Aggregation::start(prepared, request)?))
+        Ok(match Refresh::plan(&self.windows, &mut prepared, &request)? {
+            Some(part) => Box::new(part.read_cached(&prepared).chain(part.scan(prepared, request.rows)?)),
+            None => Box::new(Aggregation::start(prepared, request)?),
+        })
     }
 }
 
@@ -83,14 +90,10 @@ pub(super) struct Aggregation {
     groups: Groups,
     /// The subdivision of `groups` by text keys. If there is one, `states` belong to its groups.
     text_groups: Option<TextGroups>,
-    /// For each text key, the index of its column in `wanted.columns`.
-    text_columns: Vec<usize>,
     states: Vec<AggregateStates>,
-    /// For each aggregate, the index of its input column in `wanted.columns`. `None` if it reads the row key
-    /// (timestamp), or no column as in `count(*)`.
-    columns: Vec<Option<usize>>,
-    /// For each filter condition of the request, the index in `wanted.columns` of the column that it tests.
-    filters: Vec<usize>,
+    columns: InputColumns,
+    /// Receives the groups, if they are to be cached.
+    refresh: Option<RefreshPart>,
     /// Whether some aggregate, such as `first` or `last`, needs each row's timestamp rather than just the time window
     /// that it falls into.
     needs_keys: bool,
@@ -143,46 +146,24 @@ enum StepOutcome {
 impl Aggregation {
     /// Starts computing the aggregates of `request` over the snapshot of data in `prepared`.
     pub(super) fn start(prepared: ScanInput, request: AggregateRequest) -> Result<Self, Halt> {
-        let mut columns: Vec<ScanColumn> = Vec::new();
-        let mut place = |id: ColumnId, data_type: DataType| {
-            columns.iter().position(|column| column.id == id).unwrap_or_else(|| {
-                columns.push(ScanColumn::new(id, data_type, request.rows.precision));
-                columns.len() - 1
-            })
-        };
-        let mut places = Vec::new();
-        for one in &request.aggregates {
-            let looks = one.column != ColumnId::KEY && one.function != Function::Rows;
-            places.push(looks.then(|| place(one.column, request.data_type(*one))));
-        }
-        let of = |filter: &ColumnFilter| Aggregate { function: Function::Count, column: filter.column };
-        let conditions = &request.rows.conditions;
-        let filters: Vec<usize> =
-            conditions.iter().map(|filter| place(filter.column, request.data_type(of(filter)))).collect();
-        let selects_rows = request.aggregates.iter().any(|one| one.function.selects_row());
-        let second_key =
-            request.rows.relation.second_key().filter(|_| selects_rows).map(|key| place(key.id, key.data_type));
-        let text_columns: Vec<usize> = request.text_keys().map(|id| place(id, DataType::Text)).collect();
-        let decoded_columns =
-            places.iter().flatten().chain(&filters).chain(&second_key).max().map_or(0, |last| last + 1);
+        let (columns, text_keys) = (InputColumns::new(&request), request.text_keys().count());
         let tombstones = prepared.tombstones();
         let range = request.rows.range;
-        let wanted = ScanSpec { columns, series: prepared.series.clone(), range, tombstones };
+        let wanted = ScanSpec { columns: columns.all.clone(), series: prepared.series.clone(), range, tombstones };
         let states: Vec<AggregateStates> = request
             .aggregates
             .iter()
-            .map(|one| AggregateStates::new(*one, request.data_type(*one), second_key.is_some()))
+            .map(|one| AggregateStates::new(*one, request.data_type(*one), columns.has_second_key))
             .collect();
         let looks_at_keys = states.iter().any(AggregateStates::needs_keys)
             || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
         let mut aggregation = Self {
-            groups: Groups::new(request.series.len() > text_columns.len(), request.windows.clone()),
-            text_groups: TextGroups::new(text_columns.len()),
-            text_columns,
+            groups: Groups::new(request.series.len() > text_keys, request.windows.clone()),
+            text_groups: TextGroups::new(text_keys),
             tables: prepared.tables(),
             steps: ScanSteps::new(prepared.series.clone(), range, Order::Any),
             searches: Vec::new(),
-            cells: (0..decoded_columns).map(|_| CellBuffer::default()).collect(),
+            cells: (0..columns.decoded).map(|_| CellBuffer::default()).collect(),
             wanted: Arc::new(wanted),
             needs_keys: looks_at_keys,
             newest_only: request.windows.is_none()
@@ -190,8 +171,8 @@ impl Aggregation {
                 && states.iter().all(|states| states.end() == Some(RangeEnd::Newest)),
             spans: Vec::new(),
             states,
-            columns: places,
-            filters,
+            columns,
+            refresh: None,
             disjoint_blocks: Vec::new().into_iter(),
             readahead: ReadaheadBuffer::default(),
             merge: SeriesMerge::new(Vec::new()),
@@ -235,7 +216,7 @@ impl Aggregation {
         let (request, wanted) = (&self.request, &self.wanted);
         let counts_all = request.aggregates.iter().all(|one| one.function == Function::Rows)
             && request.series.is_empty()
-            && self.filters.is_empty()
+            && !self.columns.has_conditions()
             && matches!(wanted.series, SeriesFilter::All);
         if !request.statistics || !counts_all {
             return;
@@ -365,8 +346,15 @@ impl Aggregation {
     /// Returns the next batch of groups, which may be empty, or `None` at the end.
     fn step(&mut self) -> Result<Option<arrow::array::RecordBatch>, Halt> {
         Ok(match self.advance()? {
-            StepOutcome::End => None,
-            StepOutcome::Pending => Some(arrow::array::RecordBatch::new_empty(self.request.schema())),
+            StepOutcome::End => {
+                if let Some(part) = self.refresh.take() {
+                    part.finish();
+                }
+                None
+            }
+            StepOutcome::Pending => Some(arrow::array::RecordBatch::new_empty(
+                self.refresh.as_ref().map_or(&self.request, RefreshPart::request).schema(),
+            )),
             StepOutcome::Groups => Some(self.emit()?),
         })
     }
@@ -427,12 +415,12 @@ impl Aggregation {
         if self.newest_only && self.is_outdated(block) {
             return Ok(1);
         }
-        let verdicts = self.match_statistics(block);
-        if verdicts.contains(&BlockMatch::None) {
+        let verdict = if self.request.statistics { self.columns.match_header(None, header) } else { BlockMatch::Some };
+        if verdict == BlockMatch::None {
             return Ok(1);
         }
-        let whole_block = verdicts.iter().all(|verdict| *verdict == BlockMatch::All);
-        if self.request.statistics && whole_block && self.text_groups.is_none() && self.aggregate_header(block) {
+        let whole_block = verdict == BlockMatch::All;
+        if whole_block && self.text_groups.is_none() && self.aggregate_header(block) {
             return Ok(1);
         }
         let next = self.disjoint_blocks.as_slice().iter().take_while(|(of, _)| Arc::ptr_eq(of, run));
@@ -461,7 +449,19 @@ impl Aggregation {
             cells.read(header, column, want, chunk, span.clone()).map_err(corrupt)?;
         }
         let columns: Vec<ColumnView<'_>> = cells.iter().map(CellBuffer::column).collect();
-        let (rows, mask) = if whole_block { (rows, None) } else { self.filter_rows(rows, &columns, span.start) };
+        let read_texts = |at: &usize| match header.column(self.wanted.columns[*at].id) {
+            Some(column) => {
+                header.decode_texts(column, chunks.get(column.chunk(), &mut read)?, span.clone()).map_err(corrupt)
+            }
+            None => Ok(CodedTexts::from_array(&StringArray::new_null(span.len()))),
+        };
+        let texts = self.columns.texts.iter().map(read_texts).collect::<Result<Vec<_>, _>>()?;
+        let input = InputRows { count: span.len(), cells: &columns, texts: &texts };
+        let (rows, mask) = if whole_block {
+            (rows, None)
+        } else {
+            self.columns.filter_rows(rows, &input, span.start, self.needs_keys)
+        };
         let mut stretches = std::mem::take(&mut self.spans);
         if !self.groups.can_reuse_split(if mask.is_some() { &[] } else { &rows }, &keys, span.start) {
             stretches.clear();
@@ -475,14 +475,8 @@ impl Aggregation {
             }
         }
         let keys = if self.needs_keys { keys.slice(span.clone()) } else { Cow::default() };
-        let read_texts = |at: &usize| match header.column(self.wanted.columns[*at].id) {
-            Some(column) => {
-                header.decode_texts(column, chunks.get(column.chunk(), &mut read)?, span.clone()).map_err(corrupt)
-            }
-            None => Ok(CodedTexts::from_array(&StringArray::new_null(span.len()))),
-        };
-        let texts = self.text_columns.iter().map(read_texts).collect::<Result<Vec<_>, _>>()?;
-        self.add_rows(&stretches, &keys, &columns, &texts, mask.as_ref());
+
+        self.add_rows(&stretches, &keys, &input, mask.as_ref());
         (self.spans, self.cells) = (stretches, cells);
         Ok(span.len())
     }
@@ -494,54 +488,20 @@ impl Aggregation {
         of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
     }
 
-    /// Determines from a block's statistics whether none, some or all of its rows satisfy each condition.
-    fn match_statistics(&self, block: &Block) -> Vec<BlockMatch> {
-        if !self.request.statistics {
-            return vec![BlockMatch::Some; self.filters.len()];
-        }
-        self.request.rows.conditions.iter().map(|condition| filter::match_header(&block.header, condition)).collect()
-    }
-
-    /// Applies the conditions of the request to the (series id, row range) pairs in `rows`. `cells` holds the decoded
-    /// columns, whose first element belongs to row `offset`. Returns ranges that cover the matching rows. Unless all of their
-    /// rows match, also returns a bitmap of those that do.
-    fn filter_rows(
-        &self,
-        rows: Vec<(u32, Range<usize>)>,
-        cells: &[ColumnView<'_>],
-        offset: usize,
-    ) -> (Vec<(u32, Range<usize>)>, Option<BooleanBuffer>) {
-        let masks = self
-            .filters
-            .iter()
-            .zip(&self.request.rows.conditions)
-            .map(|(at, filter)| cells[*at].mask(filter, self.wanted.columns[*at].data_type));
-        let Some(mask) = masks.reduce(|all, next| Some(&all? & &next?)) else { return (rows, None) };
-        let Some(mask) = mask else { return (Vec::new(), None) };
-        if mask.count_set_bits() * SPARSE_MASK_ROWS < mask.len()
-            || self.needs_keys
-            || cells.iter().any(|column| matches!(column, ColumnView::Array(_)))
-        {
-            return (filter::apply_mask(rows, &mask, offset), None);
-        }
-
-        (rows, Some(mask))
-    }
-
     /// Aggregates a block from its header alone, if that is possible. Returns whether it did.
     fn aggregate_header(&mut self, block: &Block) -> bool {
         let header = &block.header;
         let keys = block.keys();
         let range = self.wanted.range;
         let single = header.is_single_series();
-        let whole = range.min <= keys.min && keys.max <= range.max;
+        let whole = (range.min <= keys.min || single && self.newest_only) && keys.max <= range.max;
         let mut sids = header.directory.iter().map(|run| run.sid.0);
         if !whole || (!self.request.series.is_empty() && !single) || !sids.all(|sid| self.wanted.series.contains(sid)) {
             return false;
         }
         let ends = single.then_some((keys.min, keys.max));
         let key = single.then(|| key_statistics(header.rows, keys));
-        let (aggregates, columns, wanted) = (&self.request.aggregates, &self.columns, &self.wanted);
+        let (aggregates, columns, wanted) = (&self.request.aggregates, &self.columns.arguments, &self.wanted);
         let summary = |at: usize| {
             let of_key = aggregates[at].column == ColumnId::KEY;
             let statistics = match columns[at] {
@@ -555,15 +515,17 @@ impl Aggregation {
                 statistics,
             })
         };
-        let can =
-            |(at, states): (usize, &AggregateStates)| summary(at).is_some_and(|summary| states.can_summarize(&summary));
+        let verdict = |at: usize| self.columns.match_header(Some(at), header);
+        let can = |(at, states): (usize, &AggregateStates)| {
+            verdict(at) != BlockMatch::Some && summary(at).is_some_and(|summary| states.can_summarize(&summary))
+        };
         if !self.states.iter().enumerate().all(can) {
             return false;
         }
         let Some(group) = self.groups.group_of_range(header.sid_min().0, keys.min, keys.max) else { return false };
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(self.groups.len());
-            if let Some(summary) = summary(at) {
+            if let Some(summary) = summary(at).filter(|_| verdict(at) == BlockMatch::All) {
                 states.summarize(group, &summary);
             }
         }
@@ -574,7 +536,8 @@ impl Aggregation {
     fn aggregate_merged(&mut self, picks: &MergedRows) {
         let cells = |(at, want): (usize, &ScanColumn)| widen_to_i64(&picks.column(at, want).values, want.data_type);
         let cells: Vec<ArrayRef> = self.wanted.columns.iter().enumerate().map(cells).collect();
-        let texts: Vec<_> = self.text_columns.iter().map(|at| CodedTexts::from_array(cells[*at].as_string())).collect();
+        let texts: Vec<_> =
+            self.columns.texts.iter().map(|at| CodedTexts::from_array(cells[*at].as_string())).collect();
         let cells: Vec<ColumnView<'_>> = cells[..self.cells.len()].iter().map(ColumnView::from_array).collect();
         let (sids, keys) = (picks.sids(), picks.keys());
         let mut rows = Vec::new();
@@ -587,47 +550,49 @@ impl Aggregation {
         }
         let keys = Keys::Decoded { start: 0, keys };
         let mut stretches = Vec::new();
-        let (rows, mask) = self.filter_rows(rows, &cells, 0);
+        let input = InputRows { count: picks.rows, cells: &cells, texts: &texts };
+        let (rows, mask) = self.columns.filter_rows(rows, &input, 0, self.needs_keys);
         for (sid, rows) in rows {
             self.groups.split_rows(sid, rows, &keys, |rows| count_valid(mask.as_ref(), rows) > 0, &mut stretches);
         }
-        self.add_rows(&stretches, &keys.slice(keys.rows()), &cells, &texts, mask.as_ref());
+        self.add_rows(&stretches, &keys.slice(keys.rows()), &input, mask.as_ref());
     }
 
     /// Calls [`Self::update_states`], after sorting the rows by their text keys if there are any.
-    fn add_rows(
-        &mut self,
-        spans: &[GroupSpan],
-        keys: &[i64],
-        cells: &[ColumnView<'_>],
-        texts: &[CodedTexts],
-        mask: Option<&BooleanBuffer>,
-    ) {
-        let Some(text_groups) = &mut self.text_groups else { return self.update_states(spans, keys, cells, mask) };
-        let (rows, spans) = text_groups.regroup(spans, mask, texts);
+    fn add_rows(&mut self, spans: &[GroupSpan], keys: &[i64], input: &InputRows<'_>, mask: Option<&BooleanBuffer>) {
+        let mut filters: Vec<_> = (0..self.states.len()).map(|at| self.columns.mask(Some(at), input)).collect();
+        let Some(text_groups) = &mut self.text_groups else {
+            return self.update_states(spans, keys, input.cells, mask, &filters);
+        };
+        let (rows, spans) = text_groups.regroup(spans, mask, input.texts);
+        for filter in filters.iter_mut().flatten() {
+            *filter = BooleanBuffer::collect_bool(rows.len(), |at| filter.value(rows.value(at) as usize));
+        }
         let keys: Vec<i64> = rows.values().iter().map_while(|row| keys.get(*row as usize).copied()).collect();
-        let arrays: Vec<_> = cells.iter().map(|column| column.gather(&rows)).collect();
+        let arrays: Vec<_> = input.cells.iter().map(|column| column.gather(&rows)).collect();
         let cells: Vec<_> =
             arrays.iter().map(|array| array.as_ref().map_or(ColumnView::AllNull, ColumnView::from_array)).collect();
-        self.update_states(&spans, &keys, &cells, None);
+        self.update_states(&spans, &keys, &cells, None, &filters);
     }
 
     /// Adds rows to the states of all aggregates. `keys` may be empty if no aggregate needs them. Rows outside `mask`
-    /// count as NULL.
+    /// or their aggregate's filter count as NULL.
     fn update_states(
         &mut self,
         stretches: &[GroupSpan],
         keys: &[i64],
         cells: &[ColumnView<'_>],
         mask: Option<&BooleanBuffer>,
+        filters: &[Option<BooleanBuffer>],
     ) {
         let second_keys = cells.iter().zip(&self.wanted.columns).find(|(_, column)| column.id == ColumnId::SECOND_KEY);
         let second_keys = second_keys.map(|(cells, column)| (*cells, column.data_type));
         let groups = self.count_groups();
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(groups);
-            let cells = self.columns[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);
-            let valid = mask.map(|mask| cells.valid().map_or_else(|| mask.clone(), |valid| valid & mask));
+            let cells = self.columns.arguments[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);
+            let valid =
+                mask.into_iter().chain(&filters[at]).chain(cells.valid()).cloned().reduce(|all, next| &all & &next);
             let cells = valid.as_ref().map_or(cells, |valid| cells.with_valid(valid));
             states.update(&Rows { spans: stretches, keys, cells, second_keys });
         }

@@ -1,19 +1,14 @@
 //! Builds the result batches of an aggregation.
 
-use std::sync::Arc;
-
-use arrow::array::{ArrayRef, Int64Array, RecordBatch};
-use arrow::compute::cast;
-use model::DataType;
-use model::aggregate::SeriesKey;
+use arrow::array::{ArrayRef, RecordBatch};
 
 use super::Aggregation;
+use super::group_batch::GroupBatch;
 use super::text_groups::TextGroups;
 use crate::halt::Halt;
-use crate::vnode::read::scan::batch;
 
 /// The number of groups at which an aggregation returns its partial results and starts afresh, to bound its memory.
-const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
+pub(super) const GROUPS_MAX: usize = if cfg!(test) { 7 } else { 65_536 };
 /// The same limit for the size of the text keys.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
@@ -40,19 +35,11 @@ impl Aggregation {
             (parents, texts) = text_groups.emit()?;
             (sids, starts) = parents.iter().map(|group| (sids[*group as usize], starts[*group as usize])).unzip();
         }
-        let (relation, precision) = (&self.request.rows.relation, self.request.rows.precision);
-        let key_column = |key: &SeriesKey| match key {
-            SeriesKey::Tag(id) => self.tables.tags(&sids, *id, relation, precision),
-            SeriesKey::TableName => self.tables.names(&sids),
-            SeriesKey::Text(_) => Ok(texts.remove(0)),
-        };
-        let mut columns: Vec<ArrayRef> = self.request.series.iter().map(key_column).collect::<Result<_, _>>()?;
-        if self.groups.has_windows() {
-            let starts: ArrayRef = Arc::new(Int64Array::from(starts));
-            columns.push(cast(&starts, &DataType::Timestamp.arrow(precision)).expect("a timestamp is an integer"));
+        let groups = GroupBatch { sids, starts, texts, states };
+        match &self.refresh {
+            Some(part) => part.record(groups, &self.tables),
+            None => groups.into_result(&self.request, &self.tables),
         }
-        columns.extend(states);
-        Ok(batch(&self.request.schema(), columns, sids.len()))
     }
 
     /// Returns the states of all groups, and clears them.

@@ -294,13 +294,7 @@ impl AggregateStates {
                     sums.with_precision_and_scale(SUM_DIGITS, 0).expect("38 digits is a valid decimal precision");
                 vec![Arc::new(sums)]
             }
-            Accumulators::FloatSum(sums) => {
-                let sums = std::mem::take(sums);
-                let part = |of: fn(CompensatedSum) -> f64| -> ArrayRef {
-                    Arc::new(sums.iter().map(|sum| sum.map(of)).collect::<Float64Array>())
-                };
-                vec![part(|sum| sum.sum), part(|sum| sum.compensation)]
-            }
+            Accumulators::FloatSum(sums) => emit_float_sums(&std::mem::take(sums)),
             Accumulators::Extreme(best) => vec![best.finish(self.data_type, precision)],
             Accumulators::FirstLast(picks) => {
                 let keys = Int64Array::from(std::mem::take(&mut picks.keys));
@@ -313,6 +307,14 @@ impl AggregateStates {
             }
         }
     }
+}
+
+/// Returns the sums and their rounding errors.
+pub(super) fn emit_float_sums(sums: &[Option<CompensatedSum>]) -> Vec<ArrayRef> {
+    let part = |of: fn(CompensatedSum) -> f64| -> ArrayRef {
+        Arc::new(sums.iter().map(|sum| sum.map(of)).collect::<Float64Array>())
+    };
+    vec![part(|sum| sum.sum), part(|sum| sum.compensation)]
 }
 
 /// Returns a cell from the statistics, unless it is missing or NULL.

@@ -2,19 +2,14 @@
 
 use std::sync::Arc;
 
-use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::Transformed;
-use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
-use model::aggregate::supports_exact_filter;
-use model::scan::{ColumnFilter, Output, ScanRequest};
-use model::{ColumnId, Value};
 
 use crate::exec::scan::VgroupScanExec;
-use crate::tables::filter::inclusive_bounds;
 use crate::tree::Tree as _;
 
 /// The size of the largest expression that is inlined. Nested projections could multiply it.
@@ -23,8 +18,7 @@ const NODES_MAX: usize = 200;
 /// The input of an aggregation, in terms of the columns of a scan.
 pub(super) struct ScanInput<'a> {
     pub(super) scan: &'a VgroupScanExec,
-    /// The conditions that the vgroups evaluate exactly.
-    pub(super) bounds: Vec<ColumnFilter>,
+    /// The conditions that the vgroups do not evaluate.
     pub(super) other_conditions: Vec<Arc<dyn PhysicalExpr>>,
     /// The expression for each column, if there is a projection.
     columns: Option<Vec<Arc<dyn PhysicalExpr>>>,
@@ -33,7 +27,7 @@ pub(super) struct ScanInput<'a> {
 impl<'a> ScanInput<'a> {
     pub(super) fn find(plan: &'a Arc<dyn ExecutionPlan>) -> Option<Self> {
         if let Some(scan) = plan.downcast_ref() {
-            return Some(Self { scan, bounds: Vec::new(), other_conditions: Vec::new(), columns: None });
+            return Some(Self { scan, other_conditions: Vec::new(), columns: None });
         }
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
             let (input, schema) = (Self::find(projection.input())?, projection.schema());
@@ -50,10 +44,7 @@ impl<'a> ScanInput<'a> {
         let mut input = Self::find(filter.input())?;
         for condition in split_conjunction(filter.predicate()) {
             let condition = input.inline(condition)?;
-            match to_column_filter(input.scan, &condition) {
-                Some(bounds) => input.bounds.push(bounds),
-                None => input.other_conditions.push(condition),
-            }
+            input.other_conditions.push(condition);
         }
         Some(input)
     }
@@ -70,41 +61,4 @@ impl<'a> ScanInput<'a> {
         let is_unfit = inlined.exists(|part| Ok(part.is_volatile_node() || nodes.next().is_none())).ok()?;
         (!is_unfit).then_some(inlined)
     }
-}
-
-/// Converts a comparison such as `column < literal` on a numeric column into a filter for the vgroups.
-fn to_column_filter(scan: &VgroupScanExec, expr: &Arc<dyn PhysicalExpr>) -> Option<ColumnFilter> {
-    let comparison = expr.downcast_ref::<BinaryExpr>()?;
-    let (column, op, literal) = match (comparison.left().downcast_ref(), comparison.right().downcast_ref()) {
-        (Some(column), Some(literal)) => (column, *comparison.op(), literal),
-        _ => {
-            let (literal, column) = (comparison.left().downcast_ref()?, comparison.right().downcast_ref()?);
-            (column, comparison.op().swap()?, literal)
-        }
-    };
-    let (column, literal): (&Column, &Literal) = (column, literal);
-    let Output::Column(id) = scan.output(column.index())? else { return None };
-    let (_, ScanRequest::Rows(rows)) = scan.requests().first()? else { return None };
-    let data_type = rows.relation.columns.iter().find(|column| column.id == id)?.data_type;
-    let value =
-        to_storage_value(literal.value()).filter(|_| supports_exact_filter(data_type) && id != ColumnId::KEY)?;
-    let (min, max) = inclusive_bounds(op, value)?;
-    Some(ColumnFilter { column: id, min, max })
-}
-
-/// Converts a literal to the value that storage compares. Returns `None` for NULL, NaN and non-numeric values.
-fn to_storage_value(literal: &ScalarValue) -> Option<Value> {
-    Some(match literal {
-        ScalarValue::Int8(Some(value)) => Value::Int((*value).into()),
-        ScalarValue::Int16(Some(value)) => Value::Int((*value).into()),
-        ScalarValue::Int32(Some(value)) => Value::Int((*value).into()),
-        ScalarValue::Int64(Some(value)) => Value::Int(*value),
-        ScalarValue::UInt8(Some(value)) => Value::UInt((*value).into()),
-        ScalarValue::UInt16(Some(value)) => Value::UInt((*value).into()),
-        ScalarValue::UInt32(Some(value)) => Value::UInt((*value).into()),
-        ScalarValue::UInt64(Some(value)) => Value::UInt(*value),
-        ScalarValue::Float32(Some(value)) if !value.is_nan() => Value::Float((*value).into()),
-        ScalarValue::Float64(Some(value)) if !value.is_nan() => Value::Float(*value),
-        _ => return None,
-    })
 }

@@ -25,7 +25,7 @@ pub(super) fn push_down_limit(sort: &SortExec, input: Arc<dyn ExecutionPlan>) ->
 }
 
 fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> {
-    let (scan, first, limit) = (input.scan, sort.expr().first(), sort.fetch().filter(|_| input.bounds.is_empty())?);
+    let (scan, first, limit) = (input.scan, sort.expr().first(), sort.fetch()?);
     let key = input.inline(&first.expr)?;
     let normalized = key.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == NORMALIZE_FLOAT);
     let key: &Column = normalized.map_or(&key, |call| &call.args()[0]).downcast_ref()?;

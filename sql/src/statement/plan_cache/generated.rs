@@ -1,0 +1,178 @@
+//! Shares the plans of the queries that UPDATE, DELETE and FOR UPDATE generate. They have no text, so they are found by
+//! their syntax trees.
+
+use std::hash::BuildHasher;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::common::ScalarValue;
+use model::Result;
+use sqlparser::ast::{self, Expr, Value};
+use sqlparser::tokenizer::{Location, Span};
+
+use super::child_names::ChildSlot;
+use super::normalized::{CacheCandidate, NormalizedText, TEXT_MAX, build_cached_plan};
+use super::reuse::{PlanCell, reuse_or_plan};
+use super::shared::{CacheLookup, CachedPlan, LiteralSlot};
+use crate::statement::StatementContext;
+use crate::values::{BoundParameters, Rows};
+use sql_query::plan::PlannedQuery;
+use sql_query::tables::PlanContext;
+use syntax::pgtype::PgType;
+use syntax::visit::visit_expressions_mut;
+
+/// A query that is ready for one execution.
+pub(crate) struct GeneratedQuery<'a> {
+    query: &'a ast::Query,
+    planning: Arc<PlanContext>,
+    cell: &'a PlanCell,
+    key: Option<TreeKey>,
+    plan: FoundPlan,
+}
+
+enum FoundPlan {
+    /// A cached plan, and the values of the literals that are its parameters.
+    Shared(Arc<CachedPlan>, Vec<ScalarValue>),
+    Own(Box<PlannedQuery>),
+}
+
+/// A query with its literals separated out.
+struct TreeKey {
+    masked: Box<ast::Query>,
+    normalized: NormalizedText,
+}
+
+impl TreeKey {
+    fn new(context: &StatementContext, query: &ast::Query, planning: &PlanContext, types: &[PgType]) -> Option<Self> {
+        let is_shareable = planning.changed_rows.is_empty() && planning.ddl_overlay.is_none();
+        if !is_shareable || !context.settings().caches_plans() || context.text.len() > TEXT_MAX {
+            return None;
+        }
+        let (mut masked, mut literals) = (Box::new(query.clone()), Vec::new());
+        visit_literals(&mut masked, &mut |text, _| literals.push(std::mem::take(text)));
+        let oids: Vec<u32> = types.iter().map(|own| own.oid).collect();
+        let hash = context.plans.shared.hasher.hash_one((&masked, &planning.user, &planning.database));
+        let normalized =
+            NormalizedText { key: format!("#{hash:x}{oids:?}"), literals, positions: Vec::new(), child: None };
+        Some(Self { masked, normalized })
+    }
+
+    fn find_plan(&self, context: &StatementContext, planning: &PlanContext) -> Option<FoundPlan> {
+        let mut plans = context.plans.shared.list_plans(&self.normalized.key).into_iter();
+        plans.find_map(|plan| {
+            let values = plan.bind_literals(&self.normalized.literals, planning)?;
+            (plan.query.as_ref() == Some(&self.masked) && plan.template.is_valid_for(planning))
+                .then_some(FoundPlan::Shared(plan, values))
+        })
+    }
+
+    /// Caches a plan for the query, if it has been seen before.
+    async fn store_plan(
+        self,
+        context: &StatementContext,
+        query: &ast::Query,
+        planned: &PlannedQuery,
+        values: &[ScalarValue],
+    ) {
+        let (Self { masked, mut normalized }, shared) = (self, &context.plans.shared);
+        let key = std::mem::take(&mut normalized.key);
+        if matches!(shared.find(&key), CacheLookup::Unseen) || !shared.can_insert(&key) || planned.large {
+            return;
+        }
+        let plan = if values.is_empty() {
+            // The parts of the query come from several texts, so their positions are not distinct. The gaps are for signs.
+            let mut query = query.clone();
+            visit_literals(&mut query, &mut |_, span| {
+                let position = 2 * (normalized.positions.len() as u32 + 1);
+                *span = Location::new(1, position.into()).span_to(Location::new(1, position.into()));
+                normalized.positions.push(position);
+            });
+            build_cached_plan(context, &CacheCandidate { normalized, query, offset: 0, planned: planned.clone() }).await
+        } else {
+            let slots = normalized.literals.into_iter().map(LiteralSlot::Fixed).collect();
+            let template = context.planner.generalize_prepared(query, values, planned).await;
+            template.map(|template| CachedPlan { template, slots, child: ChildSlot::Fixed(None), query: None })
+        };
+        shared.insert(&key, plan.map(|plan| CachedPlan { query: Some(masked), ..plan }), &planned.context);
+    }
+}
+
+fn visit_literals(query: &mut ast::Query, visit: &mut dyn FnMut(&mut String, &mut Span)) {
+    let _ = visit_expressions_mut(query, |expr| {
+        if let Expr::Value(literal) = expr
+            && let Value::Number(text, _) | Value::SingleQuotedString(text) = &mut literal.value
+        {
+            visit(text, &mut literal.span);
+        }
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+impl<'a> GeneratedQuery<'a> {
+    /// Finds or makes the plan. `cell` keeps a plan that cannot be shared.
+    pub(crate) async fn prepare(
+        context: &StatementContext,
+        query: &'a ast::Query,
+        planning: Arc<PlanContext>,
+        types: &[PgType],
+        cell: &'a PlanCell,
+    ) -> Result<Self> {
+        let key = TreeKey::new(context, query, &planning, types);
+        let plan = match key.as_ref().and_then(|key| key.find_plan(context, &planning)) {
+            Some(plan) => plan,
+            None => FoundPlan::Own(Box::new(
+                Box::pin(reuse_or_plan(context, cell, query, Arc::clone(&planning), types)).await?,
+            )),
+        };
+        Ok(Self { query, planning, cell, key, plan })
+    }
+
+    /// Returns the shared plan of a query that has run before with exactly these types of parameters.
+    pub(crate) fn find_shared(
+        context: &StatementContext,
+        query: &ast::Query,
+        planning: &PlanContext,
+        types: &[PgType],
+    ) -> Option<Arc<CachedPlan>> {
+        match TreeKey::new(context, query, planning, types)?.find_plan(context, planning)? {
+            FoundPlan::Shared(plan, _) => Some(plan),
+            FoundPlan::Own(_) => None,
+        }
+    }
+
+    /// Returns a plan that has the columns of the result.
+    pub(crate) fn describe(&self) -> &PlannedQuery {
+        match &self.plan {
+            FoundPlan::Shared(plan, _) => plan.template.planned(),
+            FoundPlan::Own(planned) => planned,
+        }
+    }
+
+    pub(crate) async fn run(self, context: &StatementContext, bound: &BoundParameters<'_>) -> Result<Rows> {
+        let values = context.parameter_values(bound)?;
+        let planned = match self.plan {
+            FoundPlan::Shared(plan, literals) => {
+                let values = if values.is_empty() { &literals } else { &values };
+                // The planner reports any error.
+                if let Ok(Some((schema, stream))) =
+                    Box::pin(context.planner.run_template(&plan.template, values, None, &self.planning)).await
+                {
+                    context
+                        .plans
+                        .shared
+                        .record_hit(self.key.as_ref().map(|key| key.normalized.key.as_str()), Duration::ZERO);
+                    return Ok(Rows { columns: plan.template.columns(), schema, stream, tag: "SELECT", binary: false });
+                }
+                Box::new(Box::pin(reuse_or_plan(context, self.cell, self.query, self.planning, bound.types)).await?)
+            }
+            FoundPlan::Own(planned) => {
+                if let Some(key) = self.key {
+                    Box::pin(key.store_plan(context, self.query, &planned, &values)).await;
+                }
+                planned
+            }
+        };
+        context.run_planned(&planned, values).await
+    }
+}

@@ -1,0 +1,120 @@
+//! Conditions on one column, which vgroups evaluate.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ColumnId, Value};
+
+/// A condition on one column. NULL satisfies only [`ValueTest::Null`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "EncodedFilter", into = "EncodedFilter")]
+pub struct ColumnFilter {
+    /// The filtered column.
+    pub column: ColumnId,
+    /// The inclusive lower bound of a range.
+    pub min: Option<Value>,
+    /// The inclusive upper bound of a range.
+    pub max: Option<Value>,
+    /// The kind of condition.
+    pub test: ValueTest,
+}
+
+/// What a [`ColumnFilter`] requires of a value. All but `Range` need [`crate::feature_level::RELEASE_1_1`], and are
+/// not allowed among the inexact filters of a request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ValueTest {
+    /// `min <= value <= max`.
+    Range,
+    /// A range of one value. Such conditions together give a key, which the vgroup may look up in an index.
+    Indexed,
+    /// `value IN (…)`.
+    OneOf(Vec<Value>),
+    /// `value NOT IN (…)`.
+    NoneOf(Vec<Value>),
+    /// `value IS NULL`.
+    Null,
+}
+
+impl ColumnFilter {
+    /// Returns a filter without bounds.
+    #[must_use]
+    pub const fn new(column: ColumnId, test: ValueTest) -> Self {
+        Self { column, min: None, max: None, test }
+    }
+
+    /// Returns a filter for an inclusive range.
+    #[must_use]
+    pub const fn between(column: ColumnId, min: Option<Value>, max: Option<Value>) -> Self {
+        Self { column, min, max, test: ValueTest::Range }
+    }
+
+    /// Returns a filter for the range of one value.
+    #[must_use]
+    pub fn equal_to(column: ColumnId, value: &Value) -> Self {
+        Self::between(column, Some(value.clone()), Some(value.clone()))
+    }
+}
+
+/// Writes the condition without its column.
+impl fmt::Display for ColumnFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.test {
+            ValueTest::Range | ValueTest::Indexed => write!(f, "in [{:?}, {:?}]", self.min, self.max),
+            ValueTest::OneOf(values) => write!(f, "is one of {values:?}"),
+            ValueTest::NoneOf(values) => write!(f, "is none of {values:?}"),
+            ValueTest::Null => write!(f, "is null"),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct EncodedFilter(ColumnId, EncodedMinimum, Option<Value>);
+
+/// The first two variants are encoded like the `Option` that 1.0.0 has in this place.
+#[derive(Serialize, Deserialize)]
+enum EncodedMinimum {
+    None,
+    Some(Value),
+    WithTest(Option<Value>, ValueTest),
+}
+
+impl From<ColumnFilter> for EncodedFilter {
+    fn from(ColumnFilter { column, min, max, test }: ColumnFilter) -> Self {
+        match test {
+            ValueTest::Range => Self(column, min.map_or(EncodedMinimum::None, EncodedMinimum::Some), max),
+            test => Self(column, EncodedMinimum::WithTest(min, test), max),
+        }
+    }
+}
+
+impl From<EncodedFilter> for ColumnFilter {
+    fn from(EncodedFilter(column, min, max): EncodedFilter) -> Self {
+        match min {
+            EncodedMinimum::None => Self::between(column, None, max),
+            EncodedMinimum::Some(min) => Self::between(column, Some(min), max),
+            EncodedMinimum::WithTest(min, test) => Self { column, min, max, test },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::aggregate::AggregateOptions;
+
+    fn encode(value: impl Serialize) -> Vec<u8> {
+        postcard::to_stdvec(&value).unwrap()
+    }
+
+    #[test]
+    fn requests_without_new_parts_keep_the_encoding_of_1_0() {
+        for min in [None, Some(Value::Int(3))] {
+            let (column, max) = (ColumnId(2), Some(Value::Int(9)));
+            assert_eq!(encode((column, &min, &max)), encode(ColumnFilter::between(column, min, max)));
+        }
+        for last_cache in [false, true] {
+            assert_eq!(encode(last_cache), encode(AggregateOptions::with_last_cache(last_cache)));
+        }
+    }
+}

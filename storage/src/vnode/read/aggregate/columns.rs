@@ -1,0 +1,119 @@
+//! Lists the columns that an aggregation reads, and evaluates its conditions on them.
+
+use std::ops::Range;
+
+use arrow::buffer::BooleanBuffer;
+use model::ColumnId;
+use model::aggregate::{Aggregate, AggregateRequest, Function};
+use model::scan::ColumnFilter;
+
+use crate::block::Header;
+use crate::codec::CodedTexts;
+use crate::vnode::read::cells::ColumnView;
+use crate::vnode::read::filter::{self, BlockMatch};
+use crate::vnode::read::segment::ScanColumn;
+
+/// If fewer than one in so many rows match, they are listed instead of masked.
+const SPARSE_MASK_ROWS: usize = 32;
+
+/// The ranges of rows of each series.
+type SeriesRows = Vec<(u32, Range<usize>)>;
+
+/// The uses of an aggregation's columns. All numbers are indexes into `all`.
+pub(super) struct InputColumns {
+    pub(super) all: Vec<ScanColumn>,
+    /// The number of leading columns whose cells are decoded.
+    pub(super) decoded: usize,
+    /// The input of each aggregate. `None` if it reads the row key, or nothing as in `count(*)`.
+    pub(super) arguments: Vec<Option<usize>>,
+    /// The columns that are read as dictionaries: the text keys, and then those of conditions.
+    pub(super) texts: Vec<usize>,
+    pub(super) has_second_key: bool,
+    /// The conditions, each with the index of its aggregate unless it applies to all.
+    conditions: Vec<(Option<usize>, ColumnFilter)>,
+}
+
+/// The values of some rows, in the order of [`InputColumns`].
+pub(super) struct InputRows<'a> {
+    pub(super) count: usize,
+    pub(super) cells: &'a [ColumnView<'a>],
+    pub(super) texts: &'a [CodedTexts],
+}
+
+impl InputColumns {
+    pub(super) fn new(request: &AggregateRequest) -> Self {
+        let type_of = |column: ColumnId| request.data_type(Aggregate { function: Function::Count, column });
+        let mut all: Vec<ScanColumn> = Vec::new();
+        let mut add = |id: ColumnId| {
+            all.iter().position(|column| column.id == id).unwrap_or_else(|| {
+                all.push(ScanColumn::new(id, type_of(id), request.rows.precision));
+                all.len() - 1
+            })
+        };
+        let arguments: Vec<_> = request
+            .aggregates
+            .iter()
+            .map(|own| (own.column != ColumnId::KEY && own.function != Function::Rows).then(|| add(own.column)))
+            .collect();
+        let filters = request.options.filters.iter().map(|(aggregate, own)| (Some(*aggregate), own.clone()));
+        let conditions: Vec<_> = request.rows.conditions.iter().map(|own| (None, own.clone())).chain(filters).collect();
+        let (mut texts, others): (Vec<_>, Vec<_>) =
+            conditions.iter().map(|(_, own)| own.column).partition(|id| type_of(*id).is_text());
+        let second_key = request
+            .rows
+            .relation
+            .second_key()
+            .filter(|_| request.aggregates.iter().any(|own| own.function.selects_row()));
+        let decoded = others
+            .into_iter()
+            .chain(second_key.map(|key| key.id))
+            .map(&mut add)
+            .chain(arguments.iter().flatten().copied());
+        let decoded = decoded.max().map_or(0, |last| last + 1);
+        texts.dedup();
+        let texts = request.text_keys().chain(texts).map(add).collect();
+        Self { all, decoded, arguments, texts, has_second_key: second_key.is_some(), conditions }
+    }
+
+    pub(super) fn has_conditions(&self) -> bool {
+        !self.conditions.is_empty()
+    }
+
+    fn list_conditions(&self, aggregate: Option<usize>) -> impl Iterator<Item = &ColumnFilter> {
+        self.conditions.iter().filter(move |(own, _)| *own == aggregate).map(|(_, condition)| condition)
+    }
+
+    /// Evaluates the filter of an aggregate, or for `None` the common conditions, on the statistics of a block.
+    pub(super) fn match_header(&self, aggregate: Option<usize>, header: &Header) -> BlockMatch {
+        self.list_conditions(aggregate).map(|own| filter::match_header(header, own)).min().unwrap_or(BlockMatch::All)
+    }
+
+    /// Evaluates the same conditions on each row. Returns `None` if there are none.
+    pub(super) fn mask(&self, aggregate: Option<usize>, rows: &InputRows<'_>) -> Option<BooleanBuffer> {
+        let mask = |condition: &ColumnFilter| {
+            let column = self.all.iter().position(|own| own.id == condition.column).expect("tested columns are read");
+            match self.texts.iter().position(|own| *own == column) {
+                Some(text) => filter::mask_texts(condition, &rows.texts[text]),
+                None => rows.cells[column].mask(condition, rows.count, self.all[column].data_type),
+            }
+        };
+        self.list_conditions(aggregate).map(mask).reduce(|all, next| &all & &next)
+    }
+
+    /// Applies the common conditions to `rows`. The first value of `input` belongs to row `offset`. Returns ranges that
+    /// cover the matching rows. Unless all of their rows match, also returns a bitmap of those that do.
+    pub(super) fn filter_rows(
+        &self,
+        rows: SeriesRows,
+        input: &InputRows<'_>,
+        offset: usize,
+        needs_keys: bool,
+    ) -> (SeriesRows, Option<BooleanBuffer>) {
+        let Some(mask) = self.mask(None, input) else { return (rows, None) };
+        let has_arrays = self.arguments.iter().flatten().any(|at| matches!(input.cells[*at], ColumnView::Array(_)));
+        if needs_keys || has_arrays || mask.count_set_bits() * SPARSE_MASK_ROWS < mask.len() {
+            return (filter::apply_mask(rows, &mask, offset), None);
+        }
+        (rows, Some(mask))
+    }
+}
