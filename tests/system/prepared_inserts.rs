@@ -154,3 +154,21 @@ async fn batch_with_tags_creates_missing_tables_and_reports_other_tags() {
     assert!(send([["d1", "1", "2"], ["d4", "5", "3"], ["d4", "6", "4"]]).contains("warning"));
     assert_eq!(column(&client, "SELECT g FROM meters ORDER BY ts").await, ["1", "1", "5", "5"]);
 }
+
+#[tokio::test]
+async fn rejected_tags_fail_an_execution_instead_of_sync() {
+    let (_folder, server) = start_server().await;
+    let mut raw = RawClient::connect(server.port, "d");
+    tests::fixtures::statements::run_all(
+        &mut raw,
+        "CREATE USER one; ALTER SYSTEM SET privileges = 'enforced'; GRANT ALL ON meters WITH g = 1 TO one; SET ROLE one",
+    );
+    send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts) VALUES ($1, $2, now)", &[])]);
+    for start in ["", "BEGIN"] {
+        raw.query(start);
+        let answers = send_pipeline(&mut raw, &[["d8", "2"], ["d1", "1"]].map(|row| bind_execute("tags", &row)));
+        assert!(answers.len() == 3 && answers[1].starts_with("error 42501"), "{answers:?}");
+    }
+    let answers = raw.query("ROLLBACK; BEGIN; EXECUTE tags ('d8', 2)");
+    assert!(answers[2].starts_with("error 42501"), "{answers:?}");
+}

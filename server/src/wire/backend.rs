@@ -132,6 +132,10 @@ pub(crate) trait WireSession: Send {
     fn begin_implicit(&mut self);
     /// Ends the transaction that [`WireSession::begin_implicit`] started, and commits it if `ok`.
     fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>>;
+    /// See [`Session::check_pending_tags`].
+    fn check_pending_tags(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
     /// Records that a statement failed or was cancelled, which aborts an open transaction block.
     fn fail(&mut self);
 

@@ -57,6 +57,9 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) implicit: bool,
     /// Whether an error has occurred, so that messages of the extended protocol are skipped until Sync.
     pub(super) skipping: bool,
+    /// The command tag of the last INSERT, while the tags of its batch are unchecked. Drivers expect an error in its
+    /// place, and not at Sync.
+    held_completion: Option<String>,
     /// The time at which the connection is closed for being idle. `None` if there is no idle timeout, or if the client
     /// has sent data since the last ReadyForQuery.
     idle_deadline: Option<Instant>,
@@ -91,6 +94,7 @@ where
             portals: HashMap::new(),
             implicit: false,
             skipping: false,
+            held_completion: None,
             idle_deadline: None,
         };
         connection.apply_charset();
@@ -170,8 +174,30 @@ where
     /// Handles one message. Returns false if the client sent Terminate.
     async fn handle_message(&mut self) -> Result<bool, WireError> {
         let (kind, message) = self.next_message().await?;
+        if let Some(tag) = self.held_completion.take() {
+            self.complete_insert(&tag, kind).await?;
+        }
         let span = if matches!(kind, b'Q' | b'E') { self.activity.statement_span() } else { Span::none() };
-        self.dispatch_message(kind, message).instrument(span).await
+        // The future is large, so it is not moved.
+        std::pin::pin!(self.dispatch_message(kind, message)).instrument(span).await
+    }
+
+    /// Sends a held CommandComplete. Unless the `next` message continues the batch, checks its tags first.
+    async fn complete_insert(&mut self, tag: &str, next: u8) -> Result<(), WireError> {
+        if !matches!(next, b'B' | b'P' | b'X') {
+            self.start_statement_timeout();
+            match self.guard.run(&mut self.input, self.session.check_pending_tags()).await {
+                Err(WireError::Statement(error)) => {
+                    self.report_error(&error);
+                    self.skipping = true;
+                    return Ok(());
+                }
+                checked => checked?,
+            }
+            self.queue_notices();
+        }
+        self.output.put_complete(tag);
+        Ok(())
     }
 
     async fn dispatch_message(&mut self, kind: u8, message: Result<Message>) -> Result<bool, WireError> {
@@ -429,6 +455,9 @@ where
         self.stop_timer(Ok(tag.as_deref().map_or(0, count_rows)));
         self.queue_notices();
         match tag {
+            Some(tag) if self.session.sql_session().is_some_and(Session::has_pending_tags) => {
+                self.held_completion = Some(tag)
+            }
             Some(tag) => {
                 if tag == "SET" {
                     self.apply_charset();

@@ -150,6 +150,10 @@ impl WireSession for Session {
         })
     }
 
+    fn check_pending_tags(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(Self::check_pending_tags(self))
+    }
+
     fn fail(&mut self) {
         Self::abort_transaction(self);
     }

@@ -13,7 +13,7 @@ use pgwire::messages::data::{NoData, ParameterDescription};
 use pgwire::messages::extendedquery::{
     Bind, BindComplete, Close, CloseComplete, Describe, Execute, Parse, ParseComplete, PortalSuspended,
 };
-use sql::values::{Outcome, Parameter, TransactionStatus};
+use sql::values::{Outcome, Parameter};
 use sql_context::catalogs::session_objects::CursorInfo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -395,8 +395,7 @@ where
             return Ok(());
         };
         self.audit_statement(S::prepared_syntax(prepared)).await?;
-        // In a block, Sync also reports the errors of rows that are still pending.
-        if self.implicit || !self.input.sync_is_next() || self.session.status() == TransactionStatus::InBlock {
+        if self.implicit || !self.input.sync_is_next() {
             self.session.begin_implicit();
             self.implicit = true;
         }

@@ -52,6 +52,23 @@ impl Session {
         }
     }
 
+    /// Returns whether prepared INSERTs have given tags that may still be rejected.
+    pub fn has_pending_tags(&self) -> bool {
+        self.context.pending_rows.as_ref().is_some_and(|pending| pending.buffer.has_tags)
+    }
+
+    /// Checks those tags, and creates the missing child tables.
+    ///
+    /// # Errors
+    ///
+    /// As for an INSERT of their rows. The transaction is then aborted.
+    pub async fn check_pending_tags(&mut self) -> Result<()> {
+        if self.has_pending_tags() {
+            flush_pending_rows(&mut self.context).await.inspect_err(|_| self.abort_transaction())?;
+        }
+        Ok(())
+    }
+
     /// Ends a message or pipeline. Outside a transaction block, commits the buffered writes.
     ///
     /// # Errors
@@ -59,11 +76,7 @@ impl Session {
     /// The error of the write. An implicit transaction ends in either case.
     pub async fn end_implicit(&mut self) -> Result<()> {
         if self.context.transaction.is_block() {
-            // The client must learn of wrong tags together with the statements that gave them.
-            if self.context.pending_rows.as_ref().is_some_and(|pending| pending.buffer.has_tags) {
-                flush_pending_rows(&mut self.context).await.inspect_err(|_| self.abort_transaction())?;
-            }
-            return Ok(());
+            return self.check_pending_tags().await;
         }
         let committed = match flush_pending_rows(&mut self.context).await {
             Ok(()) => self.context.commit_buffered_writes().await,

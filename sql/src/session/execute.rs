@@ -62,7 +62,8 @@ impl Session {
         let repeating = self.context.plans.take_text_to_cache();
         let prepared = prepared?;
         prepared.plan.set_text_to_cache(repeating);
-        self.run_with_timeout(&prepared, Vec::new(), true).await
+        let outcome = self.run_with_timeout(&prepared, Vec::new(), true).await?;
+        self.check_pending_tags().await.map(|()| outcome)
     }
 
     /// Executes a prepared statement with these parameters.
