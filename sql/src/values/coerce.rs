@@ -61,9 +61,14 @@ pub(crate) fn coerce(
     if column.data_type == DataType::NUMERIC {
         check_digits(&rounded)?;
     }
-    let cast = cast_with_options(&rounded, &to, &strict).map_err(|_| {
-        error!(NumericValueOutOfRange, "value out of range for column \"{}\" of type {}", column.name, column.data_type)
-    })?;
+    let cast = cast_with_options(&rounded, &to, &strict).ok().filter(|cast| !has_overflowed(values, cast)).ok_or_else(
+        || {
+            error!(
+                NumericValueOutOfRange,
+                "value out of range for column \"{}\" of type {}", column.name, column.data_type
+            )
+        },
+    )?;
     match check_length(&cast, column) {
         // The excess may be only spaces, which are dropped as in a literal.
         Err(_) if matches!(column.data_type, DataType::CharacterVarying(_)) => {
@@ -71,6 +76,15 @@ pub(crate) fn coerce(
         }
         checked => checked.map(|()| cast),
     }
+}
+
+/// Returns whether a finite value has become an infinite `real`.
+fn has_overflowed(values: &ArrayRef, cast: &ArrayRef) -> bool {
+    let was_finite =
+        |row: usize| values.as_primitive_opt::<Float64Type>().is_none_or(|doubles| doubles.value(row).is_finite());
+    cast.as_primitive_opt::<Float32Type>().is_some_and(|reals| {
+        reals.iter().enumerate().any(|(row, real)| real.is_some_and(f32::is_infinite) && was_finite(row))
+    })
 }
 
 /// Rounds floats and numerics for an integer or numeric column, as PostgreSQL's assignment casts do.
