@@ -32,7 +32,7 @@ const WRITES: [(&str, i64); 6] = [
     ("INSERT INTO m (tbname, site, ts, v) VALUES ('d1', 's', '2026-01-01', $1)", 800),
     ("INSERT INTO d1 USING m TAGS ('s') VALUES ('2026-01-01', $1)", 800),
     ("UPDATE p SET n = n + 1 WHERE id = $1", 5_800),
-    ("INSERT INTO p VALUES ($1, 1) ON CONFLICT (id) DO UPDATE SET n = p.n + excluded.n", 13_400),
+    ("INSERT INTO p VALUES ($1, 1) ON CONFLICT (id) DO UPDATE SET n = excluded.n + $1", 13_400),
     ("DELETE FROM p WHERE id = $1; INSERT INTO p VALUES ($1, 1)", 6_400),
 ];
 
@@ -82,7 +82,8 @@ impl Workload {
         run_all(&mut client, &format!("CREATE DATABASE d VGROUPS 1 KEEP 36500 {database_options}; USE d; {SCHEMA}"));
         let mut workload = Self { client, sql, server, _site: site };
         for (number, statement) in sql.split(';').enumerate() {
-            let types = Vec::from_iter(statement.contains("$1").then_some(23));
+            // Like psycopg, send small numbers as smallints.
+            let types = Vec::from_iter(statement.contains("$1").then_some(21));
             workload.exchange(&[raw::parse(&number.to_string(), statement, &types), raw::sync()].concat());
         }
         workload

@@ -14,12 +14,12 @@ const SCHEMA: &str =
 const STATEMENTS: [&str; 14] = [
     "UPDATE p SET n = n + $2, at = now() WHERE id = $1 RETURNING n, at = now()",
     "UPDATE p SET x = x * $2 WHERE id = $1",
-    "UPDATE p SET t = $2 WHERE n = $1",
+    "UPDATE p SET t = $2 WHERE n IN ($1, 9)",
     "UPDATE p SET n = (SELECT count(*) FROM p WHERE n > $2) WHERE id = $1",
     "UPDATE p SET id = $2 WHERE id = $1",
     "DELETE FROM p WHERE id = $1 AND n <> $2 RETURNING t",
     "INSERT INTO p VALUES ($1, $2, 1) ON CONFLICT (id) DO UPDATE SET n = 30 / excluded.n WHERE excluded.n <> 0",
-    "INSERT INTO p VALUES ($1, $2, 2) ON CONFLICT (id) DO UPDATE SET n = p.n - excluded.n RETURNING n",
+    "INSERT INTO p VALUES ($1, $2, 2) ON CONFLICT (id) DO UPDATE SET n = p.n - $2, t = 'u' RETURNING n",
     "SELECT n FROM p WHERE id = $1 AND n <> $2 FOR UPDATE",
     "SELECT count(*), sum(b.x) FROM p a JOIN p b ON b.id = a.n WHERE a.id > $1 AND b.n < $2",
     "INSERT INTO m (tbname, site, ts, v) VALUES ('d' || $1::int, $1, '2026-01-01', $2)",
@@ -53,7 +53,7 @@ async fn reused_plans_see_only_the_rows_of_their_execution() {
         run_all(&mut writer, &format!("CREATE DATABASE d_{setting} KEEP 36500; {start}; {SCHEMA}"));
         run_all(&mut reader, &start);
         for (number, sql) in STATEMENTS.iter().enumerate() {
-            run_all(&mut writer, &format!("PREPARE s{number} (int) AS {sql}"));
+            run_all(&mut writer, &format!("PREPARE s{number} (bigint) AS {sql}"));
             assert_eq!(
                 writer.exchange(&[raw::parse(&number.to_string(), sql, &[21]), raw::sync()].concat())[0],
                 "parsed"
@@ -75,4 +75,15 @@ async fn reused_plans_see_only_the_rows_of_their_execution() {
         changes += usize::from(reused[1] != reused[2]);
     }
     assert!(changes > 0, "no step had uncommitted rows");
+}
+
+#[tokio::test]
+async fn values_that_do_not_fit_a_column_are_not_cut() {
+    let site = Site::new();
+    let server = site.start("data", &[]).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    run_all(&mut client, "CREATE TABLE p (id int PRIMARY KEY, r real); INSERT INTO p VALUES (1, 1);
+        PREPARE s (bigint, float8) AS UPDATE p SET r = $2 WHERE id = $1; EXECUTE s (1, 2); EXECUTE s (1, 3); EXECUTE s (1, 'inf')");
+    assert_eq!(client.query("EXECUTE s (4294967297, 4)")[0], "complete UPDATE 0");
+    assert!(client.query("EXECUTE s (1, 1e39)")[0].starts_with("error 22003"));
 }

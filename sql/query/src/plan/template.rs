@@ -210,7 +210,14 @@ impl Planner {
         fields.extend((fields.len()..values.len()).map(|index| parameter_field(index, PgType::TIMESTAMPTZ)));
         let general = self.plan_parameterized(&query, context, fields).await.ok()?;
         let template = self.build_template(&general, &values, &original.plan)?;
-        (template.columns() == original.columns).then_some(PlanTemplate { time_offsets, ..template })
+        // No client sees the columns of the values that an UPDATE assigns.
+        let is_same = match template.outputs {
+            Some(_) => {
+                template.columns().iter().map(|own| own.pg_type).eq(original.columns.iter().map(|own| own.pg_type))
+            }
+            None => template.columns() == original.columns,
+        };
+        is_same.then_some(PlanTemplate { time_offsets, ..template })
     }
 
     /// Applies [`Self::generalize`] to a prepared query.

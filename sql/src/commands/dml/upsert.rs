@@ -31,12 +31,14 @@ use crate::statement::StatementContext;
 use crate::statement::constraints::keys::{KeyConstraint, KeySet};
 use crate::statement::constraints::rows::check_rows;
 use crate::statement::internal_queries::to_ticks;
+use crate::statement::plan_cache::generated::visit_assigned_literals;
 use crate::statement::plan_cache::select_lists::{SelectList, evaluate_rows};
 use crate::statement::resolve::ResolvedObject;
 use crate::statement::row_query::{RowQuery, collect_batch, numbered_items};
-use crate::values::{BoundParameters, Outcome, declared_or_text};
+use crate::values::{BoundParameters, Outcome, Parameter, declared_or_text};
 use sql_context::plain_table::{PlainTable, row_values};
 use sql_query::plan::PlannedQuery;
+use sql_query::plan::template::literal_type::LiteralType;
 use sql_query::tables::changed_rows::ROW_NUMBER;
 use syntax::build;
 use syntax::insert::{InsertBatch, TableResolver};
@@ -314,7 +316,29 @@ impl<'a> Upsert<'a> {
     ) -> Option<Vec<ArrayRef>> {
         let query =
             RowQuery::over_whole_rows(context, &self.table, &[(self.qualifier, old), (EXCLUDED, excluded)]).ok()?;
-        let items = numbered_items(self.list_values().chain(self.condition.clone()).collect());
+        let (mut values, mut parameters, mut types): (Vec<_>, _, _) =
+            (self.list_values().collect(), bound.values.to_vec(), bound.types.to_vec());
+        for (value, (column, _)) in values
+            .iter_mut()
+            .zip(&self.assignments)
+            .filter(|_| bound.values.is_empty() && !context.plan_context().tdengine_functions)
+        {
+            // A float column reads the digits directly.
+            let is_float = column.data_type.is_float() && matches!(value, Expr::Value(_));
+            visit_assigned_literals(value, &mut |literal, own| {
+                types.push(match own {
+                    LiteralType::Operand(PgType::NUMERIC) if is_float => PgType::TEXT,
+                    LiteralType::Operand(PgType::NUMERIC) => return,
+                    LiteralType::Operand(own) => own,
+                    _ => PgType::TEXT,
+                });
+                let text = build::as_string_literal(literal).map_or_else(|| literal.to_string(), str::to_owned);
+                parameters.push(Parameter { value: Some(text.into()), binary: false });
+                *literal = Expr::value(sqlparser::ast::Value::Placeholder(format!("${}", types.len())));
+            });
+        }
+        let bound = &BoundParameters { values: &parameters, types: &types };
+        let items = numbered_items(values.into_iter().chain(self.condition.clone()).collect());
         let list = SelectList { items: &items, types: bound.types, rows: Some(&query), defined_in: None };
         let mut values = evaluate_rows(context, list, bound).await?;
         let Some(mask) = values.pop_if(|_| self.condition.is_some()) else { return Some(values) };

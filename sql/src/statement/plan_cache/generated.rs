@@ -18,6 +18,7 @@ use super::shared::{CacheLookup, CachedPlan, LiteralSlot};
 use crate::statement::StatementContext;
 use crate::values::{BoundParameters, Rows};
 use sql_query::plan::PlannedQuery;
+use sql_query::plan::template::literal_type::LiteralType;
 use sql_query::tables::PlanContext;
 use syntax::pgtype::PgType;
 use syntax::visit::visit_expressions_mut;
@@ -107,6 +108,43 @@ fn visit_literals(query: &mut ast::Query, visit: &mut dyn FnMut(&mut String, &mu
         }
         ControlFlow::<()>::Continue(())
     });
+}
+
+/// Visits the literals in a value of SET that mean the same as a parameter of some type. A string must be the whole
+/// value, except for a cast.
+pub(crate) fn visit_assigned_literals(value: &mut Expr, visit: &mut dyn FnMut(&mut Expr, LiteralType)) {
+    use ast::DataType::{Date, JSONB, Timestamp, Uuid};
+    let is_text = |expr: &Expr| syntax::build::as_string_literal(expr).is_some();
+    match value {
+        Expr::Cast { expr, data_type: Timestamp(..) | Date | Uuid | JSONB, .. } if is_text(expr) => {
+            visit(expr, LiteralType::Text)
+        }
+        _ => {
+            if is_text(value) {
+                visit(value, LiteralType::Text)
+            } else {
+                visit_operands(value, visit)
+            }
+        }
+    }
+}
+
+fn visit_operands(expr: &mut Expr, visit: &mut dyn FnMut(&mut Expr, LiteralType)) {
+    use ast::BinaryOperator::{Minus, Multiply, Plus};
+    match expr {
+        Expr::Nested(inner) | Expr::UnaryOp { op: ast::UnaryOperator::Minus, expr: inner } => {
+            visit_operands(inner, visit)
+        }
+        Expr::BinaryOp { left, op: Plus | Minus | Multiply, right } => {
+            [left, right].into_iter().for_each(|operand| visit_operands(operand, visit))
+        }
+        Expr::Value(ast::ValueWithSpan { value: Value::Number(digits, _), .. }) => {
+            if let Some(own) = LiteralType::for_operand(digits) {
+                visit(expr, own);
+            }
+        }
+        _ => {}
+    }
 }
 
 impl<'a> GeneratedQuery<'a> {

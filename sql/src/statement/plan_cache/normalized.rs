@@ -307,7 +307,11 @@ fn parameterize(
     if planned.context.has_write_target() && !planned.context.tdengine_functions && most == ParameterizeLevel::Counts {
         for item in &mut select.projection {
             if let ast::SelectItem::ExprWithAlias { expr, .. } = item {
-                replacing.replace_new_value(expr, true);
+                super::generated::visit_assigned_literals(expr, &mut |literal, own| {
+                    if let Some((place, _)) = replacing.find_literal(literal) {
+                        replacing.replace_literal(place, Some(own), literal);
+                    }
+                });
             }
         }
     }
@@ -409,31 +413,6 @@ impl<'a> Parameterizer<'a> {
         // A number that the column's type cannot represent would change the comparison.
         if quoted || self.level >= ParameterizeLevel::Numbers {
             self.replace_literal(place, LiteralType::for_column(column, quoted), expr);
-        }
-    }
-
-    /// Turns the literals in a value of SET into parameters. A string must be the whole value, or be cast to a time.
-    fn replace_new_value(&mut self, expr: &mut Expr, allows_text: bool) {
-        use BinaryOperator::{Minus, Multiply, Plus};
-        match expr {
-            Expr::Nested(inner) | Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner } => {
-                self.replace_new_value(inner, false)
-            }
-            Expr::Cast { expr: inner, data_type: ast::DataType::Timestamp(..) | ast::DataType::Date, .. }
-                if syntax::build::as_string_literal(inner).is_some() =>
-            {
-                self.replace_new_value(inner, true)
-            }
-            Expr::BinaryOp { left, op: Plus | Minus | Multiply, right } => {
-                [left, right].into_iter().for_each(|operand| self.replace_new_value(operand, false))
-            }
-            _ => match self.find_literal(expr) {
-                Some((place, true)) => self.replace_literal(place, allows_text.then_some(LiteralType::Text), expr),
-                Some((place, false)) => {
-                    self.replace_literal(place, LiteralType::for_operand(&self.normalized.literals[place]), expr)
-                }
-                None => {}
-            },
         }
     }
 
