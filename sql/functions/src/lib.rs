@@ -9,6 +9,7 @@ pub mod cast_markers;
 pub mod chain;
 pub mod checked;
 pub mod concatenation;
+pub mod equal_runs;
 pub mod floats;
 pub mod grid;
 mod normal_form;

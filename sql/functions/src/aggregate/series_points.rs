@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array, Float64Builder, ListBuilder, StringBuilder};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Float64Builder, ListBuilder, StringBuilder};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue};
@@ -19,6 +19,7 @@ use model::fast_hash::FastMap;
 use syntax::pgvalue::unit_nanos;
 
 use super::passes_filter;
+use crate::equal_runs::add_changes;
 
 /// `x` and `y`.
 pub(crate) type Point = [f64; 2];
@@ -100,14 +101,12 @@ struct PointRun {
 }
 
 impl PointsBySeries {
-    fn add(&mut self, group: usize, name: &str, points: &[Point]) {
-        let series = match self.runs.last() {
-            Some(last) if *self.names[last.series as usize] == *name => last.series,
-            _ => self.number_series(name),
-        };
-        let (group, added) = (group as u32, self.points.len()..self.points.len() + points.len());
-        self.points.extend_from_slice(points);
+    fn add(&mut self, group: usize, series: u32, points: impl Iterator<Item = Point>) {
+        let start = self.points.len();
+        self.points.extend(points);
+        let (group, added) = (group as u32, start..self.points.len());
         match self.runs.last_mut() {
+            _ if added.is_empty() => {}
             Some(last) if (last.group, last.series) == (group, series) => last.points.end = added.end,
             _ => self.runs.push(PointRun { group, series, points: added }),
         }
@@ -132,8 +131,14 @@ impl PointsBySeries {
         by_name.sort_unstable_by_key(|series| &names[*series]);
         by_name.into_iter().zip(0..).for_each(|(series, rank)| ranks[series] = rank);
         runs.sort_by_key(|run| u64::from(run.group) << 32 | u64::from(ranks[run.series as usize]));
-        let (mut name_lists, mut point_lists) =
-            (ListBuilder::new(StringBuilder::new()), ListBuilder::new(Float64Builder::new()));
+        let emitted = &runs[..runs.partition_point(|run| run.group < count as u32)];
+        let named = if has_names { emitted } else { &[] };
+        let mut name_lists = ListBuilder::new(StringBuilder::with_capacity(
+            named.len(),
+            named.iter().map(|run| names[run.series as usize].len()).sum(),
+        ));
+        let mut point_lists =
+            ListBuilder::new(Float64Builder::with_capacity(emitted.iter().map(|run| 2 * run.points.len() + 2).sum()));
         let (mut all, mut sorted) = (
             runs.chunk_by(|one, next| (one.group, one.series) == (next.group, next.series)).peekable(),
             Vec::<Point>::new(),
@@ -142,7 +147,9 @@ impl PointsBySeries {
             while let Some(series) = all.next_if(|series| series[0].group == group) {
                 sorted.clear();
                 series.iter().for_each(|run| sorted.extend_from_slice(&points[run.points.clone()]));
-                sorted.sort_by(|one, other| one[0].total_cmp(&other[0]).then(one[1].total_cmp(&other[1])));
+                if !sorted.is_sorted_by(|one, next| one[0] < next[0]) {
+                    sorted.sort_by(|one, other| one[0].total_cmp(&other[0]).then(one[1].total_cmp(&other[1])));
+                }
                 point_lists.values().append_slice(&[sorted.len() as f64, 0.0]);
                 point_lists.values().append_slice(sorted.as_flattened());
                 if has_names {
@@ -153,9 +160,10 @@ impl PointsBySeries {
             point_lists.append(true);
         }
         self.groups = groups - count;
-        all.flatten().for_each(|run| {
-            self.add(run.group as usize - count, &names[run.series as usize], &points[run.points.clone()])
-        });
+        for run in all.flatten() {
+            let series = self.number_series(&names[run.series as usize]);
+            self.add(run.group as usize - count, series, points[run.points.clone()].iter().copied());
+        }
         [Arc::new(name_lists.finish()), Arc::new(point_lists.finish())]
     }
 }
@@ -171,11 +179,28 @@ impl GroupsAccumulator for PointsBySeries {
         let (ys, xs, names) =
             (to_doubles(&arguments[0])?, to_doubles(&arguments[1])?, cast(&arguments[2], &DataType::Utf8)?);
         self.groups = total;
-        for (row, values) in xs.iter().zip(&ys).zip(names.as_string::<i32>()).enumerate() {
-            if let ((Some(x), Some(y)), Some(name)) = values
-                && passes_filter(filter, row)
-            {
-                self.add(groups[row], name, &[[x, y]]);
+        let mut borders = vec![0];
+        add_changes(&names, &mut borders)?;
+        borders.push(names.len() as u32);
+        borders.dedup();
+        let (times, values, has_gaps) =
+            (xs.values(), ys.values(), filter.is_some() || xs.null_count() + ys.null_count() > 0);
+        for table in
+            borders.windows(2).map(|pair| pair[0] as usize..pair[1] as usize).filter(|rows| names.is_valid(rows.start))
+        {
+            let (series, mut start) = (self.number_series(names.as_string::<i32>().value(table.start)), table.start);
+            for run in groups[table].chunk_by(|one, next| one == next) {
+                let (rows, to_point) = (start..start + run.len(), |row: usize| [times[row], values[row]]);
+                start = rows.end;
+                match has_gaps {
+                    true => self.add(
+                        run[0],
+                        series,
+                        rows.filter(|row| xs.is_valid(*row) && ys.is_valid(*row) && passes_filter(filter, *row))
+                            .map(to_point),
+                    ),
+                    false => self.add(run[0], series, rows.map(to_point)),
+                }
             }
         }
         Ok(())
@@ -183,14 +208,13 @@ impl GroupsAccumulator for PointsBySeries {
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
         self.groups = total;
+        self.points.reserve(states[1].as_list::<i32>().offsets().lengths().sum::<usize>() / 2);
         for (state, group) in states[0].as_list::<i32>().iter().zip(states[1].as_list::<i32>().iter()).zip(groups) {
             let (Some(names), Some(list)) = state else { continue };
-            names
-                .as_string::<i32>()
-                .iter()
-                .flatten()
-                .zip(split_series(&list))
-                .for_each(|(name, points)| self.add(*group, name, points));
+            for (name, points) in names.as_string::<i32>().iter().flatten().zip(split_series(&list)) {
+                let series = self.number_series(name);
+                self.add(*group, series, points.iter().copied());
+            }
         }
         Ok(())
     }

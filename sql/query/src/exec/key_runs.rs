@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::memoized::MemoizedExpr;
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray, UInt32Array};
-use arrow::compute::{SortOptions, partition, take_arrays};
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use arrow::compute::{SortOptions, take_arrays};
 use arrow::datatypes::Int64Type;
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
+use sql_functions::equal_runs::add_changes;
 use sql_functions::to_numbers;
 
 /// The sort order for join and partition keys: ascending, with NULLs last. It is used both to sort an operator's input
@@ -78,33 +79,4 @@ pub(super) fn find_run_starts(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatc
     starts.sort();
     starts.dedup();
     Ok(starts)
-}
-
-/// Adds the first row of each run of equal values to `starts`.
-fn add_changes(values: &ArrayRef, starts: &mut Vec<u32>) -> Result<()> {
-    let Some(texts) = values.as_string_opt::<i32>().filter(|texts| texts.null_count() == 0) else {
-        starts.extend(partition(std::slice::from_ref(values))?.ranges().iter().map(|rows| rows.start as u32));
-        return Ok(());
-    };
-    let (mut row, mut step) = (1, 1);
-    while row < texts.len() {
-        let end = texts.len().min(row + step);
-        if repeat_previous_text(texts, row..end) {
-            (row, step) = (end, step * 2);
-        } else if step > 1 {
-            step = step.div_ceil(8);
-        } else {
-            starts.push(row as u32);
-            row += 1;
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether all `rows` equal the row before them. Their bytes are then the same when shifted by one text.
-fn repeat_previous_text(texts: &StringArray, rows: Range<usize>) -> bool {
-    let (offsets, length) = (&texts.value_offsets()[rows.start..=rows.end], texts.value_length(rows.start - 1));
-    let bytes = |shift: i32| &texts.value_data()[(offsets[0] - shift) as usize..(offsets[rows.len()] - shift) as usize];
-    bytes(0) == bytes(length)
-        && offsets.iter().zip(&offsets[1..]).fold(true, |all, (start, end)| all & (end - start == length))
 }

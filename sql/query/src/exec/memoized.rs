@@ -5,7 +5,7 @@ use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::{DataType, FieldRef, Float64Type, Int64Type, Schema, SchemaRef};
 use datafusion::common::Result;
@@ -195,7 +195,11 @@ impl MemoizedExpr {
                 values,
                 to_numbers::<Float64Type>(values)?.values().iter().map(|value| value.to_bits()),
             ),
-            _ => DistinctRows::find(values, to_numbers::<Int64Type>(values)?.values().iter().copied()),
+            _ => {
+                let numbers = to_numbers::<Int64Type>(values)?;
+                DistinctRows::find_in_narrow_range(&numbers)
+                    .or_else(|| DistinctRows::find(values, numbers.values().iter().copied()))
+            }
         })
     }
 }
@@ -215,6 +219,23 @@ struct DistinctRows {
 }
 
 impl DistinctRows {
+    /// Needs no hashing. Returns `None` unless the range of `numbers` is small compared with their count.
+    fn find_in_narrow_range(numbers: &Int64Array) -> Option<Self> {
+        let (min, max) = (arrow::compute::min(numbers)?, arrow::compute::max(numbers)?);
+        let null_slot = Some(max.abs_diff(min)).filter(|span| *span < numbers.len() as u64 / 2)? as usize + 1;
+        let (mut firsts, mut known, mut positions) =
+            (Vec::new(), vec![u32::MAX; null_slot + 1], vec![0; numbers.len()]);
+        for (row, (number, position)) in numbers.values().iter().zip(&mut positions).enumerate() {
+            let slot = &mut known[if numbers.is_null(row) { null_slot } else { number.abs_diff(min) as usize }];
+            if *slot == u32::MAX {
+                *slot = firsts.len() as u32;
+                firsts.push(row as u32);
+            }
+            *position = *slot;
+        }
+        Some(Self { firsts: firsts.into(), positions: positions.into() })
+    }
+
     /// Compares `values` by their `keys`. Returns `None` if they hardly repeat.
     fn find<K: Copy + Eq + Hash>(values: &ArrayRef, keys: impl Iterator<Item = K>) -> Option<Self> {
         let (mut firsts, mut positions, nulls) = (Vec::new(), vec![0; values.len()], values.nulls());

@@ -62,7 +62,7 @@ fn replace_aggregate(plan: &Plan) -> Option<Plan> {
         return None;
     }
     let calls = aggregate.aggr_expr().iter().zip(aggregate.filter_expr()).map(|(function, filter)| {
-        has_small_state(function).then(|| AggregateCall {
+        (has_small_state(function) || function.fun().name() == "__series_points").then(|| AggregateCall {
             function: Arc::clone(function),
             filter: filter.clone(),
             input: CallInput::Rows,
