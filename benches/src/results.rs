@@ -90,11 +90,10 @@ fn same_value(a: &str, b: &str) -> bool {
 
 /// Normalizes a value to a form that is the same for all engines.
 fn normalize_value(value: &str) -> String {
-    let in_utc = chrono::DateTime::parse_from_str(value, "%F %T%.f%#z").map(|time| time.naive_utc().to_string());
-    let zoneless = in_utc.as_deref().unwrap_or(value);
-    // Drop a fraction of zero milliseconds.
-    let whole = zoneless.strip_suffix(".000").filter(|time| time.len() == 19 && time.as_bytes()[4] == b'-');
-    match whole.unwrap_or(zoneless) {
+    let in_utc = chrono::DateTime::parse_from_str(value, "%F %T%.f%#z").map(|time| time.naive_utc());
+    let time =
+        in_utc.or_else(|_| chrono::NaiveDateTime::parse_from_str(value, "%F %T%.f")).map(|time| time.to_string());
+    match time.as_deref().unwrap_or(value) {
         "true" | "True" => "t".to_owned(),
         "false" | "False" => "f".to_owned(),
         "\\N" | "None" | "NaT" | "nan" => "NULL".to_owned(),

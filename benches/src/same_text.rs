@@ -156,7 +156,15 @@ async fn measure_duckdb(workload: &Workload<'_>, arguments: &Arguments, report: 
         statements.extend([create, format!("COPY {name} FROM '{file}' (FORMAT csv, DELIMITER '|', HEADER false)")]);
     }
     statements.push("CHECKPOINT".to_owned());
-    measure_embedded("DuckDB", &statements, &[], workload, arguments, report).await
+    measure_embedded(
+        "DuckDB",
+        &statements,
+        &[("ts AT TIME ZONE", "ts::timestamptz AT TIME ZONE")],
+        workload,
+        arguments,
+        report,
+    )
+    .await
 }
 
 async fn measure_clickhouse(

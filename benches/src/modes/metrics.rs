@@ -54,8 +54,10 @@ pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
 async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Vec<Vec<String>> {
     let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
     let (ours, http) = (server.connect("ours", 1).await, HttpClient::new(server.server.http_port));
+    ours.run(&format!("CREATE USER collector PASSWORD 'benchmark'; ALTER DATABASE {DATABASE} OWNER TO collector"))
+        .await;
     let ask_peer = async |target: &str| drop(peer.http.request("GET", target, b"").await.expect("the peer answers"));
-    let (pids, target) = ([ours.pid, peer.child.id()], format!("/api/v1/write?db={DATABASE}&u=root"));
+    let (pids, target) = ([ours.pid, peer.child.id()], format!("/api/v1/write?db={DATABASE}&u=collector&p=benchmark"));
     let mut before = [0.0; 2];
     for round in 0..=scrapes.rounds {
         for first in (0..scrapes.series).step_by(REQUEST_SAMPLES) {
