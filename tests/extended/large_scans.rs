@@ -83,6 +83,6 @@ async fn alternatives_on_one_column_narrow_the_scan() {
         let sql = format!("SELECT count(*), sum(id) FROM t WHERE {condition}");
         assert_eq!(query_rows(ours, &sql), query_rows(theirs, &sql), "{sql}");
         let plan = ours.query(&format!("EXPLAIN {sql}")).concat();
-        assert_eq!(plan.contains(" in [") || plan.contains("range=[2"), is_narrowed, "{plan}");
+        assert_eq!([" in [", " one of [", "range=[2"].iter().any(|text| plan.contains(text)), is_narrowed, "{plan}");
     }
 }
