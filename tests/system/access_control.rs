@@ -32,12 +32,18 @@ async fn users_are_isolated_from_each_other() {
         );
         // A dropped user can do nothing, even if a new user has the same name.
         assert!(root.query("DROP USER ann").contains(&"complete DROP ROLE".to_owned()));
-        let gone = "error 28000 role \"ann\" does not exist";
-        for sql in ["CREATE USER eve SUPERUSER", "SELECT 1", "DROP DATABASE postgres"] {
-            assert_eq!(ann.query(sql)[0], gone, "{sql}");
-        }
+        // The server also ends such sessions periodically.
+        let mut is_open = true;
+        let mut check_refusal = |sql: &str| {
+            if is_open {
+                let answer = ann.query(sql).remove(0);
+                assert!(answer.ends_with(" 28000 role \"ann\" does not exist"), "{sql}: {answer}");
+                is_open = answer.starts_with("error");
+            }
+        };
+        ["CREATE USER eve SUPERUSER", "SELECT 1", "DROP DATABASE postgres"].into_iter().for_each(&mut check_refusal);
         root.query("CREATE USER ann SUPERUSER");
-        assert_eq!(ann.query("SELECT 1")[0], gone);
+        check_refusal("SELECT 1");
         assert!(RawClient::connect_as(port, "ann", "postgres").query("SELECT 1").contains(&"row 1".to_owned()));
     };
     tokio::task::spawn_blocking(asked).await.expect("as it should be");
