@@ -21,7 +21,7 @@ use crate::vnode::read::scan::{ScanInput, TableLookup};
 use crate::vnode::runs::header_cache::CacheReservation;
 
 /// A request for fewer rows is not cached.
-const ROWS_MIN: u64 = if cfg!(test) { 0 } else { 20_000 };
+const ROWS_MIN: u64 = if cfg!(test) { 1 } else { 20_000 };
 
 /// Nor is one with fewer rows for each state.
 const ROWS_PER_STATE_MIN: u64 = if cfg!(test) { 0 } else { 20 };
