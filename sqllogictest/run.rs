@@ -1,7 +1,7 @@
 //! Runs every script under `cases/` against one server. Those under `cases/tdengine/` also run against three dnodes
 //! (`…@3`). `BLESS=1` writes the server's results into the scripts. `SETTINGS="a=1 b=2"` configures the one server.
 //! `STAGES=1` divides the plan of every query into stages, which are encoded and decoded even on one server. Some
-//! scripts always run that way too (`…@stages`).
+//! scripts always run that way too (`…@stages`), or with chunks of four rows in all plain tables (`…@chunks`).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -13,6 +13,9 @@ use tests::fixtures::cluster::start_three_dnodes;
 use tests::{Options, Server};
 
 const STAGED_SCRIPTS: [&str; 5] = ["query/grouping", "query/join", "query/over", "query/sets", "window/interval"];
+
+const CHUNKED_SCRIPTS: [&str; 5] =
+    ["insert/plain", "insert/plain_update", "insert/returning", "ddl/alter_plain_table", "ddl/transactional_ddl"];
 
 fn main() {
     let arguments = Arguments::from_args();
@@ -31,6 +34,16 @@ fn main() {
                 let dnodes: &Vec<_> = cluster
                     .get_or_init(|| runtime.block_on(start_three_dnodes(&folder)).into_iter().map(Arc::new).collect());
                 runtime.block_on(run_script(&dnodes[2], &script, &name, 3))
+            }));
+        }
+        if CHUNKED_SCRIPTS.contains(&name.as_str()) && std::env::var_os("BLESS").is_none() {
+            let (name, script, runtime) = (name.clone(), script.clone(), runtime.clone());
+            let (data, options) =
+                (folder.path().join(&name), read_options().env("FAILPOINTS", "chunks.small=return(2)"));
+            trials.push(Trial::test(format!("{name}@chunks"), move || {
+                runtime.block_on(async {
+                    run_script(&Arc::new(Server::start(&data, &options).await), &script, &name, 1).await
+                })
             }));
         }
         let staged = STAGED_SCRIPTS.contains(&name.as_str()) && std::env::var_os("BLESS").is_none();

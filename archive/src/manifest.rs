@@ -162,7 +162,7 @@ impl RunBackup {
     #[must_use]
     pub fn describe(&self, precision: Precision) -> String {
         let time = |ticks: i64| format_time_ms(ticks.div_euclid(precision.ticks_per_second() / 1_000));
-        match self.times {
+        match self.times.filter(|times| !times.is_empty()) {
             Some(times) => format!("{} rows from {} to {}", self.rows, time(times.min), time(times.max)),
             None => format!("{} rows of plain tables", self.rows),
         }

@@ -265,7 +265,7 @@ impl RestorePlan {
         let options = self.metadata().database.options;
         let times = self.base.parts.iter().flat_map(|part| &part.runs).filter_map(|run| run.times);
         let base = self.moment.began_ms.saturating_mul(options.precision.ticks_per_second() / 1_000);
-        let times = times.chain(self.base.cold_runs.iter().map(|run| run.times));
+        let times = times.chain(self.base.cold_runs.iter().map(|run| run.times).filter(|times| !times.is_empty()));
         times.map(|times| times.min).fold(base, i64::min).max(options.retention_cutoff(self.reached_ms()))
     }
 

@@ -18,6 +18,7 @@ mod fencing;
 mod final_segments;
 mod follower_reads;
 mod health;
+mod hypertables;
 mod import_http;
 mod import_losses;
 mod import_variants;

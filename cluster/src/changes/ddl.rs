@@ -108,7 +108,7 @@ impl ChangeExecutor {
             let created = edit.relations.iter().filter(|relation| relation.suid == Suid::NEW);
             // A new relation without a series name has no rows of its own.
             for (relation, suid) in created.zip(first.0..).filter(|(relation, _)| relation.series() != relation.name) {
-                self.drop_previous_holder(database, Suid(suid), relation.series()).await;
+                self.drop_previous_holder(database, Suid(suid), relation).await;
                 self.create_series(database, Suid(suid), relation.series()).await?;
             }
         }
@@ -116,15 +116,17 @@ impl ChangeExecutor {
     }
 
     /// Finishes the DROP of a table that had the series name of the new table `suid`, if it is still in progress.
-    async fn drop_previous_holder(&self, database: DatabaseId, suid: Suid, series: &str) {
+    async fn drop_previous_holder(&self, database: DatabaseId, suid: Suid, table: &model::schema::Relation) {
         let catalog = self.context.catalog();
         let Some(own) = catalog.database_by_id(database) else { return };
-        let found = self.router.look_up_on_leader(catalog.vgroup_of(own, series).id, vec![series.to_owned()]).await;
-        if let Some(holder) = found.ok().and_then(|mut found| found.pop().flatten())
-            && holder.suid < suid
-            && catalog.relation(holder.suid).is_none()
-        {
-            self.drop_series(Some(database), holder.suid).await;
+        for vgroup in catalog.list_vgroups(own, table) {
+            let found = self.router.look_up_on_leader(vgroup, catalog.list_series_in(own, table, vgroup)).await;
+            if let Some(holder) = found.ok().and_then(|mut found| found.pop().flatten())
+                && holder.suid < suid
+                && catalog.relation(holder.suid).is_none()
+            {
+                self.drop_series(Some(database), holder.suid).await;
+            }
         }
     }
 

@@ -99,8 +99,9 @@ impl ChangeExecutor {
             }
         }
         // A session sends an empty write to wait for its earlier writes, so that waits too.
-        let waits =
-            |Outcome { shards: shares }: &Outcome| shares.is_empty() || shares.iter().any(|share| share.result.is_ok());
+        let waits = |Outcome { shards: shares, .. }: &Outcome| {
+            shares.is_empty() || shares.iter().any(|share| share.result.is_ok())
+        };
         self.remote_wal.write_with_commit_wait(database, self.router.execute_guarded_write(batch, guards), waits).await
     }
 }

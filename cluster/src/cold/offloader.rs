@@ -138,12 +138,24 @@ impl Offloader {
 
     fn build_policy(&self, catalog: &Catalog, vgroup: VgroupId, trigger: Trigger) -> Result<Option<ColdPolicy>> {
         let database = catalog.vgroups.get(&vgroup).and_then(|own| catalog.database_by_id(own.database));
-        let precision = database.ok_or_else(|| vgroup_gone_error(vgroup))?.options.precision;
+        let database = database.ok_or_else(|| vgroup_gone_error(vgroup))?;
+        let precision = database.options.precision;
         let Some(options) = find_options(catalog, vgroup) else { return Ok(None) };
         let (now_ms, is_forced, includes_current) =
             (self.context.wall_clock_ms(), trigger == Trigger::Offload, options.after_minutes == 0);
         let before = precision.ms_to_ticks(now_ms - i64::from(options.after_minutes) * 60_000);
+        let find_cutoff = |table: &model::schema::Relation| {
+            let time = table
+                .time_column()
+                .filter(|time| time.data_type.is_timestamp() || time.data_type == model::DataType::Date)?;
+            let before_ms = now_ms.saturating_sub_unsigned(table.hypertable_options().cold_after_ms?);
+            Some((
+                table.suid,
+                (time.id, model::chunk::micros_to_units(before_ms.saturating_mul(1000), time.data_type, precision)),
+            ))
+        };
         Ok(Some(ColdPolicy {
+            tables: database.tables().filter_map(|table| find_cutoff(table)).collect(),
             location: self.stores.open_store(&options.url)?.cold_location(),
             before: if is_forced && includes_current { i64::MAX } else { before },
             includes_current,

@@ -11,11 +11,13 @@ use futures::future::{BoxFuture, join_all};
 use model::catalog::CatalogChange;
 use model::catalog::relations::RelationEdit;
 use model::lock::{Grant, LeaseId, Lock, LockAddress, LockHolder, LockTarget, WaitPolicy, WriteGuard};
+use model::shard::{SHARDS, routing_hash};
 use model::{DatabaseId, Error, Result, VgroupId, error, feature_level};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::shards::{divide_lock, join_parts};
 use super::{LockService, RENEWAL_INTERVAL};
 use crate::peers::locks::{LockAction, LockOutcome, LockOwner, LockReply, LockRequest};
 use crate::routing::find_database;
@@ -47,10 +49,13 @@ struct LockClient {
     recovering: tokio::sync::Mutex<()>,
 }
 
+/// The number of a lock, and the shard of one of its parts. An undivided lock has only shard 0.
+type PartId = (u64, u8);
+
 #[derive(Default)]
 struct ClientState {
     next_number: u64,
-    locks: BTreeMap<u64, HeldLock>,
+    locks: BTreeMap<PartId, HeldLock>,
     leases: BTreeMap<VgroupId, Lease>,
     was_interrupted: bool,
     /// The reason why the locks are lost for good.
@@ -82,11 +87,12 @@ struct Lease {
 struct PendingRequest<'a> {
     holder: &'a LeasedLocks,
     number: u64,
+    is_granted: bool,
 }
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if !self.holder.client.state.lock().locks.contains_key(&self.number) {
+        if !self.is_granted {
             drop(self.holder.release(self.number..self.number + 1));
         }
     }
@@ -111,9 +117,11 @@ impl LockHolder for LeasedLocks {
     fn acquire(&self, address: LockAddress, lock: Lock, policy: WaitPolicy) -> BoxFuture<'_, Result<Option<Grant>>> {
         Box::pin(async move {
             let _turn = self.client.acquiring.lock().await;
-            let request = PendingRequest { holder: self, number: self.next_number() };
+            let mut request = PendingRequest { holder: self, number: self.next_number(), is_granted: false };
             self.client.state.lock().next_number += 1;
-            self.client.acquire(request.number, address, lock, policy).await
+            let grant = self.client.acquire(request.number, address, lock, policy).await?;
+            request.is_granted = grant.is_some();
+            Ok(grant)
         })
     }
 
@@ -137,7 +145,7 @@ impl LockHolder for LeasedLocks {
             return std::future::ready(()).boxed();
         }
         let mut state = self.client.state.lock();
-        state.locks.extract_if(numbers.clone(), |_, _| true).for_each(drop);
+        state.locks.extract_if((numbers.start, 0)..(numbers.end, 0), |_, _| true).for_each(drop);
         state.leases.values_mut().for_each(|lease| lease.released.push(numbers.clone()));
         drop(state);
         let client = Arc::clone(&self.client);
@@ -169,6 +177,7 @@ impl LockHolder for LeasedLocks {
 }
 
 impl LockClient {
+    /// Takes the parts of a lock in the order of their vgroups, so that two such requests cannot deadlock.
     async fn acquire(
         &self,
         number: u64,
@@ -179,8 +188,19 @@ impl LockClient {
         let started = Instant::now();
         // No write detects a stolen advisory lock, so its previous holder always goes first.
         let mut yields = matches!(lock.target, LockTarget::Advisory { .. });
-        loop {
-            let vgroup = self.open_lease(address)?;
+        let shards = divide_lock(&self.service.context.catalog(), &lock);
+        let is_sharded = shards.is_some();
+        let locate =
+            |shard: u8| if is_sharded { LockAddress { hash: routing_hash(shard), ..address } } else { address };
+        let mut grant =
+            Grant { number, ids: Arc::clone(&lock.ids), is_stale: false, clocks: lock.shard_clocks.clone() };
+        grant.clocks.resize(if is_sharded { SHARDS.into() } else { 1 }, 0);
+        let mut parts = shards.unwrap_or_else(|| vec![(0, lock)]);
+        while let Some((first, _)) = parts.first() {
+            let vgroup = self.open_lease(locate(*first))?;
+            let count = 1 + parts[1..]
+                .partition_point(|(shard, _)| self.find_vgroup(locate(*shard)).is_ok_and(|own| own == vgroup));
+            let lock = join_parts(parts[..count].iter().map(|(_, part)| part));
             let remaining = match policy {
                 WaitPolicy::Wait(Some(limit)) => WaitPolicy::Wait(Some(limit.saturating_sub(started.elapsed()))),
                 other => other,
@@ -195,13 +215,18 @@ impl LockClient {
                 (LockOutcome::Granted { chosen, is_stale }, _) => {
                     self.wait_for_catalog(reply.catalog_index).await?;
                     self.fence_announced_edit(&lock).await?;
-                    let ids = chosen.unwrap_or_else(|| Arc::clone(&lock.ids));
-                    let lock = Lock { ids: Arc::clone(&ids), ..lock.clone() };
-                    let held = HeldLock { address, vgroup, table_version: self.table_version(&lock), lock };
-                    let mut state = self.state.lock();
+                    let (table_version, mut state) = (self.table_version(&lock), self.state.lock());
                     if state.valid_lease(vgroup, reply.lease).is_some() {
-                        state.locks.insert(number, held);
-                        return Ok(Some(Grant { number, ids, is_stale, clock: reply.clock }));
+                        for (shard, part) in parts.drain(..count) {
+                            let lock = Lock { ids: chosen.clone().unwrap_or(part.ids), ..part };
+                            state.locks.insert(
+                                (number, shard),
+                                HeldLock { address: locate(shard), vgroup, table_version, lock },
+                            );
+                            grant.clocks[usize::from(shard)] = reply.clock;
+                        }
+                        grant =
+                            Grant { ids: chosen.unwrap_or(grant.ids), is_stale: grant.is_stale || is_stale, ..grant };
                     }
                 }
                 (LockOutcome::Deadlock, _) => {
@@ -214,6 +239,7 @@ impl LockClient {
                 (LockOutcome::Busy, _) => return Ok(None),
             }
         }
+        Ok(Some(grant))
     }
 
     fn check_cross_vgroup_wait(&self, vgroup: VgroupId, started: Instant) -> Result<()> {
@@ -330,10 +356,10 @@ impl LockClient {
         // The locks of a dropped database are not needed any more.
         while let Some(vgroup) = lost.values().find_map(|held| self.find_vgroup(held.address).ok()) {
             let is_there = |held: &HeldLock| self.find_vgroup(held.address).is_ok_and(|found| found == vgroup);
-            let locks =
-                lost.iter().filter(|(_, held)| is_there(held)).map(|(number, held)| (*number, held.lock.clone()));
-            let locks: Vec<(u64, Lock)> = locks.collect();
-            let action = LockAction::Reclaim(locks.clone());
+            let locks: Vec<(PartId, Lock)> =
+                lost.iter().filter(|(_, held)| is_there(held)).map(|(id, held)| (*id, held.lock.clone())).collect();
+            let join = |parts: &[(PartId, Lock)]| (parts[0].0.0, join_parts(parts.iter().map(|(_, part)| part)));
+            let action = LockAction::Reclaim(locks.chunk_by(|(one, _), (next, _)| one.0 == next.0).map(join).collect());
             let Some(reply) = self.send(vgroup, &Lease::default(), action).await? else { continue };
             self.wait_for_catalog(reply.catalog_index).await?;
             let is_intact = matches!(reply.outcome, LockOutcome::Granted { is_stale: false, .. })
@@ -389,7 +415,7 @@ impl ClientState {
     }
 
     /// Marks a lease as lost and returns its locks. Returns none if it has been replaced or cannot be.
-    fn mark_lost(&mut self, vgroup: VgroupId, id: Option<LeaseId>) -> BTreeMap<u64, HeldLock> {
+    fn mark_lost(&mut self, vgroup: VgroupId, id: Option<LeaseId>) -> BTreeMap<PartId, HeldLock> {
         let lease = self.leases.get_mut(&vgroup).filter(|lease| lease.id == id && self.failure.is_none());
         let Some(lease) = lease else { return BTreeMap::new() };
         lease.is_lost = true;
@@ -401,7 +427,7 @@ impl ClientState {
     }
 
     /// Records that `new` has granted locks of `old` again. Returns false if another lease for `new` was lost too.
-    fn move_locks(&mut self, old: VgroupId, new: VgroupId, locks: &[(u64, Lock)], reply: &LockReply) -> bool {
+    fn move_locks(&mut self, old: VgroupId, new: VgroupId, locks: &[(PartId, Lock)], reply: &LockReply) -> bool {
         let Some(Lease { database, released, .. }) = self.leases.get(&old).cloned() else { return false };
         if old == new {
             self.leases.remove(&old);

@@ -3,6 +3,7 @@
 
 mod failover;
 mod holder;
+mod shards;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -135,12 +135,12 @@ impl MaintenanceService {
             );
             let operation = Operation::DeleteKeys {
                 suid: relation.suid,
-                sids: vec![Sid(0); keys.len()],
+                sids: keys.iter().map(|id| Sid(relation.find_shard(*id).into())).collect(),
                 keys,
                 counted: 0,
                 second_keys: Vec::new(),
             };
-            steps.push(BatchStep::new(operation, vec![relation.series().into()]));
+            steps.push(BatchStep::new(operation, relation.list_series().into_iter().map(Into::into).collect()));
         }
         for steps in split_into_entries(steps, ENTRY_BATCH_BYTES_MAX) {
             self.propose_cleanup(replica, vgroup, steps).await?;

@@ -172,7 +172,13 @@ impl LinkManager {
         if let Some(guard) = &guard {
             guard.check_after_write(self).await?;
         }
+        let count_failures = |outcome: &Outcome| outcome.shards.iter().filter(|shard| shard.result.is_err()).count();
+        let failures = count_failures(&outcome);
         self.await_sink(&catalog, database, &mut outcome).await;
+        if count_failures(&outcome) > failures {
+            // Sending the refused part again would hide that the sink has not confirmed the rest.
+            outcome.refused = None;
+        }
         Ok(outcome)
     }
 }

@@ -105,6 +105,12 @@ pub(super) fn check_sink_level(catalog: &Catalog, name: &str, sink: RemoteDataba
     // A standby records no levels.
     let Some(database) = catalog.database(name).filter(|_| !catalog.is_standby()) else { return Ok(()) };
     let level = catalog.sink_levels.get(&sink.cluster).copied().unwrap_or(feature_level::TABLE_PROPERTIES - 1);
+    if level < feature_level::RELEASE_1_1
+        && catalog.level >= feature_level::RELEASE_1_1
+        && let Some(table) = database.tables().find(|table| table.hypertable().is_some())
+    {
+        return Err(feature_level::upgrade_required(&format!("cannot store the chunks of \"{}\"", table.name)));
+    }
     check_relation_levels(level, database.relations.values().map(|relation| &**relation))
 }
 

@@ -10,13 +10,15 @@ use std::sync::Arc;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use arrow::row::{RowConverter, SortField};
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use model::catalog::Database;
+use model::chunk::CHUNK_SHIFT;
 use model::command::{Chunk, Entry, Operation, Stamp, TableCreation, Target};
 use model::options::CacheModel;
 use model::scan::{Order, Output, RowStream, RowsRequest, ScanRequest, Series, cell_bytes};
 use model::schema::Relation;
-use model::write::{Keys, WriteColumn};
+use model::shard::SHARD_BITS;
+use model::write::{Keys, UNCOMMITTED_ROW_ID, WriteColumn};
 use model::{ColumnId, DatabaseId, Error, Result, Suid, TimeRange, error};
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +40,7 @@ const PAGE_BYTES: usize = 2 << 20;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RowHashes {
     hashes: Vec<u64>,
-    /// The row id at which the next page starts, or `None` after the last page.
+    /// The position at which the next page starts, or `None` after the last page.
     next: Option<i64>,
 }
 
@@ -66,14 +68,21 @@ impl<'a> PlainTableReader<'a> {
         Ok(Self { manager, database, relation })
     }
 
-    /// Scans the row ids and all columns, starting at row id `from`.
-    async fn scan(&self, from: i64, limit: Option<usize>) -> Result<RowStream> {
+    /// Scans the row ids and all columns, starting at the [position](to_position) `from`.
+    fn scan(&self, from: i64) -> impl futures::Stream<Item = Result<RecordBatch>> + Unpin {
+        let (first, row_id) = from_position(&self.relation, from);
+        let scan = move |shard: u8| self.scan_shard(shard, if shard == first { row_id } else { i64::MIN }, None);
+        futures::stream::iter(first..self.relation.count_shards()).then(scan).try_flatten().boxed()
+    }
+
+    async fn scan_shard(&self, shard: u8, from: i64, limit: Option<usize>) -> Result<RowStream> {
+        let series = self.relation.shard_series(shard);
         let columns = [ColumnId::KEY].into_iter().chain(self.relation.columns.iter().map(|column| column.id));
         let request = RowsRequest {
             relation: Arc::clone(&self.relation),
             precision: self.database.options.precision,
             output: columns.map(Output::Column).collect(),
-            series: Series::All,
+            series: Series::Named([series.clone()].into()),
             range: TimeRange { min: from, ..TimeRange::ALL },
             filters: Vec::new(),
             conditions: Vec::new(),
@@ -84,28 +93,28 @@ impl<'a> PlainTableReader<'a> {
         };
         let catalog = self.manager.context.catalog();
         let database = catalog.database_by_id(self.database.id).ok_or_else(link_ended_error)?;
-        let batches = self
-            .manager
-            .router
-            .scan(catalog.vgroup_of(database, self.relation.series()).id, ScanRequest::Rows(request))
-            .await?;
+        let batches =
+            self.manager.router.scan(catalog.vgroup_of(database, &series).id, ScanRequest::Rows(request)).await?;
         Ok(Box::pin(batches.try_filter(|batch| std::future::ready(batch.num_rows() > 0))))
     }
 
-    /// Returns one page of row hashes, starting at row id `from`.
+    /// Returns one page of row hashes, starting at the position `from`.
     pub(super) async fn read_hashes(&self, from: i64) -> Result<RowHashes> {
-        let (mut batches, mut hashes) = (self.scan(from, None).await?, Vec::new());
+        let (mut batches, mut hashes) = (self.scan(from), Vec::new());
         while let Some(batch) = batches.try_next().await? {
             hashes.extend(hash_rows(&self.relation, &batch)?);
             if hashes.len() >= HASHES_MAX {
-                return Ok(RowHashes { hashes, next: row_ids(&batch).last().map(|last| last + 1) });
+                return Ok(RowHashes {
+                    hashes,
+                    next: row_ids(&batch).last().map(|last| to_position(&self.relation, *last) + 1),
+                });
             }
         }
         Ok(RowHashes { hashes, next: None })
     }
 
     async fn visit_hashes(&self, mut visit: impl FnMut(u64)) -> Result<()> {
-        let mut batches = self.scan(TimeRange::ALL.min, None).await?;
+        let mut batches = self.scan(TimeRange::ALL.min);
         while let Some(batch) = batches.try_next().await? {
             hash_rows(&self.relation, &batch)?.into_iter().for_each(&mut visit);
         }
@@ -158,7 +167,7 @@ impl<'a> PlainTableReader<'a> {
         Ok(unmatched.is_empty())
     }
 
-    /// Returns one page of rows, starting at row id `from`, encoded as a log entry. Fails unless this cluster owns the
+    /// Returns one page of one shard, from the position `from`, as a log entry. Fails unless this cluster owns the
     /// table.
     pub(super) async fn read_page(&self, from: i64) -> Result<Vec<u8>> {
         if self.manager.context.catalog().check_writable(self.database.id, self.relation.suid).is_err() {
@@ -167,13 +176,14 @@ impl<'a> PlainTableReader<'a> {
                 "cannot copy plain table \"{}\": the source cluster does not own it yet", self.relation.name
             ));
         }
-        let batch = self.scan(from, Some(PAGE_ROWS)).await?.try_next().await?;
-        let operations = batch.into_iter().map(|batch| Operation::Write(self.build_chunk(batch))).collect();
+        let (shard, from) = from_position(&self.relation, from);
+        let batch = self.scan_shard(shard, from, Some(PAGE_ROWS)).await?.try_next().await?;
+        let operations = batch.into_iter().map(|batch| Operation::Write(self.build_chunk(shard, batch))).collect();
         let entry = Entry { stamp: Stamp::default(), database: DatabaseId::default(), epoch: 0, operations };
         Ok(storage::entry::encode(&entry).into())
     }
 
-    fn build_chunk(&self, mut batch: RecordBatch) -> Chunk {
+    fn build_chunk(&self, shard: u8, mut batch: RecordBatch) -> Chunk {
         while batch.num_rows() > 1 && cell_bytes(&batch) > PAGE_BYTES {
             batch = batch.slice(0, batch.num_rows() / 2);
         }
@@ -183,7 +193,7 @@ impl<'a> PlainTableReader<'a> {
             values: Arc::clone(values),
             absent: None,
         });
-        let table = TableCreation { name: self.relation.series().into(), uid: 0, tags: Vec::new() };
+        let table = TableCreation { name: self.relation.shard_series(shard).into(), uid: 0, tags: Vec::new() };
         Chunk {
             suid: self.relation.suid,
             version: 0,
@@ -193,6 +203,31 @@ impl<'a> PlainTableReader<'a> {
             columns: columns.collect(),
         }
     }
+}
+
+/// The number of bits below the shard, in a row id and in a position.
+const ID_SHIFT: u32 = CHUNK_SHIFT as u32 - SHARD_BITS;
+const POSITION_SHIFT: u32 = UNCOMMITTED_ROW_ID.ilog2() - SHARD_BITS;
+
+/// Returns a number that orders rows by shard and then by id. Without shards, it is the id.
+pub(super) fn to_position(table: &Relation, row_id: i64) -> i64 {
+    if !table.is_sharded() {
+        return row_id;
+    }
+    first_position(table.find_shard(row_id)) | (row_id >> CHUNK_SHIFT << ID_SHIFT) | (row_id % (1 << ID_SHIFT))
+}
+
+pub(super) fn first_position(shard: u8) -> i64 {
+    i64::from(shard) << POSITION_SHIFT
+}
+
+/// Returns the shard and the row id of a position.
+fn from_position(table: &Relation, position: i64) -> (u8, i64) {
+    if !table.is_sharded() || position < 0 {
+        return (0, position);
+    }
+    let (shard, chunk) = (position >> POSITION_SHIFT, (position % (1 << POSITION_SHIFT)) >> ID_SHIFT);
+    (shard as u8, (chunk << CHUNK_SHIFT) | (shard << ID_SHIFT) | (position % (1 << ID_SHIFT)))
 }
 
 fn row_ids(batch: &RecordBatch) -> &[i64] {

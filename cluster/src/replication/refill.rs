@@ -4,6 +4,9 @@
 //! The link discards the changes of a stale table. The table is copied between two rounds, at a replication position
 //! above every version written locally, and its rows get the version just above that position. The next round brings
 //! all changes since that position, so it does not matter that the pages were read at different times.
+//!
+//! The vgroups of a sharded table take turns. The token of its role counts the copied shards, whose changes the link
+//! no longer discards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +30,23 @@ use super::protocol::SourceClient;
 use super::sink::ReplicationSink;
 use super::takeover::PlainTableOwnership;
 use crate::catalog::replication::link_ended_error;
+use crate::replication::plain_rows;
 use crate::vgroup::Replica;
+
+/// Returns the role of a stale table with a random token, after so many of its shards have been copied.
+pub(super) fn stale_role(random: u64, copied_shards: u8) -> TableRole {
+    TableRole::Stale(random << 8 | u64::from(copied_shards))
+}
+
+pub(super) fn count_copied_shards(table: &Relation, role: TableRole) -> u8 {
+    if let TableRole::Stale(token) = role
+        && table.is_sharded()
+    {
+        token as u8
+    } else {
+        0
+    }
+}
 
 /// Overwrites outdated local copies of plain tables with the source cluster's rows. One instance covers one range of
 /// table name hashes in a vgroup that this dnode leads.
@@ -67,10 +86,10 @@ impl<'a> TableResync<'a> {
             .filter(|(_, record)| matches!(record.role, TableRole::Stale(_)))
             .collect();
         for (suid, from) in stale {
-            let is_here =
-                || catalog.relation(suid).is_some_and(|(_, relation)| self.hashes.contains_table(relation.series()));
-            if !self.pending.contains_key(&suid) && is_here() {
-                let to = Ownership { role: TableRole::Stale(self.sink.context.world.randomness.id()), ..from };
+            let Some((_, table)) = catalog.relation(suid) else { continue };
+            let next = count_copied_shards(table, from.role);
+            if !self.pending.contains_key(&suid) && self.hashes.contains_hash(table.shard_hash(next)) {
+                let to = Ownership { role: stale_role(self.sink.context.world.randomness.id(), next), ..from };
                 PlainTableOwnership::new(&self.sink.links, self.database).transfer(suid, from, to).await?;
                 self.pending.insert(suid, (to, read_link_state(self.replica, Direction::In, self.link)?.0.latest));
             }
@@ -86,9 +105,19 @@ impl<'a> TableResync<'a> {
             let Some(mark) = mark.filter(|mark| mark.version >= version) else { continue };
             self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await?;
             if self.sink.context.catalog().ownership(self.database, suid) == from {
-                self.replace_table(talk, &PlainTableReader::by_suid(&self.sink.links, suid)?.relation, mark).await?;
+                let table = PlainTableReader::by_suid(&self.sink.links, suid)?.relation;
+                let mut next = count_copied_shards(&table, from.role);
+                while next < table.count_shards() && self.hashes.contains_hash(table.shard_hash(next)) {
+                    self.replace_shard(talk, &table, next, mark).await?;
+                    next += 1;
+                }
+                let role = if next < table.count_shards() {
+                    stale_role(self.sink.context.world.randomness.id(), next)
+                } else {
+                    TableRole::Copy
+                };
                 PlainTableOwnership::new(&self.sink.links, self.database)
-                    .transfer(suid, from, Ownership { role: TableRole::Copy, ..from })
+                    .transfer(suid, from, Ownership { role, ..from })
                     .await?;
             }
             self.pending.remove(&suid);
@@ -96,11 +125,17 @@ impl<'a> TableResync<'a> {
         Ok(())
     }
 
-    /// Copies a table from the source page by page. Each page deletes the old rows only up to its last row id, so
+    /// Copies a shard from the source page by page. Each page deletes the old rows only up to its last row id, so
     /// readers never see an empty table.
-    async fn replace_table(&self, talk: &SourceClient, relation: &Relation, mark: ReplicationPosition) -> Result<()> {
+    async fn replace_shard(
+        &self,
+        talk: &SourceClient,
+        relation: &Relation,
+        shard: u8,
+        mark: ReplicationPosition,
+    ) -> Result<()> {
         let source = self.sink.context.catalog().partner(self.database).ok_or_else(link_ended_error)?.other.database;
-        let mut from = TimeRange::ALL.min;
+        let mut from = plain_rows::first_position(shard);
         loop {
             let question = PartnerRequest::Rows { database: source, table: relation.name.clone(), from };
             let entry: Vec<u8> = self
@@ -122,10 +157,10 @@ impl<'a> TableResync<'a> {
                     relation.name
                 );
             }
-            let page = self.build_page(relation, mark, last.unwrap_or(TimeRange::ALL.max));
+            let page = self.build_page(relation, shard, mark, last.unwrap_or(TimeRange::ALL.max));
             self.write_page(page, rows).await?;
             let Some(last) = last else { return Ok(()) };
-            from = last + 1;
+            from = plain_rows::to_position(relation, last) + 1;
         }
     }
 
@@ -141,9 +176,9 @@ impl<'a> TableResync<'a> {
         Ok(())
     }
 
-    fn build_page(&self, relation: &Relation, mark: ReplicationPosition, last: i64) -> Page {
+    fn build_page(&self, relation: &Relation, shard: u8, mark: ReplicationPosition, last: i64) -> Page {
         let (suid, name, range) =
-            (relation.suid, relation.series().to_owned(), TimeRange { max: last, ..TimeRange::ALL });
+            (relation.suid, relation.shard_series(shard), TimeRange { max: last, ..TimeRange::ALL });
         let (uid, created) = (self.sink.context.uids.read().next(), relation.created_ms.unsigned_abs() << COUNTER_BITS);
         let living = LiveTable { suid, uid, created, tags: Vec::new(), tag_versions: Vec::new() };
         Page {

@@ -375,7 +375,7 @@ impl ChangePuller<'_> {
             }
         }
         let (catalog, uids) = (self.sink.context.catalog(), Arc::clone(&self.sink.context.uids.read()));
-        let translation = IdTranslator::new(&catalog, self.database)?;
+        let translation = IdTranslator::new(&catalog, self.database)?.with_recopied_shards(&catalog, &page);
         let rows: Vec<Option<Chunk>> =
             rows.into_iter().map(|chunk| translation.translate_rows(chunk)).collect::<Result<_>>()?;
         let rows: Vec<Chunk> = rows.into_iter().flatten().collect();

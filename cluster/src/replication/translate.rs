@@ -34,13 +34,28 @@ pub(super) fn decode_page(entry: Vec<u8>) -> Result<(Page, Vec<Chunk>)> {
 pub(super) struct IdTranslator<'a> {
     database: &'a Database,
     twins: &'a BTreeMap<Suid, RelationMapping>,
+    /// The stale tables that have been copied again, as far as the page concerns them.
+    recopied: BTreeSet<Suid>,
 }
 
 impl<'a> IdTranslator<'a> {
     /// Returns the id mapping of a database. Fails if it has no inbound link.
     pub(super) fn new(catalog: &'a Catalog, id: DatabaseId) -> Result<Self> {
         let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
-        Ok(Self { database, twins: &inbound.mappings })
+        Ok(Self { database, twins: &inbound.mappings, recopied: BTreeSet::new() })
+    }
+
+    /// Also accepts the changes in `page` to the shards of stale tables that have been copied again.
+    pub(super) fn with_recopied_shards(mut self, catalog: &Catalog, page: &Page) -> Self {
+        for (suid, record) in catalog.ownerships(self.database.id) {
+            if let Some(table) = self.database.relations.get_by_suid(suid)
+                && (0..super::refill::count_copied_shards(table, record.role))
+                    .any(|shard| page.hashes.contains_hash(table.shard_hash(shard)))
+            {
+                self.recopied.insert(suid);
+            }
+        }
+        self
     }
 
     /// Returns whether a local relation is a normal or a plain table.
@@ -68,7 +83,7 @@ impl<'a> IdTranslator<'a> {
     fn local_relation(&self, suid: Suid) -> Option<(&'a RelationMapping, &'a Relation)> {
         let twin = self.twins.get(&suid)?;
         let own = self.database.relations.get_by_suid(twin.local)?;
-        (twin.copy || own.is_time_series()).then_some((twin, &**own))
+        (twin.copy || own.is_time_series() || self.recopied.contains(&own.suid)).then_some((twin, &**own))
     }
 
     /// Replaces the source's relation and column ids in a chunk of rows with local ids. Returns `None` if the relation

@@ -63,7 +63,8 @@ impl OwnershipGuard {
         for (suid, only_deletes) in &self.relations {
             let from = catalog.ownership(self.database, *suid);
             if matches!(from.role, TableRole::Copy | TableRole::Stale(_)) {
-                let to = Ownership { role: TableRole::Stale(manager.context.world.randomness.id()), ..from };
+                let to =
+                    Ownership { role: super::refill::stale_role(manager.context.world.randomness.id(), 0), ..from };
                 if let Err(error) =
                     Box::pin(PlainTableOwnership::new(manager, self.database).transfer(*suid, from, to)).await
                 {

@@ -168,11 +168,11 @@ impl TableRestorer<'_> {
     async fn run(&mut self, builder: &VnodeRestorer<'_>) -> Result<()> {
         let (slice, table) = (self.slice, self.table);
         let is_super = slice.database.relations.get(&table.name).is_some_and(|of| of.kind == RelationKind::Super);
-        let hash =
-            model::hash::table_hash(slice.database.relations.get(&table.name).map_or(&table.name, |of| of.series()));
+        let series =
+            slice.database.relations.get(&table.name).map_or_else(|| vec![table.name.clone()], |of| of.list_series());
         let (mut known, mut rows, mut expired) = (None, 0, 0);
         for vgroup in &slice.vgroups {
-            if !is_super && !(vgroup.hash_begin..=vgroup.hash_end).contains(&hash) {
+            if !is_super && !series.iter().any(|name| vgroup.hashes().contains_table(name)) {
                 continue;
             }
             let _turn = builder.service.rebuilding.acquire().await;
@@ -397,7 +397,7 @@ impl TableRestorer<'_> {
             self.database.relations.values().flat_map(|of| of.all_indexes()).map(|index| index.name).collect();
         for property in &mut copy.properties {
             match property {
-                Property::Series(series) => *series = self.database.choose_series(name, source.is_at_home()),
+                Property::Series(series) => *series = self.database.choose_series(name, source.placement()),
                 Property::Hypertable(hypertable) => {
                     for (kind, policy) in
                         [("retention", &mut hypertable.retention), ("refresh", &mut hypertable.refresh)]

@@ -330,8 +330,9 @@ impl RestoringVnode {
             if keys.is_empty() {
                 continue;
             }
-            let ResolvedKeys { sids, keys, counted } =
-                self.vnode.resolve_keys(suid, &[relation.series().into()], &[], &keys)?;
+            let names: Vec<_> = relation.list_series().into_iter().map(Into::into).collect();
+            let shards: Vec<u32> = keys.iter().map(|id| relation.find_shard(*id).into()).collect();
+            let ResolvedKeys { sids, keys, counted } = self.vnode.resolve_keys(suid, &names, &shards, &keys)?;
             let entry = Entry {
                 stamp: Stamp::default(),
                 database: self.options.database,

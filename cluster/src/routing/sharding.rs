@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use model::catalog::{Catalog, Database, Vgroup};
+use model::chunk::ChunkLayout;
 use model::command::{Chunk, Operation, TableCreation, Target};
 use model::schema::RelationKind;
 use model::second_key::SecondKey;
+use model::shard::ShardDivider;
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, Tables, WriteBatch};
 use model::{Name, Result, Sid, Suid, VgroupId, fail};
 
@@ -38,12 +40,54 @@ pub(super) fn reroute_batch(
     let now = database.vgroups.iter().map(|id| &catalog.vgroups[id]).filter(own);
     let ends = now.map(|vgroup| (vgroup.hash_end, vgroup.id)).collect();
     let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
-    // Encode and decode the batch, so that its columns contain only its own rows.
-    let part = EntryBatch::decode(&part.encode()).map_err(model::Error::internal)?;
-    for step in part.steps {
-        shares.add(step_to_change(step)?)?;
+    for change in batch_to_changes(part)? {
+        shares.add(change)?;
     }
     Ok(shares.steps)
+}
+
+/// Converts an entry batch back into changes, which can be routed again.
+pub(super) fn batch_to_changes(part: &EntryBatch) -> Result<Vec<Change>> {
+    // Encode and decode the batch, so that its columns contain only its own rows.
+    let steps = EntryBatch::decode(&part.encode()).map_err(model::Error::internal)?.steps;
+    steps.into_iter().filter(|step| !matches!(step.operation, Operation::Layout(_))).map(step_to_change).collect()
+}
+
+/// Precedes the first insert into each hypertable with its layout, because applying an entry must not read the catalog.
+pub(super) fn add_layouts(catalog: &Catalog, mut steps: Vec<BatchStep>) -> Vec<BatchStep> {
+    let mut first_inserts = BTreeMap::new();
+    for (at, step) in steps.iter().enumerate() {
+        if let Operation::Write(Chunk { suid, keys: Keys::Assigned(_), .. }) = step.operation {
+            first_inserts.entry(suid).or_insert(at);
+        }
+    }
+    if let Some(&first) = first_inserts.values().min() {
+        let layouts = first_inserts.keys().filter_map(|suid| choose_layout(catalog, *suid));
+        steps.splice(first..first, layouts.map(|layout| BatchStep::new(Operation::Layout(layout), Vec::new())));
+    }
+    steps
+}
+
+fn choose_layout(catalog: &Catalog, suid: Suid) -> Option<ChunkLayout> {
+    // An older sink would count on from the largest id that it has received.
+    let (database, table) = catalog.relation(suid).filter(|(database, table)| {
+        table.is_sharded() || catalog.database_level(database.id) >= model::feature_level::RELEASE_1_1
+    })?;
+    let layout = ChunkLayout::for_table(table, database.options.precision);
+    // With `return(n)`, every plain table has chunks of 2^n rows.
+    fail::fail_point!("chunks.small", |bits: Option<String>| {
+        let ordinary = ChunkLayout {
+            suid,
+            time: model::ColumnId::KEY,
+            width: None,
+            segments: Vec::new(),
+            number_bits: 0,
+            rows_min: 0,
+            uses_chunk_zero: false,
+        };
+        Some(ChunkLayout { rows_min: 3, number_bits: bits?.parse().ok()?, ..layout.clone().unwrap_or(ordinary) })
+    });
+    layout.map(|layout| if cfg!(test) { ChunkLayout { rows_min: 2, ..layout } } else { layout })
 }
 
 fn into_strings(names: Vec<Name>) -> Vec<String> {
@@ -89,7 +133,11 @@ fn step_to_change(step: BatchStep) -> Result<Change> {
             second_keys,
         },
         Operation::Watch(operation) => Change::Watch(operation),
-        Operation::ReaderAck(_) | Operation::Cold(_) | Operation::SourcePosition(_) | Operation::Replication(_) => {
+        Operation::ReaderAck(_)
+        | Operation::Cold(_)
+        | Operation::Layout(_)
+        | Operation::SourcePosition(_)
+        | Operation::Replication(_) => {
             fail!(InternalError, "unexpected operation in a client write: {operation:?}")
         }
     })
@@ -107,7 +155,15 @@ struct ShardRouter<'a> {
 }
 
 impl ShardRouter<'_> {
-    fn add(&mut self, change: Change) -> Result<()> {
+    fn add(&mut self, mut change: Change) -> Result<()> {
+        if let Some(table) = self.database.relations.get_by_suid(change.suid())
+            && let Some(mut divider) = ShardDivider::new(table)
+        {
+            if table.segments().is_empty() {
+                fail!(InternalError, "sharded table \"{}\" has no segment columns", table.name);
+            }
+            divider.divide(&mut change);
+        }
         match change {
             Change::Rows(rows) => self.route_rows(rows)?,
             Change::Watch(operation) => self.route_watch(operation),
@@ -196,8 +252,8 @@ impl ShardRouter<'_> {
         Ok(())
     }
 
-    /// Returns whether `suid` is a normal or plain table. Unlike a super table, it stores all its rows in one series,
-    /// which is created and dropped with it.
+    /// Returns whether `suid` is a normal or plain table. Unlike a super table, it has a fixed set of series,
+    /// which are created and dropped with it.
     fn is_single_series(&self, suid: Suid) -> bool {
         let relation = self.database.relations.get_by_suid(suid);
         relation.is_some_and(|relation| relation.kind != RelationKind::Super)
@@ -282,9 +338,11 @@ impl ShardRouter<'_> {
         type DeletedRows = (Vec<Sid>, Vec<i64>, Vec<SecondKey>);
         let mut cut: BTreeMap<VgroupId, DeletedRows> = BTreeMap::new();
         let mut second_keys = second_keys.into_iter();
-        let vgroups: Vec<VgroupId> = names.iter().map(|name| self.vgroup_of(name)).collect();
+        // After a split, `names` also has tables outside the hash range, to which no row refers.
+        let mut vgroups = vec![None; names.len()];
         for (ordinal, key) in ordinals.iter().zip(keys) {
-            let vgroup = vgroups.get(*ordinal as usize).copied();
+            let at = *ordinal as usize;
+            let vgroup = names.get(at).map(|name| *vgroups[at].get_or_insert_with(|| self.vgroup_of(name)));
             let vgroup =
                 vgroup.ok_or_else(|| model::Error::internal("a delete has a table index that is out of range"))?;
             let (sids, own, own_second_keys) = cut.entry(vgroup).or_default();

@@ -10,11 +10,11 @@ use futures::future::join_all;
 use model::catalog::Vgroup;
 use model::command::{ApplyOutcome, Operation, Rejection, Stamp};
 use model::lock::{LeaseId, WriteGuard};
-use model::write::{Effect, Outcome, ShardOutcome, WriteBatch};
+use model::write::{Effect, Outcome, RefusedPart, ShardOutcome, WriteBatch};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId, error};
 use tokio::time::Instant;
 
-use super::sharding::{reroute_batch, split_by_vgroup};
+use super::sharding::{add_layouts, batch_to_changes, reroute_batch, split_by_vgroup};
 use super::{RETRY_DELAY, Router};
 use crate::catalog::split::vgroup_gone_error;
 use crate::peers::{Request, Response, WriteOutcome};
@@ -92,6 +92,7 @@ impl Router {
         if guarded.is_empty() {
             return self.write_shares(&catalog, database, shares, &[]).await;
         }
+        let copy = (guarded.len() > 1).then(|| guarded.clone().into_iter().chain(shares.clone()).collect());
         let mut outcome = self.write_shares(&catalog, database, guarded, guards).await?;
         if let (Ok(_), Some(vgroup)) = (outcome.total(), shares.keys().next().copied()) {
             match self.write_shares(&catalog, database, shares, &[]).await {
@@ -100,6 +101,7 @@ impl Router {
             }
         }
         if outcome.shards.iter().any(|shard| shard.result.is_ok()) {
+            outcome.refused = copy.and_then(|shares| find_refused_part(&catalog, shares, &outcome));
             for error in outcome.shards.iter_mut().filter_map(|shard| shard.result.as_mut().err()) {
                 *error = error.clone().after_partial_write();
             }
@@ -142,7 +144,7 @@ impl Router {
         let (mut shares, others) = futures::future::join(here, there).await;
         shares.extend(others);
         shares.sort_by_key(|share| share.vgroup);
-        Ok(Outcome { shards: shares })
+        Ok(Outcome { shards: shares, refused: None })
     }
 
     async fn write_shard_batches(
@@ -172,7 +174,13 @@ ShardOutcome { vgroup, result }
         lease: Option<LeaseId>,
     ) -> Result<Effect> {
         let Some(own) = catalog.vgroups.get(&vgroup) else { return Err(vgroup_gone_error(vgroup)) };
-        let part = |steps| EntryBatch { stamp: self.next_stamp(), database, epoch: own.epoch, steps, lease };
+        let part = |steps| EntryBatch {
+            stamp: self.next_stamp(),
+            database,
+            epoch: own.epoch,
+            steps: add_layouts(catalog, steps),
+            lease,
+        };
         let parts: Vec<EntryBatch> = split_into_entries(steps, ENTRY_BATCH_BYTES_MAX).into_iter().map(part).collect();
         let of = parts.len();
         let mut total = Effect::default();
@@ -184,7 +192,7 @@ ShardOutcome { vgroup, result }
         }
         for (done, (part, first)) in proposed.into_iter().enumerate() {
             match self.write_with_retry(own, part, first).await {
-                Ok(effect) => add_effect(&mut total, effect),
+                Ok(effect) => total += effect,
                 Err(error) if done == 0 && of == 1 => return Err(error),
                 Err(error) => {
                     let message = format!(
@@ -289,7 +297,11 @@ ShardOutcome { vgroup, result }
             return Err(locks_lost(old.id));
         }
         let shares = reroute_batch(&catalog, old, &part)?.into_iter().collect();
-        Outcome { shards: Box::pin(self.write_shard_batches(&catalog, part.database, shares, &[])).await }.total()
+        Outcome {
+            shards: Box::pin(self.write_shard_batches(&catalog, part.database, shares, &[])).await,
+            refused: None,
+        }
+        .total()
     }
 
     /// Waits until a vgroup's split has finished or was aborted, and returns the catalog that shows it. `epoch` is the
@@ -386,11 +398,28 @@ async fn await_proposal(proposed: LocalProposal, deadline: Instant) -> Attempt {
     }
 }
 
-fn add_effect(total: &mut Effect, effect: Effect) {
-    total.written += effect.written;
-    total.deleted += effect.deleted;
-    total.created += effect.created;
-    total.dropped += effect.dropped;
+/// Returns the part of a write that is missing only because some vgroups had lost the writer's locks.
+fn find_refused_part(
+    catalog: &Catalog,
+    mut shares: BTreeMap<VgroupId, Vec<BatchStep>>,
+    outcome: &Outcome,
+) -> Option<RefusedPart> {
+    for shard in &outcome.shards {
+        match &shard.result {
+            Ok(_) => drop(shares.remove(&shard.vgroup)),
+            Err(error) if error.state() == SqlState::SerializationFailure => {}
+            Err(_) => return None,
+        }
+    }
+    let mut refused = RefusedPart::default();
+    for (vgroup, steps) in shares {
+        // A step without names would be sent to all vgroups again.
+        let vgroup = catalog.vgroups.get(&vgroup).filter(|_| steps.iter().all(|step| !step.names.is_empty()))?;
+        let batch = EntryBatch { stamp: Stamp::default(), database: vgroup.database, epoch: 0, steps, lease: None };
+        refused.changes.extend(batch_to_changes(&batch).ok()?);
+        refused.hashes.push(vgroup.hashes());
+    }
+    (!refused.changes.is_empty()).then_some(refused)
 }
 
 /// Returns the 40003 error for a write whose outcome is unknown, which the client must check.
@@ -408,6 +437,8 @@ fn rejection_error(vgroup: VgroupId, rejection: Rejection) -> Error {
         Rejection::OtherRelation(name) => error!(DuplicateTable, "table \"{name}\" exists in another super table"),
         Rejection::NoTable(name) => error!(UndefinedTable, "table \"{name}\" does not exist"),
         Rejection::Fenced => error!(SerializationFailure, "the stream or consumer group was taken over or dropped"),
+        Rejection::RowIdsExhausted => error!(ProgramLimitExceeded, "a table has used up its row ids or chunk numbers")
+            .with_hint("Copy its rows into a new table, with a longer chunk_time_interval."),
         Rejection::Forgotten => outcome_unknown(vgroup, "The write is too old: its outcome is no longer recorded"),
     }
 }

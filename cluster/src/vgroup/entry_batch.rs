@@ -245,6 +245,7 @@ fn step_bytes(step: &BatchStep) -> usize {
         | Operation::SourcePosition(_)
         | Operation::Replication(_)
         | Operation::Cold(_)
+        | Operation::Layout(_)
         | Operation::Watch(_) => 64,
     }
 }

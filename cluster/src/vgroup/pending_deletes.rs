@@ -55,6 +55,7 @@ impl PendingDeletes {
     pub(crate) fn register_update(&self, term: u64, applied: impl FnOnce() -> u64) -> UpdateGuard<'_> {
         let mut known = self.0.lock();
         let seen = applied();
+        known.prune(seen);
         *known.active_updates.entry(seen).or_default() += 1;
         UpdateGuard { pending: self, term, applied_hlc: seen }
     }
@@ -62,7 +63,12 @@ impl PendingDeletes {
     /// Records a delete that is about to be proposed. Ignores other operations.
     pub(crate) fn add(&self, term: u64, hlc: u64, operation: &Operation, applied: u64) {
         let (suid, rows) = match operation {
-            Operation::DeleteKeys { suid, keys, .. } => (*suid, DeletedRows::Ids(keys.clone())),
+            Operation::DeleteKeys { suid, keys, .. } => {
+                // They ascend only within each shard.
+                let mut ids = keys.clone();
+                ids.sort_unstable();
+                (*suid, DeletedRows::Ids(ids))
+            }
             Operation::DeleteRange { suid, range, .. } => (*suid, DeletedRows::Range(*range)),
             _ => return,
         };

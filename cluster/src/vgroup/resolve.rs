@@ -23,7 +23,7 @@ pub(crate) fn updates_rows(vnode: &Vnode, part: &EntryBatch) -> bool {
 }
 
 fn is_update(vnode: &Vnode, chunk: &Chunk) -> bool {
-    matches!(chunk.keys, Keys::Given(_)) && chunk.targets.len() == 1 && vnode.assigns_row_ids(chunk.suid)
+    matches!(chunk.keys, Keys::Given(_)) && vnode.assigns_row_ids(chunk.suid)
 }
 
 /// Returns whether a write contains row deletes. The leader must then read stored rows before proposing it, to count
@@ -172,17 +172,18 @@ fn resolve_step(
         | Operation::SourcePosition(_)
         | Operation::Watch(_)
         | Operation::Cold(_)
+        | Operation::Layout(_)
         | Operation::Replication(_)) => other.clone(),
     }))
 }
 
 fn resolve_write(vnode: &Vnode, chunk: &Chunk, step: &BatchStep, uids: &UidGenerator) -> Result<ResolvedStep> {
     let targets = resolve_targets(vnode, chunk, &step.names, uids)?;
-    if let ([Target::Existing { sid, .. }], Keys::Given(keys)) = (targets.as_slice(), &chunk.keys)
+    if let Keys::Given(keys) = &chunk.keys
         && is_update(vnode, chunk)
     {
         let gone: Vec<bool> =
-            vnode.rows_exist(chunk.suid, *sid, keys).map_err(halt_to_error)?.iter().map(|exists| !exists).collect();
+            vnode.rows_exist(chunk.suid, keys).map_err(halt_to_error)?.iter().map(|exists| !exists).collect();
         if gone.contains(&true) {
             return Ok(surviving_rows(&Chunk { targets, ..chunk.clone() }, step.selection.as_deref(), &gone));
         }
@@ -240,6 +241,7 @@ pub(crate) fn reads_few_rows(part: &EntryBatch) -> bool {
     let count_rows = |step: &BatchStep| match &step.operation {
         Operation::Write(chunk) => Some(chunk.keys.len()),
         Operation::DeleteKeys { keys, .. } => Some(keys.len()),
+        Operation::Layout(_) => Some(0),
         _ => None,
     };
     part.lease.is_some() && part.steps.iter().map(count_rows).sum::<Option<usize>>().is_some_and(|rows| rows <= 16)

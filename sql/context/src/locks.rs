@@ -106,7 +106,7 @@ impl SessionLocks {
         ids.dedup();
         ids.shrink_to_fit();
         if !ids.is_empty() {
-            let lock = Lock { target: LockTarget::Keys(table.relation.suid, index), mode, ids: ids.into(), read_at: 0 };
+            let lock = Lock::new(LockTarget::Keys(table.relation.suid, index), mode, ids);
             self.acquire(table, lock, self.policy(true)).await?;
         }
         Ok(())
@@ -114,6 +114,13 @@ impl SessionLocks {
 
     /// Takes a lock on a table or a part of it until the transaction ends. Fails with 55P03 if it is not available.
     pub async fn acquire(&self, table: &PlainTable, lock: Lock, policy: WaitPolicy) -> Result<Grant> {
+        if matches!(policy, WaitPolicy::Skip(_)) && table.relation.is_sharded() {
+            model::fail!(
+                FeatureNotSupported,
+                "SKIP LOCKED is not supported for sharded table \"{}\"",
+                table.relation.name
+            );
+        }
         let part = if matches!(lock.target, LockTarget::Rows(_)) { "row in " } else { "" };
         self.transaction.lock().excludes_writers |= lock.mode != LockMode::Intent;
         let grant = self.holder(LockScope::Transaction)?.acquire(table.address(), lock, policy).await?;
@@ -123,9 +130,24 @@ impl SessionLocks {
         })
     }
 
-    /// Returns the value for [`Lock::read_at`] of rows that are about to be read.
-    pub async fn read_clock(&self, table: &PlainTable) -> Result<u64> {
-        self.holder(LockScope::Transaction)?.read_clock(table.address()).await
+    /// Returns the value for [`Lock::read_at`] of rows that are about to be read, for each shard.
+    pub async fn read_clocks(&self, table: &PlainTable) -> Result<Vec<u64>> {
+        let holder = self.holder(LockScope::Transaction)?;
+        if !table.relation.is_sharded() {
+            return Ok(vec![holder.read_clock(table.address()).await?]);
+        }
+        loop {
+            let (vgroups, mut clocks) = (table.locate_shards(&*self.plane), Vec::new());
+            for shards in vgroups.chunk_by(|one, next| one == next).map(<[_]>::len).collect::<Vec<_>>() {
+                let address = LockAddress { hash: table.relation.shard_hash(clocks.len() as u8), ..table.address() };
+                let clock = holder.read_clock(address).await?;
+                clocks.resize(clocks.len() + shards, clock);
+            }
+            // After a split, one vgroup's clock could stand for another's shards.
+            if vgroups == table.locate_shards(&*self.plane) {
+                return Ok(clocks);
+            }
+        }
     }
 
     /// Takes an advisory lock. Returns false if it is not available and `waits` is not set.

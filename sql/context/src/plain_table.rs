@@ -9,9 +9,10 @@ use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch, new_null_array};
 use datafusion::arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use model::catalog::Database;
 use model::lock::LockAddress;
+use model::scan::{Order, Output, RowsRequest, Series};
 use model::schema::{Column, Relation};
-use model::write::{Keys, RowBatch, TableRef, WriteColumn};
-use model::{Catalog, ColumnId, Error, Precision, Result, Suid};
+use model::write::{Keys, Overlay, RowBatch, TableRef, WriteColumn};
+use model::{Catalog, ColumnId, DataPlane, Error, Precision, Result, Suid, TimeRange, VgroupId};
 
 use syntax::insert::{InsertBatch, is_generated};
 use syntax::statement::ColumnName;
@@ -39,6 +40,43 @@ impl PlainTable {
 
     pub(crate) fn address(&self) -> LockAddress {
         LockAddress { database: self.database.id, hash: model::hash::table_hash(self.relation.series()) }
+    }
+
+    /// Returns a request for some columns of all rows in one vgroup.
+    pub fn request_rows(&self, columns: &[ColumnId], overlay: Overlay) -> RowsRequest {
+        RowsRequest {
+            relation: Arc::clone(&self.relation),
+            precision: self.precision(),
+            output: columns.iter().copied().map(Output::Column).collect(),
+            series: if self.relation.is_sharded() {
+                Series::All
+            } else {
+                Series::Named(self.relation.list_series().into())
+            },
+            range: TimeRange::ALL,
+            filters: Vec::new(),
+            conditions: Vec::new(),
+            order: Order::SeriesTime,
+            limit: None,
+            overlay,
+            cachemodel: self.database.options.cachemodel,
+        }
+    }
+
+    /// Returns the present vgroup of each shard. A dropped database has none.
+    pub fn locate_shards(&self, plane: &dyn DataPlane) -> Vec<VgroupId> {
+        let catalog = plane.catalog();
+        catalog
+            .database_by_id(self.database.id)
+            .map(|database| catalog.locate_shards(database, &self.relation))
+            .unwrap_or_default()
+    }
+
+    /// Returns each of those vgroups once.
+    pub fn list_vgroups(&self, plane: &dyn DataPlane) -> Vec<VgroupId> {
+        let mut vgroups = self.locate_shards(plane);
+        vgroups.dedup();
+        vgroups
     }
 
     /// Returns the timestamp precision of the table's database.

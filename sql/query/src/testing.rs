@@ -482,7 +482,7 @@ impl DataPlane for FakePlane {
                 total.created += effect.created;
                 total.dropped += effect.dropped;
             }
-            Ok(Outcome { shards: vec![ShardOutcome { vgroup: VgroupId(2), result: Ok(total) }] })
+            Ok(Outcome { shards: vec![ShardOutcome { vgroup: VgroupId(2), result: Ok(total) }], refused: None })
         })
     }
 

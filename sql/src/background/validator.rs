@@ -82,7 +82,12 @@ async fn validate_table(engine: &Arc<Engine>, table: &PlainTable) -> Result<()> 
 }
 
 async fn check_rows(context: &mut StatementContext, table: &PlainTable) -> Result<()> {
-    let editor = TableEditor::new(context, Arc::clone(&table.database), with_explicit_properties(&table.relation));
+    let mut editor = TableEditor::new(context, Arc::clone(&table.database), with_explicit_properties(&table.relation));
+    // Older rows would all be fetched from cold storage. VALIDATE CONSTRAINT reads them.
+    if let Some((time, age)) = table.relation.time_column().zip(table.relation.hypertable_options().cold_after_ms) {
+        editor.checked_rows =
+            Some(format!("{} >= now() - interval '{age} milliseconds'", model::quote::double_quote(&time.name)));
+    }
     editor.check_own_constraints(&|_| true, &|_| true).await
 }
 

@@ -235,6 +235,13 @@ async fn create_table_in(
         return Ok(tag.to_owned());
     }
     check_enum_columns(context, &database, kind, &create.constraints)?;
+    if create.placement == model::shard::Placement::Sharded && (!create.is_hypertable || kind != RelationKind::Plain) {
+        return Err(error!(InvalidTableDefinition, "only a hypertable can be sharded")
+            .with_hint("Add the options tsdb.hypertable and tsdb.segmentby."));
+    }
+    if kind != RelationKind::Plain && !create.chunk_options.is_empty() {
+        create.ignored.push("for chunks".to_owned());
+    }
     if create.is_hypertable && kind != RelationKind::Plain {
         let error =
             error!(InvalidTableDefinition, "a time series is not a hypertable: it merges rows with equal times");

@@ -71,7 +71,8 @@ fn required_right(statement: &Statement) -> Right<'_> {
         | S::Copy(_) | S::Lock(_) | S::Truncate { .. } | S::Access(_)
         | S::CreateTable(_) | S::CreateChildren(_) | S::RestoreTimeSeries(_) | S::CreateTableAs(_)
         | S::AlterTable { .. } | S::DropTable { .. } | S::Index(_) | S::Comment(..) | S::CreateView { .. }
-        | S::Object(_) | S::Stream(_) | S::Definition(_) | S::Procedure(_) | S::Consume(_) => Right::PerObject,
+        | S::Object(_) | S::Stream(_) | S::Definition(_) | S::Procedure(_) | S::Consume(_)
+        | S::ClusterTable(_) => Right::PerObject,
         S::Show(
             Show::Databases | Show::UserDatabases | Show::Tables(..) | Show::Stables(..) | Show::Views(..)
             | Show::Cardinality(_)

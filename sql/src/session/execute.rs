@@ -212,6 +212,9 @@ impl Session {
                 self.context.catalog_context().queue_channel_command(command).map(str::to_owned)
             }
             Statement::Discard(what) => Box::pin(self.discard(&what)).await,
+            Statement::ClusterTable(name) => {
+                Box::pin(crate::commands::timescale::cluster::run(&mut self.context, &name)).await
+            }
             Statement::Accepted(tag) | Statement::Other(UnimplementedStatement::Accept(tag)) => Ok(tag.to_owned()),
             Statement::Other(UnimplementedStatement::Refuse(reason)) => {
                 Err(super::unsupported::unsupported_statement(&reason))

@@ -109,6 +109,7 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
         Statement::Subscribe => (Read, "SUBSCRIBE"),
         Statement::Accepted(tag) | Statement::Other(UnimplementedStatement::Accept(tag)) => (Read, tag),
         Statement::Access(statement) => (Definition, statement.command_tag()),
+        Statement::ClusterTable(_) => (Definition, "CLUSTER"),
         Statement::Flush(_) => (Definition, "FLUSH DATABASE"),
         Statement::Compact { .. } => (Definition, "COMPACT DATABASE"),
         Statement::KillCompact(_) => (Definition, "KILL COMPACT"),

@@ -37,8 +37,8 @@ pub use objects::{ColumnSequence, ObjectAction, ObjectKind, ObjectStatement, OnC
 pub use options::ParserOptions;
 pub use recovery::{BackupSchedule, ShowArchivedDdl};
 pub use table::{
-    AlterColumn, AlterTable, CommentTarget, Constraint, ConstraintKind, CreateIndex, DropBehavior, DropOptions,
-    IndexStatement, LikeClause, Reference,
+    AlterColumn, AlterTable, ChunkOption, CommentTarget, Constraint, ConstraintKind, CreateIndex, DropBehavior,
+    DropOptions, IndexStatement, LikeClause, Reference,
 };
 
 /// A parsed statement with its text and its position in the client's message.
@@ -206,6 +206,8 @@ pub enum Statement {
     Definition(Box<definitions::DefinitionStatement>),
     /// A call of one of TimescaleDB's procedures.
     Procedure(Box<definitions::ProcedureCall>),
+    /// `CLUSTER table`.
+    ClusterTable(TableName),
     /// GRANT, REVOKE, OWNER TO and related statements.
     Access(Box<AccessStatement>),
     /// A statement that is recognized but not implemented, such as CREATE TYPE, CREATE INDEX, CREATE EXTENSION,
@@ -517,8 +519,8 @@ pub struct CreateTable {
     pub constraints: Vec<Constraint>,
     /// The LIKE clauses.
     pub likes: Vec<LikeClause>,
-    /// `WITH (placement = 'spread')`: whether a plain table may be stored in any vgroup, rather than the first.
-    pub spread: bool,
+    /// `WITH (placement = …)`.
+    pub placement: model::shard::Placement,
     /// The SERIAL and identity columns, by name.
     pub sequences: Vec<(String, ColumnSequence)>,
     /// Whether the first column is declared as just `TIMESTAMP`, without a precision or a time zone clause, and the
@@ -531,6 +533,8 @@ pub struct CreateTable {
     pub is_hypertable: bool,
     /// `WITH (tsdb.partition_column = …)`: the time column of a hypertable.
     pub partition_column: Option<String>,
+    /// The options for the chunks of a hypertable.
+    pub chunk_options: Vec<ChunkOption>,
     /// The ON COMMIT clause of a temporary table. The name of such a table has the qualifier `pg_temp`.
     pub on_commit: Option<OnCommit>,
     /// The text of the table's COMMENT option, if given.

@@ -52,6 +52,17 @@ pub struct AggregateOptions {
     /// Conditions that apply only to the aggregate with the given index. Its column must pass
     /// [`crate::scan::Ranking::supports`], and its function must not select a row.
     pub filters: Vec<(usize, ColumnFilter)>,
+    /// The column of a plain table that takes the place of the key in windows, `First`, `Last` and `LastRow`.
+    pub time: Option<TimeColumn>,
+}
+
+/// A timestamp column whose values are in no particular order. Its NULLs form one window, and are never first or last.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct TimeColumn {
+    /// The column.
+    pub id: ColumnId,
+    /// The times to which the windows are cut. Each other time, such as infinity, is a window of its own.
+    pub valid: crate::TimeRange,
 }
 
 impl AggregateOptions {
@@ -67,13 +78,15 @@ impl AggregateOptions {
 enum EncodedOptions {
     None,
     LastCache,
-    All(bool, bool, Vec<(usize, ColumnFilter)>),
+    All(bool, bool, Vec<(usize, ColumnFilter)>, Option<TimeColumn>),
 }
 
 impl From<AggregateOptions> for EncodedOptions {
-    fn from(AggregateOptions { last_cache, window_cache, filters }: AggregateOptions) -> Self {
+    fn from(AggregateOptions { last_cache, window_cache, filters, time }: AggregateOptions) -> Self {
         match last_cache {
-            _ if window_cache || !filters.is_empty() => Self::All(last_cache, window_cache, filters),
+            _ if window_cache || !filters.is_empty() || time.is_some() => {
+                Self::All(last_cache, window_cache, filters, time)
+            }
             true => Self::LastCache,
             false => Self::None,
         }
@@ -85,7 +98,9 @@ impl From<EncodedOptions> for AggregateOptions {
         match encoded {
             EncodedOptions::None => Self::default(),
             EncodedOptions::LastCache => Self::with_last_cache(true),
-            EncodedOptions::All(last_cache, window_cache, filters) => Self { last_cache, window_cache, filters },
+            EncodedOptions::All(last_cache, window_cache, filters, time) => {
+                Self { last_cache, window_cache, filters, time }
+            }
         }
     }
 }
@@ -97,9 +112,9 @@ pub enum SeriesKey {
     Tag(ColumnId),
     /// The table name.
     TableName,
-    /// The value of a text column. It cannot be combined with `First`, `Last` or `LastRow`, and requires
-    /// [`crate::feature_level::TEXT_GROUPS`].
-    Text(ColumnId),
+    /// The value of a column that passes [`supports_grouping`]. Text requires [`crate::feature_level::TEXT_GROUPS`], and
+    /// other types [`crate::feature_level::RELEASE_1_1`]. `First`, `Last` and `LastRow` then need a [`TimeColumn`].
+    Column(ColumnId),
 }
 
 /// Consecutive time windows without gaps.
@@ -154,6 +169,14 @@ pub const fn supports_exact_filter(data_type: DataType) -> bool {
     Function::Sum.supports(data_type)
 }
 
+/// Returns whether rows can be grouped by a column of this type, whose equal values have equal bytes.
+#[must_use]
+pub const fn supports_grouping(data_type: DataType) -> bool {
+    data_type.is_plain_text()
+        || matches!(data_type, DataType::Uuid | DataType::Bool | DataType::Date)
+        || data_type.is_integer() && !matches!(data_type, DataType::UBigInt)
+}
+
 impl Function {
     /// Returns whether the function chooses a row by its time.
     #[must_use]
@@ -196,15 +219,15 @@ impl Windows {
 }
 
 impl AggregateRequest {
-    /// Returns the text columns among the keys.
-    pub fn text_keys(&self) -> impl Iterator<Item = ColumnId> {
-        self.series.iter().filter_map(|key| if let SeriesKey::Text(id) = key { Some(*id) } else { None })
+    /// Returns the columns among the keys.
+    pub fn column_keys(&self) -> impl Iterator<Item = ColumnId> {
+        self.series.iter().filter_map(|key| if let SeriesKey::Column(id) = key { Some(*id) } else { None })
     }
 
-    /// Returns whether a text column is among the keys.
+    /// Returns whether a column is among the keys.
     #[must_use]
-    pub fn groups_by_text(&self) -> bool {
-        self.text_keys().next().is_some()
+    pub fn groups_by_column(&self) -> bool {
+        self.column_keys().next().is_some()
     }
 
     /// Returns the schema of the result: the columns of `series` in order, the window start as a timestamp, and the
@@ -237,11 +260,14 @@ impl AggregateRequest {
                     Field::new(&tag.name, tag.data_type.arrow(precision), true)
                 }
                 SeriesKey::TableName => Field::new("tbname", Arrow::Utf8, false),
-                SeriesKey::Text(id) => Field::new(format!("text{}", id.0), Arrow::Utf8, true),
+                SeriesKey::Column(id) => {
+                    Field::new(format!("text{}", id.0), self.column_type(*id).arrow(precision), true)
+                }
             });
         }
         if self.windows.is_some() {
-            fields.push(Field::new("window", DataType::Timestamp.arrow(precision), false));
+            let data_type = self.options.time.map_or(DataType::Timestamp, |time| self.column_type(time.id));
+            fields.push(Field::new("window", data_type.arrow(precision), self.options.time.is_some()));
         }
         for (at, aggregate) in self.aggregates.iter().enumerate() {
             let mut state = |name: &str, arrow: Arrow, nullable| {
@@ -290,6 +316,12 @@ impl AggregateRequest {
             place
         };
         self.aggregates.iter().map(place).collect()
+    }
+
+    /// Returns the type of a column.
+    #[must_use]
+    pub fn column_type(&self, column: ColumnId) -> DataType {
+        self.data_type(Aggregate { function: Function::Count, column })
     }
 
     /// Returns the type of an aggregate's input column. For the hidden row id of a plain table, that is BIGINT.

@@ -346,7 +346,12 @@ impl Catalog {
     /// If the database's vgroups do not cover the hash space, which means that the catalog is corrupt.
     #[must_use]
     pub fn vgroup_of(&self, database: &Database, name: &str) -> &Vgroup {
-        let hash = crate::hash::table_hash(name);
+        self.vgroup_of_hash(database, crate::hash::table_hash(name))
+    }
+
+    /// Returns the vgroup of `database` that owns the table names with this hash.
+    #[must_use]
+    pub fn vgroup_of_hash(&self, database: &Database, hash: u32) -> &Vgroup {
         let at = database.vgroups.partition_point(|id| self.vgroups[id].hash_end < hash);
         &self.vgroups[&database.vgroups[at]]
     }

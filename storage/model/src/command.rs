@@ -146,6 +146,8 @@ pub enum Operation {
     Watch(crate::watch::WatchOp),
     /// Moves rows to or from cold storage. It is the only operation of its entry.
     Cold(crate::cold::ColdOp),
+    /// Decides the ids of the rows that the rest of the entry inserts into a hypertable.
+    Layout(crate::chunk::ChunkLayout),
 }
 
 /// Identifies a reader of a vgroup's log, such as a WAL archiver or a standby. If the reader copies entries into
@@ -292,4 +294,6 @@ pub enum Rejection {
     Forgotten,
     /// The watcher has ended, or another runner or consumer holds it.
     Fenced,
+    /// A plain table has used up its row ids or chunk numbers.
+    RowIdsExhausted,
 }

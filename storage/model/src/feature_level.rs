@@ -80,7 +80,7 @@ levels! {
     PRIVILEGES "0.3.0",
     /// Streams, materialized views and topics, with the watchers that vnodes keep for them.
     STREAMS "0.3.0",
-    /// Vgroups group rows by text columns, with `SeriesKey::Text`.
+    /// Vgroups group rows by text columns, with `SeriesKey::Column`.
     TEXT_GROUPS "0.3.0",
     /// Logins over HTTP, for which a new cluster records `Catalog::founding_level`.
     HTTP_LOGINS "0.3.0",

@@ -1,30 +1,34 @@
 //! Hashes table names, which determines the vgroup that a table belongs to.
 
 /// The first character of the series name of a plain table in the home vgroup. Such names hash to 0, so they stay
-/// together in the first vgroup after any split. No table name can contain the character.
+/// together in the first vgroup after any split. No table name can contain the character. The names of
+/// [shards](crate::shard) start with it too, but have hashes of their own.
 pub const HOME_PREFIX: char = '\0';
 
 /// Returns the hash of an unqualified table name: MurmurHash3-32 with seed 0.
 ///
 /// The database name is not hashed, so that a restore under another name needs no resharding.
-///
-/// The function is implemented here because it runs for every table of every batch, and the library's version reads
-/// from a stream.
 #[must_use]
 pub fn table_hash(name: &str) -> u32 {
     if name.starts_with(HOME_PREFIX) {
-        return 0;
+        return crate::shard::parse_shard(name).map_or(0, crate::shard::routing_hash);
     }
-    let (blocks, rest) = name.as_bytes().as_chunks::<4>();
+    hash_bytes(name.as_bytes(), 0)
+}
+
+/// MurmurHash3-32. It runs for every table of every batch, and the library's version reads from a stream.
+#[inline]
+pub(crate) fn hash_bytes(bytes: &[u8], seed: u32) -> u32 {
+    let (blocks, rest) = bytes.as_chunks::<4>();
     let mix = |block: u32| block.wrapping_mul(0xcc9e_2d51).rotate_left(15).wrapping_mul(0x1b87_3593);
-    let mut hash = 0_u32;
+    let mut hash = seed;
     for block in blocks {
         hash = (hash ^ mix(u32::from_le_bytes(*block))).rotate_left(13).wrapping_mul(5).wrapping_add(0xe654_6b64);
     }
     if !rest.is_empty() {
         hash ^= mix(rest.iter().rev().fold(0, |block, byte| block << 8 | u32::from(*byte)));
     }
-    hash ^= name.len() as u32;
+    hash ^= bytes.len() as u32;
     hash = (hash ^ hash >> 16).wrapping_mul(0x85eb_ca6b);
     hash = (hash ^ hash >> 13).wrapping_mul(0xc2b2_ae35);
     hash ^ hash >> 16

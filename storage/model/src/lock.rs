@@ -20,7 +20,8 @@ pub enum LockTarget {
     Table(Suid),
     /// Rows of a table, by row id.
     Rows(Suid),
-    /// Values of the table's unique index with this id, by hash.
+    /// Values of the table's unique index with this id, by a hash of 63 bits. In a sharded table, it starts with the
+    /// shard.
     Keys(Suid, u32),
     /// Numbers that an application has chosen.
     Advisory {
@@ -59,13 +60,22 @@ pub struct Lock {
     pub ids: Arc<Vec<i64>>,
     /// For rows, a reading of the vnode's clock from before they were read.
     pub read_at: u64,
+    /// For rows of a sharded table, that reading for each shard. The holder sends each vgroup its own.
+    #[serde(skip)]
+    pub shard_clocks: Vec<u64>,
 }
 
 impl Lock {
     /// Creates a lock on one id.
     #[must_use]
     pub fn single(target: LockTarget, mode: LockMode, id: i64) -> Self {
-        Self { target, mode, ids: Arc::new(vec![id]), read_at: 0 }
+        Self::new(target, mode, vec![id])
+    }
+
+    /// Creates a lock on several ids.
+    #[must_use]
+    pub fn new(target: LockTarget, mode: LockMode, ids: Vec<i64>) -> Self {
+        Self { target, mode, ids: Arc::new(ids), read_at: 0, shard_clocks: Vec::new() }
     }
 }
 
@@ -74,7 +84,7 @@ impl Lock {
 pub struct LockAddress {
     /// The database.
     pub database: DatabaseId,
-    /// The hash of the table's series name, or 0 for an advisory lock.
+    /// The hash of the table's series name, or 0 for an advisory lock. The holder divides a lock on a sharded table itself.
     pub hash: u32,
 }
 
@@ -98,8 +108,8 @@ pub struct Grant {
     pub ids: Arc<Vec<i64>>,
     /// Whether a requested row was updated or deleted after [`Lock::read_at`].
     pub is_stale: bool,
-    /// The vnode's clock. Rows that change later get higher versions.
-    pub clock: u64,
+    /// The vnode's clock, for each shard of the table. Rows that change later get higher versions.
+    pub clocks: Vec<u64>,
 }
 
 /// The id that a leader gives to the locks of one owner. It becomes invalid if they are lost.

@@ -73,6 +73,9 @@ pub enum ScanRequest {
     Snapshot(SnapshotId, SnapshotAction),
     /// Another request, answered from an open snapshot.
     AtSnapshot(SnapshotId, Box<Self>),
+    /// Lists the chunks of a plain table with the bounds of a column, as [`crate::chunk::ChunkSummary`]s. Requires
+    /// [`crate::feature_level::RELEASE_1_1`].
+    Chunks(crate::Suid, ColumnId),
 }
 
 /// An order of rows by one column, in which NaN is greater than every number.
@@ -252,6 +255,16 @@ impl TagsRequest {
 }
 
 impl RowsRequest {
+    /// Returns the range to which the conditions limit an integer or timestamp column.
+    #[must_use]
+    pub fn find_range(&self, column: ColumnId) -> TimeRange {
+        self.conditions
+            .iter()
+            .filter(|own| own.column == column)
+            .filter_map(ColumnFilter::integer_range)
+            .fold(TimeRange::ALL, TimeRange::intersect)
+    }
+
     /// Returns the columns and the values of the conditions with [`ValueTest::Indexed`], if there are any.
     #[must_use]
     pub fn find_indexed_key(&self) -> Option<(Vec<ColumnId>, Vec<Value>)> {

@@ -207,6 +207,15 @@ pub struct WriteColumn {
     pub absent: Option<BooleanBuffer>,
 }
 
+impl WriteColumn {
+    /// Returns the values, with NULL for the absent cells.
+    #[must_use]
+    pub fn present_values(&self) -> ArrayRef {
+        let masked = self.absent.clone().and_then(|absent| arrow::compute::nullif(&self.values, &absent.into()).ok());
+        masked.unwrap_or_else(|| Arc::clone(&self.values))
+    }
+}
+
 impl RowBatch {
     /// Returns the number of rows.
     #[must_use]
@@ -243,6 +252,26 @@ impl WriteBatch {
 pub struct Outcome {
     /// One outcome for each vgroup that received a part of the batch.
     pub shards: Vec<ShardOutcome>,
+    /// Set if the only failure is that some vgroups had lost the writer's locks.
+    pub refused: Option<RefusedPart>,
+}
+
+/// The changes that complete a partly applied write, once its locks have been taken again.
+#[derive(Clone, Debug, Default)]
+pub struct RefusedPart {
+    /// The changes that were not applied.
+    pub changes: Vec<Change>,
+    /// The hash ranges of their vgroups.
+    pub hashes: Vec<crate::replication::pair::HashRange>,
+}
+
+impl std::ops::AddAssign for Effect {
+    fn add_assign(&mut self, other: Self) {
+        self.written += other.written;
+        self.deleted += other.deleted;
+        self.created += other.created;
+        self.dropped += other.dropped;
+    }
 }
 
 /// The outcome of one vgroup's part of a [`WriteBatch`].
@@ -280,10 +309,7 @@ impl Outcome {
         let mut applied = 0;
         for share in &self.shards {
             if let Ok(effect) = &share.result {
-                total.written += effect.written;
-                total.deleted += effect.deleted;
-                total.created += effect.created;
-                total.dropped += effect.dropped;
+                total += *effect;
                 applied += 1;
             }
         }

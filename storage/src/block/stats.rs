@@ -5,12 +5,14 @@ use std::cmp::Ordering;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::ArrowNativeType;
-use model::{DataType, Value, binary_types, text_types, timestamp_types};
+use model::{DataType, TimeRange, Value, binary_types, text_types, timestamp_types};
 
 use crate::codec::{native_values, valid_cells};
 
 /// The maximum length of a text or binary value that is stored in statistics.
 const TEXT_BYTES_MAX: usize = 32;
+/// The same for a value that many rows of a block share, such as the uuid of a device.
+const CONSTANT_BYTES_MAX: usize = 256;
 
 /// The statistics of one column of a block.
 ///
@@ -42,11 +44,32 @@ pub struct Statistics {
 }
 
 impl Statistics {
+    /// Returns the range and the number of the values, if they are signed integers or times.
+    pub(crate) const fn integer_bounds(&self) -> Option<(TimeRange, usize)> {
+        let (Some(Value::Int(min)), Some(Value::Int(max))) = (&self.min, &self.max) else { return None };
+        Some((TimeRange { min: *min, max: *max }, self.count as usize))
+    }
+
     /// Returns whether every row of the block wrote this column. If not, older data may supply values that these
     /// statistics do not include.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.absent == 0
+    }
+}
+
+impl super::Header {
+    /// Returns the value that a column has in all rows, if that is known. An absent cell counts as NULL.
+    pub(crate) fn find_constant(&self, column: model::ColumnId) -> Option<&Value> {
+        let Some(own) = self.column(column).map(|own| &own.statistics).filter(|own| own.count > 0) else {
+            return Some(&Value::Null);
+        };
+        own.min.as_ref().filter(|_| own.count as usize == self.rows && !own.nan && own.min == own.max)
+    }
+
+    /// Returns the range of a column of signed integers or times, and the number of its values.
+    pub(crate) fn find_bounds(&self, column: model::ColumnId) -> (TimeRange, usize) {
+        self.column(column).and_then(|own| own.statistics.integer_bounds()).unwrap_or((TimeRange::NONE, 0))
     }
 }
 
@@ -241,11 +264,16 @@ impl StatisticsCollector<'_> {
             range = Some((min, max));
         });
         let kept = |row: usize| (bytes(row).len() <= TEXT_BYTES_MAX).then(|| value(row));
-        if let Some((min, max)) = range
-            && let (Some(min), Some(max)) = (kept(min), kept(max))
-        {
-            (self.statistics.min, self.statistics.max) = (Some(min), Some(max));
-        }
+        let is_constant = |min: usize, max: usize| {
+            min == max && bytes(min).len() <= CONSTANT_BYTES_MAX.min(self.statistics.count as usize)
+        };
+        (self.statistics.min, self.statistics.max) = range
+            .and_then(
+                |(min, max)| {
+                    if is_constant(min, max) { Some((value(min), value(max))) } else { kept(min).zip(kept(max)) }
+                },
+            )
+            .unzip();
         self.record_first_last(kept);
     }
 }

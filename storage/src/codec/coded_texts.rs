@@ -44,15 +44,37 @@ impl CodedTexts {
         })
     }
 
-    /// Gives each row of an array its own entry.
+    /// Gives each stretch of equal texts in an array an entry.
     pub(crate) fn from_array(texts: &StringArray) -> Self {
-        let mut entries = text::Values::with_capacity(texts.len() + 1);
-        std::iter::once(None).chain(texts).for_each(|text| entries.push(text.unwrap_or_default().as_bytes()));
-        Self {
-            entries,
-            codes: (1..=texts.len() as i64).collect(),
-            valid: texts.nulls().map(|nulls| nulls.inner().clone()),
+        Self::from_values(texts.iter().map(Option::unwrap_or_default), texts.nulls().map(NullBuffer::inner))
+    }
+
+    /// Treats each integer as the text of its eight bytes, in little-endian order.
+    pub(crate) fn from_integers(values: &[i64], valid: Option<&BooleanBuffer>) -> Self {
+        let model::TimeRange { min, max } = model::TimeRange::covering(values.iter().copied());
+        if max.abs_diff(min) >= values.len() as u64 {
+            return Self::from_values(values.iter().map(|value| value.to_le_bytes()), valid);
         }
+        Self {
+            codes: values.iter().map(|value| value - min + 1).collect(),
+            ..Self::from_values((min..=max).map(i64::to_le_bytes), valid)
+        }
+    }
+
+    fn from_values<T: AsRef<[u8]> + Copy + PartialEq>(
+        values: impl Iterator<Item = T>,
+        valid: Option<&BooleanBuffer>,
+    ) -> Self {
+        let (mut entries, mut last) = (text::Values::with_capacity(1), None);
+        entries.push(&[]);
+        let encode = |value: T| {
+            if last.replace(value) != Some(value) {
+                entries.push(value.as_ref());
+            }
+            entries.count() as i64 - 1
+        };
+        let codes = values.map(encode).collect();
+        Self { entries, codes, valid: valid.cloned() }
     }
 
     /// Returns the number of entries. Several of them may have the same value.

@@ -40,6 +40,7 @@ pub(super) enum HeadOperation<C> {
     Cold(model::cold::ColdOp),
     DeleteCompositeKeys { suid: Suid, sids: Vec<Sid>, keys: Vec<i64>, second_keys: Vec<SecondKey>, counted: u64 },
     CompositeReplication { operation: ReplicationOp, second_keys: Vec<SecondKey> },
+    Layout(model::chunk::ChunkLayout),
 }
 
 /// Returns whether an operation deletes rows by their second keys.
@@ -241,6 +242,7 @@ impl<C> HeadOperation<C> {
             Operation::Replication(pair) => Self::Replication(pair),
             Operation::Watch(operation) => Self::Watch(operation),
             Operation::Cold(operation) => Self::Cold(operation),
+            Operation::Layout(layout) => Self::Layout(layout),
         })
     }
 
@@ -276,6 +278,8 @@ impl<C> HeadOperation<C> {
             Self::Replication(pair) => Operation::Replication(pair),
             Self::Watch(operation) => Operation::Watch(operation),
             Self::Cold(operation) => Operation::Cold(operation),
+            Self::Layout(layout) if layout.number_bits > model::chunk::CHUNK_SHIFT => return None,
+            Self::Layout(layout) => Operation::Layout(layout),
         })
     }
 }

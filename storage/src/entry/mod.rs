@@ -32,8 +32,10 @@ use crate::Corrupt;
 use buffers::{BufferReader, BufferWriter};
 use head::{Head, HeadChunk, HeadKeys, HeadOperation, HeadTargets, first, second};
 
-/// The newest format version of log entries. It is written only for entries with `IgnoreTagChange`.
-const FORMAT: u8 = 10;
+/// The newest format version of log entries. It is written only for entries with a `Layout`.
+const FORMAT: u8 = 11;
+/// The format version for the action `IgnoreTagChange`.
+const FORMAT_IGNORED_TAGS: u8 = 10;
 /// The format version for rows and deletes with second keys.
 const FORMAT_COMPOSITE: u8 = 9;
 /// The format version for the operation `Cold`.
@@ -79,7 +81,10 @@ impl<'a> Item<'a> {
                 FORMAT_COMPOSITE
             }
             Self::Other(operation) if head::deletes_second_keys(operation) => FORMAT_COMPOSITE,
-            Self::Other(Operation::Watch(WatchOp { action: WatchAction::IgnoreTagChange(_), .. })) => FORMAT,
+            Self::Other(Operation::Watch(WatchOp { action: WatchAction::IgnoreTagChange(_), .. })) => {
+                FORMAT_IGNORED_TAGS
+            }
+            Self::Other(Operation::Layout(_)) => FORMAT,
             Self::Other(Operation::Replication(
                 ReplicationOp::Begin { .. }
                 | ReplicationOp::End(_)

@@ -9,6 +9,7 @@
 //!   T tombstones (suid)   R outcome (writer, seq)   W low watermark of a writer (writer)
 //!   V history of a table (name)   Y active-active replication state
 //!   B open upload to cold storage   C cold run (id)   U tombstones of composite keys (suid)
+//!   O buckets used by chunks   Q chunks of a hypertable (suid)
 //! ```
 //!
 //! Signed numbers have their sign bit flipped. A block is keyed by its last row, so that one seek finds the first block
@@ -24,8 +25,11 @@ pub(crate) const PLAIN_BUCKET: i32 = i32::MIN;
 /// for each.
 const TABLE_BUCKETS: i32 = 64;
 
+/// The buckets of the chunks of hypertables, which are allotted in order.
+pub(crate) const CHUNK_BUCKETS: std::ops::Range<i32> = PLAIN_BUCKET + TABLE_BUCKETS + 1..FIRST_TIME_BUCKET;
+
 /// The earliest time bucket. It lies further back than the longest KEEP reaches.
-const FIRST_TIME_BUCKET: i32 = PLAIN_BUCKET + TABLE_BUCKETS + 1;
+const FIRST_TIME_BUCKET: i32 = -(1 << 30);
 
 pub(crate) const KIND_CHUNK: u8 = 0;
 pub(crate) const KIND_HEADER: u8 = 1;

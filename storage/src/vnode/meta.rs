@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::halt::Halt;
 use crate::kv::{BlockStore, MetaBatch};
 use crate::vnode::aliases::Aliases;
+use crate::vnode::chunks::TableChunks;
 use crate::vnode::keys;
 use crate::vnode::pair::histories::History;
 use crate::vnode::series::Series;
@@ -24,8 +25,10 @@ use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
 use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format version of vnode metadata, for vnodes with tombstones of composite keys (record type `U`).
-const FORMAT: u32 = 8;
+/// The newest format version of vnode metadata, for vnodes with chunks (record types `O` and `Q`).
+const FORMAT: u32 = 9;
+/// The metadata format version of vnodes with tombstones of composite keys (record type `U`).
+const FORMAT_COMPOSITE: u32 = 8;
 /// The metadata format version of vnodes with cold runs (record types `B` and `C`).
 const FORMAT_COLD: u32 = 7;
 /// The metadata format version of vnodes with pages of series (record types `H`, `I`, `J` and `Z`).
@@ -107,6 +110,8 @@ pub(crate) struct Changes {
     series: SeriesChanges,
     tombstones: Vec<(Suid, Option<Arc<Tombstones>>)>,
     row_ids: Vec<(Suid, Option<i64>)>,
+    chunks: Vec<(Suid, Option<Arc<TableChunks>>)>,
+    chunk_buckets: u32,
     dropped: BTreeSet<Suid>,
     gaps: BTreeSet<Suid>,
     retries: RetryChanges,
@@ -130,6 +135,8 @@ pub(crate) fn take_changes(state: &mut State, paging_threshold: Option<usize>) -
         series: state.series.take_changes(paging_threshold),
         tombstones: dirty.tombstones.into_iter().map(|suid| (suid, state.tombstones(suid))).collect(),
         row_ids: dirty.row_ids.into_iter().map(|suid| (suid, state.row_ids.get(&suid).copied())).collect(),
+        chunks: dirty.chunks.into_iter().map(|suid| (suid, state.chunks.get(&suid).cloned())).collect(),
+        chunk_buckets: state.chunk_buckets,
         dropped: dirty.dropped,
         gaps: dirty.gaps,
         retries: state.retries.take_changes(),
@@ -138,13 +145,14 @@ pub(crate) fn take_changes(state: &mut State, paging_threshold: Option<usize>) -
         histories: state.histories.take_changes(),
         watchers: state.watchers.take_changes(),
         cold: state.cold.take_changes(),
-        format: choose_format(
-            state.pairing.is_some(),
-            !state.watchers.is_empty(),
-            state.series.is_paged,
-            !state.cold.is_empty(),
-            state.all_tombstones().any(|(_, tombstones)| !tombstones.composite_keys.is_empty()),
-        ),
+        format: choose_format([
+            (state.pairing.is_some(), FORMAT_PAIRED),
+            (!state.watchers.is_empty(), FORMAT_WATCHED),
+            (state.series.is_paged, FORMAT_PAGED),
+            (!state.cold.is_empty(), FORMAT_COLD),
+            (state.all_tombstones().any(|(_, tombstones)| !tombstones.composite_keys.is_empty()), FORMAT_COMPOSITE),
+            (state.chunk_buckets > 0 || !state.chunks.is_empty(), FORMAT),
+        ]),
         counters: counters(state),
     }
 }
@@ -174,13 +182,16 @@ impl Changes {
         for (suid, next) in self.row_ids {
             put_or_delete(&mut batch, b'P', &suid.0.to_be_bytes(), next.as_ref());
         }
+        for (suid, chunks) in self.chunks {
+            put_chunks(&mut batch, suid, chunks.as_deref(), self.chunk_buckets);
+        }
         put_retries(&mut batch, self.retries);
         let (changed, pairing) = self.pairing;
         if let Some(cold) = &self.cold {
             cold.encode(&mut batch);
         }
         if changed
-            || self.format == FORMAT
+            || self.format >= FORMAT_COMPOSITE
             || self.cold.is_some()
             || self.bookmarks.is_some()
             || self.watchers.is_some()
@@ -211,23 +222,30 @@ pub(crate) fn put_identity(batch: &mut MetaBatch, options: &VnodeOptions, format
     batch.put(keys::meta(b'F', &[]), Identity::from_options(options).encode(format));
 }
 
-/// Returns the lowest format version that holds bookmarks and these records.
-const fn choose_format(is_paired: bool, is_watched: bool, is_paged: bool, is_cold: bool, is_composite: bool) -> u32 {
-    match (is_paired, is_watched) {
-        _ if is_composite => FORMAT,
-        _ if is_cold => FORMAT_COLD,
-        _ if is_paged => FORMAT_PAGED,
-        (_, true) => FORMAT_WATCHED,
-        (true, false) => FORMAT_PAIRED,
-        (false, false) => FORMAT_BOOKMARKED,
-    }
+/// Writes the chunks of a table, and the number of buckets that all chunks have used up.
+pub(super) fn put_chunks(batch: &mut MetaBatch, suid: Suid, chunks: Option<&TableChunks>, buckets: u32) {
+    put_or_delete(batch, b'Q', &suid.0.to_be_bytes(), chunks);
+    put_or_delete(batch, b'O', &[], Some(&buckets));
+}
+
+/// Returns the lowest format version that holds bookmarks and the features that are in use.
+fn choose_format(features: [(bool, u32); 6]) -> u32 {
+    features.into_iter().filter_map(|(is_used, format)| is_used.then_some(format)).fold(FORMAT_BOOKMARKED, u32::max)
 }
 
 /// Returns the lowest format version that holds bookmarks and the records in `store`.
 pub(crate) fn find_format(store: &dyn BlockStore) -> Result<u32, Halt> {
     let has = |key: &[u8]| store.get_meta(key).map(|value| value.is_some());
-    let is_composite = store.get_meta(b"F")?.is_some_and(|identity| identity.starts_with(&FORMAT.to_le_bytes()));
-    Ok(choose_format(has(b"Y")?, has(b"X")?, has(b"H")?, has(b"B")?, is_composite))
+    let is_composite =
+        store.get_meta(b"F")?.is_some_and(|identity| identity.starts_with(&FORMAT_COMPOSITE.to_le_bytes()));
+    Ok(choose_format([
+        (has(b"Y")?, FORMAT_PAIRED),
+        (has(b"X")?, FORMAT_WATCHED),
+        (has(b"H")?, FORMAT_PAGED),
+        (has(b"B")?, FORMAT_COLD),
+        (is_composite, FORMAT_COMPOSITE),
+        (has(b"O")?, FORMAT),
+    ]))
 }
 
 /// Sets a metadata key, or deletes it if `value` is `None`.
@@ -368,7 +386,8 @@ pub(crate) fn split_batch(
                 format = format.max(FORMAT_BOOKMARKED);
             }
             Some(b'B') => format = FORMAT_COLD,
-            Some(b'U') => format = FORMAT,
+            Some(b'O') => format = FORMAT,
+            Some(b'U') => format = format.max(FORMAT_COMPOSITE),
             Some(b'H') => format = format.max(FORMAT_PAGED),
             Some(b'I') => {
                 if let Some(identities) = store.get_meta(&identities_key(key))? {
@@ -440,7 +459,7 @@ fn remap_suids(
         match key.split_first() {
             Some((b'N', _)) => aliases = decode(place, key, value)?,
             Some((b'D' | b'R' | b'W', _)) => batch.delete(key.to_vec()),
-            Some((letter @ (b'G' | b'P' | b'T' | b'U'), suid)) => {
+            Some((letter @ (b'G' | b'P' | b'Q' | b'T' | b'U'), suid)) => {
                 batch.delete(key.to_vec());
                 if let Some(new) = suids.get(&Suid(u32::from_be_bytes(fixed_bytes(place, suid)?))) {
                     moved.put(keys::meta(*letter, &new.0.to_be_bytes()), value.to_vec());
@@ -535,6 +554,8 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
         b'P' => {
             state.row_ids.insert(suid()?, decode(place, key, value)?);
         }
+        b'O' => state.chunk_buckets = decode(place, key, value)?,
+        b'Q' => _ = state.chunks.insert(suid()?, decode(place, key, value)?),
         b'T' => state.load_tombstones(suid()?, decode(place, key, value)?),
         b'U' => {
             let keys = decode(place, key, value)?;

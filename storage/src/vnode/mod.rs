@@ -8,6 +8,8 @@
 
 mod aliases;
 mod bookmarks;
+mod bounds;
+mod chunks;
 mod cold;
 mod export;
 mod inspect;

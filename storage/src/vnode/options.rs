@@ -92,7 +92,7 @@ impl ColumnOptions {
         self.feature_level.load(Ordering::Relaxed) >= model::feature_level::PACKED_FLOATS
     }
 
-    pub(crate) fn allows_version_ranks(&self) -> bool {
+    pub(crate) fn allows_run_format_5(&self) -> bool {
         self.feature_level.load(Ordering::Relaxed) >= model::feature_level::RELEASE_1_1
     }
 

@@ -46,8 +46,11 @@ pub(crate) struct State {
     pub(crate) next_sid: u32,
     /// The dropped relations. Late writes to them are rejected.
     pub(crate) dropped: BTreeSet<Suid>,
-    /// The row id that the next inserted row will get, for each plain (relational) table.
+    /// The next row id in chunk 0 of each plain table. Only this tells a plain table from a time series.
     pub(crate) row_ids: BTreeMap<Suid, i64>,
+    pub(crate) chunks: BTreeMap<Suid, Arc<super::chunks::TableChunks>>,
+    /// The number of buckets that chunks have used up.
+    pub(crate) chunk_buckets: u32,
     pub(crate) retries: RetryTable,
     /// The changes that streams and consumer groups have yet to process.
     pub(crate) watchers: crate::vnode::watchers::Watchers,
@@ -58,7 +61,7 @@ pub(crate) struct State {
     /// The relations from which at least one table was dropped. Their stored rows may belong to tables that no longer
     /// exist, and must be filtered by series id.
     gaps: BTreeSet<Suid>,
-    /// The number of deletes in each relation since the vnode was opened.
+    /// The number of deletes, and of updates of plain tables, in each relation since the vnode was opened.
     deletes: HashMap<Suid, u64>,
 }
 
@@ -71,6 +74,7 @@ pub(crate) struct DirtyState {
     pub(crate) dropped: BTreeSet<Suid>,
     pub(crate) tombstones: BTreeSet<Suid>,
     pub(crate) row_ids: BTreeSet<Suid>,
+    pub(crate) chunks: BTreeSet<Suid>,
     pub(crate) gaps: BTreeSet<Suid>,
     pub(crate) bookmarks: bool,
     pub(crate) pairing: bool,
@@ -173,6 +177,9 @@ impl State {
         if self.row_ids.remove(&suid).is_some() {
             self.dirty.row_ids.insert(suid);
         }
+        if self.chunks.remove(&suid).is_some() {
+            self.dirty.chunks.insert(suid);
+        }
         if self.tombstones.remove(&suid).is_some() {
             self.dirty.tombstones.insert(suid);
         }
@@ -210,14 +217,5 @@ impl State {
         let replaces =
             self.pairing.as_ref().filter(|_| !self.must_replicate(version)).map_or(version, |pairing| pairing.horizon);
         self.change_tombstones(suid, |tombstones| tombstones.delete_range(sids, range, version, replaces));
-    }
-
-    /// Allocates `rows` consecutive row ids of a plain table, and returns the first.
-    pub(crate) fn assign_row_ids(&mut self, suid: Suid, rows: usize) -> i64 {
-        let next = self.row_ids.entry(suid).or_insert(FIRST_ROW_ID);
-        let first = *next;
-        *next += rows as i64;
-        self.dirty.row_ids.insert(suid);
-        first
     }
 }

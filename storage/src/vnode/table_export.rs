@@ -11,7 +11,7 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 
 use crate::Halt;
 use crate::kv::{BlockStore, LinkedFile, LogTail, MetaBatch};
-use crate::vnode::keys::{self, bucket_of, bucket_range, is_plain_bucket};
+use crate::vnode::keys::{self, is_plain_bucket};
 use crate::vnode::read::layers::VersionGaps;
 use crate::vnode::read::segment::SeriesFilter;
 use crate::vnode::runs::rewrite::{LiveRows, MergeInput};
@@ -51,6 +51,9 @@ impl Vnode {
                 Tables::Named(names) => names.iter().filter_map(find).collect::<BTreeSet<_>>().into_iter().collect(),
             };
             meta::put_or_delete(&mut batch, b'P', &suid.0.to_be_bytes(), inner.state.row_ids.get(suid));
+            if let Some(chunks) = inner.state.chunks.get(suid) {
+                meta::put_chunks(&mut batch, *suid, Some(chunks), inner.state.chunk_buckets);
+            }
             self.select_buckets(&inner, *suid, &sids, &mut buckets);
             lists.push((list, sids));
         }
@@ -73,23 +76,20 @@ impl Vnode {
 
     /// Adds some tables of a relation to the input of every bucket in which it has rows.
     fn select_buckets(&self, inner: &Inner, suid: Suid, sids: &Arc<[u32]>, inputs: &mut BTreeMap<i32, MergeInput>) {
-        let (chunks, duration) = (inner.unflushed_chunks(suid), self.options.duration_ticks);
-        let mut buckets: BTreeSet<i32> = inner.run_index(suid).iter().map(|run| run.bucket).collect();
-        match inner.state.plain_bucket(suid) {
-            Some(bucket) => buckets.extend([bucket]),
-            None => {
-                buckets.extend(chunks.iter().flat_map(|chunk| chunk.keys.iter()).map(|key| bucket_of(*key, duration)))
-            }
+        let (chunks, map) = (inner.unflushed_chunks(suid), inner.state.bucket_map(suid, self.options.duration_ticks));
+        let mut buckets = map.list(&chunks);
+        for run in inner.run_index(suid).iter() {
+            buckets.extend(map.find(run.header.key_range.min).map(|(_, keys)| (run.bucket, keys)));
         }
         let rows = LiveRows {
             series: SeriesFilter::Set(Arc::clone(sids)),
             tombstones: inner.state.tombstones(suid).into_iter().collect(),
             chunks,
         };
-        for bucket in buckets {
+        for (bucket, range) in buckets {
             let input = inputs.entry(bucket).or_insert_with(|| MergeInput {
                 runs: inner.bucket_runs(bucket).cloned().collect(),
-                range: bucket_range(bucket, duration),
+                range,
                 relations: BTreeMap::new(),
             });
             input.relations.insert(suid, rows.clone());

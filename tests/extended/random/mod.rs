@@ -6,6 +6,7 @@ mod comparison;
 mod latest;
 mod parameters;
 mod report;
+mod writes;
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -21,6 +22,8 @@ use tokio_postgres::Client;
 use comparison::{Verdict, compare_results, fetch_result};
 use report::Report;
 
+/// Gives a time window a chunk from its third row on.
+const SMALL_CHUNKS: &str = "chunks.small=return(24)";
 const ZONES: [&str; 3] = ["UTC", "Asia/Kolkata", "America/New_York"];
 
 /// The name and the options of each database, and whether it is flushed after the first and after the second half of
@@ -121,7 +124,8 @@ async fn load_databases(server: &Server, dataset: Dataset, cold_store: Option<&s
             vec![format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 {options}"), format!("USE {name}")];
         statements.extend(cold_store.map(|url| format!("ALTER DATABASE {name} COLD_STORAGE '{url}' COLD_AFTER 0")));
         for (half, is_flushed) in dataset(false).into_iter().zip(flushes) {
-            statements.extend(half);
+            statements
+                .extend(half.into_iter().filter(|sql| cold_store.is_some() || !sql.contains("add_tiering_policy")));
             statements.extend(is_flushed.then(|| format!("FLUSH DATABASE {name}")));
             statements.extend(
                 cold_store.filter(|_| is_flushed || name != "mixed").map(|_| format!("OFFLOAD DATABASE {name}")),
@@ -169,6 +173,25 @@ async fn dashboard_queries() {
 }
 
 #[tokio::test]
+async fn hypertable_queries() {
+    let Range { start, end } = read_seeds(400);
+    let options = with_partitions(2).set("query_batch_rows=200").env("FAILPOINTS", SMALL_CHUNKS);
+    check_queries_on(
+        dashboards::list_hypertable_statements,
+        &options,
+        start..start.midpoint(end),
+        dashboards::generate_for_hypertables,
+    )
+    .await;
+    check_cold_queries(
+        dashboards::list_hypertable_statements,
+        start.midpoint(end)..end,
+        dashboards::generate_for_hypertables,
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn stored_queries() {
     check_queries_on(grammar::stored::list_statements, &with_partitions(2), read_seeds(400), grammar::stored::generate)
         .await;
@@ -197,7 +220,9 @@ async fn cold_rows_and_a_tiny_cache() {
 async fn check_cold_queries(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let site = Site::new();
     // The rows would fit into the smallest cache, so a failpoint evicts them.
-    let options = with_partitions(2).set("cold_cache_bytes=4MiB").env("FAILPOINTS", "cold.evict_page=20%return");
+    let options = with_partitions(2)
+        .set("cold_cache_bytes=4MiB")
+        .env("FAILPOINTS", &format!("cold.evict_page=20%return;{SMALL_CHUNKS}"));
     let options = options.set(&format!("backup_dir={}", site.path("store").display()));
     let server = Server::start(&site.path("data"), &options).await;
     load_databases(&server, dataset, Some(&site.url())).await;
@@ -229,6 +254,7 @@ async fn stages_on_three_dnodes() {
     let generate = |seed| if seed % 8 == 0 { grammar::generate_edge_case(seed) } else { grammar::generate(seed) };
     check_queries_in_stages(list_ordinary_statements, start..middle, generate).await;
     check_queries_in_stages(dashboards::list_statements, middle..end, dashboards::generate).await;
+    check_queries_in_stages(dashboards::list_hypertable_statements, middle..end, dashboards::generate).await;
 }
 
 async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {

@@ -9,7 +9,7 @@ use tests::fixtures::statements::{query_lines, run, run_each};
 use tests::{Server, column, wait_for, wait_until};
 use tokio_postgres::Client;
 
-pub(super) const CLIENTS: [&str; 6] = ["pool", "collector", "dashboard", "transfer", "stream", "retention"];
+pub(super) const CLIENTS: [&str; 7] = ["pool", "collector", "dashboard", "transfer", "stream", "retention", "shards"];
 
 const DEVICES: i64 = 500;
 const SITES: i64 = 5;
@@ -20,6 +20,9 @@ const READING_AGE_MS: i64 = 86_400_000 - 300_000;
 const SCHEMA: &str = "CREATE MATERIALIZED VIEW totals WITH (continuous) AS
         SELECT site, time_bucket('10 seconds', _ts) AS start, sum(v) AS total FROM readings GROUP BY 1, 2;
     CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint);
+    CREATE TABLE samples (ts timestamptz, device int, step int, PRIMARY KEY (device, ts))
+        WITH (tsdb.hypertable, tsdb.segmentby = 'device', tsdb.chunk_interval = '1 day', placement = 'sharded');
+    SELECT add_tiering_policy('samples', INTERVAL '1 day');
     CREATE TABLE events (step bigint, ts timestamptz NOT NULL); SELECT create_hypertable('events', 'ts');
     SELECT add_retention_policy('events', INTERVAL '1 hour', schedule_interval => INTERVAL '1 second')";
 
@@ -43,6 +46,7 @@ impl<'a> Workload<'a> {
         };
         let client = servers[0].connect("postgres").await;
         run_each(&client, "CREATE DATABASE d REPLICA 3 VGROUPS 2 DURATION 1h KEEP 1d; USE d").await;
+        run(&client, &format!("ALTER DATABASE d COLD_STORAGE '{store}/cold'")).await;
         workload.send_readings(0);
         run_each(&client, SCHEMA).await;
         run(&client, &format!("INSERT INTO accounts SELECT i - 1, 0 FROM generate_series(1, {ACCOUNTS}) i")).await;
@@ -59,6 +63,7 @@ impl<'a> Workload<'a> {
             self.repeat("transfer", 100, async |client, step| self.transfer(client, step).await),
             self.repeat("stream", 2000, async |client, _| self.check_stream(client).await),
             self.repeat("retention", 2000, check_retention),
+            self.repeat("shards", 10_000, check_shards),
         );
     }
 
@@ -179,4 +184,16 @@ async fn check_retention(client: &Client, step: usize) {
         column(client, "SELECT count(*) FROM readings WHERE _ts < now() - INTERVAL '1441 minutes'").await,
         ["0"]
     );
+}
+
+/// Fills a chunk in each vgroup, moves it to cold storage, and drops those that are five steps older.
+async fn check_shards(client: &Client, step: usize) {
+    let day = format!("(date '1990-01-01' + {step})");
+    let statements = format!(
+        "INSERT INTO samples SELECT {day} + i * INTERVAL '1 s', i % 500, {step} FROM generate_series(1, 9000) i;
+         OFFLOAD DATABASE d; SELECT drop_chunks('samples', {day} - 4)"
+    );
+    run_each(client, &statements).await;
+    let expected = Vec::from_iter((step.max(5) - 4..=step).map(|step| format!("{step}|9000")));
+    assert_eq!(query_lines(client, "SELECT step, count(*) FROM samples GROUP BY 1 ORDER BY 1").await, expected);
 }

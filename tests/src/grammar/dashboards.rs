@@ -56,3 +56,22 @@ pub fn list_statements(is_postgres: bool) -> [Vec<String>; 2] {
     ];
     [create, ["fleet", "flat"].map(change).concat()]
 }
+
+/// Returns a query for the tables of [`list_hypertable_statements`], either of which can take the place of `fleet`.
+#[must_use]
+pub fn generate_for_hypertables(seed: u64) -> Query {
+    let query = generate(seed);
+    if seed.is_multiple_of(2) { Query { sql: query.sql.replace("fleet", "flat"), ..query } } else { query }
+}
+
+/// Like [`list_statements`], but both tables are hypertables, and `fleet` is sharded.
+#[must_use]
+pub fn list_hypertable_statements(is_postgres: bool) -> [Vec<String>; 2] {
+    let [mut create, change] = list_statements(true);
+    if !is_postgres {
+        create[0] += " WITH (tsdb.hypertable, tsdb.segmentby = 'device', placement = 'sharded')";
+        create[1] += " WITH (tsdb.hypertable, tsdb.segmentby = 'site, tbname')";
+        create.extend(["fleet", "flat"].map(|name| format!("SELECT add_tiering_policy('{name}', interval '1 day')")));
+    }
+    [create, change]
+}

@@ -8,6 +8,7 @@ mod conditions;
 pub mod dashboards;
 mod edges;
 mod expressions;
+pub mod hypertables;
 mod json;
 mod parameters;
 mod queries;

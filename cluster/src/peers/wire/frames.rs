@@ -68,7 +68,7 @@ fn overlay_mut(request: &mut ScanRequest) -> Option<&mut Overlay> {
         ScanRequest::Rows(rows) | ScanRequest::Top(rows, _) | ScanRequest::AnyOf(rows, _) => Some(&mut rows.overlay),
         ScanRequest::Aggregate(aggregate) => Some(&mut aggregate.rows.overlay),
         ScanRequest::Keyed(keyed) => Some(&mut keyed.rows.overlay),
-        ScanRequest::Tags(_) | ScanRequest::Statistics(_) | ScanRequest::Reserved(_) => None,
+        ScanRequest::Tags(_) | ScanRequest::Statistics(_) | ScanRequest::Chunks(..) | ScanRequest::Reserved(_) => None,
         ScanRequest::Watchers(_) | ScanRequest::Taken(_) | ScanRequest::TagLookup(..) | ScanRequest::Snapshot(..) => {
             None
         }

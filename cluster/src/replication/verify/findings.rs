@@ -98,8 +98,12 @@ impl Findings {
 
     /// Replaces the series name of `relation` with its name in the findings about its rows, which were added last.
     pub(super) fn name_table(&mut self, relation: &model::schema::Relation) {
-        let own =
-            self.listed.iter_mut().rev().take_while(|finding| finding.table.as_deref() == Some(relation.series()));
+        let series = relation.list_series();
+        let own = self
+            .listed
+            .iter_mut()
+            .rev()
+            .take_while(|finding| finding.table.as_ref().is_some_and(|name| series.contains(name)));
         own.for_each(|finding| finding.table = Some(relation.name.clone()));
     }
 

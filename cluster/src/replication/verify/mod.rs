@@ -122,7 +122,7 @@ impl ReplicaVerifier<'_> {
     async fn verify_relation(&mut self, catalog: &Catalog, relation: &Relation, shape: &RelationShape) -> Result<()> {
         if relation.kind != RelationKind::Super {
             return self
-                .verify_rows(relation, shape, vec![relation.series().to_owned()])
+                .verify_rows(relation, shape, relation.list_series())
                 .await
                 .map(|()| self.findings.name_table(relation));
         }
@@ -160,8 +160,10 @@ impl ReplicaVerifier<'_> {
         let subject = FindingSubject::Rows(relation.is_time_series().then_some(precision.nanos_per_tick()));
         let width = if relation.is_time_series() {
             BUCKET_WIDTH_S * precision.ticks_per_second()
-        } else {
+        } else if relation.segments().is_empty() {
             BUCKET_WIDTH_ROW_IDS
+        } else {
+            BUCKET_WIDTH_ROW_IDS << (model::chunk::CHUNK_SHIFT - model::chunk::HASH_SHIFT)
         };
         let range = TimeRange { min: self.keep_floor(shape).await?, max: i64::MAX };
         self.findings.tables += tables.len() as u64;

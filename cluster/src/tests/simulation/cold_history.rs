@@ -14,8 +14,9 @@ use rand::Rng;
 
 use super::driver::{Driver, SimResult};
 use super::editor::{CHILDREN, Edit, SUPER};
-use super::ledger::DATABASE;
+use super::ledger::{DATABASE, Ledger};
 use super::sites::{Site, Sites};
+use super::transactions;
 use crate::peers::recovery::ColdTask;
 
 const URL: &str = "s3://cold";
@@ -48,6 +49,10 @@ pub(super) fn run_history(sites: &mut Sites) -> SimResult {
     let mut history = ColdHistory { database: sites.database(site, DATABASE)?, sites, site, rows: BTreeSet::new() };
     history.sites.store.set_latency(100);
     history.configure(URL)?;
+    let (database, variant) = (history.database, history.sites.rng.random_range(1..3));
+    history.sites.retry(site, "a hypertable is created", |node| async move {
+        transactions::create_table(&*node.plane(), database, variant).await
+    })?;
     for episode in history.sites.shuffle(&[Nothing, Nothing, Crash, Crash, Partition, Outage, Split, Recall]) {
         history.sites.trace.note("episode", format!("{episode:?}"));
         history.run_episode(episode).map_err(|violation| format!("{episode:?}: {violation}"))?;
@@ -150,7 +155,19 @@ impl ColdHistory<'_> {
         }
         self.check_objects()?;
         self.sites.heal();
-        self.check_rows()
+        self.check_rows()?;
+        self.edit_hypertable()
+    }
+
+    /// Reads, updates and extends chunks that may be cold.
+    fn edit_hypertable(&mut self) -> SimResult {
+        let ledger = Ledger::default();
+        for _ in 0..2 {
+            self.sites.retry(self.site, "a counter is incremented", |node| {
+                transactions::increment_once(node, ledger.clone())
+            })?;
+        }
+        ledger.violation().map_or(Ok(()), Err)
     }
 
     fn check_objects(&mut self) -> SimResult {

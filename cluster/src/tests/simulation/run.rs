@@ -18,7 +18,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::options::{DatabaseOptions, FsyncPolicy};
-use model::schema::RelationKind;
 use model::{Catalog, VgroupId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -35,7 +34,6 @@ use super::system;
 use super::trace::Trace;
 use super::transactions;
 use crate::Settings;
-use crate::tests::dnode::create;
 
 /// The number of dnodes: one more than a vgroup has voters, so that replicas can move.
 const DNODES: usize = 4;
@@ -185,7 +183,7 @@ impl Simulation {
             let plane = node.plane();
             let database = crate::tests::dnode::create_database(&*plane, DATABASE, options).await;
             create_meters(&*plane, database, seed).await;
-            create(&*plane, database, transactions::BOOK, RelationKind::Plain).await;
+            transactions::create_table(&*plane, database, seed).await.expect("the table is created");
         })?;
         (0..DNODES).for_each(|at| self.start_writer(at));
         self.run_for(1_000)

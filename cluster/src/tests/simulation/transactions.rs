@@ -2,26 +2,32 @@
 //!
 //! Every read checks three rules: no key is stored twice, every reference has its key, and a counter equals the number
 //! of receipts, one of which is written with each increment. The rules hold for every prefix of the log, so writes
-//! that a power loss may remove do not disturb them.
+//! that a power loss may remove do not disturb them. Each transaction stays within one shard.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::{AsArray, Float64Array, Int32Array, RecordBatch};
-use arrow::datatypes::{Float64Type, Int32Type, Int64Type};
+use arrow::array::{AsArray, Date32Array, Float64Array, Int32Array, RecordBatch};
+use arrow::datatypes::{Date32Type, Float64Type, Int64Type};
 use futures::TryStreamExt;
+use model::catalog::CatalogChange;
+use model::catalog::relations::RelationEdit;
+use model::chunk::{DAY_US, hash_segments};
 use model::lock::{Lock, LockAddress, LockHolder, LockMode, LockScope, LockTarget, WaitPolicy};
-use model::scan::{Output, RowsRequest, ScanRequest};
-use model::schema::Relation;
+use model::scan::{Output, RowsRequest, ScanRequest, Series};
+use model::schema::definition::Hypertable;
+use model::schema::property::Property;
+use model::schema::{Column, Relation, RelationKind};
+use model::shard::{Placement, SHARD_BITS, SHARDS, shard_of_hash};
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
-use model::{ColumnId, DataPlane, Result, SqlState, error};
+use model::{ColumnId, DataPlane, DataType, DatabaseId, Result, SqlState, error};
 
 use super::ledger::{DATABASE, Ledger};
 use crate::Node;
 use crate::tests::dnode::full_scan_request;
 
 /// The name of the plain table. Its first column has the kind of a row.
-pub(super) const BOOK: &str = "book";
+const BOOK: &str = "book";
 
 const COUNTER: i32 = 0;
 const RECEIPT: i32 = 1;
@@ -38,9 +44,35 @@ type Row = (i64, i32, i64);
 struct Transaction {
     plane: Arc<dyn DataPlane>,
     relation: Arc<Relation>,
+    device: i32,
+    shard: u8,
     address: LockAddress,
     locks: Arc<dyn LockHolder>,
     ledger: Ledger,
+}
+
+/// Creates an ordinary table, a hypertable or a sharded one. Each kind of row has a time window, long ago.
+pub(super) async fn create_table(plane: &dyn DataPlane, database: DatabaseId, variant: u64) -> Result<()> {
+    let columns = [("kind", DataType::Date), ("value", DataType::Double), ("device", DataType::Int)];
+    let columns =
+        columns.into_iter().zip(1..).map(|((name, data_type), id)| Column::new(ColumnId(id), name, data_type));
+    let mut table =
+        Relation { columns: columns.collect(), next_column: ColumnId(4), ..Relation::new(BOOK, RelationKind::Plain) };
+    let placement = [Placement::Spread, Placement::Home, Placement::Sharded][variant as usize % 3];
+    table.replace_property(Property::Series(plane.catalog().databases[DATABASE].choose_series(BOOK, placement)));
+    if placement != Placement::Spread {
+        table.replace_property(Property::Hypertable(Hypertable { time: ColumnId(1), ..Hypertable::default() }));
+        table.edit_hypertable_options(|own| {
+            (own.interval, own.segments, own.cold_after_ms) = (Some(DAY_US), vec![ColumnId(3)], Some(0))
+        });
+    }
+    let edit = RelationEdit { relations: vec![table], ..RelationEdit::default() };
+    plane.change_catalog(CatalogChange::PutRelations { database, edit }).await.map(drop)
+}
+
+/// Creates or increments a counter.
+pub(super) async fn increment_once(node: Arc<Node>, ledger: Ledger) -> Result<()> {
+    Transaction::begin(&node, &ledger).ok_or_else(|| error!(UndefinedTable, "{BOOK} is gone"))?.increment().await
 }
 
 /// Runs one transaction after another. Failed ones are not retried.
@@ -79,10 +111,16 @@ impl Transaction {
         let plane: Arc<dyn DataPlane> = node.plane();
         let database = Arc::clone(plane.catalog().database(DATABASE)?);
         let relation = Arc::clone(database.relations.get(BOOK)?);
-        let address = LockAddress { database: database.id, hash: model::hash::table_hash(BOOK) };
+        // These two devices are in different halves of the hash range.
+        let device = if relation.is_sharded() && rand::random() { 7 } else { 0 };
+        let shard = shard_of_hash(hash_segments([Arc::new(Int32Array::from(vec![device])) as _], 1)[0])
+            % relation.count_shards();
+        let address = LockAddress { database: database.id, hash: relation.shard_hash(shard) };
         Some(Self {
             locks: plane.lock_holder(1, LockScope::Transaction)?,
             plane,
+            device,
+            shard,
             relation,
             address,
             ledger: ledger.clone(),
@@ -97,7 +135,7 @@ impl Transaction {
             return if is_missing { self.commit(vec![self.put(None, COUNTER, 0)], false).await } else { Ok(()) };
         };
         let lock = Lock::single(LockTarget::Rows(self.relation.suid), LockMode::Exclusive, counter.0);
-        if self.lock(Lock { read_at, ..lock }).await? {
+        if self.lock(Lock { read_at, shard_clocks: vec![read_at; SHARDS.into()], ..lock }).await? {
             counter = self.read_counter().await?.ok_or_else(|| error!(UndefinedObject, "the counter is gone"))?;
         }
         self.commit(vec![self.put(Some(counter.0), COUNTER, counter.2 + 1), self.put(None, RECEIPT, 0)], false).await
@@ -107,7 +145,8 @@ impl Transaction {
     async fn change_key(&self) -> Result<()> {
         let (key, suid) = (rand::random_range(0..2), self.relation.suid);
         let mode = if rand::random() { LockMode::Shared } else { LockMode::Exclusive };
-        self.lock(Lock::single(LockTarget::Keys(suid, 0), mode, key)).await?;
+        self.lock(Lock::single(LockTarget::Keys(suid, 0), mode, i64::from(self.shard) << (63 - SHARD_BITS) | key))
+            .await?;
         let rows = self.read().await?;
         let keys = [find(&rows, KEY, key), find(&rows, REFERENCE, key)].concat();
         let change = match (mode, keys.is_empty()) {
@@ -117,7 +156,7 @@ impl Transaction {
             (_, false) => Change::DeleteKeys {
                 suid,
                 ordinals: vec![0; keys.len()],
-                names: vec![BOOK.to_owned()],
+                names: vec![self.relation.series().to_owned()],
                 keys,
                 second_keys: Vec::new(),
             },
@@ -148,13 +187,16 @@ impl Transaction {
     }
 
     fn put(&self, id: Option<i64>, kind: i32, value: i64) -> Change {
-        let values =
-            [Arc::new(Int32Array::from(vec![kind])) as _, Arc::new(Float64Array::from(vec![value as f64])) as _];
+        let values = [
+            Arc::new(Date32Array::from(vec![kind])) as _,
+            Arc::new(Float64Array::from(vec![value as f64])) as _,
+            Arc::new(Int32Array::from(vec![self.device])) as _,
+        ];
         let columns = self.relation.columns.iter().zip(values);
         Change::Rows(RowBatch {
             suid: self.relation.suid,
             version: self.relation.version,
-            tables: vec![TableRef { name: BOOK.into(), create: None }],
+            tables: vec![TableRef { name: self.relation.series().into(), create: None }],
             ordinals: Vec::new(),
             keys: id.map_or(Keys::Assigned(1), |id| Keys::Given(vec![id])),
             columns: columns
@@ -178,12 +220,13 @@ impl Transaction {
         let output =
             [ColumnId::KEY, self.relation.columns[0].id, self.relation.columns[1].id].map(Output::Column).into();
         let catalog = self.plane.catalog();
-        let vgroup = catalog.vgroup_of(catalog.database(DATABASE).expect("it is never dropped"), BOOK).id;
-        let scan = self.plane.scan(vgroup, ScanRequest::Rows(RowsRequest { output, ..request })).await?;
+        let vgroup = catalog.vgroup_of_hash(&catalog.databases[DATABASE], self.address.hash).id;
+        let series = Series::Named([self.relation.shard_series(self.shard)].into());
+        let scan = self.plane.scan(vgroup, ScanRequest::Rows(RowsRequest { output, series, ..request })).await?;
         let mut rows = Vec::new();
         for batch in scan.try_collect::<Vec<RecordBatch>>().await? {
             let (ids, kinds) =
-                (batch.column(0).as_primitive::<Int64Type>(), batch.column(1).as_primitive::<Int32Type>());
+                (batch.column(0).as_primitive::<Int64Type>(), batch.column(1).as_primitive::<Date32Type>());
             let values = batch.column(2).as_primitive::<Float64Type>();
             rows.extend((0..batch.num_rows()).map(|row| (ids.value(row), kinds.value(row), values.value(row) as i64)));
         }

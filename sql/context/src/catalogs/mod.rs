@@ -7,6 +7,7 @@
 //! Start reading at [`table_provider`]. [`relations`] defines the columns, [`pg`] and its sibling modules generate the
 //! rows, and [`names`] and [`objects`] assign the oids.
 
+pub mod hypertables;
 pub mod names;
 pub mod namespaces;
 pub mod objects;

@@ -155,6 +155,8 @@ fn stream_batches(
             let mut rows = RowsBuilder::new(relation);
             if relation.name == "pg_stat_statements" {
                 super::statements::add_totals(&context, &mut rows).await?;
+            } else if relation.schema == super::hypertables::SCHEMA {
+                super::hypertables::add_rows(&context, relation.name, &wanted, &mut rows).await?;
             } else if relation.schema == "pg_catalog" {
                 static_rows::add_rows(&context, &mut rows)?;
                 pg::add_rows(&context, &mut rows);

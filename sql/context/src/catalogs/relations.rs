@@ -1,7 +1,7 @@
 //! The names, oids and columns of the system relations, parsed once from the lists in `data/`.
 //!
 //! `relations.txt` has one line for each relation of PostgreSQL 15, so that `SELECT *` returns the columns that clients
-//! expect. `tdengine.txt` has TDengine's `ins_*` and `perf_*` tables. A `!` after a column marks it as not null: a row
+//! expect. `tdengine.txt` has TDengine's and TimescaleDB's tables. A `!` after a column marks it as not null: a row
 //! that omits the column gets the zero value of its type.
 
 use std::collections::HashMap;
@@ -27,7 +27,7 @@ pub struct SystemColumn {
 pub struct SystemRelation {
     /// The relation's oid, which matches PostgreSQL's. TDengine's tables are numbered from [`TDENGINE_OID`].
     pub oid: u32,
-    /// The schema: `pg_catalog`, `information_schema` or `performance_schema`.
+    /// The schema, such as `pg_catalog`.
     pub schema: &'static str,
     /// The relation name.
     pub name: &'static str,

@@ -8,7 +8,7 @@ use arrow::array::AsArray as _;
 use arrow::datatypes::Int64Type;
 use futures::TryStreamExt as _;
 use model::scan::{ScanRequest, StatisticsRequest};
-use model::schema::{Relation, RelationKind};
+use model::schema::Relation;
 use model::time::TimeRange;
 use model::{DatabaseId, Result, VgroupId};
 
@@ -40,9 +40,8 @@ pub async fn fetch_table_sizes(context: &CatalogContext, is_needed: impl Fn(u32)
             sizes.insert(names::relation_oid(table.suid), None);
             continue;
         }
-        let own = [catalog.vgroup_of(&database, table.series()).id];
-        for vgroup in if table.kind == RelationKind::Super { &database.vgroups[..] } else { &own } {
-            by_vgroup.entry(*vgroup).or_default().push(Arc::clone(table));
+        for vgroup in catalog.list_vgroups(&database, table) {
+            by_vgroup.entry(vgroup).or_default().push(Arc::clone(table));
         }
     }
     let requests = by_vgroup.into_iter().map(|(vgroup, tables)| fetch_from_vgroup(context, vgroup, tables));

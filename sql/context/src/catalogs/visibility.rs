@@ -48,6 +48,7 @@ pub fn check_access(
     let is_open = match relation.name {
         "ins_dnodes" | "ins_vnodes" | "ins_vgroups" => columns.is_some_and(|columns| columns.iter().all(tells_health)),
         "pg_authid" | "pg_shadow" => false,
+        _ if relation.schema == super::hypertables::SCHEMA => true,
         name => relation.oid < super::relations::TDENGINE_OID || FILTERED_TABLES.contains(&name),
     };
     let principal = catalog.principal(user);

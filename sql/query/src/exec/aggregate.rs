@@ -105,7 +105,7 @@ impl VgroupAggregateExec {
             return false;
         }
         let one_vgroup = self.requests.len() == 1 && request.series.is_empty();
-        one_vgroup || (request.series.contains(&SeriesKey::TableName) && !request.groups_by_text())
+        one_vgroup || (request.series.contains(&SeriesKey::TableName) && !request.groups_by_column())
     }
 
     pub(crate) fn with_dynamic_filters(&self, dynamic_filters: Vec<PhysicalExprRef>) -> Self {
@@ -179,7 +179,8 @@ impl VgroupAggregateExec {
     pub(crate) fn reads_only_end_rows(&self) -> bool {
         self.requests.iter().all(|(_, request)| {
             request.windows.is_none()
-                && !request.groups_by_text()
+                && request.options.time.is_none()
+                && !request.groups_by_column()
                 && request.aggregates.iter().all(|own| own.function.selects_row())
         })
     }
@@ -202,7 +203,7 @@ impl DisplayAs for VgroupAggregateExec {
         };
         let of = |one: &Aggregate| format!("{}({})", format!("{:?}", one.function).to_lowercase(), name(one.column));
         write!(f, ", states=[{}]", request.aggregates.iter().map(of).collect::<Vec<_>>().join(", "))?;
-        request.text_keys().try_for_each(|id| write!(f, ", by {}", name(id)))?;
+        request.column_keys().try_for_each(|id| write!(f, ", by {}", name(id)))?;
         match &request.windows {
             Some(Windows::Fixed { step, offset: 0 }) => write!(f, ", windows={step}")?,
             Some(Windows::Fixed { step, offset }) => write!(f, ", windows={step}+{offset}")?,
@@ -251,9 +252,9 @@ impl ExecutionPlan for VgroupAggregateExec {
         let (vgroup, request) = &self.requests[partition];
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let (schema, parts) = (self.schema(), Arc::clone(&self.state_columns));
-        // Text keys can be of any width, so their batches are limited like those of a scan.
-        let batch_rows =
-            (request.groups_by_text() || !self.derived.keys.is_empty()).then(|| context.session_config().batch_size());
+        // Keys of text can be of any width, so their batches are limited like those of a scan.
+        let batch_rows = (request.groups_by_column() || !self.derived.keys.is_empty())
+            .then(|| context.session_config().batch_size());
         let groups = vgroup_read::read_vgroup(
             Arc::clone(&self.plane),
             *vgroup,

@@ -19,7 +19,8 @@ pub(crate) struct DerivedGroups {
     pub(crate) scan_schema: SchemaRef,
     /// For each column of the scan, the column of the response that has its value.
     pub(crate) sources: Vec<Option<usize>>,
-    /// The column of the response with the starts of the windows.
+    /// The column of the response with the starts of the windows, or `usize::MAX` if the vgroups have cut them to the
+    /// valid times.
     pub(crate) window: usize,
 }
 

@@ -55,6 +55,8 @@ pub struct VgroupScanExec {
     bounds: Vec<SubqueryBound>,
     /// The estimated number of rows, if the planner needs one.
     pub(super) estimate: Option<usize>,
+    /// Whether the table is far larger than all others in the query.
+    pub(crate) is_dominant: bool,
     /// The index of this scan among those of the logical plan. A cached plan uses it to give each scan its new tables
     /// and time range.
     number: usize,
@@ -104,6 +106,7 @@ impl VgroupScanExec {
             bounds: Vec::new(),
             estimate: None,
             number: 0,
+            is_dominant: false,
             end_rows: None,
             top_rows: None,
             alternatives: Vec::new(),
@@ -139,8 +142,11 @@ impl VgroupScanExec {
     /// it. Returns `None` if there are no such bounds.
     pub(crate) fn with_subquery_bounds(&self, predicate: &Arc<dyn PhysicalExpr>) -> Option<Self> {
         let ScanRequest::Rows(rows @ RowsRequest { limit: None, .. }) = &self.requests.first()?.1 else { return None };
-        let key = (0..self.projection.len()).find(|at| self.output(*at) == Some(Output::Column(ColumnId::KEY)))?;
-        let bounds = SubqueryBound::find_all(predicate, key, rows.precision);
+        let find_bounds = |at: usize| {
+            let time = self.stored_column(at).filter(|own| own.data_type.is_timestamp())?;
+            Some(SubqueryBound::find_all(predicate, at, time.id, time.data_type.precision(rows.precision)))
+        };
+        let bounds: Vec<_> = (0..self.projection.len()).filter_map(find_bounds).flatten().collect();
         (!bounds.is_empty()).then(|| Self { bounds, ..self.with_requests(self.requests.clone()) })
     }
 
@@ -187,6 +193,7 @@ impl VgroupScanExec {
             dynamic_filters: self.dynamic_filters.clone(),
             bounds: self.bounds.clone(),
             estimate: self.estimate,
+            is_dominant: self.is_dominant,
             number: self.number,
             end_rows: self.end_rows.clone(),
             top_rows: self.top_rows.clone(),
@@ -248,11 +255,7 @@ impl VgroupScanExec {
     fn bound_request(&self, partition: usize) -> (VgroupId, ScanRequest) {
         let (vgroup, mut request) = self.requests[partition].clone();
         if let ScanRequest::Rows(rows) = &mut request {
-            rows.range = self
-                .bounds
-                .iter()
-                .filter_map(|bound| bound.evaluate(rows.precision))
-                .fold(rows.range, TimeRange::intersect);
+            self.bounds.iter().for_each(|bound| bound.apply(rows));
         }
         (vgroup, request)
     }
@@ -403,6 +406,14 @@ impl VgroupScanExec {
             ScanRequest::Rows(rows) => rows.output.get(*self.projection.get(column)?).copied(),
             _ => None,
         }
+    }
+
+    /// Returns the definition of the data column at a position of the output.
+    pub(crate) fn stored_column(&self, at: usize) -> Option<&model::schema::Column> {
+        let (ScanRequest::Rows(rows), Output::Column(id)) = (&self.requests.first()?.1, self.output(at)?) else {
+            return None;
+        };
+        rows.relation.column_by_id(id)
     }
 
     /// Returns the data plane that the scan reads from.

@@ -10,7 +10,8 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column};
 use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
-use model::{Precision, TimeRange};
+use model::scan::{ColumnFilter, RowsRequest};
+use model::{ColumnId, Precision, TimeRange};
 use syntax::pgvalue::{nullable_instant_nanos, unit_nanos};
 
 pub(crate) const EMPTY_RANGE: TimeRange = TimeRange { min: 1, max: 0 };
@@ -21,6 +22,9 @@ pub(crate) const EMPTY_RANGE: TimeRange = TimeRange { min: 1, max: 0 };
 /// Returns `None` if `value` is not a timestamp with time zone, or if `op` is not a comparison.
 #[must_use]
 pub(crate) fn comparison_to_range(op: Operator, value: &ScalarValue, tick: i64) -> Option<TimeRange> {
+    if matches!(op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom) {
+        return None;
+    }
     if value.is_null() {
         return matches!(value, ScalarValue::Null)
             .then_some(EMPTY_RANGE)
@@ -48,6 +52,8 @@ pub(crate) fn comparison_to_range(op: Operator, value: &ScalarValue, tick: i64) 
 /// Scalar subqueries run before the rest of their plan. The filter above the scan still checks every row.
 #[derive(Clone)]
 pub(super) struct SubqueryBound {
+    column: ColumnId,
+    precision: Precision,
     op: Operator,
     value: Arc<dyn PhysicalExpr>,
 }
@@ -55,7 +61,12 @@ pub(super) struct SubqueryBound {
 impl SubqueryBound {
     /// Returns the AND terms of `predicate` that compare the timestamp column, at index `key`, with a value computed
     /// from a scalar subquery.
-    pub(super) fn find_all(predicate: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> Vec<Self> {
+    pub(super) fn find_all(
+        predicate: &Arc<dyn PhysicalExpr>,
+        key: usize,
+        column: ColumnId,
+        precision: Precision,
+    ) -> Vec<Self> {
         let find = |part: &Arc<dyn PhysicalExpr>| {
             let binary = part.downcast_ref::<BinaryExpr>()?;
             let (op, value) = match [binary.left(), binary.right()].map(|side| is_key(side, key, precision)) {
@@ -65,20 +76,35 @@ impl SubqueryBound {
             };
             let has_subquery = value.exists(|node| Ok(node.is::<ScalarSubqueryExpr>())).ok()?;
             let varies = value.exists(|node| Ok(node.is::<Column>() || node.is_volatile_node())).ok()?;
-            (has_subquery && !varies).then(|| Self { op, value: Arc::clone(value) })
+            (has_subquery && !varies).then(|| Self { column, precision, op, value: Arc::clone(value) })
         };
         split_conjunction(predicate).into_iter().filter_map(find).collect()
     }
 
+    /// Narrows a request, after the subquery has run.
+    pub(super) fn apply(&self, request: &mut RowsRequest) {
+        match self.evaluate() {
+            Some(range) if self.column == ColumnId::KEY => request.range = request.range.intersect(range),
+            range => request.conditions.extend(range.map(|range| ColumnFilter::within(self.column, range))),
+        }
+    }
+
     /// Evaluates the bound after its subquery has run, and returns the range of timestamps that can satisfy it. Returns
     /// `None` if the value is NULL or its evaluation fails; the filter above the scan then reports any error.
-    pub(super) fn evaluate(&self, precision: Precision) -> Option<TimeRange> {
+    fn evaluate(&self) -> Option<TimeRange> {
         let options = RecordBatchOptions::new().with_row_count(Some(1));
         let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).ok()?;
         let values = self.value.evaluate(&row).ok()?.into_array(1).ok()?;
         // NULL sets no bound, because IS DISTINCT FROM NULL holds for every key.
         let value = ScalarValue::try_from_array(&values, 0).ok().filter(|value| !value.is_null())?;
-        comparison_to_range(self.op, &value, precision.nanos_per_tick())
+        // Both sides have the same type, so local times compare as if they were in UTC.
+        let DataType::Timestamp(unit, _) = value.data_type() else { return None };
+        let ticks = i64::try_from(value.cast_to(&DataType::Int64).ok()?).ok()?;
+        comparison_to_range(
+            self.op,
+            &syntax::pgvalue::timestamp_scalar(unit, ticks, "UTC".into()),
+            self.precision.nanos_per_tick(),
+        )
     }
 }
 

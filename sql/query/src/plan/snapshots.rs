@@ -76,7 +76,7 @@ impl TransactionSnapshot {
                 database
                     .tables()
                     .filter(|table| !table.is_time_series())
-                    .map(|table| catalog.vgroup_of(database, table.series()).id),
+                    .flat_map(|table| catalog.list_vgroups(database, table)),
             );
         }
         try_join_all(vgroups.into_iter().map(|vgroup| lease.plane.open(vgroup))).await?;
@@ -88,16 +88,18 @@ impl TransactionSnapshot {
         self.has_own_ddl.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the clock at which the rows of `table` are read, or `None` if the snapshot does not have the table.
+    /// Returns the clock at which each shard of `table` is read, or `None` if the snapshot does not have the table.
     ///
     /// # Errors
     ///
     /// 40001 if another session has altered the table.
-    pub async fn read_clock(&self, table: &Relation) -> Result<Option<u64>> {
+    pub async fn read_clocks(&self, table: &Relation) -> Result<Option<Vec<u64>>> {
         match self.catalog.relation(table.suid) {
-            Some((database, _)) if self.has_table(table)? => {
-                self.lease.plane.open(self.catalog.vgroup_of(database, table.series()).id).await.map(Some)
-            }
+            Some((database, _)) if self.has_table(table)? => try_join_all(
+                self.catalog.locate_shards(database, table).into_iter().map(|vgroup| self.lease.plane.open(vgroup)),
+            )
+            .await
+            .map(Some),
             _ => Ok(None),
         }
     }

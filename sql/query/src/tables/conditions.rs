@@ -71,7 +71,8 @@ impl<'a> ConditionBuilder<'a> {
         let is_supported = |own: DataType| {
             supports_exact_filter(own)
                 || own.is_timestamp()
-                || self.allows_all_tests && (own.is_plain_text() || matches!(own, DataType::Bool | DataType::Date))
+                || self.allows_all_tests
+                    && (own.is_plain_text() || matches!(own, DataType::Bool | DataType::Date | DataType::Uuid))
         };
         self.relation.column(name).filter(|column| column.id != ColumnId::KEY && is_supported(column.data_type))
     }

@@ -7,6 +7,7 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 use model::{Precision, TimeRange};
 use syntax::pgvalue::calendar::Unit;
+use syntax::pgvalue::{IntervalQualifier, IntervalStyle};
 
 const DAY_S: f64 = 86_400.0;
 const MEAN_YEAR_S: f64 = 365.2425 * DAY_S;
@@ -101,6 +102,19 @@ fn trace_time(expr: &Expr, key: &str, span: Span) -> Option<Span> {
             // A date as the argument is shifted twice.
             ("timezone", [_, time @ Expr::Column(_)]) => (time, DAY_S, DAY_S),
             ("timezone", [_, time]) => (time, 2.0 * DAY_S, 2.0 * DAY_S),
+            ("time_bucket" | "date_bin", [width, time, rest @ ..]) => {
+                let width = match width.as_literal()? {
+                    ScalarValue::IntervalMonthDayNano(width) => (*width)?,
+                    // The meaning of a minus sign depends on the session's IntervalStyle.
+                    text => IntervalQualifier::NONE
+                        .parse(text.try_as_str()?.filter(|text| !text.contains('-'))?, IntervalStyle::Postgres)
+                        .ok()?,
+                };
+                let days = 31.0 * f64::from(width.months).abs() + f64::from(width.days).abs();
+                // A zone, or an offset in months, moves the borders.
+                let margin = if rest.is_empty() || call.name() == "date_bin" { 0.0 } else { 4.0 * DAY_S };
+                (time, margin, margin + days * DAY_S + (width.nanoseconds as f64).abs() / 1e9)
+            }
             ("date_trunc", [unit, time, ..]) => {
                 let days = match Unit::parse(unit.as_literal()?.try_as_str()??)? {
                     Unit::Nanos(_) => 0,

@@ -45,6 +45,8 @@ pub enum ScanPredicate {
     Tags,
     /// Only rows within these bounds can satisfy the predicate, but not all of them do.
     InexactBounds(ColumnFilter),
+    /// The same for a range of a timestamp column, which the vgroups can apply to each row.
+    ImpliedBounds(ColumnFilter),
     /// Only rows within one of these bounds can satisfy the predicate.
     Alternatives(Vec<ColumnFilter>),
     /// The scan cannot use the predicate.
@@ -87,6 +89,13 @@ pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanP
     }
     if let Some(condition) = conditions.translate(filter) {
         return ScanPredicate::ExactBounds(condition);
+    }
+    for time in relation.columns.iter().filter(|own| own.id != ColumnId::KEY && own.data_type.is_timestamp()) {
+        if columns.iter().any(|used| used.name == time.name)
+            && let Some(range) = covering_range(filter, &time.name, time.data_type.precision(precision))
+        {
+            return ScanPredicate::ImpliedBounds(ColumnFilter::within(time.id, range));
+        }
     }
     if let Some(bounds) = inexact_bounds(filter, relation, precision) {
         return ScanPredicate::InexactBounds(bounds);

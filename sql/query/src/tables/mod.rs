@@ -11,6 +11,7 @@ pub mod keys;
 pub(crate) mod layout;
 pub mod names;
 pub(crate) mod query_size;
+pub mod real_time;
 pub mod system;
 pub mod table;
 pub(crate) mod unique_tags;

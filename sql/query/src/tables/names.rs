@@ -20,9 +20,10 @@ use sqlparser::ast::Query;
 use super::PlanContext;
 use super::context::TablePrecision;
 use super::query_size::{QuerySize, ReferenceCounts, TableReferences, collect_references};
-use sql_context::catalogs::is_system_schema;
+use crate::tables::real_time;
 use sql_context::catalogs::names::quote_ident;
 use sql_context::catalogs::namespaces::qualified_name;
+use sql_context::catalogs::{hypertables, is_system_schema};
 
 /// The object that a table name refers to.
 #[derive(Clone, Debug)]
@@ -220,13 +221,19 @@ async fn try_resolve(
             if names.tables.contains_key(&written) || context.find_changed_rows(parts).is_some() {
                 continue;
             }
+            let mut add_view = |owner: Arc<Database>, view: Arc<View>, parsed: Query| {
+                let collected = collect_references(&parsed);
+                views.insert(written.clone(), (owner.name.clone(), collected.counts.clone()));
+                open.push((owner.name.clone(), collected));
+                names.tables.insert(written.clone(), ResolvedTable::View(owner, view, Box::new(parsed)));
+            };
             match lookup_in_catalog(&names.catalog, database, parts, path)? {
-                CatalogMatch::View(owner, view) => {
-                    let parsed = parse_view(&view)?;
-                    let collected = collect_references(&parsed);
-                    views.insert(written.clone(), (owner.name.clone(), collected.counts.clone()));
-                    open.push((owner.name.clone(), collected));
-                    names.tables.insert(written, ResolvedTable::View(owner, view, Box::new(parsed)));
+                CatalogMatch::View(owner, view) => add_view(owner, Arc::clone(&view), parse_view(&view)?),
+                CatalogMatch::Table(ResolvedTable::Relation(owner, table))
+                    if let Some((view, parsed)) =
+                        real_time::build_view(&owner, &table, &parts[parts.len() - 1], context)? =>
+                {
+                    add_view(owner, view, parsed)
                 }
                 CatalogMatch::Table(resolved) => {
                     names.tables.insert(written, resolved);
@@ -324,12 +331,20 @@ pub fn lookup_in_catalog(
             ["pg_catalog", current].into_iter().chain(path.visible_schemas()).find_map(system).unwrap_or(other)
         }
         _ if qualifier == [PUBLIC] && catalog.databases.contains_key(PUBLIC) => look_in(PUBLIC),
+        _ if qualifier == [hypertables::SCHEMA] && crate::tables::system::exists(hypertables::SCHEMA, name) => {
+            CatalogMatch::Table(ResolvedTable::System(hypertables::SCHEMA.to_owned(), name.clone()))
+        }
         other => other,
     })
 }
 
 fn lookup_in_database(database: &Arc<Database>, stored: &str) -> Option<CatalogMatch> {
-    if let Some(relation) = database.relations.get(stored).filter(|relation| relation.is_table()) {
+    if let Some(relation) = database
+        .relations
+        .get(stored)
+        .or_else(|| real_time::find_stored(database, stored))
+        .filter(|relation| relation.is_table())
+    {
         return Some(CatalogMatch::Table(ResolvedTable::Relation(Arc::clone(database), Arc::clone(relation))));
     }
     let view =

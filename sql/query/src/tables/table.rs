@@ -3,6 +3,8 @@
 //! The schema of a time series has its columns, its tags and a hidden `tbname`. That of a plain table has its columns
 //! and a hidden `_rowid`. A child table is treated as its super table, restricted to one table name.
 
+mod restrictions;
+
 use std::fmt;
 use std::mem::Discriminant;
 use std::sync::Arc;
@@ -28,14 +30,15 @@ use model::schema::{Relation, RelationKind};
 use model::write::Overlay;
 use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
+use self::restrictions::ScanRestrictions;
 use super::conditions::ConditionBuilder;
 use super::filter::{ScanPredicate, classify};
-use super::keys::{LookupKey, extract_tag_filters};
+use super::keys::extract_tag_filters;
 use super::layout::{LayoutCache, TableLayout};
 use super::unique_tags::WindowKeys;
 use crate::exec::end_rows::EndRows;
 use crate::exec::join_filter;
-use crate::exec::scan::{KeyList, ScanTargets, VgroupScanExec};
+use crate::exec::scan::{ScanTargets, VgroupScanExec};
 use sql_context::access::tags::select_series;
 use sql_context::asynchronous;
 use sql_context::catalogs::latest_catalog;
@@ -46,6 +49,9 @@ use sql_context::settings::Pushdown;
 /// A marker in a query's configuration that makes scans estimate their row counts. The estimates determine the side
 /// that a join holds in memory.
 pub(crate) struct EstimateRows;
+
+/// In the configuration of a query, the number of a scan that has far more rows than all others.
+pub(crate) struct DominantScan(pub(crate) usize);
 
 /// The maximum number of tables, selected by name, for which a scan runs on one thread. For so few tables, that is
 /// faster than using several.
@@ -61,7 +67,7 @@ pub struct RelationTable {
     plane: Arc<dyn DataPlane>,
     relation: Arc<Relation>,
     precision: Precision,
-    /// The name of the child, normal or plain table to read. `None` when reading a super table.
+    /// The name of the child, normal or plain table to read. `None` for a super table or a sharded one.
     single_table: Option<String>,
     /// The condition that limits the reader to some child tables.
     condition: Option<Arc<TagCondition>>,
@@ -69,6 +75,8 @@ pub struct RelationTable {
     tags_only: bool,
     /// Set if the scan returns only the newest or oldest row of each table.
     end_rows: Option<EndRows>,
+    /// Set if only the newest or oldest rows of each device in a plain table are needed.
+    extreme_times: Option<ColumnFilter>,
     /// The number that distinguishes this scan from the others in its plan.
     scan_number: usize,
     /// The catalog, which lists the relation's vgroups and maps table names to them.
@@ -125,7 +133,7 @@ impl RelationTable {
     pub fn new(origin: RelationTableArgs<'_>) -> Self {
         let relation = origin.relation;
         let precision = origin.database.options.precision;
-        let single = (relation.kind != RelationKind::Super).then_some(relation.series());
+        let single = (relation.kind != RelationKind::Super && !relation.is_sharded()).then_some(relation.series());
         Self {
             plane: Arc::clone(origin.plane),
             relation: Arc::clone(relation),
@@ -134,6 +142,7 @@ impl RelationTable {
             condition: None,
             tags_only: false,
             end_rows: None,
+            extreme_times: None,
             scan_number: 0,
             catalog: Arc::clone(origin.catalog),
             database: Arc::clone(origin.database),
@@ -169,6 +178,11 @@ impl RelationTable {
     /// evaluate all predicates of its scan.
     pub(crate) fn with_end_rows(&self, end_rows: EndRows) -> Self {
         Self { end_rows: Some(end_rows), ..self.clone() }
+    }
+
+    /// Returns a copy that may omit the rows that fail a [`model::scan::ValueTest::Extreme`].
+    pub(crate) fn with_extreme_times(&self, filter: ColumnFilter) -> Self {
+        Self { extreme_times: Some(filter), ..self.clone() }
     }
 
     /// Returns whether the scan is restricted to the newest or oldest row of each table.
@@ -221,7 +235,8 @@ impl RelationTable {
         match self.classify(filter) {
             ScanPredicate::ExactRange(_) | ScanPredicate::Names(_) | ScanPredicate::Tags => true,
             ScanPredicate::ExactBounds(_) => self.exact_filters,
-            ScanPredicate::InexactRange(_)
+            ScanPredicate::ImpliedBounds(_)
+            | ScanPredicate::InexactRange(_)
             | ScanPredicate::InexactBounds(_)
             | ScanPredicate::Alternatives(_)
             | ScanPredicate::Unsupported => false,
@@ -293,7 +308,7 @@ impl RelationTable {
         )
     }
 
-    fn allows_all_tests(&self) -> bool {
+    pub(crate) fn allows_all_tests(&self) -> bool {
         self.exact_filters && self.catalog.level >= model::feature_level::RELEASE_1_1
     }
 
@@ -556,9 +571,10 @@ impl RelationTable {
             Some(keys) => keys.find_unique_tags(self.plane.as_ref(), &mut requests).await?,
             None => None,
         };
-        let scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema)
+        let mut scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema)
             .with_unique_tags(unique_tags)
             .with_alternatives(chosen.alternatives);
+        scan.is_dominant = state.config().get_extension::<DominantScan>().is_some_and(|own| own.0 == self.scan_number);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
 }
@@ -574,83 +590,6 @@ pub(crate) async fn fetch_statistics(
     let counts = batches.try_next().await?.ok_or_else(|| model::Error::internal("a vgroup sent no statistics"))?;
     let count = |at: usize| counts.column(at).as_primitive::<Int64Type>().value(0) as usize;
     Ok((count(0), count(1)))
-}
-
-/// The restrictions that the filters of a scan impose, grouped by kind.
-#[derive(PartialEq)]
-struct ScanRestrictions {
-    range: TimeRange,
-    names: Option<Vec<String>>,
-    bounds: Vec<ColumnFilter>,
-    alternatives: Vec<ColumnFilter>,
-    conditions: Vec<ColumnFilter>,
-    tags: Vec<Expr>,
-    keys: Option<KeyList>,
-}
-
-impl ScanRestrictions {
-    fn is_narrow(&self) -> bool {
-        self.names.as_ref().is_some_and(|names| names.len() <= NARROW_TABLES_MAX)
-    }
-}
-
-impl RelationTable {
-    /// Returns the range of timestamps that have not expired under KEEP. `now_us` is the current time in microseconds
-    /// since the epoch.
-    fn retention_range(&self, now_us: i64) -> TimeRange {
-        if !self.relation.is_time_series() {
-            return TimeRange::ALL;
-        }
-        let now_ms = now_us.div_euclid(1000) - self.plane.clock_lead_ms();
-        TimeRange { min: self.catalog.retention_cutoff(&self.database, self.relation.suid, now_ms), max: i64::MAX }
-    }
-
-    /// Returns the keys by which rows can be looked up.
-    fn lookup_keys(&self) -> Vec<LookupKey<'_>> {
-        if self.use_keys { LookupKey::list(&self.relation, self.precision) } else { Vec::new() }
-    }
-
-    fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {
-        let names = self.single_table.clone().map(|name| vec![name]);
-        let (bounds, alternatives, conditions, tags) = Default::default();
-        let keys = self.lookup_keys().iter().find_map(|key| key.extract_keys(filters));
-        let mut chosen = ScanRestrictions {
-            range: self.retention_range(now_us),
-            names,
-            bounds,
-            alternatives,
-            conditions,
-            tags,
-            keys,
-        };
-        for filter in filters {
-            match self.classify(filter) {
-                ScanPredicate::ExactRange(range) | ScanPredicate::InexactRange(range) => {
-                    chosen.range = chosen.range.intersect(range)
-                }
-                ScanPredicate::Names(names) => {
-                    let known = chosen.names.take();
-                    chosen.names = Some(match known {
-                        None => names.into_iter().collect(),
-                        Some(known) => known.into_iter().filter(|name| names.contains(name)).collect(),
-                    });
-                }
-                ScanPredicate::Tags => chosen.tags.push(filter.clone()),
-                ScanPredicate::ExactBounds(condition) if self.exact_filters => chosen.conditions.push(condition),
-                ScanPredicate::ExactBounds(bounds) | ScanPredicate::InexactBounds(bounds) => chosen.bounds.push(bounds),
-                ScanPredicate::Alternatives(filters)
-                    if self.exact_filters && self.catalog.level >= model::feature_level::ALTERNATIVE_FILTERS =>
-                {
-                    chosen.alternatives = filters
-                }
-                ScanPredicate::Alternatives(_) | ScanPredicate::Unsupported => {}
-            }
-        }
-        chosen.keys.take_if(|keys| {
-            self.allows_all_tests() && super::keys::mark_indexed(&self.relation, keys, &mut chosen.conditions)
-        });
-        chosen
-    }
 }
 
 impl TableProvider for RelationTable {
@@ -672,6 +611,7 @@ impl TableProvider for RelationTable {
             ScanPredicate::ExactBounds(_)
             | ScanPredicate::InexactRange(_)
             | ScanPredicate::InexactBounds(_)
+            | ScanPredicate::ImpliedBounds(_)
             | ScanPredicate::Alternatives(_)
                 if !self.tags_only =>
             {

@@ -16,11 +16,11 @@ type Group = Vec<(i64, Vec<ScalarValue>)>;
 /// Computes the groups and aggregate states that `request` selects from one vgroup.
 pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &AggregateRequest) -> RecordBatch {
     let mut rows = request.rows.clone();
-    rows.output = vec![Output::Column(ColumnId::KEY)];
+    rows.output = vec![Output::Column(request.options.time.map_or(ColumnId::KEY, |time| time.id))];
     rows.output.extend(request.series.iter().map(|key| match key {
         SeriesKey::Tag(id) => Output::Tag(*id),
         SeriesKey::TableName => Output::TableName,
-        SeriesKey::Text(id) => Output::Column(*id),
+        SeriesKey::Column(id) => Output::Column(*id),
     }));
     rows.output.extend(request.aggregates.iter().map(|one| Output::Column(one.column)));
     let read = scan_rows(inner, vgroup, &rows);
@@ -31,8 +31,7 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
         let ScalarValue::Int64(Some(key)) = tick else { panic!("a key is never NULL") };
         let mut of: Vec<ScalarValue> = (0..request.series.len()).map(|at| cell(1 + at, row)).collect();
         if let Some(windows) = &request.windows {
-            let start = ScalarValue::Int64(Some(windows.bounds_of(key).0));
-            of.push(start.cast_to(&DataType::Timestamp.arrow(rows.precision)).expect("ticks"));
+            of.push(ScalarValue::Int64(Some(windows.bounds_of(key).0)));
         }
         let cells = (0..request.aggregates.len()).map(|at| cell(1 + request.series.len() + at, row)).collect();
         groups.entry(format!("{of:?}")).or_insert_with(|| (of, Vec::new())).1.push((key, cells));

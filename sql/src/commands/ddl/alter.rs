@@ -24,7 +24,7 @@ use syntax::statement::{AlterTable, TableName, Using};
 pub(crate) async fn alter_table(
     context: &mut StatementContext,
     table: &TableName,
-    changes: Vec<AlterTable>,
+    mut changes: Vec<AlterTable>,
     stable: bool,
     if_exists: bool,
 ) -> Result<String> {
@@ -43,6 +43,12 @@ pub(crate) async fn alter_table(
         }
         return Err(resolve::undefined_table(table));
     };
+    if stable
+        || found.plain_table().is_none_or(|table| check_editable(context, &table.database, &table.relation).is_err())
+    {
+        let options = changes.iter_mut().filter(|change| matches!(change, AlterTable::ChunkOptions(_)));
+        options.for_each(|change| *change = AlterTable::Ignored("the storage option".to_owned()));
+    }
     if let TableOrView::Table(Table::Relation(relation)) = &found.object
         && (relation.is_time_series() || !stable)
     {

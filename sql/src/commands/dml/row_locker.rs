@@ -3,7 +3,6 @@
 //! Locked rows cannot change, so a statement that finds the same rows again reads at most twice.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use datafusion::arrow::array::{AsArray, BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
@@ -26,8 +25,8 @@ pub(super) struct RowLocker {
     table: PlainTable,
     pub(super) mode: LockMode,
     pub(super) policy: WaitPolicy,
-    /// The vnode's clock before the current read.
-    read_at: u64,
+    /// The clock of each shard's vnode before the current read.
+    read_at: Vec<u64>,
     /// Whether `read_at` is the moment of the transaction's snapshot, so that reading again cannot help.
     has_snapshot: bool,
     reads: usize,
@@ -53,12 +52,12 @@ impl RowLocker {
             }
         }
         let snapshot_clock = match &context.planner.snapshot {
-            Some(snapshot) => snapshot.read_clock(&table.relation).await?,
+            Some(snapshot) => snapshot.read_clocks(&table.relation).await?,
             None => None,
         };
         Ok(Self {
-            read_at: snapshot_clock.unwrap_or(context.locks.read_clock(&table).await?),
             has_snapshot: snapshot_clock.is_some(),
+            read_at: snapshot_clock.unwrap_or(context.locks.read_clocks(&table).await?),
             table,
             mode: LockMode::Exclusive,
             policy: context.locks.policy(true),
@@ -104,7 +103,7 @@ impl RowLocker {
         ids.dedup();
         let grant = self.lock(context, ids, self.policy).await?;
         if !self.has_snapshot {
-            self.read_at = grant.clock;
+            self.read_at.clone_from(&grant.clocks);
         }
         Ok(!self.held.insert(grant).is_stale && !is_partial)
     }
@@ -112,7 +111,11 @@ impl RowLocker {
     /// Locks rows of the current read.
     pub(super) async fn lock(&self, context: &StatementContext, ids: Vec<i64>, policy: WaitPolicy) -> Result<Grant> {
         let target = LockTarget::Rows(self.table.relation.suid);
-        let lock = Lock { target, mode: self.mode, ids: Arc::new(ids), read_at: self.read_at };
+        let lock = Lock {
+            read_at: self.read_at.first().copied().unwrap_or(0),
+            shard_clocks: self.read_at.clone(),
+            ..Lock::new(target, self.mode, ids)
+        };
         let grant = context.locks.acquire(&self.table, lock, policy).await?;
         if grant.is_stale && self.has_snapshot {
             model::fail!(SerializationFailure, "could not serialize access due to concurrent update");

@@ -141,7 +141,10 @@ async fn store_new(
         return Err(feature_level::upgrade_required("has no functions, enums or extensions"));
     }
     // The stored catalog still has the records that the transaction has dropped.
-    let series = catalog.database_by_id(database.id).map_or(database, Arc::as_ref).choose_series(&stored, true);
+    let series = catalog
+        .database_by_id(database.id)
+        .map_or(database, Arc::as_ref)
+        .choose_series(&stored, model::shard::Placement::Home);
     let dialect = bind_dialect(context, database).filter(|_| matches!(definition, Definition::Function(_)));
     let record = Relation {
         properties: [Property::Series(series), Property::Definition(definition)].into_iter().chain(dialect).collect(),

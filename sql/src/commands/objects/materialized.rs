@@ -2,6 +2,7 @@
 
 use model::access::Object;
 use model::catalog::relations::RelationEdit;
+use model::chunk::HypertableOptions;
 use model::lock::LockMode;
 use model::quote::double_quote;
 use model::schema::definition::{DIALECT_SETTINGS, Hypertable, MaterializedQuery};
@@ -35,8 +36,16 @@ pub(crate) async fn create(
     }
     let (name, query) = (resolve::full_name(&database, &stored), parse_internal_query(&text)?);
     let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
+    let is_real_time = view.is_real_time && buckets.is_some() && allows_real_time(context, &database);
+    if view.is_real_time && buckets.is_some() && !is_real_time {
+        context
+            .warn("01000", "materialized_only = false has no effect: the view shows the results of its last refresh");
+    }
+    let options =
+        is_real_time.then(|| Property::HypertableOptions(HypertableOptions { is_real_time, ..Default::default() }));
     let properties = [definition]
         .into_iter()
+        .chain(options)
         .chain(buckets.map(Property::Hypertable))
         .chain(super::binding::bind_dialect(context, &database));
     let constraints =
@@ -57,6 +66,11 @@ pub(crate) async fn create(
             .await?;
     }
     filled
+}
+
+/// Version 1.0.0 promises the results of the last refresh.
+fn allows_real_time(context: &StatementContext, database: &model::catalog::Database) -> bool {
+    context.settings().has_safe_defaults() && crate::commands::timescale::declarations::has_options(context, database)
 }
 
 /// Returns the table of a materialized view, unless a stream writes it.
@@ -86,7 +100,16 @@ pub(crate) async fn control(context: &mut StatementContext, views: &[PlainTable]
                 delete_all_rows(context, view).await?;
                 context.steps.is_refreshing = false;
             }
-            StreamAction::IgnoreOptions => context.notice("00000", "these options have no effect".to_owned()),
+            StreamAction::SetRealTime(is_on)
+                if view.relation.hypertable().is_some() && (!is_on || allows_real_time(context, &view.database)) =>
+            {
+                let mut edit = RelationEdit::default();
+                edited(&mut edit, &view.relation).edit_hypertable_options(|options| options.is_real_time = *is_on);
+                apply_edit(context, &view.database, edit).await?;
+            }
+            StreamAction::IgnoreOptions | StreamAction::SetRealTime(_) => {
+                context.notice("00000", "these options have no effect".to_owned())
+            }
             _ => fail!(WrongObjectType, "no stream writes materialized view \"{}\"", view.relation.name),
         }
     }

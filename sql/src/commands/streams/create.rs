@@ -150,7 +150,12 @@ async fn start(
     stream: &Stream,
     has_new_target: bool,
 ) -> Result<()> {
-    for option in &create.ignored_options {
+    for option in create
+        .ignored_options
+        .iter()
+        .map(String::as_str)
+        .chain(create.is_real_time.then_some("materialized_only = false"))
+    {
         context.notice("00000", format!("{option} has no effect: late and updated rows always count"));
     }
     if create.kind == StreamKind::Tsma {

@@ -15,7 +15,7 @@ use crate::statement::StatementContext;
 use crate::statement::internal_queries::inline_parameters;
 use crate::values::BoundParameters;
 
-const INTERVAL: DataType = DataType::Interval { fields: None, precision: None };
+pub(super) const INTERVAL: DataType = DataType::Interval { fields: None, precision: None };
 
 /// The arguments of a call by parameter. An omitted one is NULL.
 pub(super) struct Arguments(HashMap<&'static str, Expr>);
@@ -37,6 +37,12 @@ impl Arguments {
     pub(super) async fn required_text(&self, context: &StatementContext, name: &str) -> Result<String> {
         let text = self.cast(context, name, DataType::Text).await?.try_as_str().flatten().map(str::to_owned);
         text.ok_or_else(|| error!(InvalidParameterValue, "argument {name} is missing"))
+    }
+
+    /// Returns a value of any type as text in the default style.
+    pub(super) async fn text(&self, context: &StatementContext, name: &str) -> Result<Option<String>> {
+        let Some(value) = self.0.get(name) else { return Ok(None) };
+        syntax::pgvalue::scalar_text(&evaluate(context, value.clone()).await?, &Default::default())
     }
 
     pub(super) async fn table(&self, context: &StatementContext) -> Result<TableName> {

@@ -14,6 +14,7 @@ use sqlparser::ast::{Expr, Function, Query, SelectItem, SetExpr};
 use syntax::build;
 use syntax::parser::parse_expression;
 
+use super::retention::{self, Deleted};
 use crate::commands::completion::finish_statement;
 use crate::commands::dml::run_internal_write;
 use crate::commands::objects::dependents::reads_table;
@@ -37,15 +38,15 @@ fn join_conditions(bounds: [Option<String>; 2]) -> Option<String> {
     bounds.into_iter().flatten().reduce(|first, second| format!("{first} AND {second}"))
 }
 
-/// Deletes the rows from `start` until before `end`, and returns their number.
+/// Deletes the rows from `start` until before `end`.
 pub(crate) async fn delete_rows(
     context: &mut StatementContext,
     database: &Database,
     table: &Relation,
-    time: ColumnId,
+    time_id: ColumnId,
     [start, end]: [Option<String>; 2],
-) -> Result<u64> {
-    let (name, time) = (quote_table_name(&database.name, &table.name), quote_column(table, time)?);
+) -> Result<Deleted> {
+    let (name, time) = (quote_table_name(&database.name, &table.name), quote_column(table, time_id)?);
     let bounds = [start.clone(), end.clone()];
     let Some(condition) =
         join_conditions([start.map(|start| format!("{time} >= {start}")), end.map(|end| format!("{time} < {end}"))])
@@ -55,19 +56,23 @@ pub(crate) async fn delete_rows(
     let any_row = parse_internal_query(&format!("SELECT 1 FROM {name} WHERE {condition} LIMIT 1"))?;
     let aggregates = list_aggregates(database, table);
     if !aggregates.is_empty() && has_rows(context, &any_row).await? {
-        Box::pin(record_cuts(context, &aggregates, bounds)).await?;
+        Box::pin(record_cuts(context, &aggregates, bounds.clone())).await?;
+    }
+    let mut deleted = Deleted::default();
+    if Box::pin(retention::drop_rows(context, table, time_id, &bounds, &mut deleted)).await? {
+        return Ok(deleted);
     }
     let mut delete = format!("DELETE FROM {name} WHERE {condition}");
     if !table.is_time_series() {
         delete += &format!(" AND _rowid IN (SELECT _rowid FROM {name} WHERE {condition} LIMIT {DELETED_ROWS_MAX})");
     }
-    let mut total = 0;
+
     loop {
         let rows = run_internal_write(context, &delete).await?;
         finish_statement(context).await?;
-        total += rows;
+        deleted.rows += rows;
         if rows < DELETED_ROWS_MAX {
-            return Ok(total);
+            return Ok(deleted);
         }
     }
 }
@@ -150,7 +155,8 @@ pub(crate) async fn refresh_buckets(
     for cut in view.cuts() {
         let cut = format!("timestamptz 'epoch' + interval '{cut} microseconds'");
         let is_cut = format!("({time} = {} AND {time} < {cut})", find_start(&cut)?);
-        let (name, range) = (quote_table_name(&database.name, &view.name), condition.as_deref().unwrap_or("true"));
+        let (name, range) =
+            (sql_query::tables::real_time::quote_stored_name(database, view), condition.as_deref().unwrap_or("true"));
         if has_rows(
             context,
             &*parse_internal_query(&format!("SELECT 1 FROM {name} WHERE {range} AND {is_cut} LIMIT 1"))?,

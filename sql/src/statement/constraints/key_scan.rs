@@ -1,4 +1,4 @@
-//! Reads the rows that have given keys from the leader of their vgroup: by lookup if possible, and otherwise by a scan.
+//! Reads the rows that have given keys from the leaders of their vgroups: by lookup if possible, and otherwise by a scan.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use datafusion::arrow::array::{BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
 use futures::{StreamExt, TryStreamExt};
 use model::lock::{Lock, LockMode, LockTarget};
-use model::scan::{ColumnFilter, KeyedRequest, Order, Output, RowStream, RowsRequest, ScanRequest, Series};
+use model::scan::{ColumnFilter, KeyedRequest, RowStream, RowsRequest, ScanRequest};
 use model::schema::property::IndexKey;
 use model::write::{Overlay, UNCOMMITTED_ROW_ID};
-use model::{ColumnId, Error, Result, SqlState, TimeRange, Value, feature_level};
+use model::{ColumnId, Error, Result, SqlState, TimeRange, feature_level};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};
 use crate::statement::StatementContext;
@@ -41,7 +41,7 @@ impl KeyConstraint {
             let (columns, mut hashes) = ([key.input_columns(), vec![ColumnId::KEY]].concat(), Vec::new());
             let request = RowsRequest {
                 range: TimeRange::covering(ids.iter().copied()),
-                ..key.request_all_rows(&columns, Vec::new())
+                ..table.request_rows(&columns, Vec::new())
             };
             let (catalog, database) = latest_catalog(context.plane(), &context.plane().catalog(), &table.database);
             let vgroup = catalog.vgroup_of(&database, table.relation.series()).id;
@@ -64,22 +64,6 @@ impl KeyConstraint {
         })
     }
 
-    fn request_all_rows(&self, columns: &[ColumnId], overlay: Overlay) -> RowsRequest {
-        RowsRequest {
-            relation: Arc::clone(&self.table.relation),
-            precision: self.table.precision(),
-            output: columns.iter().copied().map(Output::Column).collect(),
-            series: Series::Named(Arc::from([self.table.relation.series().to_owned()])),
-            range: TimeRange::ALL,
-            filters: Vec::new(),
-            conditions: Vec::new(),
-            order: Order::SeriesTime,
-            limit: None,
-            overlay,
-            cachemodel: self.table.database.options.cachemodel,
-        }
-    }
-
     /// Searches for whole rows with one of `keys`, as the transaction sees them.
     pub(crate) async fn find_rows<'a>(
         &'a self,
@@ -93,8 +77,8 @@ impl KeyConstraint {
     /// Waits for the transactions that are changing the first rows with one of `keys`.
     pub(super) async fn wait_for_writers(&self, context: &StatementContext, keys: &KeySet) -> Result<()> {
         let Some((rows, _)) = self.find_rows(context, keys).await?.next().await? else { return Ok(()) };
-        let ids = Arc::new(row_ids(&rows).iter().copied().filter(|id| *id < UNCOMMITTED_ROW_ID).collect::<Vec<_>>());
-        let lock = Lock { target: LockTarget::Rows(self.table.relation.suid), mode: LockMode::Shared, ids, read_at: 0 };
+        let ids = row_ids(&rows).iter().copied().filter(|id| *id < UNCOMMITTED_ROW_ID).collect();
+        let lock = Lock::new(LockTarget::Rows(self.table.relation.suid), LockMode::Shared, ids);
         let grant = context.locks.acquire(&self.table, lock, context.locks.policy(true)).await?;
         context.locks.release_since(grant.number).await;
         Ok(())
@@ -110,21 +94,25 @@ impl KeyConstraint {
     ) -> Result<KeyScan<'a>> {
         columns.push(ColumnId::KEY);
         let (plane, request) = (context.plane(), self.build_request(context, keys, &columns, overlay));
-        let find_vgroup = || {
-            let (catalog, database) = latest_catalog(plane, &plane.catalog(), &self.table.database);
-            catalog.database_by_id(database.id).map(|_| catalog.vgroup_of(&database, self.table.relation.series()).id)
-        };
-        let mut batches = futures::stream::empty().boxed();
-        while let Some(vgroup) = find_vgroup().filter(|_| !keys.is_empty()) {
-            match plane.scan(vgroup, request.clone()).await {
-                // The vgroup has been split.
-                Err(error) if error.state() == SqlState::SerializationFailure && find_vgroup() != Some(vgroup) => {}
-                started => {
-                    batches = started?;
-                    break;
-                }
+        let batches = loop {
+            let located = self.table.locate_shards(plane);
+            let mut vgroups: Vec<_> = keys
+                .hashes
+                .iter()
+                .filter_map(|hash| located.get(usize::from(self.find_shard(*hash))).copied())
+                .take(if located.len() > 1 { usize::MAX } else { 1 })
+                .collect();
+            vgroups.dedup();
+            match futures::future::try_join_all(vgroups.into_iter().map(|vgroup| plane.scan(vgroup, request.clone())))
+                .await
+            {
+                // A vgroup has been split.
+                Err(error)
+                    if error.state() == SqlState::SerializationFailure
+                        && self.table.locate_shards(plane) != located => {}
+                started => break futures::stream::iter(started?).flatten().boxed(),
             }
-        }
+        };
         Ok(KeyScan { context, constraint: self, keys, columns, batches })
     }
 
@@ -135,7 +123,7 @@ impl KeyConstraint {
         columns: &[ColumnId],
         overlay: Overlay,
     ) -> ScanRequest {
-        let rows = self.request_all_rows(columns, overlay);
+        let rows = self.table.request_rows(columns, overlay);
         if context.settings.snapshot().pushdown().keys
             && context.plane().catalog().level >= feature_level::KEY_LOOKUPS
             && let Some(columns) = self.index.columns()
@@ -145,15 +133,30 @@ impl KeyConstraint {
         {
             return ScanRequest::Keyed(KeyedRequest { rows, columns, keys });
         }
-        ScanRequest::Rows(RowsRequest { filters: Vec::from_iter(self.range_filter(keys)), ..rows })
+        let conditions = self
+            .index
+            .keys
+            .iter()
+            .zip(&keys.ranges)
+            .filter_map(|(key, range)| self.build_condition(key, *range))
+            .collect();
+        ScanRequest::Rows(RowsRequest { conditions, ..rows })
     }
 
-    /// Returns a filter that lets a scan skip blocks if the first column of the key is an integer.
-    fn range_filter(&self, keys: &KeySet) -> Option<ColumnFilter> {
-        let (IndexKey::Column(column), (min, max)) = (&self.index.keys[0], keys.range?) else { return None };
-        let filter = ColumnFilter::between(*column, Some(Value::Int(min)), Some(Value::Int(max)));
-        let data_type = self.table.relation.column_by_id(*column)?.data_type;
-        data_type.arrow(self.table.precision()).is_signed_integer().then_some(filter)
+    /// Converts one of [`KeySet::ranges`] to a condition, with which a scan skips blocks and chunks.
+    fn build_condition(&self, key: &IndexKey, mut range: TimeRange) -> Option<ColumnFilter> {
+        let IndexKey::Column(id) = *key else { return None };
+        let (data_type, precision) = (self.table.relation.column_by_id(id)?.data_type, self.table.precision());
+        if data_type.is_timestamp() {
+            let [min, max] =
+                [range.min, range.max.saturating_add(1)].map(|time| data_type.precision(precision).ms_to_ticks(time));
+            range = TimeRange { min, max };
+        }
+        (range != TimeRange::ALL
+            && (data_type.is_timestamp()
+                || data_type == model::DataType::Date
+                || data_type.arrow(precision).is_signed_integer()))
+        .then_some(ColumnFilter::within(id, range))
     }
 }
 

@@ -1,7 +1,8 @@
 //! Computes the unique and foreign keys of rows.
 //!
 //! A key is represented by a 128-bit hash, so that millions fit in memory. A collision is less likely than a bit flip.
-//! The hashes also name the locks on keys, so all dnodes of all versions must compute the same ones.
+//! The hashes also name the locks on keys, so all dnodes of all versions must compute the same ones. In a sharded table,
+//! they start with the shard of the row.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -12,8 +13,10 @@ use datafusion::arrow::datatypes::{DataType as Arrow, TimeUnit};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::ScalarValue;
 use datafusion::execution::memory_pool::MemoryReservation;
+use model::chunk::hash_segments;
 use model::schema::property::{Deferral, ForeignKey, Index, IndexKey};
-use model::{Catalog, ColumnId, DataType, Error, Result, Suid, Value};
+use model::shard::{SHARD_BITS, shard_of_hash};
+use model::{Catalog, ColumnId, DataType, Error, Result, Suid, TimeRange, Value};
 use siphasher::sip128::{Hasher128, SipHasher13};
 use sqlparser::ast::Expr;
 
@@ -29,6 +32,8 @@ use syntax::parser::parse_expression;
 
 /// The most memory that a [`KeySet`] spends on the keys themselves. With more, the table is scanned.
 const VALUE_BYTES_MAX: usize = 1 << 20;
+
+const SHARD_SHIFT: u32 = u128::BITS - SHARD_BITS;
 
 /// A table and the id of one of its constraints.
 pub(crate) type ConstraintId = (Suid, u32);
@@ -119,8 +124,44 @@ impl KeyConstraint {
             arrays.push(values);
         }
         computed.iter().for_each(|is_indexed| exclude_nulls(is_indexed, &mut hashers));
-        Ok(RowKeys { arrays, hashes: hashers.iter().map(|hasher| Some(hasher.as_ref()?.finish128().into())).collect() })
+        let mut hashes: Vec<Option<u128>> =
+            hashers.iter().map(|hasher| Some(hasher.as_ref()?.finish128().into())).collect();
+        if self.table.relation.is_sharded() {
+            for (hash, segment) in
+                hashes.iter_mut().zip(hash_segments(select_segments(&self.table, rows)?, rows.num_rows()))
+            {
+                *hash = hash.map(|hash| u128::from(shard_of_hash(segment)) << SHARD_SHIFT | hash >> SHARD_BITS);
+            }
+        }
+        Ok(RowKeys { arrays, hashes })
     }
+
+    /// Returns the shard in which the rows with a key are stored.
+    pub(super) fn find_shard(&self, hash: u128) -> u8 {
+        (hash >> SHARD_SHIFT) as u8 % self.table.relation.count_shards()
+    }
+}
+
+/// Returns the segment columns of whole rows.
+pub(super) fn select_segments(table: &PlainTable, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+    table.relation.segments().iter().map(|id| Ok(Arc::clone(rows.column(table.position(*id)?)))).collect()
+}
+
+/// Returns one of [`KeySet::ranges`] for some rows of a column.
+fn measure_range(values: &ArrayRef, rows: &[usize]) -> Result<TimeRange> {
+    let divisor = match values.data_type() {
+        Arrow::Timestamp(TimeUnit::Nanosecond, _) => 1_000_000,
+        Arrow::Timestamp(TimeUnit::Microsecond, _) => 1000,
+        other
+            if other.is_signed_integer()
+                || matches!(other, Arrow::Date32 | Arrow::Timestamp(TimeUnit::Millisecond, _)) =>
+        {
+            1
+        }
+        _ => return Ok(TimeRange::ALL),
+    };
+    let values = crate::statement::internal_queries::to_ticks(values)?;
+    Ok(TimeRange::covering(rows.iter().map(|row| values.value(*row).div_euclid(divisor))))
 }
 
 fn exclude_nulls(values: &ArrayRef, hashers: &mut [Option<SipHasher13>]) {
@@ -202,8 +243,9 @@ pub(crate) struct KeySet {
     /// The keys themselves, as far as they fit. They serve lookups and error messages.
     pub(super) values: BTreeMap<u128, Vec<ScalarValue>>,
     pub(super) value_bytes: usize,
-    /// The smallest and largest value of the first column, if that is a signed integer.
-    pub(super) range: Option<(i64, i64)>,
+    /// A range that covers the integers, dates or times of each column. Times are in milliseconds, because a foreign key
+    /// can connect columns of different precisions.
+    pub(super) ranges: Vec<TimeRange>,
 }
 
 impl KeySet {
@@ -214,17 +256,16 @@ impl KeySet {
         is_wanted: &dyn Fn(usize) -> bool,
         reserved: &MemoryReservation,
     ) -> Result<()> {
-        let (mut hashes, is_integer) = (Vec::new(), keys.arrays[0].data_type().is_signed_integer());
+        let (mut hashes, mut rows) = (Vec::new(), Vec::new());
         for (row, hash) in keys.hashes.iter().enumerate() {
             let Some(hash) = hash.filter(|_| is_wanted(row)) else { continue };
             hashes.push(hash);
             if self.needs_value(hash) {
                 self.keep_value(hash, keys.values(row)?);
             }
-            if is_integer && let Value::Int(number) = value_at(&keys.arrays[0], row)? {
-                self.widen_range((number, number));
-            }
+            rows.push(row);
         }
+        self.widen_ranges(&keys.arrays.iter().map(|values| measure_range(values, &rows)).collect::<Result<Vec<_>>>()?);
         reserve_and_extend(Arc::make_mut(&mut self.hashes), &hashes, reserved)
     }
 
@@ -236,7 +277,7 @@ impl KeySet {
                 self.keep_value(*hash, key.clone());
             }
         }
-        other.range.into_iter().for_each(|range| self.widen_range(range));
+        self.widen_ranges(&other.ranges);
     }
 
     /// Sorts the hashes. Call it after the last key has been added.
@@ -249,7 +290,7 @@ impl KeySet {
     /// Returns the keys with these ascending hashes.
     pub(crate) fn subset(&self, hashes: Vec<u128>) -> Self {
         let values = hashes.iter().filter_map(|hash| Some((*hash, self.values.get(hash)?.clone()))).collect();
-        Self { hashes: Arc::new(hashes), values, ..*self }
+        Self { hashes: Arc::new(hashes), values, value_bytes: self.value_bytes, ranges: self.ranges.clone() }
     }
 
     pub(crate) fn contains(&self, hash: u128) -> bool {
@@ -269,8 +310,9 @@ impl KeySet {
         self.values.insert(hash, key);
     }
 
-    fn widen_range(&mut self, (low, high): (i64, i64)) {
-        self.range = Some(self.range.map_or((low, high), |(min, max)| (min.min(low), max.max(high))));
+    fn widen_ranges(&mut self, more: &[TimeRange]) {
+        self.ranges.resize(more.len().max(self.ranges.len()), TimeRange::NONE);
+        self.ranges.iter_mut().zip(more).for_each(|(range, more)| *range = range.hull(*more));
     }
 }
 

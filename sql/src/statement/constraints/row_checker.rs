@@ -11,7 +11,7 @@ use model::lock::LockMode;
 use model::schema::property::ReferentialAction;
 use model::{ColumnId, Result, Suid};
 
-use super::keys::{KeyConstraint, KeySet, RowKeys};
+use super::keys::{KeyConstraint, KeySet, RowKeys, select_segments};
 use super::rows::check_rows;
 use super::violations::invalid_reference;
 use crate::staging::SpillReader;
@@ -67,7 +67,16 @@ impl RowChecker {
         if self.updated.is_some() && relation.checks().count() + relation.generated_columns().count() > 0 {
             return relation.columns.iter().map(|column| column.id).collect();
         }
-        self.changes.iter().flat_map(|changes| changes.constraint.input_columns()).collect()
+        self.changes
+            .iter()
+            .flat_map(|changes| changes.constraint.input_columns())
+            .chain(relation.segments().iter().copied().filter(|_| self.may_change_shard()))
+            .collect()
+    }
+
+    fn may_change_shard(&self) -> bool {
+        self.table.relation.is_sharded()
+            && self.updated.iter().flatten().any(|id| self.table.relation.segments().contains(id))
     }
 
     /// Checks a change of whole rows from `old` to `new`.
@@ -78,6 +87,16 @@ impl RowChecker {
         new: Option<&'a RecordBatch>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            if let Some((old, new)) = old.zip(new).filter(|_| self.may_change_shard())
+                && select_segments(&self.table, old)? != select_segments(&self.table, new)?
+            {
+                let error = model::error!(
+                    FeatureNotSupported,
+                    "cannot change a segment column of sharded table \"{}\"",
+                    self.table.relation.name
+                );
+                return Err(error.with_hint("Delete the rows, and insert them with the new value."));
+            }
             if let Some(new) = new {
                 check_rows(context, &self.table, new, self.updated.as_deref()).await?;
             }

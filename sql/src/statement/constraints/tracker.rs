@@ -12,6 +12,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use futures::future::BoxFuture;
 use model::lock::LockMode;
 use model::multiset::Multiset;
+use model::replication::pair::HashRange;
 use model::schema::property::{Deferral, ReferentialAction};
 use model::write::Overlay;
 use model::{DatabaseId, Result, Suid};
@@ -302,6 +303,17 @@ impl KeyTracker {
         self.ledgers.retain(|(suid, _), _| catalog.relation(*suid).is_some_and(|(other, _)| other.id != database));
         self.statement_start = 0;
         self.checks.extract_if(.., |check| check.database == database).count() > 0
+    }
+
+    /// Forgets the keys that a partial write has stored: all in `database` outside the hash ranges that are `missing`.
+    pub(crate) fn forget_stored_keys(&mut self, catalog: &model::Catalog, database: DatabaseId, missing: &[HashRange]) {
+        for check in self.checks.iter_mut().filter(|check| check.database == database) {
+            let Some(key) = KeyConstraint::find(catalog, check.constraint) else { continue };
+            let is_missing = |hash: &u128| {
+                missing.iter().any(|own| own.contains_hash(key.table.relation.shard_hash(key.find_shard(*hash))))
+            };
+            check.keys = check.keys.subset(check.keys.hashes.iter().copied().filter(is_missing).collect());
+        }
     }
 
     pub(crate) fn mark(&self) -> TrackerMark {

@@ -113,29 +113,15 @@ impl StatementContext {
         checks_keys: bool,
     ) -> BoxFuture<'_, Result<(Effect, Vec<model::lock::WriteGuard>)>> {
         Box::pin(async move {
-            let catalog = self.plane().catalog();
-            let has_plain_rows = batch.changes.iter().any(|change| PlainTable::find(&catalog, change.suid()).is_some());
-            // Without a guard, rows that cannot conflict survive a failover between two of their log entries.
-            let is_guarded = has_plain_rows && (self.locks.excludes_writers() || batch.bytes() < LARGE_WRITE_BYTES);
-            let mut attempts = 0;
-            loop {
-                if attempts > 0 || !is_guarded || self.locks.guards()?.0.len() > 1 {
-                    self.locks.verify().await?;
+            let mut applied = None;
+            match write_until_applied(self, batch, checks_keys, &mut applied).await {
+                Ok(guards) => Ok((applied.unwrap_or_default(), guards)),
+                Err(error) if applied.is_some() => {
+                    Err(model::error!(StatementCompletionUnknown, "only some vgroups applied the write")
+                        .with_detail(error.fields().message.clone())
+                        .with_hint("Check which rows were written before you retry."))
                 }
-                attempts += 1;
-                let (mut guards, was_interrupted) = self.locks.guards()?;
-                guards.retain(|guard| is_guarded && guard.database == batch.database);
-                if was_interrupted && has_results(&catalog, &batch) {
-                    fail!(SerializationFailure, "the lock on the target of a stream was lost in a failover");
-                }
-                if was_interrupted && checks_keys {
-                    self.check_keys(CheckTime::AfterFailover(batch.database)).await?;
-                }
-                let may_retry = !guards.is_empty() && attempts < WRITE_ATTEMPTS_MAX;
-                match self.plane().write_guarded(batch.clone(), &guards).await.and_then(|outcome| outcome.total()) {
-                    Err(error) if may_retry && error.state() == SqlState::SerializationFailure => {}
-                    written => return Ok((written?, guards)),
-                }
+                Err(error) => Err(error),
             }
         })
     }
@@ -180,4 +166,53 @@ pub(crate) async fn create_children(context: &mut StatementContext, batch: Write
 /// Returns whether a batch writes rows to the target of a stream.
 fn has_results(catalog: &Catalog, batch: &WriteBatch) -> bool {
     batch.changes.iter().any(|change| matches!(change, Change::Rows(rows) if catalog.stream(rows.suid).is_some()))
+}
+
+/// Does the work of [`StatementContext::write_under_locks`].
+/// If only some vgroups have lost the locks, only they get the batch again.
+async fn write_until_applied(
+    context: &StatementContext,
+    mut batch: WriteBatch,
+    checks_keys: bool,
+    applied: &mut Option<Effect>,
+) -> Result<Vec<model::lock::WriteGuard>> {
+    let catalog = context.plane().catalog();
+    let has_plain_rows = batch.changes.iter().any(|change| PlainTable::find(&catalog, change.suid()).is_some());
+    // Without a guard, rows that cannot conflict survive a failover between two of their log entries.
+    let is_guarded = has_plain_rows && (context.locks.excludes_writers() || batch.bytes() < LARGE_WRITE_BYTES);
+    let mut attempts = 0;
+    loop {
+        if attempts > 0 || !is_guarded || context.locks.guards()?.0.len() > 1 {
+            context.locks.verify().await?;
+        }
+        attempts += 1;
+        let (mut guards, was_interrupted) = context.locks.guards()?;
+        guards.retain(|guard| is_guarded && guard.database == batch.database);
+        if was_interrupted && has_results(&catalog, &batch) {
+            fail!(SerializationFailure, "the lock on the target of a stream was lost in a failover");
+        }
+        if was_interrupted && checks_keys {
+            context.check_keys(CheckTime::AfterFailover(batch.database)).await?;
+        }
+        let may_retry = !guards.is_empty() && attempts < WRITE_ATTEMPTS_MAX;
+        let mut outcome = context.plane().write_guarded(batch.clone(), &guards).await;
+        if let Ok(outcome) = &mut outcome
+            && let Some(refused) = outcome.refused.take().filter(|_| may_retry)
+        {
+            outcome
+                .shards
+                .iter()
+                .flat_map(|shard| &shard.result)
+                .for_each(|effect| *applied.get_or_insert_default() += *effect);
+            if checks_keys {
+                context.keys.lock().await.forget_stored_keys(&catalog, batch.database, &refused.hashes);
+            }
+            batch.changes = refused.changes;
+            continue;
+        }
+        match outcome.and_then(|outcome| outcome.total()) {
+            Err(error) if may_retry && error.state() == SqlState::SerializationFailure => {}
+            written => return written.map(|effect| *applied.get_or_insert_default() += effect).map(|()| guards),
+        }
+    }
 }

@@ -88,7 +88,7 @@ impl DefinitionStatement {
 }
 
 /// TimescaleDB's procedures, each with the parameters that follow its table.
-pub const PROCEDURES: [(&str, &[&str]); 14] = [
+pub const PROCEDURES: [(&str, &[&str]); 17] = [
     (
         "create_hypertable",
         &[
@@ -107,6 +107,9 @@ pub const PROCEDURES: [(&str, &[&str]); 14] = [
     ("remove_continuous_aggregate_policy", &["if_not_exists", "if_exists"]),
     ("refresh_continuous_aggregate", &["window_start", "window_end", "force"]),
     ("drop_chunks", &["older_than", "newer_than", "verbose"]),
+    ("show_chunks", &["older_than", "newer_than"]),
+    ("add_tiering_policy", &["move_after", "if_not_exists"]),
+    ("remove_tiering_policy", &["if_exists"]),
     ("add_compression_policy", &["compress_after", "if_not_exists", "schedule_interval"]),
     ("remove_compression_policy", &["if_exists"]),
     ("add_columnstore_policy", &["after", "if_not_exists", "schedule_interval"]),

@@ -1,8 +1,10 @@
 //! The form in which a time series travels through pg_dump.
 
 use model::Precision;
+use model::chunk::HypertableOptions;
 use model::quote::quote_standard_literal;
 use model::schema::Relation;
+use model::schema::definition::{Hypertable, MaterializedQuery};
 use model::schema::property::Property;
 
 use super::TableName;
@@ -35,17 +37,37 @@ pub const HYPERTABLE_CONSTRAINT: &str = "marigraph_hypertable";
 /// Returns the condition of that constraint.
 #[must_use]
 pub fn encode_hypertable(table: &Relation) -> Option<String> {
-    let mut hypertable = table.hypertable()?.clone();
+    let mut table = table.hypertable().map(|_| table.clone())?;
     // The restored columns are numbered from 1.
-    hypertable.time.0 = 1 + table.columns.iter().position(|column| column.id == hypertable.time)? as u16;
-    let json = serde_json::to_string(&(hypertable, table.materialized_query())).ok()?;
+    let ids: Vec<_> = table.columns.iter().map(|column| column.id).collect();
+    table.remap_columns(|id| ids.iter().position(|own| *own == id).map_or(id, |at| model::ColumnId(1 + at as u16)));
+    let (hypertable, query) = (table.hypertable()?, table.materialized_query());
+    let json = match (HypertableOptions { is_only_declared: false, ..table.hypertable_options() }) {
+        options if options == HypertableOptions::default() => serde_json::to_string(&(hypertable, query)),
+        options => serde_json::to_string(&(hypertable, query, options, table.is_sharded())),
+    }
+    .ok()?;
     Some(format!("{}::text IS NOT NULL", quote_standard_literal(&json)))
 }
 
-/// Returns the properties in the condition of that constraint.
+/// The contents of that constraint. Version 1.0.0 wrote only the first two.
+#[derive(serde::Deserialize)]
+struct DumpedHypertable(
+    Hypertable,
+    Option<MaterializedQuery>,
+    #[serde(default)] Option<HypertableOptions>,
+    #[serde(default)] bool,
+);
+
+/// Returns the properties in the condition of that constraint, and whether the table is sharded.
 #[must_use]
-pub fn decode_hypertable(condition: &str) -> Option<Vec<Property>> {
+pub fn decode_hypertable(condition: &str) -> Option<(Vec<Property>, bool)> {
     let json = condition.split_once('\'')?.1.rsplit_once('\'')?.0.replace("''", "'");
-    let (hypertable, query): (_, Option<_>) = serde_json::from_str(&json).ok()?;
-    Some([Property::Hypertable(hypertable)].into_iter().chain(query.map(Property::Materialized)).collect())
+    let DumpedHypertable(hypertable, query, options, is_sharded) = serde_json::from_str(&json).ok()?;
+    let properties = [
+        Some(Property::Hypertable(hypertable)),
+        query.map(Property::Materialized),
+        options.map(Property::HypertableOptions),
+    ];
+    Some((properties.into_iter().flatten().collect(), is_sharded))
 }

@@ -50,6 +50,8 @@ pub struct CreateStream {
     pub since: Option<Expr>,
     /// The options that ask to skip late or updated rows, which count anyway.
     pub ignored_options: Vec<String>,
+    /// `materialized_only = false`.
+    pub is_real_time: bool,
     /// Whether this is a TSMA on another TSMA. The query's text then lacks its select list, which is that of the other.
     pub is_recursive: bool,
     /// The column that the query compared with `_twstart` and `_twend`, before that condition was removed.
@@ -71,6 +73,8 @@ pub enum StreamAction {
     Empty,
     /// SET with options that have no effect.
     IgnoreOptions,
+    /// `SET (timescaledb.materialized_only = …)`, with the opposite of its value.
+    SetRealTime(bool),
     /// Computes the windows between two optional times again.
     Recalculate(Box<[Option<Expr>; 2]>),
     /// ALTER … SET (since = …), and whether it has FORCE.
@@ -133,7 +137,7 @@ impl StreamStatement {
                 (StreamAction::Pause, _) => "PAUSE STREAM",
                 (StreamAction::Resume, _) => "RESUME STREAM",
                 (StreamAction::Recalculate(_), _) => "RECALCULATE STREAM",
-                (StreamAction::IgnoreOptions, _) => "ALTER MATERIALIZED VIEW",
+                (StreamAction::IgnoreOptions | StreamAction::SetRealTime(_), _) => "ALTER MATERIALIZED VIEW",
                 (StreamAction::Empty, _) | (StreamAction::Refresh, StreamKind::View) => "REFRESH MATERIALIZED VIEW",
                 (StreamAction::Refresh, _) => "REFRESH STREAM",
                 (

@@ -47,6 +47,8 @@ pub enum AlterTable {
     Expiry(Expiry),
     /// An ALTER TABLE action that has no effect, such as SET STORAGE. Holds the name that a NOTICE reports.
     Ignored(String),
+    /// SET or RESET of options for the chunks of a hypertable.
+    ChunkOptions(Vec<ChunkOption>),
     /// ALTER COLUMN, with the column's name.
     AlterColumn(String, AlterColumn),
     /// ADD CONSTRAINT.
@@ -255,4 +257,24 @@ pub enum DropBehavior {
     Restrict,
     /// CASCADE: they are dropped too.
     Cascade,
+}
+
+/// One of TimescaleDB's table options. `None` restores the default.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChunkOption {
+    /// The names of the segment columns, separated by commas.
+    SegmentBy(Option<String>),
+    /// An interval or a number.
+    Interval(Option<String>),
+}
+
+impl ChunkOption {
+    /// Returns `None` for any other option.
+    pub(crate) fn new(name: &str, value: Option<String>) -> Option<Self> {
+        match name.strip_prefix("tsdb.").or(name.strip_prefix("timescaledb."))? {
+            "segmentby" | "segment_by" | "compress_segmentby" => Some(Self::SegmentBy(value)),
+            "chunk_interval" | "chunk_time_interval" => Some(Self::Interval(value)),
+            _ => None,
+        }
+    }
 }

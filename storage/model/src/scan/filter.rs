@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ColumnId, Value};
+use crate::{ColumnId, TimeRange, Value};
 
-/// A condition on one column. NULL satisfies only [`ValueTest::Null`].
+/// A condition on one column. NULL fails it, unless its test says otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "EncodedFilter", into = "EncodedFilter")]
 pub struct ColumnFilter {
@@ -20,8 +20,8 @@ pub struct ColumnFilter {
     pub test: ValueTest,
 }
 
-/// What a [`ColumnFilter`] requires of a value. All but `Range` need [`crate::feature_level::RELEASE_1_1`], and are
-/// not allowed among the inexact filters of a request.
+/// The kind of comparison in a [`ColumnFilter`]. All but `Range` need [`crate::feature_level::RELEASE_1_1`]. The inexact
+/// filters of a request allow only `Range` and `Extreme`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ValueTest {
     /// `min <= value <= max`.
@@ -34,6 +34,16 @@ pub enum ValueTest {
     NoneOf(Vec<Value>),
     /// `value IS NULL`.
     Null,
+    /// NULL, or a time in none of these ranges.
+    Outside(Vec<TimeRange>),
+    /// NULL, or the greatest or least time among the rows that satisfy the conditions and agree in some columns. It is
+    /// only an inexact filter.
+    Extreme {
+        /// Whether the greatest time is wanted.
+        is_greatest: bool,
+        /// The columns that form the groups. Their types pass [`crate::aggregate::supports_grouping`].
+        keys: Vec<ColumnId>,
+    },
 }
 
 impl ColumnFilter {
@@ -47,6 +57,29 @@ impl ColumnFilter {
     #[must_use]
     pub const fn between(column: ColumnId, min: Option<Value>, max: Option<Value>) -> Self {
         Self { column, min, max, test: ValueTest::Range }
+    }
+
+    /// Returns a filter for a range of signed integers or times.
+    #[must_use]
+    pub const fn within(column: ColumnId, range: TimeRange) -> Self {
+        Self::between(column, Some(Value::Int(range.min)), Some(Value::Int(range.max)))
+    }
+
+    /// Returns the range of a filter whose bounds are signed integers or times.
+    #[must_use]
+    pub const fn integer_range(&self) -> Option<TimeRange> {
+        match (&self.min, &self.max) {
+            (Some(Value::Int(min)), Some(Value::Int(max))) => Some(TimeRange { min: *min, max: *max }),
+            (Some(Value::Int(min)), None) => Some(TimeRange { min: *min, max: i64::MAX }),
+            (None, Some(Value::Int(max))) => Some(TimeRange { min: i64::MIN, max: *max }),
+            _ => None,
+        }
+    }
+
+    /// Returns whether NULL passes.
+    #[must_use]
+    pub const fn accepts_null(&self) -> bool {
+        matches!(self.test, ValueTest::Null | ValueTest::Outside(_) | ValueTest::Extreme { .. })
     }
 
     /// Returns a filter for the range of one value.
@@ -64,6 +97,10 @@ impl fmt::Display for ColumnFilter {
             ValueTest::OneOf(values) => write!(f, "is one of {values:?}"),
             ValueTest::NoneOf(values) => write!(f, "is none of {values:?}"),
             ValueTest::Null => write!(f, "is null"),
+            ValueTest::Outside(ranges) => write!(f, "is outside {ranges:?}"),
+            ValueTest::Extreme { is_greatest, keys } => {
+                write!(f, "is {} of each {keys:?}", if *is_greatest { "newest" } else { "oldest" })
+            }
         }
     }
 }

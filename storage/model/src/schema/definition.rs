@@ -12,6 +12,7 @@ use super::namespace::SearchPath;
 use super::property::{Property, properties};
 use crate::ColumnId;
 use crate::catalog::{Database, View};
+use crate::chunk::HypertableOptions;
 use crate::stream::Annotation;
 
 /// The object that a record stands for.
@@ -241,6 +242,40 @@ impl Relation {
     #[must_use]
     pub fn hypertable(&self) -> Option<&Hypertable> {
         properties!(self, Hypertable).next()
+    }
+
+    /// Returns the time column of a hypertable, or the buckets of a continuous aggregate.
+    #[must_use]
+    pub fn time_column(&self) -> Option<&super::Column> {
+        self.column_by_id(self.hypertable()?.time)
+    }
+
+    /// Returns the options of a hypertable, or their defaults.
+    #[must_use]
+    pub fn hypertable_options(&self) -> HypertableOptions {
+        properties!(self, HypertableOptions).next().cloned().unwrap_or_default()
+    }
+
+    /// Changes those options. The defaults are not stored, so that they need no feature level.
+    pub fn edit_hypertable_options(&mut self, edit: impl FnOnce(&mut HypertableOptions)) {
+        let mut options = self.hypertable_options();
+        edit(&mut options);
+        self.properties.retain(|old| !matches!(old, Property::HypertableOptions(_)));
+        self.properties
+            .extend((options != HypertableOptions::default()).then_some(Property::HypertableOptions(options)));
+    }
+
+    /// Returns the columns that identify a device.
+    #[must_use]
+    pub fn segments(&self) -> &[ColumnId] {
+        properties!(self, HypertableOptions).next().map_or(&[], |options| &options.segments)
+    }
+
+    /// Returns whether this is a plain table that may hold the readings of devices over time.
+    #[must_use]
+    pub fn may_hold_readings(&self) -> bool {
+        !self.is_time_series()
+            && (self.hypertable().is_some() || self.columns.iter().any(|own| own.data_type.is_timestamp()))
     }
 
     /// Adds a property, and removes the others of its kind.

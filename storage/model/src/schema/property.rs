@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::definition::{Definition, Dialect, EnumType, Hypertable, MaterializedQuery, Total};
 use crate::catalog::Database;
 use crate::feature_level;
-use crate::hash::{HOME_PREFIX, table_hash};
+use crate::hash::table_hash;
 use crate::id::{ColumnId, DnodeId};
 use crate::schema::{Column, Relation};
+use crate::shard::Placement;
 
 /// One property of a relation. New variants go at the end.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -60,6 +61,8 @@ pub enum Property {
     Dialect(Dialect),
     /// The times, in microseconds, at which rows of this continuous aggregate's source were cut off.
     Cuts(Vec<i64>),
+    /// The chunks and further options of a hypertable or continuous aggregate.
+    HypertableOptions(crate::chunk::HypertableOptions),
 }
 
 impl Property {
@@ -73,7 +76,9 @@ impl Property {
             Self::Definition(_) | Self::EnumColumn(_) | Self::Materialized(_) | Self::Hypertable(_) => {
                 feature_level::DEFINITIONS
             }
-            Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) => feature_level::RELEASE_1_1,
+            Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) | Self::HypertableOptions(_) => {
+                feature_level::RELEASE_1_1
+            }
             _ => feature_level::TABLE_PROPERTIES,
         }
     }
@@ -94,6 +99,7 @@ impl Property {
             Self::Sequence(sequence) => vec![&mut sequence.column],
             Self::EnumColumn((column, _)) | Self::Hypertable(Hypertable { time: column, .. }) => vec![column],
             Self::Total((column, _)) => vec![column],
+            Self::HypertableOptions(options) => options.segments.iter_mut().collect(),
             Self::Definition(_) | Self::Materialized(_) | Self::Dialect(_) | Self::Cuts(_) => Vec::new(),
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
             Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
@@ -296,7 +302,7 @@ impl Relation {
     /// Returns whether the table is stored in the home vgroup, which is the first of its database.
     #[must_use]
     pub fn is_at_home(&self) -> bool {
-        self.series().starts_with(HOME_PREFIX)
+        self.placement() == Placement::Home
     }
 
     /// Returns the stored indexes. The primary key of a table from an earlier release is not among them.
@@ -407,9 +413,8 @@ impl Database {
     /// Returns an unused series name for a new plain table. It depends on the table's name, so that two clusters that
     /// have run the same DDL can be paired.
     #[must_use]
-    pub fn choose_series(&self, table: &str, at_home: bool) -> String {
-        // No child table has a name with either prefix.
-        let (prefix, hash) = (if at_home { HOME_PREFIX } else { '.' }, table_hash(table));
+    pub fn choose_series(&self, table: &str, placement: Placement) -> String {
+        let (prefix, hash) = (placement.prefix(), table_hash(table));
         let mut names = (0..u32::MAX).map(|number| format!("{prefix}{hash:08x}{number:08x}"));
         names.find(|name| self.relations.get_by_series(name).is_none()).unwrap_or_default()
     }

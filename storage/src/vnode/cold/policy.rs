@@ -10,7 +10,7 @@ use model::scan::ScanRequest;
 use serde::{Deserialize, Serialize};
 
 use super::state::describe;
-use crate::vnode::keys::{bucket_range, is_plain_bucket};
+use crate::vnode::keys::{CHUNK_BUCKETS, bucket_range, is_plain_bucket};
 use crate::vnode::runs::run::Run;
 use crate::vnode::{Inner, Vnode};
 
@@ -28,6 +28,8 @@ pub struct ColdPolicy {
     pub before: i64,
     /// Whether newer buckets are offloaded too, once they are large.
     pub includes_current: bool,
+    /// The time column of each hypertable with a tiering policy, and the value below which its chunks are old.
+    pub tables: BTreeMap<model::Suid, (model::ColumnId, i64)>,
     /// A bucket is quiet if its last write is older than this.
     pub quiet_ms: i64,
     /// The times whose cold runs COMPACT wants merged and free of deleted rows.
@@ -72,13 +74,27 @@ impl Vnode {
             ScanRequest::Rows(rows) | ScanRequest::Top(rows, _) | ScanRequest::AnyOf(rows, _) => rows,
             ScanRequest::Aggregate(aggregate) => &aggregate.rows,
             ScanRequest::Taken(taken) => &taken.rows,
+            ScanRequest::Keyed(keyed) => &keyed.rows,
             _ => return false,
         };
-        if let Some(view) = point.view(rows.relation.suid) {
-            return view.runs.cold_keys.overlaps(rows.range);
-        }
-        let inner = self.inner.read();
-        !inner.cold.buckets.is_empty() && inner.run_index(rows.relation.suid).cold_keys.overlaps(rows.range)
+        let cold_keys = point.view(rows.relation.suid).map_or_else(
+            || {
+                let inner = self.inner.read();
+                if inner.cold.buckets.is_empty() {
+                    TimeRange::NONE
+                } else {
+                    inner.run_index(rows.relation.suid).cold_keys
+                }
+            },
+            |view| view.runs.cold_keys,
+        );
+        let input = match request {
+            _ if !cold_keys.overlaps(rows.range) => return false,
+            _ if rows.relation.is_time_series() => return true,
+            ScanRequest::Keyed(keyed) => self.prepare_keyed_scan(keyed, point).0,
+            _ => self.prepare_scan(rows, point),
+        };
+        input.view.runs.cold_keys.overlaps(rows.range)
     }
 
     /// Returns the cold runs of the applied state.
@@ -128,10 +144,18 @@ impl Vnode {
         let runs =
             || inner.runs.get(&bucket).into_iter().flatten().filter(|run| inner.find_covering(run).next().is_none());
         let bytes = runs().map(|run| run.bytes()).sum();
-        let is_old = bucket_range(bucket, self.options.duration_ticks).max < policy.before;
+        let has_old_times = |run: &Arc<Run>| {
+            run.header.relations.iter().all(|(suid, ..)| {
+                policy.tables.get(suid).is_some_and(|(time, before)| run.value_range(*suid, *time).max < *before)
+            })
+        };
+        let (is_old, includes_current) = match is_plain_bucket(bucket) {
+            true => (CHUNK_BUCKETS.contains(&bucket) && inner.bucket_runs(bucket).all(has_old_times), false),
+            false => (bucket_range(bucket, self.options.duration_ticks).max < policy.before, policy.includes_current),
+        };
         let is_quiet = runs().all(|run| ((run.header.version_max >> COUNTER_BITS) as i64) < policy.quiet_ms);
-        let is_due = if bytes >= BUSY_BUCKET_BYTES { is_old || policy.includes_current } else { is_old && is_quiet };
-        if is_due && !is_plain_bucket(bucket) { bytes } else { 0 }
+        let is_due = if bytes >= BUSY_BUCKET_BYTES { is_old || includes_current } else { is_old && is_quiet };
+        if is_due { bytes } else { 0 }
     }
 
     fn plan_upload(&self, inner: &Inner, bucket: i32, policy: &ColdPolicy) -> Option<UploadPlan> {
@@ -142,7 +166,8 @@ impl Vnode {
         if is_unsettled || cold.iter().any(|run| describe(run).is_recalled) {
             return None;
         }
-        let is_compacted = bucket_range(bucket, self.options.duration_ticks).overlaps(policy.compacted);
+        let is_compacted = bucket_range(bucket, self.options.duration_ticks).overlaps(policy.compacted)
+            && (!is_plain_bucket(bucket) || policy.compacted == TimeRange::ALL);
         let needs_rewrite = |run: &Arc<Run>| {
             let ColdLocation { url, is_encrypted } = &describe(run).location;
             *url != policy.location.url

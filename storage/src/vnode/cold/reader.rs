@@ -65,6 +65,9 @@ impl ColdReader {
         let fetch = || ColdAccess::current().fetch(cache, self, range, key);
         cache.find(range).map_or_else(fetch, Ok).map_err(|error| {
             let (times, ticks) = (self.run.objects.times, self.precision.ticks_per_second());
+            if times.is_empty() {
+                return Halt::Cold(error.with_detail("The statement needs a chunk that is in cold storage."));
+            }
             let format = |tick: i64| {
                 arrow::temporal_conversions::timestamp_s_to_datetime(tick.div_euclid(ticks)).unwrap_or_default()
             };

@@ -43,7 +43,9 @@ impl Vnode {
             self.compact_bucket(bucket)?;
             return Ok(ColdOp::Publish { id, run: None, replaces });
         };
-        let objects = ColdObjects { id, sizes: output.sizes, rows: header.rows, times: header.key_range };
+        // The keys of a chunk are not times.
+        let times = if crate::vnode::keys::is_plain_bucket(bucket) { model::TimeRange::NONE } else { header.key_range };
+        let objects = ColdObjects { id, sizes: output.sizes, rows: header.rows, times };
         let run = ColdRun {
             objects,
             location,

@@ -18,7 +18,7 @@ use model::{ColumnId, Suid, Value};
 use crate::vnode::pair::ReplicationState;
 use crate::vnode::pair::histories::{History, MARGIN};
 use crate::vnode::series::Series;
-use crate::vnode::state::{FIRST_ROW_ID, State};
+use crate::vnode::state::State;
 use crate::vnode::write::memtable::{MemChunk, as_type};
 use crate::vnode::{Inner, VnodeOptions};
 
@@ -233,11 +233,9 @@ impl Inner {
         for chunk in rows {
             let Some(rows) = state.build_mem_chunk(incoming, &chunk) else { continue };
             if page.plain.contains(&chunk.suid) {
-                // Advance the next row id, because clients may write to the table after the link has ended.
-                let next = state.row_ids.get(&chunk.suid).copied().unwrap_or(FIRST_ROW_ID);
-                let more = rows.key_range.max.saturating_add(1).saturating_sub(next);
-                state.assign_row_ids(chunk.suid, usize::try_from(more).unwrap_or(0));
+                state.reserve_row_ids(chunk.suid, &rows);
             }
+            state.admit_rows(chunk.suid, &rows);
             (taken, latest) = (taken + rows.rows() as u64, latest.max(rows.version_max));
             state.watchers.record_rows(chunk.suid, &rows);
             self.active.push(chunk.suid, rows, options.precision, true);

@@ -14,7 +14,7 @@ use model::{DataType, Value};
 
 use crate::Corrupt;
 use crate::block::{ColumnMeta, Header};
-use crate::codec::{Number, NumberBuffer};
+use crate::codec::{CodedTexts, Number, NumberBuffer};
 use crate::vnode::read::filter;
 use crate::vnode::read::segment::ScanColumn;
 use crate::vnode::values::value_at;
@@ -156,6 +156,23 @@ impl<'a> ColumnView<'a> {
         })
     }
 
+    /// Returns `rows` cells as entries of a dictionary. The column must pass [`model::aggregate::supports_grouping`].
+    pub(crate) fn encode(self, rows: usize) -> CodedTexts {
+        match self {
+            Self::Longs(values, valid) => CodedTexts::from_integers(values, valid),
+            Self::Array(array) if let Some(texts) = array.as_string_opt() => CodedTexts::from_array(texts),
+            Self::Array(array) => ColumnView::from_array(&as_type(array, &Arrow::Int64)).encode(rows),
+            _ => CodedTexts::from_integers(&vec![0; rows], Some(&BooleanBuffer::new_unset(rows))),
+        }
+    }
+
+    /// Returns the integer or time in `row`, or `None` for NULL.
+    #[inline]
+    pub(crate) fn integer(self, row: usize) -> Option<i64> {
+        let Self::Longs(values, valid) = self else { return None };
+        valid.is_none_or(|valid| valid.value(row)).then(|| values[row])
+    }
+
     /// Returns whether the cell in `row` has a value.
     pub(crate) fn is_valid(self, row: usize) -> bool {
         !matches!(self, Self::AllNull) && self.valid().is_none_or(|valid| valid.value(row))
@@ -164,7 +181,7 @@ impl<'a> ColumnView<'a> {
     /// Returns a bitmap of those of the `rows` cells that satisfy a condition.
     pub(crate) fn mask(self, condition: &ColumnFilter, rows: usize, data_type: DataType) -> BooleanBuffer {
         match self {
-            Self::AllNull if condition.test == model::scan::ValueTest::Null => BooleanBuffer::new_set(rows),
+            Self::AllNull if condition.accepts_null() => BooleanBuffer::new_set(rows),
             Self::AllNull => BooleanBuffer::new_unset(rows),
             Self::Longs(longs, valid) => {
                 filter::apply_test(condition, rows, valid, |range| filter::mask_signed(range, longs))

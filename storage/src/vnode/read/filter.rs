@@ -31,7 +31,7 @@ impl BlockMatch {
     }
 }
 
-/// Evaluates a condition against a block's statistics. A column that the block lacks is NULL in every row.
+/// Evaluates a condition against a block's statistics. An absent cell counts as NULL.
 pub(crate) fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch {
     let match_any = |values: &[Value]| {
         values
@@ -45,13 +45,19 @@ pub(crate) fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch
         ValueTest::OneOf(values) => match_any(values),
         ValueTest::NoneOf(values) => match_any(values).negate().min(match_range(header, filter)),
         ValueTest::Null => match_range(header, filter).negate(),
+        ValueTest::Outside(ranges) => ranges
+            .iter()
+            .map(|range| match_range(header, &ColumnFilter::within(filter.column, *range)).negate())
+            .min()
+            .unwrap_or(BlockMatch::All),
+        ValueTest::Extreme { .. } => BlockMatch::All,
     }
 }
 
 /// Evaluates only the bounds of a condition. Without any, they select all values but NULL.
 fn match_range(header: &Header, filter: &ColumnFilter) -> BlockMatch {
     let Some(ColumnMeta { statistics, .. }) = header.column(filter.column) else { return BlockMatch::None };
-    if !statistics.is_complete() || statistics.nan {
+    if statistics.nan {
         return BlockMatch::Some;
     }
     let (Some(least), Some(most)) = (&statistics.min, &statistics.max) else {
@@ -118,13 +124,19 @@ pub(crate) fn apply_test(
             &any | &mask_range(&ColumnFilter::equal_to(filter.column, value))
         })
     };
+    let apply_valid = |found: BooleanBuffer| valid.into_iter().fold(found, |found, valid| &found & valid);
     let found = match &filter.test {
         ValueTest::Range | ValueTest::Indexed => mask_range(filter),
         ValueTest::OneOf(values) => mask_any(values),
         ValueTest::NoneOf(values) => !&mask_any(values),
         ValueTest::Null => return valid.map_or_else(|| BooleanBuffer::new_unset(rows), |valid| !valid),
+        ValueTest::Outside(ranges) => {
+            let mask_inside = |range| apply_valid(mask_range(&ColumnFilter::within(filter.column, range)));
+            return !&ranges.iter().fold(BooleanBuffer::new_unset(rows), |any, range| &any | &mask_inside(*range));
+        }
+        ValueTest::Extreme { .. } => return BooleanBuffer::new_set(rows),
     };
-    valid.into_iter().fold(found, |found, valid| &found & valid)
+    apply_valid(found)
 }
 
 /// Evaluates a condition once for each entry of a dictionary.
@@ -137,6 +149,7 @@ pub(crate) fn mask_texts(filter: &ColumnFilter, texts: &CodedTexts) -> BooleanBu
         ValueTest::OneOf(values) => texts.test(|text| is_among(values, text)),
         ValueTest::NoneOf(values) => texts.test(|text| !is_among(values, text)),
         ValueTest::Null => !&texts.test(|_| true),
+        ValueTest::Outside(_) | ValueTest::Extreme { .. } => unreachable!("these tests are only for times"),
     }
 }
 

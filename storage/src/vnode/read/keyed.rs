@@ -33,6 +33,9 @@ const INDEXED_ROWS_MIN: usize = 16;
 /// Row ids that are at most this far apart are read as one range, so that a block is not decoded once for each row.
 const ROW_GAP_MAX: i64 = if cfg!(test) { 2 } else { 1024 };
 
+/// The same for the ids of one device in a chunk, between which the rows of all other devices are counted.
+const DEVICE_GAP_MAX: i64 = 1 << 16;
+
 /// A key that more than one in this many rows has is in nearly every vector of a run.
 const ROWS_PER_COMMON_KEY: usize = if cfg!(test) { 4 } else { 512 };
 
@@ -77,7 +80,8 @@ pub(crate) fn find_candidates(
     let mut found = search.found;
     found.ranges.sort_unstable_by_key(|range| range.min);
     found.ranges.dedup_by(|next, previous| {
-        let is_near = next.min <= previous.max.saturating_add(ROW_GAP_MAX);
+        let gap = if model::chunk::segment_hash_of(next.min) == 0 { ROW_GAP_MAX } else { DEVICE_GAP_MAX };
+        let is_near = next.min <= previous.max.saturating_add(gap);
         if is_near {
             previous.max = previous.max.max(next.max);
         }
@@ -114,6 +118,13 @@ impl KeySearch<'_> {
         let mut blocks = self.view.run_blocks(run, &self.spec)?;
         let is_small = blocks.len() <= SEARCHED_BLOCKS_MAX;
         blocks.retain(|block| self.may_have_keys(block));
+        // The blocks of a single device need no index.
+        let is_constant = |block: &mut Arc<Block>| {
+            self.bounds
+                .iter()
+                .all(|own| block.header.find_constant(own.column).is_some_and(|value| *value != model::Value::Null))
+        };
+        self.found.ranges.extend(blocks.extract_if(.., is_constant).map(|block| block.keys()));
         let bytes = KeyIndex::bytes_for(rows);
         let has_many_blocks = blocks.len() > SEARCHED_BLOCKS_MAX;
         if has_many_blocks && self.prefers_scan(run, &blocks)? {
@@ -200,7 +211,7 @@ impl KeySearch<'_> {
     }
 
     fn build_run_index(&mut self, run: &Run, rows: usize) -> Result<Arc<KeyIndex>, Halt> {
-        let mut index = KeyIndex::new(Arc::clone(&self.index_columns), run.header.key_range, rows);
+        let mut index = KeyIndex::new(Arc::clone(&self.index_columns), rows);
         for block in self.view.run_blocks(run, &self.spec)? {
             if let Some(segment) = run.read(&block, &self.spec)? {
                 self.hash_segment(&segment, |row_id, hash| index.add(row_id, hash));
@@ -227,7 +238,7 @@ impl KeySearch<'_> {
         if let Some(index) = indexes.iter().find(|index| index.columns == self.index_columns) {
             return Arc::clone(index);
         }
-        let mut index = KeyIndex::new(Arc::clone(&self.index_columns), chunk.key_range, chunk.rows());
+        let mut index = KeyIndex::new(Arc::clone(&self.index_columns), chunk.rows());
         if let Some(segment) = Segment::from_chunk(chunk, &self.spec) {
             self.hash_segment(&segment, |row_id, hash| index.add(row_id, hash));
         }

@@ -342,7 +342,7 @@ impl CacheEntry {
             columns.push(match key {
                 SeriesKey::Tag(id) => tables.tags(&sids, *id, relation, request.rows.precision),
                 SeriesKey::TableName => tables.names(&sids),
-                SeriesKey::Text(_) => return None,
+                SeriesKey::Column(_) => return None,
             });
         }
         let mut rows = sids.len();

@@ -13,6 +13,7 @@ pub(crate) mod merge;
 pub(crate) mod overlay;
 pub(crate) mod parts;
 pub(crate) mod predicate_pushdown;
+mod pruning;
 mod quick;
 pub(crate) mod readahead;
 pub(crate) mod resolve;

@@ -1,9 +1,12 @@
 //! Makes a transaction's uncommitted changes (its overlay) visible to its own scans, as if they were newer than all
 //! stored data.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use model::scan::RowsRequest;
+use model::shard::ShardDivider;
 use model::types::Value;
 use model::write::WriteColumn;
 use model::write::{Change, Keys, Overlay, RowBatch, Tables, UNCOMMITTED_ROW_ID};
@@ -22,6 +25,14 @@ pub(crate) struct OverlayData {
     pub(crate) tombstones: Tombstones,
     /// The tables that the transaction will create. They get temporary sids that no existing table uses.
     pub(crate) tables: Vec<Arc<Series>>,
+}
+
+/// Returns the uncommitted changes of a request, addressed to the series that will store them.
+pub(crate) fn divide_by_shard(request: &RowsRequest) -> Cow<'_, Overlay> {
+    let Some(mut divider) = ShardDivider::new(&request.relation) else { return Cow::Borrowed(&request.overlay) };
+    let mut changes = request.overlay.clone();
+    changes.iter_mut().for_each(|change| divider.divide(Arc::make_mut(change)));
+    Cow::Owned(changes)
 }
 
 /// Returns the names of the tables of relation `suid` that a transaction's uncommitted changes (`overlay`) write to or

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use model::TimeRange;
 use model::aggregate::AggregateRequest;
-use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest};
+use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest, ValueTest};
 
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::Aggregation;
@@ -50,7 +50,9 @@ impl Vnode {
     ) -> Option<ScanParts> {
         let (rows, aggregate) = match request {
             ScanRequest::Rows(rows) | ScanRequest::AnyOf(rows, _)
-                if rows.limit.is_none() && rows.order != Order::TimeDescending =>
+                if rows.limit.is_none()
+                    && rows.order != Order::TimeDescending
+                    && !rows.filters.iter().any(|own| matches!(own.test, ValueTest::Extreme { .. })) =>
             {
                 (rows, None)
             }
@@ -102,7 +104,10 @@ pub(super) fn decodes_many_rows(request: &AggregateRequest) -> bool {
     let needs_all_rows = request.aggregates.iter().any(|aggregate| RangeEnd::for_aggregate(*aggregate).is_none());
     let uses_headers = request.statistics && request.rows.conditions.is_empty() && request.options.filters.is_empty();
     request.newest.is_none()
-        && (request.windows.is_some() || request.groups_by_text() || (needs_all_rows && !uses_headers))
+        && (request.windows.is_some()
+            || request.options.time.is_some()
+            || request.groups_by_column()
+            || (needs_all_rows && !uses_headers))
 }
 
 impl ScanParts {

@@ -12,13 +12,17 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanBufferBuilder};
 use arrow::buffer::BooleanBuffer;
+use model::chunk::segment_hash_of;
 use model::scan::{ColumnFilter, RowsRequest};
 use model::{ColumnId, TimeRange};
 
 use crate::block::{Header, KEYS_CHUNK, Keys};
 use crate::codec::{CodedTexts, VECTOR_ROWS};
 use crate::halt::Halt;
-use crate::vnode::read::cells::CellBuffer;
+use crate::vnode::keys::CHUNK_BUCKETS;
+use crate::vnode::read::aggregate::end_rows::EndRowFilter;
+use crate::vnode::read::aggregate::value_groups::RowKeys;
+use crate::vnode::read::cells::{CellBuffer, ColumnView};
 use crate::vnode::read::filter::{self, BlockMatch, match_header};
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::merge::{BATCH_BYTES, Source};
@@ -38,7 +42,7 @@ const ROWS_PER_STEP: usize = if cfg!(test) { 20 } else { 2048 };
 const UNSELECTIVE_PERCENT: usize = 80;
 
 /// The conditions of a scan. A row must satisfy all of them.
-#[derive(Clone, Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Conditions {
     /// Each filter condition, paired with the index in [`ScanSpec::columns`] of the column that it tests.
     list: Vec<(usize, ColumnFilter)>,
@@ -48,6 +52,8 @@ pub(crate) struct Conditions {
     is_exact: bool,
     /// Whether keys only serve to merge the sources. Those of a disjoint block then need not be decoded.
     pub(crate) ignores_keys: bool,
+    /// Set if only the newest or oldest matches of each device are needed.
+    pub(crate) end_rows: Option<EndRowFilter>,
 }
 
 impl Conditions {
@@ -76,6 +82,7 @@ impl Conditions {
             alternatives: alternatives.iter().map(|filter| (place(filter), filter.clone())).collect(),
             is_exact: !request.conditions.is_empty(),
             ignores_keys: false,
+            end_rows: None,
         }
     }
 
@@ -88,14 +95,21 @@ impl Conditions {
 
     /// Returns whether there are no conditions.
     pub(crate) fn is_empty(&self) -> bool {
-        self.list.is_empty() && self.alternatives.is_empty()
+        self.list.is_empty() && self.alternatives.is_empty() && self.end_rows.is_none()
+    }
+
+    /// Returns whether the statistics of a disjoint block prove that all its rows satisfy the conditions.
+    pub(crate) fn include(&self, header: &Header) -> bool {
+        self.list.iter().all(|(_, filter)| match_header(header, filter) == BlockMatch::All)
     }
 
     /// Returns whether a block's statistics prove that none of its rows satisfy the conditions. Use it only for a block
     /// whose rows have no other versions elsewhere.
     pub(crate) fn exclude(&self, header: &Header) -> bool {
         let fails = |(_, filter): &(usize, ColumnFilter)| match_header(header, filter) == BlockMatch::None;
-        self.list.iter().any(fails) || !self.alternatives.is_empty() && self.alternatives.iter().all(fails)
+        self.list.iter().any(fails)
+            || !self.alternatives.is_empty() && self.alternatives.iter().all(fails)
+            || self.end_rows.as_ref().is_some_and(|ends| ends.excludes(header))
     }
 
     /// Evaluates the conditions on a batch of `rows` rows, and returns a bitmap of those that satisfy all. `cells(i)`
@@ -223,31 +237,21 @@ impl MatchCollector {
         let span = first.start..last.end;
         let mut mask = ranges_to_mask(&ranges, &span);
         let mut decoded = vec![false; wanted.columns.len()];
-        let alternatives = Some(&self.conditions.alternatives[..]).filter(|filters| !filters.is_empty());
-        for filters in self.conditions.list.chunks(1).chain(alternatives) {
-            if filters.iter().any(|(_, filter)| match_header(header, filter) == BlockMatch::All) {
-                continue;
-            }
-            let mut matches = Vec::new();
-            for (at, filter) in filters.iter().filter(|(_, filter)| match_header(header, filter) != BlockMatch::None) {
-                let (want, cells) = (&wanted.columns[*at], &mut self.cells[*at]);
-                if let Some(found) = reading.match_texts(filter, span.clone())? {
-                    matches.push(found);
-                    continue;
-                }
-                if !std::mem::replace(&mut decoded[*at], true) {
-                    reading.cells(want, span.clone(), cells)?;
-                }
-                matches.push(cells.column().mask(filter, span.len(), want.data_type));
-            }
-            let Some(found) = matches.into_iter().reduce(|left, right| &left | &right) else { return Ok(()) };
-            mask = &mask & &found;
-            if mask.count_set_bits() == 0 {
-                return Ok(());
-            }
+        let mut decoder = ColumnDecoder {
+            reading: &mut reading,
+            columns: &wanted.columns,
+            cells: &mut self.cells,
+            decoded: &mut decoded,
+            span: span.clone(),
+        };
+        let matches = decoder.apply_conditions(&self.conditions, mask.clone())?;
+        if let Some(end_rows) = self.conditions.end_rows.as_ref().filter(|_| matches.count_set_bits() > 0) {
+            mask = decoder.select_end_rows(end_rows, &matches)?;
+        } else if self.conditions.is_exact || matches.count_set_bits() * 100 < span.len() * UNSELECTIVE_PERCENT {
+            mask = matches;
         }
-        if !self.conditions.is_exact && mask.count_set_bits() * 100 >= span.len() * UNSELECTIVE_PERCENT {
-            mask = ranges_to_mask(&ranges, &span);
+        if mask.count_set_bits() == 0 {
+            return Ok(());
         }
         let parts = selected_vectors(&mask, &span);
         for (at, picked) in self.columns.iter_mut().enumerate() {
@@ -265,10 +269,13 @@ impl MatchCollector {
                 picked.append(cells.column(), offset, part);
             }
         }
+        // Other runs can have rows between those of two devices.
+        let is_interleaved =
+            CHUNK_BUCKETS.contains(&run.bucket) && segment_hash_of(header.key_min) != segment_hash_of(header.key_max);
         let keys = match keys {
             Some(keys) => keys,
             // Any ascending keys within the block's range give its rows the same place in the merge.
-            None if self.conditions.ignores_keys && header.is_single_series() => {
+            None if self.conditions.ignores_keys && header.is_single_series() && !is_interleaved => {
                 Keys::Even { first: header.key_min, step: i64::from(!block.has_second_key()), rows: header.rows }
             }
             None => reading.keys(wanted.range)?,
@@ -308,6 +315,63 @@ impl MatchCollector {
         // One version suffices: versions are compared only between rows with the same sid and key, and no other source
         // has these rows.
         Some(Arc::new(Segment::from_matches(sids, keys, Versions::One(self.version), columns)))
+    }
+}
+
+/// Decodes the rows `span` of the columns that decide which rows of a block are selected.
+struct ColumnDecoder<'a, 'b> {
+    reading: &'a mut BlockReader<'b>,
+    columns: &'a [ScanColumn],
+    cells: &'a mut [CellBuffer],
+    /// Which of `cells` are filled.
+    decoded: &'a mut [bool],
+    span: Range<usize>,
+}
+
+impl ColumnDecoder<'_, '_> {
+    fn decode(&mut self, at: usize) -> Result<ColumnView<'_>, Halt> {
+        if !std::mem::replace(&mut self.decoded[at], true) {
+            self.reading.cells(&self.columns[at], self.span.clone(), &mut self.cells[at])?;
+        }
+        Ok(self.cells[at].column())
+    }
+
+    fn apply_conditions(&mut self, conditions: &Conditions, mut mask: BooleanBuffer) -> Result<BooleanBuffer, Halt> {
+        let (header, rows) = (&self.reading.block.header, self.span.len());
+        let alternatives = Some(&conditions.alternatives[..]).filter(|filters| !filters.is_empty());
+        for filters in conditions.list.chunks(1).chain(alternatives) {
+            if mask.count_set_bits() == 0
+                || filters.iter().any(|(_, filter)| match_header(header, filter) == BlockMatch::All)
+            {
+                continue;
+            }
+            let mut matches = BooleanBuffer::new_unset(rows);
+            for (at, filter) in filters.iter().filter(|(_, filter)| match_header(header, filter) != BlockMatch::None) {
+                let data_type = self.columns[*at].data_type;
+                let found = match self.reading.match_texts(filter, self.span.clone())? {
+                    Some(found) => found,
+                    None => self.decode(*at)?.mask(filter, rows, data_type),
+                };
+                matches = &matches | &found;
+            }
+            mask = &mask & &matches;
+        }
+        Ok(mask)
+    }
+
+    fn select_end_rows(&mut self, filter: &EndRowFilter, mask: &BooleanBuffer) -> Result<BooleanBuffer, Halt> {
+        let (constant, mut keys) = (filter.find_constant_keys(&self.reading.block.header), Vec::new());
+        for (at, id) in filter.keys.iter().filter(|_| constant.is_none()) {
+            keys.push(match self.reading.read_texts(*id, self.span.clone())? {
+                Some(texts) => texts,
+                None => self.decode(*at)?.encode(mask.len()),
+            });
+        }
+        Ok(filter.select(
+            mask,
+            self.decode(filter.time.0)?,
+            &constant.as_deref().map_or(RowKeys::Each(&keys), RowKeys::Constant),
+        ))
     }
 }
 

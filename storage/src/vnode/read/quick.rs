@@ -57,7 +57,8 @@ impl Vnode {
             | ScanRequest::Top(rows, _)
             | ScanRequest::AnyOf(rows, _)
             | ScanRequest::Aggregate(AggregateRequest { rows, .. }) => self.has_few_rows(rows),
-            ScanRequest::Watchers(_)
+            ScanRequest::Chunks(..)
+            | ScanRequest::Watchers(_)
             | ScanRequest::Taken(_)
             | ScanRequest::Snapshot(..)
             | ScanRequest::AtSnapshot(..) => false,

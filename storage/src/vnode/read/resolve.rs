@@ -1,11 +1,13 @@
 //! Finds out which stored rows a delete or update affects. The leader does this before it writes the change to the log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use model::chunk::chunk_of;
 use model::scan::Order;
 use model::schema::Relation;
+use model::shard::{routing_hash, shard_of_row};
 use model::write::Tables;
 use model::{Name, Sid, Suid, TimeRange};
 
@@ -57,6 +59,11 @@ impl Vnode {
         };
         let filter = sids.as_ref().map(|sids| SeriesFilter::Set(Arc::from(sids.as_slice())));
         let view = self.view(suid);
+        if self.assigns_row_ids(suid) && sids.as_ref().is_none_or(|sids| sids.len() == view.list.len()) {
+            // Only a delete from all series frees whole runs. Retention has read the ids, and needs no count.
+            let counted = if range == TimeRange::ALL { view.count_plain_rows()? } else { 0 };
+            return Ok(ResolvedRange { sids: None, counted });
+        }
         let series = filter.unwrap_or_else(|| view.all_series());
         let counted = match view.count_rows(series, range) {
             Err(halt) if sids.is_none() && is_lost_object(&halt) => view.count_with_lost_runs(range)?,
@@ -108,28 +115,42 @@ impl Vnode {
         self.inner.read().state.row_ids.contains_key(&suid)
     }
 
-    /// Returns for each key whether the table has a row with that key.
+    /// Returns for each id whether a plain table has that row.
     ///
     /// # Errors
     ///
     /// The same as for [`Vnode::scan`].
-    pub fn rows_exist(&self, suid: Suid, sid: Sid, keys: &[i64]) -> Result<Vec<bool>, Halt> {
-        let mut rows: Vec<RowKey> = keys.iter().map(|key| (sid.0, *key)).collect();
+    pub fn rows_exist(&self, suid: Suid, row_ids: &[i64]) -> Result<Vec<bool>, Halt> {
+        let located = self.locate_rows(suid, row_ids);
+        let mut rows = located.clone();
         rows.sort_unstable();
         rows.dedup();
         let found = self.view(suid).find_rows(&rows)?;
-        let at = |key: &i64| rows.binary_search(&(sid.0, *key)).expect("every key was looked up");
-        Ok(keys.iter().map(|key| found[at(key)]).collect())
+        Ok(located.iter().map(|row| rows.binary_search(row).is_ok_and(|at| found[at])).collect())
+    }
+
+    /// Pairs the ids of a plain table's rows with their series.
+    pub(super) fn locate_rows(&self, suid: Suid, row_ids: &[i64]) -> Vec<RowKey> {
+        let state = &self.inner.read().state;
+        let sids = state.relation(suid).sids();
+        let shards: BTreeMap<u32, u32> =
+            sids.iter().filter_map(|sid| Some((state.by_sid(*sid)?.routing_hash, *sid))).collect();
+        let find_sid =
+            |id: i64| shards.get(&routing_hash(shard_of_row(id))).or(sids.first()).copied().unwrap_or(u32::MAX);
+        row_ids.iter().map(|id| (find_sid(*id), *id)).collect()
     }
 
     /// Returns the ids of the rows of a plain table that have no value in a NOT NULL column. No statement writes such a
-    /// row: it is the remnant of an UPDATE that was applied after the row's DELETE.
+    /// row: it is the remnant of an UPDATE that was applied after the row's DELETE. Cold chunks are not searched.
     ///
     /// # Errors
     ///
     /// The same as for [`Vnode::scan`].
     pub fn torn_rows(&self, relation: &Relation) -> Result<Vec<i64>, Halt> {
-        let view = self.view(relation.suid);
+        let mut view = self.view(relation.suid);
+        let cold = view.runs.iter().filter(|run| run.cold().is_some());
+        let cold: BTreeSet<u32> = cold.map(|run| chunk_of(run.header.key_range.min)).collect();
+        view.retain_runs(|run| !cold.contains(&chunk_of(run.header.key_range.min)));
         let mut lacking = Vec::new();
         let mut range = TimeRange::NONE;
         for column in relation.columns.iter().filter(|column| !column.nullable) {
@@ -148,6 +169,7 @@ impl Vnode {
             let is_torn = |row: usize| nulls.iter().any(|nulls| nulls.is_null(row));
             torn.extend(picks.keys().into_iter().enumerate().filter(|(row, _)| is_torn(*row)).map(|(_, key)| key));
         })?;
+        torn.retain(|id| !cold.contains(&chunk_of(*id)));
         Ok(torn)
     }
 
@@ -169,6 +191,17 @@ impl View {
         let mut counted = 0;
         self.for_each_batch(Vec::new(), series, range, |picks, _| counted += picks.rows as u64)?;
         Ok(counted)
+    }
+
+    /// Counts all rows of a plain table, from the headers of runs where possible.
+    fn count_plain_rows(mut self) -> Result<u64, Halt> {
+        let all = ScanSpec {
+            series: self.all_series(),
+            tombstones: self.tombstones.clone(),
+            ..ScanSpec::for_keys(TimeRange::ALL)
+        };
+        let whole = if matches!(all.series, SeriesFilter::All) { self.remove_whole_runs(&all, &[]) } else { 0 };
+        Ok(whole + self.count_with_lost_runs(TimeRange::ALL)?)
     }
 
     /// Counts the rows in `range`. An unreadable cold run that lies within it counts with the rows that were written to it.
@@ -229,7 +262,8 @@ impl View {
 
     /// Returns for each of `places` whether that row exists. `places` must be sorted and distinct. Blocks that contain
     /// none of them are not read.
-    fn find_rows(&self, places: &[RowKey]) -> Result<Vec<bool>, Halt> {
+    fn find_rows(mut self, places: &[RowKey]) -> Result<Vec<bool>, Halt> {
+        self.restrict_to_keys(places.iter().map(|(_, key)| *key).collect());
         let mut found = vec![false; places.len()];
         let mut sids: Vec<u32> = places.iter().map(|(sid, _)| *sid).collect();
         sids.dedup();

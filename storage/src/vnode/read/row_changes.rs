@@ -1,6 +1,6 @@
 //! Detects changes to a plain table since a reading of the vnode's clock. The leader asks this when it grants a lock.
 
-use model::{Sid, Suid, TimeRange};
+use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
@@ -14,16 +14,16 @@ impl Vnode {
     /// The same as for [`Vnode::scan`].
     pub fn find_changed_rows(&self, suid: Suid, row_ids: &[i64], clock: u64) -> Result<Vec<i64>, Halt> {
         let mut view = self.view(suid);
-        let Some(sid) = view.list.sids().first().copied() else { return Ok(row_ids.to_vec()) };
-        let mut is_current = self.rows_exist(suid, Sid(sid), row_ids)?;
+        let (rows, mut is_current) = (self.locate_rows(suid, row_ids), self.rows_exist(suid, row_ids)?);
         let indexes_in = |range: TimeRange| {
             row_ids.partition_point(|id| *id < range.min)..row_ids.partition_point(|id| *id <= range.max)
         };
         for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > clock) {
             for index in indexes_in(chunk.key_range) {
-                is_current[index] &= chunk.rows_at((sid, row_ids[index])).all(|row| chunk.versions.get(row) <= clock);
+                is_current[index] &= chunk.rows_at(rows[index]).all(|row| chunk.versions.get(row) <= clock);
             }
         }
+        view.restrict_to_keys(row_ids.to_vec());
         view.retain_runs(|run| run.header.version_max > clock);
         let range = TimeRange::covering(row_ids.iter().copied());
         let spec = ScanSpec { columns: Vec::new(), series: SeriesFilter::All, range, tombstones: Vec::new() };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, PrimitiveArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::datatypes::{Int64Type, SchemaRef};
+use model::chunk::ChunkSummary;
 use model::scan::{
     ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, column_bytes,
     statistics_schema,
@@ -13,7 +14,10 @@ use model::{ColumnId, Precision};
 
 use crate::halt::Halt;
 use crate::vnode::ReadPoint;
+use crate::vnode::read::aggregate::end_rows::EndRowFilter;
+use crate::vnode::read::aggregate::value_groups::RowKeys;
 use crate::vnode::read::assemble::per_series;
+use crate::vnode::read::cells::{ColumnView, widen_to_i64};
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::keyed::find_candidates;
 use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, SeriesMerge};
@@ -53,6 +57,9 @@ impl Vnode {
             ScanRequest::Rows(request) => {
                 Box::new(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &[]))
             }
+            ScanRequest::Chunks(suid, column) => {
+                Box::new(std::iter::once(Ok(ChunkSummary::encode(&self.view(suid).list_chunks(column, &[])))))
+            }
             ScanRequest::AnyOf(request, alternatives) => {
                 Box::new(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &alternatives))
             }
@@ -75,14 +82,15 @@ impl Vnode {
     /// and the ids of the series to read.
     pub(crate) fn prepare_scan(&self, request: &RowsRequest, point: &ReadPoint) -> ScanInput {
         let suid = request.relation.suid;
-        let mut names = overlay::names(&request.overlay, suid);
+        let changes = overlay::divide_by_shard(request);
+        let mut names = overlay::names(&changes, suid);
         let of_overlay = names.len();
         if let Series::Named(list) = &request.series {
             names.extend(list.iter().map(String::as_str));
         }
         let (view, named) = self.view_with_tables(suid, &names, point);
         let is_ours = |name: &str| self.options.owns(name);
-        let overlaid = overlay::build(&view, &request.overlay, &named[..of_overlay], &is_ours);
+        let overlaid = overlay::build(&view, &changes, &named[..of_overlay], &is_ours);
         let series = match &request.series {
             Series::All => match view.all_series() {
                 SeriesFilter::Set(sids) if !overlaid.tables.is_empty() => {
@@ -98,6 +106,8 @@ impl Vnode {
                 let all = known.len() == view.list.len() && overlaid.tables.is_empty();
                 if all { view.all_series() } else { SeriesFilter::Set(known.into()) }
             }
+            // The shards of a table that was dropped after the snapshot are only in the view. Conditions choose the same rows.
+            Series::Named(_) if request.relation.is_sharded() && point.view(suid).is_some() => view.all_series(),
             // The name of a table that was dropped after the snapshot is gone, but its only series is in the view.
             Series::Named(list)
                 if point.view(suid).is_some()
@@ -116,7 +126,16 @@ impl Vnode {
                 SeriesFilter::Set(sids.into())
             }
         };
-        ScanInput { view, overlay: overlaid, series, ranges: None }
+        let mut input = ScanInput { view, overlay: overlaid, series, ranges: None };
+        input.prune(request);
+        input
+    }
+
+    /// Like [`Self::prepare_scan`], but also skips what lies outside the bounds of the keys.
+    pub(crate) fn prepare_keyed_scan(&self, request: &KeyedRequest, point: &ReadPoint) -> (ScanInput, KeySet) {
+        let (mut input, keys) = (self.prepare_scan(&request.rows, point), KeySet::new(request));
+        input.skip_excluded(&request.rows.relation, &keys.bounds(), true);
+        (input, keys)
     }
 
     /// Like [`Self::prepare_scan`], but skips rows by an index if the conditions give a key that few rows have.
@@ -131,7 +150,7 @@ impl Vnode {
 
     /// Starts a scan of only those rows that may have one of the requested keys.
     fn scan_keys(&self, request: KeyedRequest, point: &ReadPoint) -> Result<RowsScan, Halt> {
-        let (input, keys) = (self.prepare_scan(&request.rows, point), KeySet::new(&request));
+        let (input, keys) = self.prepare_keyed_scan(&request, point);
         let candidates = find_candidates(&input, &keys, &[])?;
         tracing::trace!(ranges = candidates.ranges.len(), rows_hashed = candidates.rows_hashed, "searched for keys");
         Ok(RowsScan::new(ScanInput { ranges: Some(candidates.ranges.into()), ..input }, request.rows, Some(keys), &[]))
@@ -294,7 +313,7 @@ impl TableLookup {
 impl RowsScan {
     pub(super) fn new(
         prepared: ScanInput,
-        request: RowsRequest,
+        mut request: RowsRequest,
         keys: Option<KeySet>,
         alternatives: &[ColumnFilter],
     ) -> Self {
@@ -308,9 +327,13 @@ impl RowsScan {
                 columns.push(ScanColumn::new(*id, column.data_type, request.precision));
             }
         }
+        let end_rows = EndRowFilter::take(&mut request, &mut columns);
         let mut conditions = Conditions::new(&request, alternatives, &mut columns);
-        conditions.ignores_keys =
-            keys.is_none() && request.order == Order::Any && !request.output.contains(&Output::Column(ColumnId::KEY));
+        conditions.end_rows = end_rows;
+        conditions.ignores_keys = keys.is_none()
+            && (request.order == Order::Any
+                || request.order == Order::SeriesTime && !request.relation.is_time_series())
+            && !request.output.contains(&Output::Column(ColumnId::KEY));
         let (series, tombstones) = (prepared.series.clone(), prepared.tombstones());
         let wanted = Arc::new(ScanSpec { columns, series, range: request.range, tombstones });
         // A limit counts rows before the filters are applied, so filters must not skip blocks.
@@ -342,6 +365,9 @@ impl RowsScan {
         let most = self.left.min(self.step);
         if most == 0 {
             return Ok(None);
+        }
+        if let Some(end_rows) = self.conditions.end_rows.as_ref().filter(|_| self.batches == 0 && self.keys.is_none()) {
+            end_rows.read_headers(&self.prepared, &self.wanted, &self.conditions)?;
         }
         let mut looked = 0;
         let picks = loop {
@@ -397,7 +423,13 @@ impl RowsScan {
             return;
         }
         let cells = |at: usize| picks.column(at, &self.wanted.columns[at]).values;
-        let mask = self.conditions.mask(&self.wanted, picks.rows, cells);
+        let mut mask = self.conditions.mask(&self.wanted, picks.rows, cells);
+        if let Some(end_rows) = &self.conditions.end_rows {
+            let read = |at: usize| widen_to_i64(&cells(at), self.wanted.columns[at].data_type);
+            let keys: Vec<_> =
+                end_rows.keys.iter().map(|(at, _)| ColumnView::from_array(&read(*at)).encode(picks.rows)).collect();
+            mask = end_rows.select(&mask, ColumnView::from_array(&read(end_rows.time.0)), &RowKeys::Each(&keys));
+        }
         picks.retain(&mask);
     }
 

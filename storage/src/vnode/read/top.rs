@@ -9,11 +9,14 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
+use model::chunk::{ChunkSummary, chunk_ids};
 use model::scan::{ColumnFilter, Order, Ranking, RowsRequest};
+use model::schema::Column;
 use model::{ColumnId, TimeRange, Value};
 
 use crate::halt::Halt;
 use crate::vnode::BATCH_ROWS_MAX;
+use crate::vnode::bounds::RowBounds;
 use crate::vnode::read::cells::{ColumnView, integer_value, widen_to_i64};
 use crate::vnode::read::merge::SeriesMerge;
 use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
@@ -35,6 +38,9 @@ pub(super) enum TopScan {
 impl TopScan {
     pub(super) fn new(input: ScanInput, request: RowsRequest, ranking: Ranking) -> Self {
         let ranked = request.relation.column_by_id(ranking.column).filter(|column| column.id != ColumnId::KEY);
+        let chunks = ranked
+            .filter(|column| !request.relation.is_time_series() && RowBounds::supports(column.data_type))
+            .map(|column| rank_chunks(&input, column, ranking));
         let mut columns =
             Vec::from_iter(ranked.map(|column| ScanColumn::new(column.id, column.data_type, request.precision)));
         let request = RowsRequest { filters: Vec::new(), ..request };
@@ -51,7 +57,12 @@ impl TopScan {
                 range: request.range,
                 tombstones: input.tombstones(),
             },
-            steps: ScanSteps::new(input.series.clone(), request.range, order),
+            steps: ScanSteps::new(
+                input.series.clone(),
+                if chunks.is_some() { TimeRange::NONE } else { request.range },
+                order,
+            ),
+            chunks: chunks.unwrap_or_default(),
             merge: SeriesMerge::new(Vec::new()),
             scores: Vec::new(),
             threshold: None,
@@ -77,8 +88,9 @@ impl Iterator for TopScan {
                     return Some(Ok(RecordBatch::new_empty(search.request.schema())));
                 }
                 Ok(false) => {
-                    *self =
-                        Self::Reading(Box::new(RowsScan::new(search.input.clone(), search.narrow_request(), None, &[])))
+                    let (mut input, request) = (search.input.clone(), search.narrow_request());
+                    input.prune(&request);
+                    *self = Self::Reading(Box::new(RowsScan::new(input, request, None, &[])));
                 }
                 Err(halt) => {
                     *self = Self::Failed;
@@ -99,6 +111,8 @@ pub(super) struct ThresholdSearch {
     spec: ScanSpec,
     conditions: Arc<Conditions>,
     steps: ScanSteps,
+    /// The chunks of a plain table that follow the steps, each after its best score. The last is the most promising.
+    chunks: Vec<(i64, u32)>,
     /// The rows of the current step that overlap others, so that statistics say nothing about them.
     merge: SeriesMerge,
     /// The best scores so far.
@@ -125,9 +139,15 @@ impl ThresholdSearch {
             }
         } else if self.ranking.column == ColumnId::KEY && self.threshold.is_some() {
             return Ok(false);
-        } else {
-            let Some(step) = self.steps.next(&self.input, &self.spec)? else { return Ok(false) };
+        } else if let Some(step) = self.steps.next(&self.input, &self.spec)? {
             self.start_step(&step)?;
+        } else {
+            let Some((_, chunk)) = self.chunks.pop_if(|(best, _)| *best == i64::MAX || Some(*best) > self.threshold)
+            else {
+                return Ok(false);
+            };
+            self.steps =
+                ScanSteps::new(self.spec.series.clone(), self.spec.range.intersect(chunk_ids(chunk)), Order::Any);
         }
         Ok(!self.has_leading_null)
     }
@@ -227,6 +247,23 @@ impl ThresholdSearch {
         request.conditions.insert(0, ColumnFilter::between(column, min, max));
         request
     }
+}
+
+/// Orders the chunks of a plain table by their bounds, because their numbers follow the arrival of rows.
+fn rank_chunks(input: &ScanInput, column: &Column, ranking: Ranking) -> Vec<(i64, u32)> {
+    let find_score = |chunk: &ChunkSummary| match ranking.descending {
+        _ if ranking.nulls_first && column.nullable && !chunk.is_complete => i64::MAX,
+        true => chunk.values.max,
+        false => !chunk.values.min,
+    };
+    let mut chunks: Vec<_> = input
+        .view
+        .list_chunks(column.id, &input.overlay.chunks)
+        .iter()
+        .map(|chunk| (find_score(chunk), chunk.number))
+        .collect();
+    chunks.sort_unstable();
+    chunks
 }
 
 fn float_to_ordinal(value: f64) -> i64 {

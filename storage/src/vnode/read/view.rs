@@ -9,6 +9,7 @@ use model::{ColumnId, Suid, TimeRange};
 use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::keys::BlockId;
+use crate::vnode::read::filter::{BlockMatch, match_header};
 use crate::vnode::read::merge::Source;
 use crate::vnode::read::predicate_pushdown::{self, Conditions, FilteringSource};
 use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
@@ -43,6 +44,8 @@ pub(crate) struct View {
     pub(crate) deletes: u64,
     /// Whether stored rows may belong to dropped tables.
     has_dropped_tables: bool,
+    /// Conditions on a plain table that NULL fails, and that the scan applies to all merged rows.
+    pub(super) conditions: Vec<ColumnFilter>,
 }
 
 impl Vnode {
@@ -79,6 +82,7 @@ impl Inner {
             horizon: self.state.horizon(),
             deletes: self.state.delete_count(suid),
             has_dropped_tables: self.state.has_dropped_tables(suid),
+            conditions: Vec::new(),
         }
     }
 }
@@ -154,7 +158,11 @@ impl View {
             !run.header.layered
                 && slice.keys.intersect(wanted.range) == slice.keys
                 && !wanted.may_hide_any((0, u32::MAX), slice.keys, run.header.version_min)
-                && !self.chunks.iter().chain(more).any(|chunk| chunk.key_range.overlaps(slice.keys))
+                && !self
+                    .chunks
+                    .iter()
+                    .chain(more)
+                    .any(|chunk| !chunk.has_only_inserts && chunk.key_range.overlaps(slice.keys))
         };
         let (whole, rest): (Vec<_>, Vec<_>) = self.runs.slices(wanted.range).iter().partition(is_whole);
         let rows = whole.iter().map(|slice| slice.rows).sum();
@@ -307,14 +315,24 @@ impl View {
             if all.is_empty() {
                 continue;
             }
-            let chunks = self.chunks.iter().chain(more).filter(|chunk| chunk.key_range.overlaps(slice.keys));
-            let mut neighbours = OverlapChecker::new(&all, chunks, wanted.range);
+            let chunks = self
+                .chunks
+                .iter()
+                .chain(more)
+                .filter(|chunk| !chunk.has_only_inserts && chunk.key_range.overlaps(slice.keys));
+            let mut neighbours = OverlapChecker::new(self.suid, &all, chunks, wanted.range);
             for (at, (run, blocks)) in all.iter().enumerate() {
-                let mark = |block: &Arc<Block>| {
+                let mut kept = Vec::with_capacity(blocks.len());
+                for block in blocks {
                     let is_touched = wanted.may_hide_any(block.sids(), block.keys(), block.header.version_min);
-                    Ok((Arc::clone(block), !is_touched && neighbours.is_disjoint(at, block)?))
-                };
-                marked.push((Arc::clone(run), blocks.iter().map(mark).collect::<Result<_, Halt>>()?));
+                    let is_disjoint = !is_touched && neighbours.is_disjoint(at, block)?;
+                    if is_disjoint
+                        || !self.conditions.iter().any(|condition| neighbours.excludes(run, block, condition))
+                    {
+                        kept.push((Arc::clone(block), is_disjoint));
+                    }
+                }
+                marked.push((Arc::clone(run), kept));
             }
         }
         Ok(marked)
@@ -332,7 +350,7 @@ impl View {
         if !self.runs.may_have_series(slice, &wanted.series)? {
             return Ok(all);
         }
-        let filtered = filters.iter().map(|filter| filter.column);
+        let filtered = filters.iter().chain(&self.conditions).map(|filter| filter.column);
         let mut columns: Vec<ColumnId> = wanted.columns.iter().map(|column| column.id).chain(filtered).collect();
         columns.sort_unstable();
         columns.dedup();
@@ -350,6 +368,7 @@ impl View {
 /// stored as several unmerged versions. Only such a block can be answered from its statistics or read without a merge.
 /// The blocks of a run must be checked in order.
 struct OverlapChecker<'a> {
+    suid: Suid,
     all: &'a [RunBlocks],
     chunks: Vec<&'a Arc<MemChunk>>,
     /// The index in `all` of the run file whose blocks are being checked.
@@ -364,8 +383,36 @@ struct OverlapChecker<'a> {
 }
 
 impl<'a> OverlapChecker<'a> {
-    fn new(all: &'a [RunBlocks], chunks: impl Iterator<Item = &'a Arc<MemChunk>>, range: TimeRange) -> Self {
-        Self { all, chunks: chunks.collect(), run: 0, next: vec![0; all.len()], range, sparse: vec![None; all.len()] }
+    fn new(
+        suid: Suid,
+        all: &'a [RunBlocks],
+        chunks: impl Iterator<Item = &'a Arc<MemChunk>>,
+        range: TimeRange,
+    ) -> Self {
+        Self {
+            suid,
+            all,
+            chunks: chunks.collect(),
+            run: 0,
+            next: vec![0; all.len()],
+            range,
+            sparse: vec![None; all.len()],
+        }
+    }
+
+    /// Returns whether no version of any row of `block` satisfies a condition, so that a correction of other columns
+    /// does not make every scan merge it.
+    fn excludes(&self, run: &Run, block: &Block, condition: &ColumnFilter) -> bool {
+        let (first, last) = (block.first(), block.last());
+        let fails = |block: &Block| match_header(&block.header, condition) == BlockMatch::None;
+        let all_fail = |(other, blocks): &RunBlocks| {
+            let later = &blocks[blocks.partition_point(|other| other.last() < first)..];
+            !run.may_share_rows(other, self.suid)
+                || later.iter().take_while(|other| other.first() <= last).all(|other| fails(other))
+        };
+        fails(block)
+            && self.all.iter().all(all_fail)
+            && !self.chunks.iter().any(|rows| rows.writes_between(condition.column, first, last))
     }
 
     /// Returns whether `block` can be read without a merge, because it holds the only version of each of its rows. `at`
@@ -383,6 +430,9 @@ impl<'a> OverlapChecker<'a> {
         let (first, last) = ((first.0, first.1.max(keys.min)), (last.0, last.1.min(keys.max)));
         let others = self.all.iter().zip(&mut self.next).enumerate().filter(|(other, _)| *other != at);
         for (index, ((run, blocks), next)) in others {
+            if !run.may_share_rows(&self.all[at].0, self.suid) {
+                continue;
+            }
             let ends_before = |other: &Arc<Block>| other.last() < first;
             // Usually the next block is the right one, so no search is needed.
             if blocks.get(*next).is_some_and(ends_before) {

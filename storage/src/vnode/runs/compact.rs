@@ -42,6 +42,8 @@ enum CompactionReason<'a> {
     /// A user asked to compact each time bucket in this range into one run file without deleted rows. The optional
     /// handle reports progress and allows cancellation.
     All(TimeRange, Option<&'a Arc<Compaction>>),
+    /// One bucket is to become one run without deleted rows.
+    Bucket(i32),
 }
 
 /// The runs of one bucket that were chosen for a compaction.
@@ -128,7 +130,7 @@ impl Vnode {
 
     /// Compacts one bucket into one run without deleted rows.
     pub(crate) fn compact_bucket(&self, bucket: i32) -> Result<usize, Halt> {
-        self.compact_until_done(CompactionReason::All(bucket_range(bucket, self.options.duration_ticks), None), false)
+        self.compact_until_done(CompactionReason::Bucket(bucket), false)
     }
 
     /// Runs the compactions that are due, unless another thread is already compacting this vnode.
@@ -255,6 +257,9 @@ impl Vnode {
             CompactionReason::Due if self.env.is_disk_full() => inner.pick_by_deleted_bytes(),
             CompactionReason::Due => inner.pick_due(&self.options),
             CompactionReason::RunLimit => inner.pick_at_run_limit(&self.options),
+            CompactionReason::Bucket(bucket) => {
+                (inner.runs.contains_key(&bucket) && done.insert(bucket)).then(|| inner.pick_whole_bucket(bucket))
+            }
             CompactionReason::All(range, _) => {
                 let due = inner.compactable_buckets(range, &self.options);
                 let bucket = due.into_iter().find(|bucket| done.insert(*bucket));
@@ -423,9 +428,20 @@ impl Inner {
         }
         let runs =
             self.runs.iter().flat_map(|(bucket, runs)| runs.iter().enumerate().map(|(at, run)| (*bucket, at, run)));
-        let (bucket, at, run) =
-            runs.filter(|(.., run)| self.is_quarter_dead(run)).min_by_key(|(.., run)| self.live_bytes(run))?;
+        let (bucket, at, run) = runs
+            .filter(|(.., run)| self.is_quarter_dead(run) || self.has_many_deleted_ids(run))
+            .min_by_key(|(.., run)| self.live_bytes(run))?;
         Some(CompactionChoice { bucket, range: at..at + 1, tier: run.header.level, is_final: run.header.is_final })
+    }
+
+    /// Returns whether flushed range deletes may cover a quarter of the rows in a run of plain tables.
+    fn has_many_deleted_ids(&self, run: &Run) -> bool {
+        let RunHeader { key_range, version_min, deletes_applied, rows, .. } = run.header;
+        let versions = version_min.max(deletes_applied).saturating_add(1)..=self.durable_horizon;
+        let count = |(suid, own_rows, _): &(Suid, u64, u64)| {
+            Some(self.state.tombstones(*suid)?.count_deleted_keys(key_range, versions.clone()).min(*own_rows))
+        };
+        is_plain_bucket(run.bucket) && run.header.relations.iter().filter_map(count).sum::<u64>() * 4 > rows
     }
 
     pub(in crate::vnode) fn is_quarter_dead(&self, run: &Run) -> bool {

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use model::Suid;
+use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::kv::FinishedFile;
-use crate::vnode::keys::{bucket_of, bucket_range};
+use crate::vnode::chunks::BucketMap;
 use crate::vnode::read::merge::{SeriesMerge, SingleSegment, Source};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::headers::preload_headers;
@@ -44,8 +44,7 @@ pub(crate) struct FrozenMemtable {
 /// The tables and tombstones of one relation when a flush began. The flush uses them to leave out deleted rows and rows
 /// of dropped tables.
 struct FrozenRelation {
-    /// The bucket of a plain table, or `None` for a time series.
-    plain_bucket: Option<i32>,
+    buckets: BucketMap,
     series: SeriesFilter,
     tombstones: Vec<Arc<Tombstones>>,
 }
@@ -146,7 +145,7 @@ impl Vnode {
         let relation = |suid: &Suid| {
             let sids = || state.relation(*suid).sids();
             let relation = FrozenRelation {
-                plain_bucket: state.plain_bucket(*suid),
+                buckets: state.bucket_map(*suid, self.options.duration_ticks),
                 series: if state.has_dropped_tables(*suid) { SeriesFilter::Set(sids()) } else { SeriesFilter::All },
                 tombstones: state.tombstones(*suid).into_iter().collect(),
             };
@@ -168,33 +167,6 @@ impl Vnode {
         })
     }
 
-    /// Returns the relations that have rows in each bucket.
-    fn relations_by_bucket(&self, frozen: &FrozenMemtable) -> BTreeMap<i32, Vec<Suid>> {
-        let duration = self.options.duration_ticks;
-        let mut buckets: BTreeMap<i32, Vec<Suid>> = BTreeMap::new();
-        for (suid, relation) in &frozen.relations {
-            let mut add = |bucket: i32| {
-                let suids = buckets.entry(bucket).or_default();
-                if suids.last() != Some(suid) {
-                    suids.push(*suid);
-                }
-            };
-            for chunk in frozen.memtable.chunks(*suid) {
-                if let Some(bucket) = relation.plain_bucket {
-                    add(bucket);
-                    continue;
-                }
-                let (first, last) =
-                    (bucket_of(chunk.key_range.min, duration), bucket_of(chunk.key_range.max, duration));
-                add(first);
-                if first != last {
-                    chunk.keys.iter().for_each(|key| add(bucket_of(*key, duration)));
-                }
-            }
-        }
-        buckets
-    }
-
     fn write_buckets(
         &self,
         frozen: &FrozenMemtable,
@@ -202,8 +174,14 @@ impl Vnode {
         runs: &mut Vec<Arc<Run>>,
     ) -> Result<(), Halt> {
         self.env.check_flush_space(frozen.memtable.bytes as u64)?;
-        for (bucket, suids) in self.relations_by_bucket(frozen) {
-            if let Some((file, run)) = self.write_bucket(frozen, bucket, &suids)? {
+        let mut buckets: BTreeMap<i32, (TimeRange, Vec<Suid>)> = BTreeMap::new();
+        for (suid, relation) in &frozen.relations {
+            for (bucket, keys) in relation.buckets.list(frozen.memtable.chunks(*suid)) {
+                buckets.entry(bucket).or_insert_with(|| (keys, Vec::new())).1.push(*suid);
+            }
+        }
+        for (bucket, (keys, suids)) in buckets {
+            if let Some((file, run)) = self.write_bucket(frozen, bucket, keys, &suids)? {
                 files.push(file);
                 runs.push(run);
             }
@@ -215,12 +193,13 @@ impl Vnode {
         &self,
         frozen: &FrozenMemtable,
         bucket: i32,
+        range: TimeRange,
         suids: &[Suid],
     ) -> Result<Option<(FinishedFile, Arc<Run>)>, Halt> {
         let header = RunHeader::new(frozen.position, frozen.horizon, 0, Vec::new());
         let place = (bucket, frozen.number);
         let gaps = self.inner.read().version_gaps(bucket, &[], frozen.horizon);
-        let range = bucket_range(bucket, self.options.duration_ticks);
+
         // Backfilled chunks span many buckets, and would be listed for each.
         let own = || {
             suids
@@ -254,7 +233,7 @@ impl RunHeader {
     /// Creates the header of a run file that has no rows yet. The run will reflect all deletes up to version `folded`.
     /// `replaces` lists the numbers of the runs that the new run supersedes.
     pub(crate) fn new(position: Option<Position>, folded: u64, level: u8, replaces: Vec<u32>) -> Self {
-        let key_range = model::TimeRange::NONE;
+        let key_range = TimeRange::NONE;
         Self {
             position,
             deletes_applied: folded,
@@ -269,6 +248,7 @@ impl RunHeader {
             layered: false,
             has_second_keys: false,
             has_version_ranks: false,
+            bounds: BTreeMap::new(),
         }
     }
 }

@@ -78,6 +78,14 @@ impl RunIndex {
         (slices.len() < self.slices.len()).then(|| Self::new(suid, slices.iter().flat_map(|slice| self.runs_of(slice))))
     }
 
+    /// Returns a smaller index with the slices that pass `keep`, or `None` if all do.
+    pub(crate) fn filter_slices(&self, suid: Suid, keep: impl Fn(&TimeSlice) -> bool) -> Option<Self> {
+        let is_smaller = !self.slices.iter().all(&keep);
+        is_smaller.then(|| {
+            Self::new(suid, self.slices.iter().filter(|slice| keep(slice)).flat_map(|slice| self.runs_of(slice)))
+        })
+    }
+
     /// Returns the slices that overlap `range`, in ascending order.
     pub(crate) fn slices(&self, range: TimeRange) -> &[TimeSlice] {
         let slices = &self.slices[self.slices.partition_point(|slice| slice.keys.max < range.min)..];

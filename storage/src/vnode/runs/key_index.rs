@@ -7,13 +7,16 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use lru::LruCache;
-use model::{ColumnId, DataType, Suid, TimeRange};
+use model::{ColumnId, DataType, Suid};
 use parking_lot::Mutex;
 
 use crate::vnode::runs::header_cache::CacheId;
 
 /// The bytes charged for each cached index in addition to its entries.
 const INDEX_OVERHEAD: usize = 256;
+
+/// A row id that is further from the previous one starts a new stretch.
+const ID_GAP_MAX: u64 = 1 << 20;
 
 /// The indexed columns, with the types in which their values were hashed. Changing a type requires a new index.
 pub(crate) type IndexColumns = Arc<[(ColumnId, DataType)]>;
@@ -28,8 +31,11 @@ pub(crate) type IndexSlot = Mutex<Option<Arc<KeyIndex>>>;
 #[derive(Debug)]
 pub(crate) struct KeyIndex {
     pub(crate) columns: IndexColumns,
-    first_row_id: i64,
-    /// The low bits of an entry, which hold the row id's offset from `first_row_id`. The other bits hold the hash.
+    /// The first offset and the first id of each stretch of nearby row ids. Offsets skip the gaps between stretches.
+    stretches: Vec<(u64, i64)>,
+    /// The offset of each entry, until the index is finished.
+    offsets: Vec<u64>,
+    /// The low bits of an entry, which hold the row's offset. The other bits hold the hash.
     offset_mask: u64,
     entries: Vec<u64>,
     /// The rows that have only some of the key columns here. Their keys are unknown, so they are always proposed.
@@ -42,23 +48,32 @@ impl KeyIndex {
         rows * size_of::<u64>() + INDEX_OVERHEAD
     }
 
-    /// Creates an empty index for up to `rows` rows whose ids are in `row_ids`.
-    pub(crate) fn new(columns: IndexColumns, row_ids: TimeRange, rows: usize) -> Self {
-        let offset_mask = u64::MAX >> (row_ids.max.abs_diff(row_ids.min) | 1).leading_zeros();
-        let entries = Vec::with_capacity(rows);
-        Self { columns, first_row_id: row_ids.min, offset_mask, entries, partial_rows: Vec::new() }
+    /// Creates an empty index for up to `rows` rows.
+    pub(crate) fn new(columns: IndexColumns, rows: usize) -> Self {
+        let [offsets, entries] = [rows; 2].map(Vec::with_capacity);
+        Self { columns, stretches: Vec::new(), offsets, offset_mask: 0, entries, partial_rows: Vec::new() }
     }
 
     /// Adds a row. `hash` is `None` if the row has only some of the key columns.
     pub(crate) fn add(&mut self, row_id: i64, hash: Option<u64>) {
-        match hash {
-            Some(hash) => self.entries.push((hash & !self.offset_mask) | row_id.abs_diff(self.first_row_id)),
-            None => self.partial_rows.push(row_id),
-        }
+        let Some(hash) = hash else { return self.partial_rows.push(row_id) };
+        let last = self.offsets.last().copied().unwrap_or(0);
+        let continued =
+            self.stretches.last().and_then(|(offset, id)| offset.checked_add_signed(row_id.checked_sub(*id)?));
+        let offset = continued.filter(|offset| (last..last + ID_GAP_MAX).contains(offset)).unwrap_or_else(|| {
+            self.stretches.push((last + 1, row_id));
+            last + 1
+        });
+        self.offsets.push(offset);
+        self.entries.push(hash);
     }
 
     /// Sorts the index for searching, after all rows have been added.
     pub(crate) fn finish(mut self) -> Arc<Self> {
+        self.offset_mask = u64::MAX >> self.offsets.last().unwrap_or(&1).leading_zeros();
+        for (entry, offset) in self.entries.iter_mut().zip(std::mem::take(&mut self.offsets)) {
+            *entry = (*entry & !self.offset_mask) | offset;
+        }
         self.entries.sort_unstable();
         self.entries.dedup();
         self.entries.shrink_to_fit();
@@ -73,7 +88,10 @@ impl KeyIndex {
             let start = self.entries.partition_point(|entry| *entry < first);
             self.entries[start..].iter().take_while(move |entry| **entry <= last)
         });
-        let row_ids = entries.map(|entry| self.first_row_id.wrapping_add_unsigned(entry & self.offset_mask));
+        let row_ids = entries.map(|entry| entry & self.offset_mask).map(|offset| {
+            let (start, id) = self.stretches[self.stretches.partition_point(|(start, _)| *start <= offset) - 1];
+            id.wrapping_add_unsigned(offset - start)
+        });
         row_ids.chain(self.partial_rows.iter().copied())
     }
 }

@@ -13,6 +13,7 @@ use crate::block::Header;
 use crate::halt::Halt;
 use crate::kv::{BlockStore, StoredValue};
 use crate::vnode::aliases::{self, Aliases};
+use crate::vnode::bounds::RowBounds;
 use crate::vnode::cold::ColdReader;
 use crate::vnode::keys::{self, BlockId};
 use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
@@ -49,12 +50,15 @@ pub(crate) struct RunHeader {
     /// Whether some rows have a composite key. Format version 4 implies it, and has `layered` in the trailing byte.
     #[serde(skip)]
     pub(crate) has_second_keys: bool,
-    /// Whether the run has a dictionary of versions. Format version 5 implies it, and has all flags in the trailing byte.
+    /// Whether the run has a dictionary of versions. Format version 5 has all flags in the trailing byte.
     #[serde(skip)]
     pub(crate) has_version_ranks: bool,
+    /// The bounds of each plain table. They follow the flags in format version 5.
+    #[serde(skip)]
+    pub(crate) bounds: BTreeMap<Suid, RowBounds>,
 }
 
-/// The newest format version of run headers, for runs with a dictionary of versions.
+/// The newest format version of run headers, for runs with a dictionary of versions or with bounds.
 const FORMAT: u32 = 5;
 /// The format version for rows with a composite key. Older releases would merge them.
 const FORMAT_COMPOSITE: u32 = 4;
@@ -69,8 +73,8 @@ impl RunHeader {
     /// Encodes the header in the oldest format version that can represent it.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (format, flags) = match (self.has_second_keys, self.layered) {
-            (composite, layered) if self.has_version_ranks => {
-                (FORMAT, u8::from(composite) << 2 | u8::from(layered) << 1)
+            (composite, layered) if self.has_version_ranks || !self.bounds.is_empty() => {
+                (FORMAT, u8::from(!self.has_version_ranks) << 3 | u8::from(composite) << 2 | u8::from(layered) << 1)
             }
             (true, layered) => (FORMAT_COMPOSITE, u8::from(layered) << 1),
             (false, true) => (FORMAT_LAYERED, 0),
@@ -79,6 +83,9 @@ impl RunHeader {
         let mut bytes = format.to_le_bytes().to_vec();
         bytes.extend(postcard::to_stdvec(self).expect("a run header is always serializable"));
         bytes.push(flags | u8::from(self.is_final));
+        if !self.bounds.is_empty() {
+            bytes.extend(postcard::to_stdvec(&self.bounds).expect("bounds are always serializable"));
+        }
         bytes
     }
 
@@ -90,15 +97,20 @@ impl RunHeader {
         if format > FORMAT {
             return Err(Halt::newer(place, format, FORMAT));
         }
-        let (header, rest): (Self, &[u8]) =
-            postcard::take_from_bytes(rest).map_err(|error| Halt::corrupt(format!("{place}: {error}")))?;
+        let corrupt = |error| Halt::corrupt(format!("{place}: {error}"));
+        let (header, rest): (Self, &[u8]) = postcard::take_from_bytes(rest).map_err(corrupt)?;
         match (format, rest) {
             (1, []) => Ok(header),
-            (FORMAT_COMPOSITE, [flags @ 0..=3]) | (FORMAT, [flags @ 0..=7]) => Ok(Self {
+            (FORMAT_COMPOSITE, [flags @ 0..=3]) | (FORMAT, [flags @ 0..=15, ..]) => Ok(Self {
                 is_final: flags & 1 != 0,
                 layered: flags & 2 != 0,
                 has_second_keys: format == FORMAT_COMPOSITE || flags & 4 != 0,
-                has_version_ranks: format == FORMAT,
+                has_version_ranks: format == FORMAT && flags & 8 == 0,
+                bounds: if rest.len() > 1 {
+                    postcard::from_bytes(&rest[1..]).map_err(corrupt)?
+                } else {
+                    BTreeMap::new()
+                },
                 ..header
             }),
             (FORMAT_PLAIN | FORMAT_LAYERED, [last @ 0..=1]) => {
@@ -291,6 +303,8 @@ impl Run {
             header.relations.iter().map(|(suid, rows, bytes)| (*suid, (*rows, *bytes))).collect();
         let today = stored.iter().filter_map(|(suid, old)| sizes.get(old).map(|(rows, bytes)| (*suid, *rows, *bytes)));
         header.relations = today.collect();
+        header.bounds =
+            stored.iter().filter_map(|(suid, old)| Some((*suid, header.bounds.get(old)?.clone()))).collect();
         header.rows = header.relations.iter().map(|(_, rows, _)| rows).sum();
         self.stored_suids = Some(Arc::clone(stored));
     }
@@ -298,6 +312,20 @@ impl Run {
     /// Returns whether the run may hold rows in `range` that a tombstone of version `at` hides.
     pub(crate) fn needs_tombstone(&self, range: TimeRange, at: u64) -> bool {
         self.header.version_min < at && self.header.deletes_applied < at && self.header.key_range.overlaps(range)
+    }
+
+    /// Returns a range that covers the values of a plain table's column, which must pass [`RowBounds::supports`].
+    pub(crate) fn value_range(&self, suid: Suid, column: ColumnId) -> TimeRange {
+        self.header.bounds.get(&suid).map_or(TimeRange::ALL, |bounds| bounds.values(column))
+    }
+
+    /// Returns whether two runs may have versions of the same row of a relation.
+    pub(crate) fn may_share_rows(&self, other: &Self, suid: Suid) -> bool {
+        self.header
+            .bounds
+            .get(&suid)
+            .zip(other.header.bounds.get(&suid))
+            .is_none_or(|(own, other)| own.numbers.overlaps(other.numbers))
     }
 
     /// Returns the total size of the run's blocks in bytes.

@@ -56,6 +56,7 @@ pub(crate) struct RunWriter<'a> {
     /// separately if such a range lies between them.
     gaps: VersionGaps,
     step_bytes: usize,
+    has_bounds: bool,
     versions: VersionEncoder<'a>,
 }
 
@@ -101,6 +102,8 @@ impl<'a> RunWriter<'a> {
             sids: Vec::new(),
             header,
             gaps,
+            has_bounds: keys::CHUNK_BUCKETS.contains(&bucket)
+                || keys::is_plain_bucket(bucket) && options.columns.allows_run_format_5(),
             step_bytes,
             versions: VersionEncoder::default(),
         }
@@ -113,7 +116,7 @@ impl<'a> RunWriter<'a> {
 
     /// Allows a dictionary of versions if all dnodes can read one. Only local runs may have it.
     pub(crate) fn with_versions(self, versions: VersionEncoder<'a>) -> Self {
-        if self.options.columns.allows_version_ranks() { Self { versions, ..self } } else { self }
+        if self.options.columns.allows_run_format_5() { Self { versions, ..self } } else { self }
     }
 
     /// Limits each batch of rows that the writer processes to a sixteenth of the memtable budget, for dnodes with
@@ -151,7 +154,8 @@ impl<'a> RunWriter<'a> {
             }
             // Do not wait for a full block if the rows are so wide that it would far exceed a step.
             let closed = last || rows.bytes() >= 2 * self.step_bytes;
-            let (cuts, end) = split_into_blocks(&rows.sids, self.maxrows, closed);
+            let devices = keys::CHUNK_BUCKETS.contains(&self.bucket).then(|| rows.number_devices());
+            let (cuts, end) = split_into_blocks(devices.as_ref().unwrap_or(&rows.sids), self.maxrows, closed);
             for (low, high) in cuts {
                 self.write_blocks(suid, columns, &rows, rows.next_boundary(low), rows.next_boundary(high))?;
             }
@@ -222,6 +226,10 @@ impl<'a> RunWriter<'a> {
             bytes += value.len();
             let key = keys::chunk_key(self.bucket, self.number, id, chunk as u16);
             self.put(&key, value)?;
+        }
+        if self.has_bounds {
+            let header = block::Header::decode(&encoded.header).expect("the header was just encoded");
+            self.header.bounds.entry(suid).or_default().add_block(input.keys, &header);
         }
         self.headers.push((id, encoded.header));
         self.sids.extend(input.sids.chunk_by(|a, b| a == b).map(|rows| rows[0]));
@@ -301,6 +309,18 @@ impl<'a> RunWriter<'a> {
 }
 
 impl PendingRows {
+    /// Gives consecutive rows of a chunk the same number if they have the same series and segment hash.
+    fn number_devices(&self) -> Vec<u32> {
+        let (mut last, mut number) = (None, 0);
+        let devices = self.sids.iter().zip(self.keys.iter().map(|id| id >> model::chunk::HASH_SHIFT));
+        devices
+            .map(|device| {
+                number += u32::from(last.replace(device) != Some(device));
+                number
+            })
+            .collect()
+    }
+
     /// Returns whether `row` is another version of the row before it (same series id and key). A block must not end
     /// between the two, because blocks are looked up by the series id and key of their last row.
     fn is_extra_layer(&self, row: usize) -> bool {

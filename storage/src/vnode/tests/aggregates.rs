@@ -202,7 +202,7 @@ pub(super) fn check_text_groups(
     rows: &BTreeMap<Vec<String>, Vec<&Vec<String>>>,
 ) {
     let mut request = request.clone();
-    request.series.insert(0, SeriesKey::Text(B));
+    request.series.insert(0, SeriesKey::Column(B));
     request.aggregates.retain(|aggregate| !aggregate.function.selects_row());
     let mut groups: BTreeMap<Vec<String>, Vec<&Vec<String>>> = BTreeMap::new();
     for (group, row) in rows.iter().flat_map(|(group, rows)| rows.iter().map(move |row| (group, row))) {

@@ -125,6 +125,7 @@ impl Group {
     fn offload(&mut self, leader: usize, steps_before_publish: usize) -> bool {
         let location = ColdLocation { url: String::new(), is_encrypted: false };
         let policy = ColdPolicy {
+            tables: Default::default(),
             location,
             before: i64::MAX,
             includes_current: false,

@@ -3,6 +3,7 @@
 
 mod aggregates;
 mod budget;
+mod chunks;
 mod cold;
 mod compaction;
 mod concurrency;

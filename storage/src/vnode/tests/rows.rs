@@ -6,7 +6,7 @@ use std::sync::Arc;
 use model::command::{Chunk, Operation, Target};
 use model::schema::{Column, Relation, RelationKind};
 use model::write::{Change, Keys};
-use model::{ColumnId, Name, Sid, Suid, TimeRange};
+use model::{ColumnId, Name, Suid, TimeRange};
 
 use crate::vnode::StorageEnv;
 use crate::vnode::read::overlay;
@@ -49,7 +49,7 @@ fn delete(bench: &mut TestVnode, keys: &[i64]) -> u64 {
 #[test]
 fn deleted_rows_are_detected_in_memtables_and_runs() {
     let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
-    let exist = |bench: &TestVnode, keys: &[i64]| bench.vnode().rows_exist(Suid(SUID), Sid(0), keys).expect("found");
+    let exist = |bench: &TestVnode, keys: &[i64]| bench.vnode().rows_exist(Suid(SUID), keys).expect("found");
     assert!(!bench.vnode().assigns_row_ids(Suid(SUID)));
     insert(&mut bench, 1000);
     assert!(bench.vnode().assigns_row_ids(Suid(SUID)));

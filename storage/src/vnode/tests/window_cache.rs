@@ -51,7 +51,7 @@ fn list_panels() -> [AggregateRequest; 8] {
         },
         AggregateRequest { rows: some_rows.clone(), ..base.clone() },
         AggregateRequest { rows: some_rows, windows: None, ..by_table },
-        AggregateRequest { series: vec![SeriesKey::Text(ColumnId(2))], windows: None, ..base.clone() },
+        AggregateRequest { series: vec![SeriesKey::Column(ColumnId(2))], windows: None, ..base.clone() },
         AggregateRequest { options: AggregateOptions { filters, ..base.options }, ..base },
     ]
 }
@@ -77,7 +77,7 @@ fn compare_with_rows(vnode: &Vnode, request: &AggregateRequest, cores: usize) ->
     for row in &rows {
         let keys = request.series.iter().map(|key| match key {
             SeriesKey::TableName => &row[0],
-            SeriesKey::Text(_) => &row[3],
+            SeriesKey::Column(_) => &row[3],
             SeriesKey::Tag(_) => &row[5],
         });
         let start = request.windows.as_ref().map(|windows| windows.bounds_of(row[1].parse().unwrap()).0.to_string());

@@ -12,10 +12,11 @@ use model::write::{Effect, Keys};
 use model::{ColumnId, Sid, Suid, TimeRange};
 
 use crate::halt::Halt;
+use crate::vnode::chunks::RowIdAssigner;
 use crate::vnode::pair::apply::{self, IncomingPage};
 use crate::vnode::pair::histories::TableEvent;
 use crate::vnode::series::Series;
-use crate::vnode::state::{FIRST_ROW_ID, State};
+use crate::vnode::state::State;
 use crate::vnode::write::memtable::{MemChunk, Memtable};
 use crate::vnode::write::retry::RetryLookup;
 use crate::vnode::{Inner, VnodeOptions};
@@ -23,6 +24,7 @@ use crate::vnode::{Inner, VnodeOptions};
 /// The validated changes that an entry will make.
 pub(crate) struct Plan {
     version: u64,
+    row_ids: BTreeMap<Suid, RowIdAssigner>,
     steps: Vec<Step>,
     effect: Effect,
 }
@@ -31,7 +33,7 @@ pub(crate) struct Plan {
 enum Step {
     Create(Series),
     Rows { suid: Suid, chunk: Box<MemChunk> },
-    RowIds { suid: Suid, rows: usize },
+
     DropTable(u32),
     DropRelation(Suid),
     SetTags { sid: u32, values: Vec<(ColumnId, Value)> },
@@ -52,7 +54,7 @@ struct Planner<'a> {
     dropped_sids: BTreeSet<u32>,
     dropped: BTreeSet<Suid>,
     next_sid: u32,
-    row_ids: BTreeMap<Suid, i64>,
+    row_ids: BTreeMap<Suid, RowIdAssigner>,
     steps: Vec<Step>,
     effect: Effect,
 }
@@ -114,6 +116,7 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Entr
         return match apply::check_page(state, options, &incoming, rows) {
             Ok(rows) => EntryDecision::Execute(Plan {
                 version,
+                row_ids: BTreeMap::new(),
                 steps: vec![Step::ApplyPage(incoming, rows)],
                 effect: Effect::default(),
             }),
@@ -138,7 +141,7 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Entr
             return EntryDecision::Rejected(ApplyOutcome::Rejected(rejection));
         }
     }
-    EntryDecision::Execute(Plan { version, steps: planner.steps, effect: planner.effect })
+    EntryDecision::Execute(Plan { version, row_ids: planner.row_ids, steps: planner.steps, effect: planner.effect })
 }
 
 /// Returns the version of an entry. It is based on the entry's HLC timestamp, but always exceeds the previous version,
@@ -154,6 +157,11 @@ impl Planner<'_> {
             // Bookmarks are applied separately, even if the rest of the entry is rejected.
             Operation::ReaderAck(_) | Operation::SourcePosition(_) => Ok(()),
             Operation::Cold(_) => Err(Rejection::Stale),
+            Operation::Layout(layout) => {
+                self.check_not_dropped(layout.suid)?;
+                self.assigner(layout.suid).layout = Some(layout.clone());
+                Ok(())
+            }
             Operation::Watch(operation) => {
                 self.state.watchers.check(operation, self.version)?;
                 self.steps.push(Step::Watch(operation.clone()));
@@ -208,6 +216,10 @@ impl Planner<'_> {
                 Ok(())
             }
         }
+    }
+
+    fn assigner(&mut self, suid: Suid) -> &mut RowIdAssigner {
+        self.row_ids.entry(suid).or_insert_with(|| RowIdAssigner::new(self.state, suid))
     }
 
     /// Rejects an operation on a dropped relation.
@@ -300,17 +312,15 @@ impl Planner<'_> {
     fn remove_planned_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64, SecondKey<&str>) -> bool) {
         let is_deleted =
             |chunk: &MemChunk, row: usize| hit(chunk.sids[row], chunk.keys[row], chunk.second_keys.get(row));
-        for step in &mut self.steps {
-            if let Step::Rows { suid: of, chunk } = step
-                && *of == suid
-                && (0..chunk.rows()).any(|row| is_deleted(chunk, row))
-            {
-                match chunk.retain(|row| !is_deleted(chunk, row)) {
-                    Some(rest) => **chunk = rest,
-                    None => *step = Step::RowIds { suid, rows: 0 },
-                }
-            }
+        if self.effect.written == 0 {
+            return;
         }
+        self.steps.retain_mut(|step| match step {
+            Step::Rows { suid: of, chunk } if *of == suid && (0..chunk.rows()).any(|row| is_deleted(chunk, row)) => {
+                chunk.retain(|row| !is_deleted(chunk, row)).map(|rest| **chunk = rest).is_some()
+            }
+            _ => true,
+        });
     }
 
     fn write(&mut self, chunk: &Chunk) -> Result<(), Rejection> {
@@ -320,30 +330,21 @@ impl Planner<'_> {
             sids.push(self.resolve_target(chunk.suid, target)?);
         }
         let rows = chunk.keys.len();
-        let keys = match &chunk.keys {
-            Keys::Given(keys) => keys.clone(),
-            Keys::Assigned(_) => {
-                let stored = || self.state.row_ids.get(&chunk.suid).copied().unwrap_or(FIRST_ROW_ID);
-                let next = self.row_ids.entry(chunk.suid).or_insert_with(stored);
-                let first = *next;
-                *next += rows as i64;
-                self.steps.push(Step::RowIds { suid: chunk.suid, rows });
-                (first..first + rows as i64).collect()
-            }
-        };
         if rows == 0 {
             return Ok(());
         }
+        let keys = match &chunk.keys {
+            Keys::Given(keys) => keys.clone(),
+            Keys::Assigned(_) => self.assigner(chunk.suid).assign(&chunk.columns, rows)?,
+        };
         let sids = match &chunk.ordinals[..] {
             [] => vec![sids[0]; rows],
             ordinals => ordinals.iter().map(|ordinal| sids[*ordinal as usize]).collect(),
         };
         self.effect.written += rows as u64;
-        let chunk = Step::Rows {
-            suid: chunk.suid,
-            chunk: Box::new(MemChunk::new(sids, keys, self.version, chunk.columns.clone())),
-        };
-        self.steps.push(chunk);
+        let mut batch = MemChunk::new(sids, keys, self.version, chunk.columns.clone());
+        batch.has_only_inserts = matches!(chunk.keys, Keys::Assigned(_));
+        self.steps.push(Step::Rows { suid: chunk.suid, chunk: Box::new(batch) });
         Ok(())
     }
 
@@ -367,6 +368,7 @@ impl Inner {
     pub(crate) fn execute_plan(&mut self, plan: Plan, options: &VnodeOptions) -> ApplyOutcome {
         let version = plan.version;
         self.state.watchers.begin_entry(version);
+        plan.row_ids.into_values().for_each(|assigned| assigned.commit(&mut self.state));
         for step in plan.steps {
             self.execute_step(step, version, options);
         }
@@ -388,14 +390,11 @@ impl Inner {
             }
             Step::Rows { suid, chunk } => {
                 state.watchers.record_rows(suid, &chunk);
+                state.admit_rows(suid, &chunk);
                 let active: &mut Memtable = &mut self.active;
                 active.push(suid, *chunk, options.precision, state.pairing.is_some());
             }
-            Step::RowIds { suid, rows } => {
-                if rows > 0 {
-                    state.assign_row_ids(suid, rows);
-                }
-            }
+
             Step::DropTable(sid) => {
                 if let Some(series) = state.table_to_change(sid) {
                     state.record_table_event(&series.name, TableEvent::Dropped, version);
@@ -419,6 +418,9 @@ impl Inner {
                 state.count_delete(suid);
                 state.watchers.record_range(suid, sids.as_deref(), range);
                 state.delete_range(suid, sids.as_deref(), range, version);
+                if sids.is_none() {
+                    state.forget_chunks(suid, range);
+                }
                 if !self.cold.buckets.is_empty() {
                     self.run_indexes.get_mut().remove(&suid);
                 }

@@ -14,6 +14,7 @@ use model::second_key::SecondKeys;
 use model::write::WriteColumn;
 use model::{ColumnId, Precision, Suid, TimeRange};
 
+use crate::vnode::bounds::RowBounds;
 use crate::vnode::runs::key_index::KeyIndex;
 
 /// The number of small memtable chunks that are concatenated into one, so that single-row inserts do not create
@@ -49,6 +50,9 @@ pub(crate) struct MemChunk {
     pub(crate) sid_range: (u32, u32),
     /// The smallest and the largest key.
     pub(crate) key_range: TimeRange,
+    /// Whether all rows are new rows of a plain table, which have no older versions anywhere.
+    pub(crate) has_only_inserts: bool,
+    bounds: OnceLock<Vec<RowBounds>>,
     bytes: usize,
     level: u8,
     order: OnceLock<Option<Vec<u32>>>,
@@ -113,6 +117,8 @@ impl MemChunk {
             columns,
             sid_range,
             key_range,
+            has_only_inserts: false,
+            bounds: OnceLock::new(),
             bytes,
             level,
             order: OnceLock::new(),
@@ -129,6 +135,19 @@ impl MemChunk {
     /// Returns the estimated memory of the chunk in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the bounds of a plain table's rows, for each chunk of the table.
+    pub(crate) fn bounds(&self) -> &[RowBounds] {
+        self.bounds.get_or_init(|| RowBounds::measure_chunks(&self.keys, &self.columns))
+    }
+
+    /// Returns whether any row in `first..=last` has a cell in a column.
+    pub(crate) fn writes_between(&self, id: ColumnId, first: (u32, i64), last: (u32, i64)) -> bool {
+        self.columns.iter().find(|column| column.id == id).is_some_and(|column| {
+            let mut rows = self.rows_from(first).take_while(|row| self.row_key(*row) <= last);
+            rows.any(|row| column.absent.as_ref().is_none_or(|absent| !absent.value(row)))
+        })
     }
 
     fn is_small(&self) -> bool {
@@ -276,7 +295,10 @@ impl MemChunk {
         }
         let columns = ids.into_iter().map(|(id, data_type)| concat_column(chunks, id, data_type, precision)).collect();
         let level = chunks.iter().map(|chunk| chunk.level).max().unwrap_or(0) + 1;
-        Self::from_parts(sids, keys, Versions::Each(versions), columns, level)
+        Self {
+            has_only_inserts: chunks.iter().all(|chunk| chunk.has_only_inserts),
+            ..Self::from_parts(sids, keys, Versions::Each(versions), columns, level)
+        }
     }
 }
 
@@ -364,8 +386,11 @@ fn common_type(chunks: &[Arc<MemChunk>], id: ColumnId) -> Option<arrow::datatype
         .cloned()
 }
 
-/// Returns whether each row has a greater key than all earlier rows of its series, so that none replaces another.
-pub(crate) fn are_keys_ascending<'a>(mut chunks: impl Iterator<Item = &'a Arc<MemChunk>>) -> bool {
+/// Returns whether no row replaces another: all are new, or each has a greater key than the earlier rows of its series.
+pub(crate) fn are_keys_ascending<'a>(mut chunks: impl Iterator<Item = &'a Arc<MemChunk>> + Clone) -> bool {
+    if chunks.clone().all(|chunk| chunk.has_only_inserts) {
+        return true;
+    }
     let mut last_keys = model::fast_hash::FastMap::default();
     chunks.all(|chunk| chunk.sids.iter().zip(&chunk.keys).all(|(sid, key)| last_keys.insert(*sid, *key) < Some(*key)))
 }

@@ -158,10 +158,17 @@ impl DefinitionWriter {
         } else if relation.kind == RelationKind::Normal && self.postgres_tables {
             options.push("kind = 'series'".to_owned());
         }
-        if let Some(hypertable) = relation.hypertable().filter(|of| self.postgres_tables && of.bucket_width.is_none())
+        if let Some(hypertable) = relation
+            .hypertable()
+            .filter(|of| (self.postgres_tables || relation.is_sharded()) && of.bucket_width.is_none())
             && let Some(time) = relation.columns.iter().find(|column| column.id == hypertable.time)
         {
             options.push(format!("tsdb.hypertable, tsdb.partition_column = {}", quote_literal(&time.name)));
+            let segments = crate::catalogs::hypertables::format_segments(relation);
+            options.extend(segments.map(|names| format!("tsdb.segmentby = {}", quote_literal(&names))));
+            options
+                .extend(relation.hypertable_options().interval.map(|length| format!("tsdb.chunk_interval = {length}")));
+            options.extend(relation.is_sharded().then(|| "placement = 'sharded'".to_owned()));
         }
         if !options.is_empty() {
             let _ = write!(text, " WITH ({})", options.join(", "));

@@ -67,8 +67,11 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         RowFunction::new("pg_relation_is_updatable", "ib", PgType::INT4, |call, args| {
             Ok(if find_table(call, oid(&args[0])?)?.is_some() { 28 } else { 0 }.into())
         }),
-        RowFunction::new("pg_table_size", "o?t", PgType::INT8, table_size)
-            .aliased_as(&["pg_relation_size", "pg_total_relation_size"]),
+        RowFunction::new("pg_table_size", "o?t", PgType::INT8, table_size).aliased_as(&[
+            "pg_relation_size",
+            "pg_total_relation_size",
+            "hypertable_size",
+        ]),
         RowFunction::new("pg_database_size", "o", PgType::INT8, database_size),
     ];
     functions.map(RowFunction::udf).into()

@@ -25,7 +25,10 @@ impl Lowering<'_> {
             ResolvedTable::Relation(database, relation) => (database, relation.suid, &relation.name),
             ResolvedTable::Child(database, child) => (database, child.parent.suid, &child.name),
             ResolvedTable::View(database, view, _) if self.find_tenant(database, view).is_some() => return Ok(None),
-            ResolvedTable::View(database, view, _) if database.views.contains_key(&view.name) => {
+            ResolvedTable::View(database, view, _)
+                if database.views.contains_key(&view.name)
+                    || database.relations.get(&view.name).is_some_and(|own| own.is_table()) =>
+            {
                 (database, view.suid, &view.name)
             }
             // System tables, and the functions that read a sequence, make their own checks.

@@ -24,7 +24,6 @@ use datafusion::logical_expr::{Aggregate, Expr, ExprFunctionExt, Filter, Logical
 
 use super::runtime::shared_states::has_subquery;
 use super::scans::{all_tables, list_scans, number_scans, table_of, with_table};
-use crate::exec::end_rows::EndRows;
 use crate::tree::PlanTree;
 
 /// The maximum number of nodes in a plan that is searched for scans that need only each table's newest or oldest row.
@@ -46,10 +45,9 @@ pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<
         for pair in self_join::find_pairs(node) {
             pair.replace_scans(names, &mut replacements)?;
         }
-        for (scan, end) in ranking::find_scans(node) {
-            let Some(table) = table_of(scan) else { continue };
-            let narrowed = with_table(scan, table.with_end_rows(EndRows { end, shared_as: None }));
-            replacements.entry(table.scan_number()).or_insert(LogicalPlan::TableScan(narrowed));
+        for (scan, table) in ranking::find_scans(node) {
+            let (number, narrowed) = (table.scan_number(), with_table(scan, table));
+            replacements.entry(number).or_insert(LogicalPlan::TableScan(narrowed));
         }
         Ok(TreeNodeRecursion::Continue)
     })?;

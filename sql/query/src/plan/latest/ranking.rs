@@ -3,15 +3,25 @@
 //!
 //! If the filters, joins and grouping in between treat all rows of a table alike, then every group that has an older
 //! row of a table also has its newest row. An older row can therefore never be first.
+//!
+//! In a plain table, each likely choice of a time column and of the columns of a device is tried.
 
 use datafusion::common::{Column, ScalarValue};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Aggregate, Expr, Join, LogicalPlan, Operator, SortExpr, TableScan};
-use model::ColumnId;
-use model::scan::Output;
+use model::aggregate::supports_grouping;
+use model::scan::{ColumnFilter, Output, ValueTest};
+use model::{ColumnId, DataType};
 
-use super::lineage::{ColumnOrigin, as_aggregate, has_only_exact_filters, list_outputs, locate_column, strip_aliases};
-use crate::exec::end_rows::SeriesEnd;
+use super::lineage::{
+    ColumnOrigin, as_aggregate, has_only_exact_filters, list_outputs, list_positions, locate_column, strip_aliases,
+};
+use crate::exec::end_rows::{EndRows, SeriesEnd};
+use crate::plan::scans::table_of;
+use crate::tables::table::RelationTable;
+
+/// The most columns of a plain table that are tried as its time, and as part of its device.
+const CANDIDATES_MAX: usize = 8;
 
 /// Whether an expression is the same for all rows of one child table (like a tag), is their timestamp, or varies in
 /// another way. Columns from the other side of a join count as constant.
@@ -30,10 +40,12 @@ struct TracedScan<'p> {
     node: &'p LogicalPlan,
     columns: Vec<Variation>,
     is_joined: bool,
+    /// The columns of a plain table that are taken for its time and its device.
+    assumed: Option<(ColumnId, Vec<ColumnId>)>,
 }
 
-/// Returns the scans of which `node` needs only the newest or only the oldest row of each table.
-pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, SeriesEnd)> {
+/// Returns the scans of which `node` needs only the newest or only the oldest row of each table, with their new sources.
+pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, RelationTable)> {
     match node {
         LogicalPlan::Filter(filter) => {
             let conditions = split_conjunction(&filter.predicate).into_iter();
@@ -44,7 +56,7 @@ pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, SeriesEnd)> {
             let scans = trace_scans(&aggregate.input)
                 .into_iter()
                 .filter(|traced| traced.is_joined || has_first_value(aggregate));
-            scans.filter_map(|traced| Some((traced.scan, traced.end_of_aggregation(aggregate)?))).collect()
+            scans.filter_map(|traced| traced.narrow(traced.end_of_aggregation(aggregate)?)).collect()
         }
         _ => Vec::new(),
     }
@@ -57,7 +69,7 @@ pub(super) fn has_first_value(aggregate: &Aggregate) -> bool {
 
 /// If `condition` keeps only the newest or oldest row of each window partition, as `rank() OVER (…) <= 1` or
 /// `max(ts) OVER (…) = ts` can, returns the scans that need to read only that row of each table.
-fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option<Vec<(&'p TableScan, SeriesEnd)>> {
+fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option<Vec<(&'p TableScan, RelationTable)>> {
     let Expr::BinaryExpr(binary) = strip_aliases(condition) else { return None };
     let sides = [(&binary.left, binary.op, &binary.right), (&binary.right, binary.op.swap()?, &binary.left)];
     sides.into_iter().find_map(|(result, op, other)| {
@@ -84,7 +96,7 @@ fn find_below_window<'p>(filter: &'p LogicalPlan, condition: &'p Expr) -> Option
             }
         };
         let scans = trace_scans(&window.input).into_iter().filter(|traced| traced.are_constant(&call.partition_by));
-        Some(scans.filter_map(|traced| Some((traced.scan, find_end(&traced)?))).collect())
+        Some(scans.filter_map(|traced| traced.narrow(find_end(&traced)?)).collect())
     })
 }
 
@@ -99,6 +111,9 @@ fn keeps_only_first(op: Operator, bound: &Expr) -> bool {
 
 fn trace_scans(node: &LogicalPlan) -> Vec<TracedScan<'_>> {
     let mut scans = match node {
+        LogicalPlan::TableScan(scan) if let Some(table) = table_of(scan).filter(|table| table.is_plain()) => {
+            list_candidates(node, scan, table)
+        }
         LogicalPlan::TableScan(scan) => {
             let Some(outputs) = list_outputs(scan).filter(|_| has_only_exact_filters(scan)) else { return Vec::new() };
             let classify = |output| match output {
@@ -106,7 +121,13 @@ fn trace_scans(node: &LogicalPlan) -> Vec<TracedScan<'_>> {
                 Output::Column(_) => Variation::Arbitrary,
                 _ => Variation::Constant,
             };
-            vec![TracedScan { scan, node, columns: outputs.into_iter().map(classify).collect(), is_joined: false }]
+            vec![TracedScan {
+                scan,
+                node,
+                columns: outputs.into_iter().map(classify).collect(),
+                is_joined: false,
+                assumed: None,
+            }]
         }
         LogicalPlan::SubqueryAlias(alias) => trace_scans(&alias.input),
         LogicalPlan::Sort(sort) if sort.fetch.is_none() => trace_scans(&sort.input),
@@ -134,7 +155,63 @@ fn trace_scans(node: &LogicalPlan) -> Vec<TracedScan<'_>> {
     scans
 }
 
-impl TracedScan<'_> {
+/// Returns the scan of a plain table once for each choice of its time and device, with the coarsest devices first.
+fn list_candidates<'p>(node: &'p LogicalPlan, scan: &'p TableScan, table: &RelationTable) -> Vec<TracedScan<'p>> {
+    if !table.allows_all_tests() || scan.fetch.is_some() || !has_only_exact_filters(scan) {
+        return Vec::new();
+    }
+    let outputs: Vec<Output> = list_positions(scan).into_iter().map(|at| table.outputs()[at]).collect();
+    let select = |is_fit: fn(DataType) -> bool| -> Vec<ColumnId> {
+        let read = table
+            .relation()
+            .columns
+            .iter()
+            .filter(|own| is_fit(own.data_type) && outputs.contains(&Output::Column(own.id)));
+        read.map(|own| own.id).take(CANDIDATES_MAX).collect()
+    };
+    let (labels, segments) = (select(supports_grouping), table.relation().segments());
+    let mut devices = vec![Vec::new()];
+    devices.extend(labels.iter().map(|label| vec![*label]));
+    devices.extend(
+        (0..labels.len())
+            .flat_map(|at| labels[..at].iter().zip(std::iter::repeat(labels[at])))
+            .map(|(one, other)| vec![*one, other]),
+    );
+    devices.push(segments.iter().copied().filter(|id| labels.contains(id)).collect());
+    let mut scans = Vec::new();
+    for (time, keys) in
+        select(DataType::is_timestamp).into_iter().flat_map(|time| devices.iter().map(move |keys| (time, keys)))
+    {
+        let classify = |output: &Output| match output {
+            Output::Column(id) if *id == time => Variation::Time,
+            Output::Column(id) if keys.contains(id) => Variation::Constant,
+            _ => Variation::Arbitrary,
+        };
+        scans.push(TracedScan {
+            scan,
+            node,
+            columns: outputs.iter().map(classify).collect(),
+            is_joined: false,
+            assumed: Some((time, keys.clone())),
+        });
+    }
+    scans
+}
+
+impl<'p> TracedScan<'p> {
+    fn narrow(&self, end: SeriesEnd) -> Option<(&'p TableScan, RelationTable)> {
+        let (table, is_greatest) = (table_of(self.scan)?, end == SeriesEnd::Newest);
+        Some((
+            self.scan,
+            match self.assumed.clone() {
+                Some((time, keys)) => {
+                    table.with_extreme_times(ColumnFilter::new(time, ValueTest::Extreme { is_greatest, keys }))
+                }
+                None => table.with_end_rows(EndRows { end, shared_as: None }),
+            },
+        ))
+    }
+
     fn classify(&self, expr: &Expr) -> Variation {
         // A column that is not found is from the other side of a join.
         let of_column = |column: &Column| {

@@ -33,9 +33,9 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use filters::{ConditionalArgument, translate_filter};
 use grouping::Grouping;
 use input::ScanInput;
-use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function};
-use model::scan::{ColumnFilter, Output, Ranking, RowsRequest, ScanRequest};
-use model::{ColumnId, DataType};
+use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, TimeColumn};
+use model::scan::{ColumnFilter, Output, Ranking, RowsRequest};
+use model::{ColumnId, DataType, TimeRange};
 
 use super::memoize::is_simple_partial;
 use crate::exec::aggregate::{StateColumn, VgroupAggregateExec};
@@ -167,19 +167,7 @@ impl PartialAggregate<'_> {
     ) -> Result<VgroupAggregateExec, String> {
         let input = ScanInput::find(input).ok_or("the input")?;
         let scan = input.scan;
-        let is_filtered = !input.other_conditions.is_empty();
-        let requests: Option<Vec<_>> = scan
-            .requests()
-            .iter()
-            .map(|(vgroup, request)| match request {
-                // The `filters` of a request are inexact, and rely on a filter above the scan.
-                ScanRequest::Rows(rows) if rows.limit.is_none() && (is_filtered || rows.filters.is_empty()) => {
-                    Some((*vgroup, rows))
-                }
-                _ => None,
-            })
-            .collect();
-        let requests = requests.unwrap_or_default();
+        let requests = input.list_requests().unwrap_or_default();
         let (_, rows) = requests.first().ok_or("this kind of scan")?;
         let has_options = scan.plane().catalog().level >= model::feature_level::RELEASE_1_1;
         let mut pushing = RequestBuilder {
@@ -188,11 +176,14 @@ impl PartialAggregate<'_> {
             aggregates: Vec::new(),
             filter: Vec::new(),
             allows_filters: has_options && pushdown.conditions,
+            allows_time_column: has_options && !rows.relation.is_time_series(),
+            time: None,
         };
         let keys: Vec<_> =
             self.groups.iter().map(|(expr, _)| input.inline(expr)).collect::<Option<_>>().ok_or("GROUP BY")?;
         let grouping = Grouping::plan(&input, rows, &keys)
             .ok_or_else(|| Grouping::plan(&input, rows, &[]).map_or("WHERE", |_| "GROUP BY"))?;
+        pushing.time = grouping.time.map(|time| time.id);
         let wanted = self
             .functions
             .iter()
@@ -214,10 +205,14 @@ impl PartialAggregate<'_> {
                 last_cache: pushdown.last_cache,
                 window_cache: has_options && pushdown.aggregate_cache,
                 filters: pushing.list_filters(),
+                time: grouping.time.or(pushing
+                    .time
+                    .filter(|id| *id != ColumnId::KEY)
+                    .map(|id| TimeColumn { id, valid: TimeRange::ALL })),
             },
         };
         let request = requests_of(rows);
-        if request.groups_by_text() && request.aggregates.iter().any(|aggregate| aggregate.function.selects_row()) {
+        if request.groups_by_column() && pushing.time == Some(ColumnId::KEY) {
             return Err("first or last by text".to_owned());
         }
         let (mut parts, offsets) = (grouping.keys.clone(), request.state_offsets());
@@ -255,6 +250,9 @@ struct RequestBuilder<'a> {
     /// The conditions of the call that is being added.
     filter: Vec<ColumnFilter>,
     allows_filters: bool,
+    allows_time_column: bool,
+    /// The column that orders the rows for windows, `first` and `last`. A request has only one.
+    time: Option<ColumnId>,
 }
 
 impl RequestBuilder<'_> {
@@ -302,13 +300,18 @@ impl RequestBuilder<'_> {
         })
     }
 
-    /// Returns the number of states that `first` or `last` has with this key, or `None` unless it is the table's key.
-    fn count_selection_states(&self, key: &Arc<dyn datafusion::physical_expr::PhysicalExpr>) -> Option<usize> {
+    /// Returns the number of states that `first` or `last` has with this key, or `None` unless it is the rows' time.
+    fn count_selection_states(&mut self, key: &Arc<dyn PhysicalExpr>) -> Option<usize> {
+        let column = key.downcast_ref::<Column>().and_then(|key| self.input.scan.stored_column(key.index()));
+        let time = column
+            .filter(|own| self.allows_time_column && own.data_type.is_timestamp())
+            .map_or(ColumnId::KEY, |own| own.id);
+        (*self.time.get_or_insert(time) == time).then_some(())?;
         let call = key.downcast_ref::<datafusion::physical_expr::ScalarFunctionExpr>();
         let parts = call
             .filter(|call| call.name() == sql_functions::row_key::ROW_KEY)
             .map_or(std::slice::from_ref(key), |call| call.args());
-        let mut pairs = parts.iter().zip([ColumnId::KEY, ColumnId::SECOND_KEY]);
+        let mut pairs = parts.iter().zip([time, ColumnId::SECOND_KEY]);
         pairs.all(|(part, id)| self.scan_output(part) == Some(Output::Column(id))).then_some(1 + parts.len())
     }
 
@@ -397,6 +400,7 @@ impl RequestBuilder<'_> {
                 if id == ColumnId::KEY && self.scan_output(args.get(2)?) == self.scan_output(&args[0]) =>
             {
                 let Output::Column(of) = self.scan_output(&args[1])? else { return None };
+                self.count_selection_states(&args[0])?;
                 let at = self.add_aggregate(if name == "__at_first" { Function::First } else { Function::Last }, of);
                 vec![StateSource::Unchanged(at, 0); 2]
             }

@@ -16,6 +16,9 @@ use crate::tree::Tree;
 const REORDERED_ROWS_MIN: f64 = 5000.0;
 /// The number of rows from which several threads aggregate one plain table.
 const PARALLEL_ROWS_MIN: f64 = 100_000.0;
+/// A plain table with this share of all rows in a query is aggregated before it is joined.
+const DOMINANT_SHARE: f64 = 0.98;
+
 /// The common aggregates whose result does not depend on the order of the rows.
 const UNORDERED_AGGREGATES: [&str; 5] = ["count", "sum", "avg", "min", "max"];
 
@@ -47,8 +50,12 @@ pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Resu
         && join_order::is_supported(&plan)
         && let Some(tables) = measure_tables(state, &plan).await?
     {
-        state.set_measured_rows(MeasuredRows(tables.iter().sum()));
+        let total: f64 = tables.iter().sum();
+        state.set_measured_rows(MeasuredRows(total));
         if tables.iter().any(|rows| *rows >= REORDERED_ROWS_MIN) {
+            if let Some(number) = tables.iter().position(|rows| *rows >= total * DOMINANT_SHARE) {
+                state.set_dominant_scan(number);
+            }
             return join_order::order_joins(state, number_scans(plan)?, &tables);
         }
     }

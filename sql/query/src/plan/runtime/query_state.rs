@@ -82,6 +82,10 @@ impl QueryState {
         self.config.set_extension(Arc::new(rows));
     }
 
+    pub(crate) fn set_dominant_scan(&mut self, number: usize) {
+        self.config.set_extension(Arc::new(crate::tables::table::DominantScan(number)));
+    }
+
     pub(crate) fn set_window_keys(&mut self, keys: WindowKeys) {
         self.config.set_extension(Arc::new(keys));
     }

@@ -16,6 +16,7 @@ use super::expressions::{ExpressionRole, uses_column};
 use super::{TableEditor, naming, with_explicit_properties};
 use crate::commands::ddl::column_types::{resolve_column_types, type_rules};
 use crate::commands::objects::columns::SequenceBinder;
+use crate::commands::timescale::declarations;
 use crate::statement::internal_queries::quoted_name;
 use crate::statement::txn::overlay::find_unchanged;
 use syntax::parser::table_expression;
@@ -154,6 +155,8 @@ impl TableEditor<'_> {
         }
         for name in generated.iter().map(String::as_str).chain([name]) {
             let column = self.column(name)?.clone();
+            declarations::check_droppable(&self.table, &column)?;
+            self.table.edit_hypertable_options(|options| options.segments.retain(|id| *id != column.id));
             while let Some(at) = self.table.properties.iter().rposition(|property| uses_column(property, &column)) {
                 self.remove_property(at, &object, cascade).await?;
             }
@@ -259,6 +262,7 @@ impl TableEditor<'_> {
             }
             None => double_quote(name),
         };
+        declarations::check_not_shard_key(&self.table, &old)?;
         self.check_default(&new)?;
         (new.id, new.compression.encode) = (self.allocate_column_id()?, None);
         // Each conversion of a statement reads the values from before the statement.

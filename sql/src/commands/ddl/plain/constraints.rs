@@ -113,9 +113,14 @@ impl TableEditor<'_> {
                 ConstraintKind::EnumType(column, name) => self.set_enum(&column, Some(&name))?,
                 ConstraintKind::Check(text)
                     if name.as_deref() == Some(HYPERTABLE_CONSTRAINT)
-                        && let Some(dumped) = decode_hypertable(&text) =>
+                        && let Some((dumped, _)) = decode_hypertable(&text) =>
                 {
                     dumped.into_iter().for_each(|property| self.table.replace_property(property));
+                    crate::commands::timescale::declarations::omit_impossible_tiering(
+                        self.context,
+                        &self.database,
+                        &mut self.table,
+                    );
                 }
                 ConstraintKind::Check(text) => self.add_check(name, &text, validated).await?,
                 ConstraintKind::ForeignKey(reference) => {
@@ -206,7 +211,7 @@ impl TableEditor<'_> {
         }
         if let Some(away) = [&self.table, &parent].into_iter().find(|table| !table.is_at_home()) {
             return Err(error!(FeatureNotSupported, "table \"{}\" cannot be part of a foreign key", away.name)
-                .with_detail("It was created by an earlier release, or with placement = 'spread'.")
+                .with_detail("It was created by an earlier release, or with placement = 'spread' or 'sharded'.")
                 .with_hint("Copy it into a table made by CREATE TABLE … (LIKE … INCLUDING ALL), and rename that."));
         }
         let columns = resolve_columns(&self.table, &reference.columns)?;

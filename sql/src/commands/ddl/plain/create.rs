@@ -8,12 +8,16 @@ use model::catalog::{CatalogOutcome, Database};
 use model::schema::namespace::{PUBLIC, stored_name};
 use model::schema::property::{Index, Property};
 use model::schema::{Relation, RelationKind};
+use model::shard::Placement;
 use model::{DatabaseId, Result, SqlState};
 
 use super::{TableEditor, with_explicit_properties};
+use crate::commands::timescale::declarations;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
-use syntax::statement::{Constraint, ConstraintKind, CreateTable, LikeClause, OnCommit, TableName};
+use syntax::statement::{
+    Constraint, ConstraintKind, CreateTable, HYPERTABLE_CONSTRAINT, LikeClause, OnCommit, TableName, decode_hypertable,
+};
 
 /// Returns the series name for a new table, or `None` if the table cannot have properties.
 pub(in crate::commands::ddl) fn choose_series(
@@ -26,7 +30,12 @@ pub(in crate::commands::ddl) fn choose_series(
     let stored = context.engine.plane.catalog();
     let database =
         stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && context.has_properties(database))?;
-    Some(database.choose_series(&placed_name(&create.table), !create.spread))
+    let is_sharded_dump = |constraint: &Constraint| {
+        constraint.name.as_deref() == Some(HYPERTABLE_CONSTRAINT)
+            && matches!(&constraint.kind, ConstraintKind::Check(text) if matches!(decode_hypertable(text), Some((_, true))))
+    };
+    let placement = if create.constraints.iter().any(is_sharded_dump) { Placement::Sharded } else { create.placement };
+    Some(database.choose_series(&placed_name(&create.table), placement))
 }
 
 /// Returns the stored name of a new table whose name is fully qualified.
@@ -69,12 +78,14 @@ pub(in crate::commands::ddl) async fn create_table(
     }
     editor.add_constraints(constraints).await?;
     if create.is_hypertable {
-        crate::commands::timescale::declare_hypertable(
+        declarations::declare_hypertable(
             editor.context,
+            database,
             &mut editor.table,
             create.partition_column.as_deref(),
         )?;
     }
+    declarations::set_chunk_options(editor.context, database, &mut editor.table, &create.chunk_options).await?;
     match editor.finish().await {
         Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !context.defers_ddl() => {
             resolve::table(context.plane(), &context.name_scope(), &name, Need::Nothing)

@@ -27,6 +27,7 @@ use super::lifetime::set_lifetime;
 use super::undefined_column;
 use crate::commands::objects::put_relations;
 use crate::commands::objects::view_updates::ViewUpdates;
+use crate::commands::timescale::declarations;
 use crate::statement::StatementContext;
 use syntax::statement::{AlterTable, Expiry};
 
@@ -46,6 +47,8 @@ pub(crate) struct TableEditor<'a> {
     unchecked_columns: BTreeSet<ColumnId>,
     /// Whether COMMIT empties or drops the table.
     is_cleared_on_commit: bool,
+    /// A condition that limits the checks to some of the rows.
+    pub(crate) checked_rows: Option<String>,
 }
 
 /// Locks a plain table exclusively, and returns its newest definition and database.
@@ -92,6 +95,7 @@ impl<'a> TableEditor<'a> {
         let is_cleared_on_commit = context.temporary.is_cleared_on_commit(table.suid);
         Self {
             is_cleared_on_commit,
+            checked_rows: None,
             context,
             database,
             before: table.clone(),
@@ -164,6 +168,9 @@ impl<'a> TableEditor<'a> {
                 self.table.comment = Some(text).filter(|text| !text.is_empty());
             }
             AlterTable::Expiry(expiry) => expiries.push(expiry),
+            AlterTable::ChunkOptions(options) => {
+                declarations::set_chunk_options(self.context, &self.database, &mut self.table, &options).await?
+            }
             AlterTable::Ignored(name) => self.context.notice("00000", format!("{name} is accepted but has no effect")),
             AlterTable::AddTag(_)
             | AlterTable::DropTag(_)
@@ -186,6 +193,7 @@ impl<'a> TableEditor<'a> {
         if self.table.columns.is_empty() {
             fail!(InvalidTableDefinition, "a table needs at least one column");
         }
+        declarations::check_rules(self.context, &self.before, &self.table)?;
         if self.table.suid != Suid::NEW && !(self.unchecked_columns.is_empty() && self.unchecked_constraints.is_empty())
         {
             self.check_existing_rows().await?;

@@ -26,7 +26,11 @@ use sql_query::tables::context::ReadAccess;
 impl TableEditor<'_> {
     /// Returns the FROM item for the table with this `number` among those given to [`Self::plan_over`].
     fn source(&self, number: usize, alias: &str) -> String {
-        format!("{} AS {}", quote_table_name(&self.database.name, &number.to_string()), double_quote(alias))
+        let (table, alias) = (quote_table_name(&self.database.name, &number.to_string()), double_quote(alias));
+        match &self.checked_rows {
+            Some(condition) if number == 0 => format!("(SELECT * FROM {table} WHERE {condition}) AS {alias}"),
+            _ => format!("{table} AS {alias}"),
+        }
     }
 
     /// Returns the FROM item of a query that reads only the edited table.

@@ -9,7 +9,8 @@ use super::types::{column_definition, compression};
 use super::{database, dnode, objects, reject_cluster_ddl, reject_object, replica, user};
 use crate::parser::cursor::Cursor;
 use crate::statement::{
-    AccessStatement, AlterColumn, AlterTable, ColumnName, DropBehavior, DropOptions, ObjectKind, SetOwner, Statement,
+    AccessStatement, AlterColumn, AlterTable, ChunkOption, ColumnName, DropBehavior, DropOptions, ObjectKind, SetOwner,
+    Statement,
 };
 
 /// Parses an ALTER statement of any kind.
@@ -86,7 +87,7 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
         "VALIDATE" if cursor.eat_all(&["VALIDATE", "CONSTRAINT"]) => {
             AlterTable::ValidateConstraint(cursor.identifier()?)
         }
-        _ if skip_storage_option(cursor)? => AlterTable::Ignored("the storage option".to_owned()),
+        _ if let Some(action) = storage_option(cursor)? => action,
         "SET" | "RESET" | "ENABLE" | "DISABLE" | "INHERIT" | "ATTACH" | "DETACH" | "REPLICA" | "CLUSTER" => {
             return Err(cursor.unsupported(&format!("ALTER TABLE … {word}")));
         }
@@ -96,8 +97,8 @@ fn change(cursor: &mut Cursor<'_>, table: &str, changes: &mut Vec<AlterTable>) -
     Ok(())
 }
 
-/// Skips an action that only tunes PostgreSQL's storage or planner. Returns whether one came next.
-fn skip_storage_option(cursor: &mut Cursor<'_>) -> Result<bool> {
+/// Parses an action that only tunes the storage or the planner, if one comes next. PostgreSQL's own are ignored.
+fn storage_option(cursor: &mut Cursor<'_>) -> Result<Option<AlterTable>> {
     const WITH_NAME: [&[&str]; 7] = [
         &["SET", "STORAGE"],
         &["SET", "COMPRESSION"],
@@ -108,17 +109,23 @@ fn skip_storage_option(cursor: &mut Cursor<'_>) -> Result<bool> {
         &["REPLICA", "IDENTITY"],
     ];
     if cursor.peek(1).token == Token::LParen && cursor.eat_any(&["SET", "RESET"]).is_some() {
-        if storage_parameters(cursor)?.iter().any(|(option, _)| matches!(option.name.as_str(), "kind" | "placement")) {
+        let options = storage_parameters(cursor)?;
+        if options.iter().any(|(option, _)| matches!(option.name.as_str(), "kind" | "placement")) {
             return Err(cursor.unsupported("changing the kind or placement of a table"));
+        }
+        let options: Vec<_> =
+            options.into_iter().filter_map(|(option, value)| ChunkOption::new(&option.name, value)).collect();
+        if !options.is_empty() {
+            return Ok(Some(AlterTable::ChunkOptions(options)));
         }
     } else if cursor.eat_all(&["SET", "STATISTICS"]) {
         cursor.integer()?;
     } else if WITH_NAME.iter().any(|words| cursor.eat_all(words)) {
         cursor.identifier()?;
-    } else {
-        return Ok(cursor.eat_all(&["SET", "LOGGED"]) || cursor.eat_all(&["SET", "UNLOGGED"]));
+    } else if !cursor.eat_all(&["SET", "LOGGED"]) && !cursor.eat_all(&["SET", "UNLOGGED"]) {
+        return Ok(None);
     }
-    Ok(true)
+    Ok(Some(AlterTable::Ignored("the storage option".to_owned())))
 }
 
 fn alter_column(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
@@ -150,7 +157,7 @@ fn alter_column(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
         AlterColumn::DropExpression { if_exists: cursor.if_exists() }
     } else if let Some(change) = objects::identity_action(cursor)? {
         AlterColumn::Sequence(change)
-    } else if skip_storage_option(cursor)? {
+    } else if storage_option(cursor)?.is_some() {
         return Ok(AlterTable::Ignored("the storage option".to_owned()));
     } else {
         return Err(cursor.unexpected());

@@ -31,6 +31,7 @@ mod types;
 mod user;
 
 use model::Result;
+use sqlparser::tokenizer::Token;
 
 use super::cursor::Cursor;
 use crate::statement::{Statement, UnimplementedStatement};
@@ -213,6 +214,18 @@ fn reject_cluster_ddl(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> 
     Ok(Statement::Other(UnimplementedStatement::Refuse(format!("{verb} {what} is not supported yet"))))
 }
 
+/// Parses `CLUSTER [VERBOSE | (options)] [index ON] table`.
+fn cluster_table(cursor: &mut Cursor<'_>) -> Result<crate::statement::TableName> {
+    cursor.skip();
+    if !cursor.eat("VERBOSE") && cursor.peek(0).token == Token::LParen {
+        while !cursor.at_end() && !cursor.eat_token(&Token::RParen) {
+            cursor.skip();
+        }
+    }
+    let name = cursor.table()?;
+    if cursor.eat("ON") { cursor.table() } else { Ok(name) }
+}
+
 /// Parses a statement that is recognized by its first word but not implemented. It is either accepted without effect or
 /// rejected.
 fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statement> {
@@ -221,7 +234,8 @@ fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statem
         "VACUUM" => Statement::Other(UnimplementedStatement::Accept("VACUUM")),
         "ANALYZE" | "ANALYSE" => Statement::Other(UnimplementedStatement::Accept("ANALYZE")),
         "REINDEX" => Statement::Other(UnimplementedStatement::Accept("REINDEX")),
-        "CLUSTER" => Statement::Other(UnimplementedStatement::Accept("CLUSTER")),
+        "CLUSTER" => cluster_table(cursor)
+            .map_or(Statement::Other(UnimplementedStatement::Accept("CLUSTER")), Statement::ClusterTable),
 
         "BALANCE" | "REDISTRIBUTE" | "SPLIT" | "MERGE" | "RESTORE" | "ASSIGN" | "OPEN" => {
             cursor.skip();

@@ -35,10 +35,13 @@ pub(super) fn call(cursor: &mut Cursor<'_>) -> Result<Option<Statement>> {
             Some(given) => parameters.iter().copied().find(|known| *known == given),
         };
         if let Expr::Function(dimension) = &value
-            && matches!(build::fold_name_parts(&dimension.name).pop().as_deref(), Some("by_range" | "by_hash"))
-            && let Some((_, column)) = list_arguments(dimension).into_iter().flatten().next()
+            && let Some(kind @ ("by_range" | "by_hash")) = build::fold_name_parts(&dimension.name).pop().as_deref()
+            && let Some([(_, column), size @ ..]) = list_arguments(dimension).as_deref()
         {
-            value = column;
+            let parameter = if kind == "by_hash" { "number_partitions" } else { "chunk_time_interval" };
+            let size = size.first().filter(|(name, _)| name.as_deref() != Some("partition_func"));
+            arguments.extend(size.map(|(_, size)| (parameter, size.clone())));
+            value = column.clone();
         }
         let unknown = || {
             error!(

@@ -227,11 +227,7 @@ fn view_option(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()>
         "continuous" if is_known => {
             create.trigger = Some(if !has_value || flag(cursor)? { Trigger::AtOnce } else { Trigger::Manual })
         }
-        "materialized_only" if is_known => {
-            if has_value && !flag(cursor)? {
-                create.ignored_options.push("materialized_only = false".to_owned());
-            }
-        }
+        "materialized_only" if is_known => create.is_real_time = has_value && !flag(cursor)?,
         "create_group_indexes" | "finalized" if is_known => {
             has_value.then(|| flag(cursor)).transpose()?;
             create.ignored_options.push(option.name);

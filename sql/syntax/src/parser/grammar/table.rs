@@ -1,6 +1,7 @@
 //! Parses CREATE STABLE, all forms of CREATE TABLE, and CREATE VIEW.
 
 use model::schema::{Column, Compression};
+use model::shard::Placement;
 use model::{Result, error};
 use sqlparser::tokenizer::Token;
 
@@ -9,7 +10,8 @@ use super::types::{ColumnDefinition, column_definition};
 use super::{database, insert, objects, query};
 use crate::parser::cursor::Cursor;
 use crate::statement::{
-    Constraint, ConstraintKind, CreateChild, CreateTable, CreateTableAs, Expiry, LikeClause, Statement, TableName,
+    ChunkOption, Constraint, ConstraintKind, CreateChild, CreateTable, CreateTableAs, Expiry, LikeClause, Statement,
+    TableName,
 };
 
 /// Parses CREATE STABLE or CREATE TABLE, starting at the keyword STABLE or TABLE.
@@ -246,8 +248,10 @@ fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()>
         match (name.name.as_str(), value.as_deref()) {
             ("kind", Some("plain" | "series")) => create.kind = value,
             ("kind", _) => return invalid("'plain' or 'series'"),
-            ("placement", Some(placement @ ("home" | "spread"))) => create.spread = placement == "spread",
-            ("placement", _) => return invalid("'home' or 'spread'"),
+            ("placement", Some("home")) => create.placement = Placement::Home,
+            ("placement", Some("spread")) => create.placement = Placement::Spread,
+            ("placement", Some("sharded")) => create.placement = Placement::Sharded,
+            ("placement", _) => return invalid("'home', 'spread' or 'sharded'"),
             ("tsdb.hypertable" | "timescaledb.hypertable", flag) => {
                 match crate::scalar::InputRules::CAST.parse_bool(flag.unwrap_or("true")) {
                     Ok(flag) => create.is_hypertable = flag,
@@ -255,6 +259,7 @@ fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()>
                 }
             }
             ("tsdb.partition_column" | "timescaledb.partition_column", _) => create.partition_column = value,
+            _ if let Some(option) = ChunkOption::new(&name.name, value.clone()) => create.chunk_options.push(option),
             _ => create.ignored.push(name.name.to_ascii_uppercase()),
         }
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use arrow::buffer::BooleanBuffer;
 use model::ColumnId;
-use model::aggregate::{Aggregate, AggregateRequest, Function};
+use model::aggregate::{AggregateRequest, Function};
 use model::scan::ColumnFilter;
 
 use crate::block::Header;
@@ -26,8 +26,11 @@ pub(super) struct InputColumns {
     pub(super) decoded: usize,
     /// The input of each aggregate. `None` if it reads the row key, or nothing as in `count(*)`.
     pub(super) arguments: Vec<Option<usize>>,
-    /// The columns that are read as dictionaries: the text keys, and then those of conditions.
+    /// The columns that are read as dictionaries: the keys, and then the texts of conditions.
     pub(super) texts: Vec<usize>,
+    key_count: usize,
+    /// The time column of a plain table.
+    pub(super) time: Option<usize>,
     pub(super) has_second_key: bool,
     /// The conditions, each with the index of its aggregate unless it applies to all.
     conditions: Vec<(Option<usize>, ColumnFilter)>,
@@ -38,11 +41,15 @@ pub(super) struct InputRows<'a> {
     pub(super) count: usize,
     pub(super) cells: &'a [ColumnView<'a>],
     pub(super) texts: &'a [CodedTexts],
+    /// The header of the rows' block. Columns for which it suffices are not decoded.
+    pub(super) header: Option<&'a Header>,
+    /// The values of the key columns, if all rows share them.
+    pub(super) constant_keys: Option<&'a [&'a model::Value]>,
 }
 
 impl InputColumns {
     pub(super) fn new(request: &AggregateRequest) -> Self {
-        let type_of = |column: ColumnId| request.data_type(Aggregate { function: Function::Count, column });
+        let type_of = |column: ColumnId| request.column_type(column);
         let mut all: Vec<ScanColumn> = Vec::new();
         let mut add = |id: ColumnId| {
             all.iter().position(|column| column.id == id).unwrap_or_else(|| {
@@ -64,15 +71,36 @@ impl InputColumns {
             .relation
             .second_key()
             .filter(|_| request.aggregates.iter().any(|own| own.function.selects_row()));
+        let time = request.options.time.map(|time| add(time.id));
         let decoded = others
             .into_iter()
+            .chain(request.column_keys().filter(|id| !type_of(*id).is_text()))
             .chain(second_key.map(|key| key.id))
             .map(&mut add)
-            .chain(arguments.iter().flatten().copied());
+            .chain(arguments.iter().flatten().copied())
+            .chain(time);
         let decoded = decoded.max().map_or(0, |last| last + 1);
         texts.dedup();
-        let texts = request.text_keys().chain(texts).map(add).collect();
-        Self { all, decoded, arguments, texts, has_second_key: second_key.is_some(), conditions }
+        let texts = request.column_keys().chain(texts).map(add).collect();
+        Self {
+            all,
+            decoded,
+            arguments,
+            texts,
+            key_count: request.column_keys().count(),
+            time,
+            has_second_key: second_key.is_some(),
+            conditions,
+        }
+    }
+
+    /// Returns whether a column of a block must be decoded for an argument, a key or a condition.
+    pub(super) fn is_needed(&self, at: usize, header: Option<&Header>, has_constant_keys: bool) -> bool {
+        let id = self.all[at].id;
+        self.arguments.contains(&Some(at))
+            || id == ColumnId::SECOND_KEY
+            || !has_constant_keys && self.texts[..self.key_count].contains(&at)
+            || self.conditions.iter().any(|(_, own)| own.column == id && !always_holds(own, header))
     }
 
     pub(super) fn has_conditions(&self) -> bool {
@@ -92,12 +120,15 @@ impl InputColumns {
     pub(super) fn mask(&self, aggregate: Option<usize>, rows: &InputRows<'_>) -> Option<BooleanBuffer> {
         let mask = |condition: &ColumnFilter| {
             let column = self.all.iter().position(|own| own.id == condition.column).expect("tested columns are read");
-            match self.texts.iter().position(|own| *own == column) {
+            match self.texts.iter().position(|own| *own == column && self.all[column].data_type.is_text()) {
                 Some(text) => filter::mask_texts(condition, &rows.texts[text]),
                 None => rows.cells[column].mask(condition, rows.count, self.all[column].data_type),
             }
         };
-        self.list_conditions(aggregate).map(mask).reduce(|all, next| &all & &next)
+        self.list_conditions(aggregate)
+            .filter(|own| !always_holds(own, rows.header))
+            .map(mask)
+            .reduce(|all, next| &all & &next)
     }
 
     /// Applies the common conditions to `rows`. The first value of `input` belongs to row `offset`. Returns ranges that
@@ -116,4 +147,8 @@ impl InputColumns {
         }
         (rows, Some(mask))
     }
+}
+
+fn always_holds(condition: &ColumnFilter, header: Option<&Header>) -> bool {
+    header.is_some_and(|header| filter::match_header(header, condition) == BlockMatch::All)
 }

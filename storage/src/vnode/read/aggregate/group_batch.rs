@@ -6,11 +6,11 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, PrimitiveArray, RecordBatch, UInt32Array, make_comparator};
 use arrow::compute::{SortOptions, cast, concat, take};
 use arrow::datatypes::{ArrowNativeTypeOp, ArrowPrimitiveType, Decimal128Type, Float64Type, Int64Type};
-use model::DataType;
 use model::aggregate::{AggregateRequest, Function, SeriesKey};
 use model::fast_hash::FastMap;
 use model::scan::column_bytes;
 
+use super::groups::NULL_WINDOW;
 use crate::block::CompensatedSum;
 use crate::halt::Halt;
 use crate::vnode::read::scan::{TableLookup, batch};
@@ -22,6 +22,7 @@ pub(super) struct GroupBatch {
     pub(super) sids: Vec<u32>,
     /// The starts of the windows.
     pub(super) starts: Vec<i64>,
+    /// The bytes of each key column.
     pub(super) texts: Vec<ArrayRef>,
     pub(super) states: Vec<ArrayRef>,
 }
@@ -96,7 +97,7 @@ impl GroupBatch {
         let (mut known, mut first_rows) = (FastMap::default(), Vec::new());
         let assign = |row: usize| {
             let texts: Vec<_> =
-                self.texts.iter().map(|own| own.is_valid(row).then(|| own.as_string::<i32>().value(row))).collect();
+                self.texts.iter().map(|own| own.is_valid(row).then(|| own.as_binary::<i32>().value(row))).collect();
             let key = (by_series.then_some(self.sids[row]), request.windows.as_ref().map(|_| self.starts[row]), texts);
             *known.entry(key).or_insert_with(|| {
                 first_rows.push(row);
@@ -111,17 +112,20 @@ impl GroupBatch {
         let key_column = |key: &SeriesKey| match key {
             SeriesKey::Tag(id) => tables.tags(&self.sids, *id, relation, precision),
             SeriesKey::TableName => tables.names(&self.sids),
-            SeriesKey::Text(_) => Ok(self.texts.remove(0)),
+            SeriesKey::Column(id) => {
+                super::value_groups::decode_key(&self.texts.remove(0), &request.column_type(*id).arrow(precision))
+            }
         };
         let mut columns: Vec<ArrayRef> = request.series.iter().map(key_column).collect::<Result<_, _>>()?;
+        let schema = request.schema();
         if request.windows.is_some() {
-            columns.push(
-                cast(&Int64Array::from(self.starts), &DataType::Timestamp.arrow(precision))
-                    .expect("a timestamp is an integer"),
-            );
+            let has_nulls = request.options.time.is_some() && self.starts.contains(&NULL_WINDOW);
+            let nulls = has_nulls.then(|| self.starts.iter().map(|start| *start != NULL_WINDOW).collect());
+            let starts = cast(&Int64Array::new(self.starts.into(), nulls), schema.field(columns.len()).data_type());
+            columns.push(starts.expect("a timestamp is an integer"));
         }
         columns.extend(self.states);
-        Ok(batch(&request.schema(), columns, self.sids.len()))
+        Ok(batch(&schema, columns, self.sids.len()))
     }
 }
 

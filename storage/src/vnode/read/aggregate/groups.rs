@@ -2,10 +2,15 @@
 
 use std::ops::Range;
 
+use model::TimeRange;
 use model::aggregate::Windows;
 use model::fast_hash::FastMap;
 
 use crate::block::Keys;
+use crate::vnode::read::cells::ColumnView;
+
+/// The start of the window of NULL times. No timestamp has this value.
+pub(super) const NULL_WINDOW: i64 = i64::MIN + 1;
 
 /// Consecutive rows that belong to one group and one series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,8 +30,10 @@ impl GroupSpan {
 /// The distinct groups found so far. Rows usually arrive in series or window order, so most groups are found without a
 /// hash lookup.
 pub(super) struct Groups {
-    by_series: bool,
+    pub(super) by_series: bool,
     windows: Option<Windows>,
+    /// The times to which the windows of a time column are cut.
+    pub(super) valid: TimeRange,
     /// The series of each group. It is meaningful only when grouping by series.
     pub(super) sids: Vec<u32>,
     /// The start of each group's window, if there are windows.
@@ -47,7 +54,17 @@ impl Groups {
     /// Creates an empty set of groups.
     pub(super) fn new(by_series: bool, windows: Option<Windows>) -> Self {
         let (sids, starts) = (Vec::new(), Vec::new());
-        Self { by_series, windows, sids, starts, index: FastMap::default(), greatest: None, last: 0, last_split: None }
+        Self {
+            by_series,
+            windows,
+            valid: TimeRange::ALL,
+            sids,
+            starts,
+            index: FastMap::default(),
+            greatest: None,
+            last: 0,
+            last_split: None,
+        }
     }
 
     /// Returns the number of groups.
@@ -83,9 +100,43 @@ impl Groups {
 
     /// Returns the group of a series' rows with keys in `first..=last`, or `None` if they span several groups.
     pub(super) fn group_of_range(&mut self, sid: u32, first: i64, last: i64) -> Option<u32> {
-        let Some(windows) = &self.windows else { return Some(self.find_or_add(sid, 0)) };
-        let (start, end) = windows.bounds_of(first);
-        (last <= end).then(|| self.find_or_add(sid, start))
+        let window = self.find_window(first);
+        (last <= window.max).then(|| self.find_or_add(sid, window.min))
+    }
+
+    /// Returns the times that share a window with `time`. Without windows, all later ones do, and the start is 0.
+    pub(super) fn find_window(&self, time: i64) -> TimeRange {
+        match self.windows.as_ref().map(|windows| windows.bounds_of(time)) {
+            None => TimeRange { min: 0, max: i64::MAX },
+            Some((min, max)) if self.valid.contains(time) => self.valid.intersect(TimeRange { min, max }),
+            Some(_) => TimeRange { min: time, max: time },
+        }
+    }
+
+    /// Like [`Self::split_rows`], for the `times` of a column, which can be in any order.
+    pub(super) fn split_unordered(
+        &mut self,
+        mut rows: Range<usize>,
+        times: ColumnView<'_>,
+        has_match: impl Fn(Range<usize>) -> bool,
+        spans: &mut Vec<GroupSpan>,
+    ) {
+        while !rows.is_empty() {
+            let window = times.integer(rows.start).map(|time| self.find_window(time));
+            let length = match (window, times) {
+                (Some(window), ColumnView::Longs(all, None)) => Some(count_leading(&all[rows.clone()], window)),
+                (Some(window), _) => {
+                    rows.clone().position(|row| !times.integer(row).is_some_and(|time| window.contains(time)))
+                }
+                (None, _) => rows.clone().position(|row| times.is_valid(row)),
+            };
+            let end = length.map_or(rows.end, |length| rows.start + length.max(1));
+            if has_match(rows.start..end) {
+                let group = self.find_or_add(0, window.map_or(NULL_WINDOW, |window| window.min));
+                spans.push(GroupSpan { group, start: rows.start as u32, end: end as u32 });
+            }
+            rows.start = end;
+        }
     }
 
     /// Returns the number of the most recently used group. Returns `None` if there is no group yet, or rows are grouped
@@ -190,6 +241,13 @@ impl Groups {
         self.last = next;
         next as u32
     }
+}
+
+/// Returns the number of `times` before the first one outside `window`.
+fn count_leading(times: &[i64], window: TimeRange) -> usize {
+    let is_inside = |time: &&i64| time.wrapping_sub(window.min).cast_unsigned() <= window.max.abs_diff(window.min);
+    let whole = 8 * times.as_chunks::<8>().0.iter().take_while(|some| some.iter().all(|time| is_inside(&time))).count();
+    whole + times[whole..].iter().take_while(is_inside).count()
 }
 
 #[cfg(test)]

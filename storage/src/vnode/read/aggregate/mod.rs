@@ -5,7 +5,9 @@
 //! group and its statistics suffice for the conditions and the aggregates. Otherwise only its requested columns are
 //! decoded. All remaining rows go through the same merge as in a row scan.
 
+mod blocks;
 mod columns;
+pub(super) mod end_rows;
 mod ends;
 mod extremes;
 mod group_batch;
@@ -13,35 +15,31 @@ mod groups;
 mod output;
 pub(super) mod refresh;
 pub(super) mod states;
-mod text_groups;
+pub(super) mod value_groups;
 pub(crate) mod window_cache;
 
-use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, StringArray};
+use arrow::array::ArrayRef;
 use arrow::buffer::BooleanBuffer;
 use model::aggregate::{AggregateRequest, Function, Windows};
 use model::scan::Order;
-use model::{ColumnId, TimeRange, Value};
+use model::{ColumnId, TimeRange};
 
 use crate::block::Keys;
-use crate::codec::CodedTexts;
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::columns::{InputColumns, InputRows};
 use crate::vnode::read::aggregate::ends::EndSearch;
 use crate::vnode::read::aggregate::groups::{GroupSpan, Groups};
 use crate::vnode::read::aggregate::refresh::{Refresh, RefreshPart};
-use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, RangeEnd, Rows, count_valid};
-use crate::vnode::read::aggregate::text_groups::TextGroups;
+use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, RangeEnd, Rows};
+use crate::vnode::read::aggregate::value_groups::ValueGroups;
 use crate::vnode::read::cells::{CellBuffer, ColumnView, widen_to_i64};
-use crate::vnode::read::filter::BlockMatch;
 use crate::vnode::read::merge::{MergedRows, SeriesMerge};
 use crate::vnode::read::readahead::ReadaheadBuffer;
 use crate::vnode::read::scan::{ScanInput, TableLookup};
-use crate::vnode::read::segment::{ChunkCache, ScanColumn, ScanSpec, SeriesFilter, wanted_series};
+use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
 use crate::vnode::read::steps::{ScanSteps, split_range};
 use crate::vnode::runs::flush::chunk_sources;
 use crate::vnode::runs::run::{Block, Run};
@@ -65,7 +63,7 @@ impl Vnode {
     ) -> Result<Batches, Halt> {
         let mut prepared = self.prepare_indexed_scan(&request.rows, point)?;
         // The cache may be newer than a snapshot.
-        request.options.last_cache &= point.view(prepared.view.suid).is_none();
+        request.options.last_cache &= point.view(prepared.view.suid).is_none() && request.options.time.is_none();
         if let Some(kept) = self.query_last_cache(&prepared, &request)? {
             return Ok(Box::new(std::iter::once(Ok(kept))));
         }
@@ -88,8 +86,8 @@ pub(super) struct Aggregation {
     /// The columns, series and time range of the part of the scan that is being read.
     wanted: Arc<ScanSpec>,
     groups: Groups,
-    /// The subdivision of `groups` by text keys. If there is one, `states` belong to its groups.
-    text_groups: Option<TextGroups>,
+    /// The subdivision of `groups` by key columns. If there is one, `states` belong to its groups.
+    value_groups: Option<ValueGroups>,
     states: Vec<AggregateStates>,
     columns: InputColumns,
     /// Receives the groups, if they are to be cached.
@@ -97,6 +95,8 @@ pub(super) struct Aggregation {
     /// Whether some aggregate, such as `first` or `last`, needs each row's timestamp rather than just the time window
     /// that it falls into.
     needs_keys: bool,
+    /// Whether some aggregate chooses a row by its time.
+    selects_rows: bool,
     /// Whether all aggregates need only the newest rows of each series.
     newest_only: bool,
     /// The decoded columns of the current block, without those that are only text keys. The buffers are reused.
@@ -146,7 +146,7 @@ enum StepOutcome {
 impl Aggregation {
     /// Starts computing the aggregates of `request` over the snapshot of data in `prepared`.
     pub(super) fn start(prepared: ScanInput, request: AggregateRequest) -> Result<Self, Halt> {
-        let (columns, text_keys) = (InputColumns::new(&request), request.text_keys().count());
+        let (columns, column_keys) = (InputColumns::new(&request), request.column_keys().count());
         let tombstones = prepared.tombstones();
         let range = request.rows.range;
         let wanted = ScanSpec { columns: columns.all.clone(), series: prepared.series.clone(), range, tombstones };
@@ -155,19 +155,22 @@ impl Aggregation {
             .iter()
             .map(|one| AggregateStates::new(*one, request.data_type(*one), columns.has_second_key))
             .collect();
-        let looks_at_keys = states.iter().any(AggregateStates::needs_keys)
+        let (selects_rows, time) = (states.iter().any(AggregateStates::needs_keys), request.options.time);
+        let looks_at_keys = selects_rows && time.is_none()
             || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
         let mut aggregation = Self {
-            groups: Groups::new(request.series.len() > text_keys, request.windows.clone()),
-            text_groups: TextGroups::new(text_keys),
+            groups: Groups::new(request.series.len() > column_keys, request.windows.clone()),
+            value_groups: (column_keys > 0).then(|| ValueGroups::new(column_keys)),
             tables: prepared.tables(),
             steps: ScanSteps::new(prepared.series.clone(), range, Order::Any),
             searches: Vec::new(),
             cells: (0..columns.decoded).map(|_| CellBuffer::default()).collect(),
             wanted: Arc::new(wanted),
+            selects_rows,
             needs_keys: looks_at_keys,
             newest_only: request.windows.is_none()
-                && !request.groups_by_text()
+                && time.is_none()
+                && !request.groups_by_column()
                 && states.iter().all(|states| states.end() == Some(RangeEnd::Newest)),
             spans: Vec::new(),
             states,
@@ -184,6 +187,7 @@ impl Aggregation {
             prepared,
             request,
         };
+        aggregation.groups.valid = time.map_or(TimeRange::ALL, |time| time.valid);
         aggregation.plan_steps()?;
         Ok(aggregation)
     }
@@ -197,7 +201,7 @@ impl Aggregation {
             return Ok(());
         }
         match (&self.request.windows, self.request.newest) {
-            _ if self.text_groups.is_some() => {}
+            _ if self.value_groups.is_some() || self.columns.time.is_some() => {}
             (Some(Windows::Fixed { step, .. }), Some(wanted)) => self.newest = self.start_newest_pass(wanted, *step)?,
             (Some(_), _) => {}
             (None, _) => {
@@ -324,6 +328,12 @@ impl Aggregation {
         if self.newest_only {
             // Read the newest blocks first, so that older ones can be skipped once the newest value is known.
             alone.sort_by_key(|(_, block)| (if by_series { block.first().0 } else { 0 }, Reverse(block.keys().max)));
+        } else if self.columns.time.is_some()
+            && !self.request.rows.relation.segments().is_empty()
+            && self.states.iter().any(|states| states.end() == Some(RangeEnd::Newest))
+        {
+            // The last block of a device usually has its newest row.
+            alone.reverse();
         } else if by_series {
             // Sort the blocks so that the groups of each series are consecutive.
             alone.sort_by_key(|(_, block)| block.first());
@@ -409,135 +419,12 @@ impl Aggregation {
         Ok(if many { StepOutcome::Groups } else { StepOutcome::Pending })
     }
 
-    /// Aggregates a block that overlaps no other rows or tombstones. Returns the number of rows that were examined.
-    fn aggregate_block(&mut self, run: &Arc<Run>, block: &Block, ahead: &mut ReadaheadBuffer) -> Result<usize, Halt> {
-        let header = &block.header;
-        if self.newest_only && self.is_outdated(block) {
-            return Ok(1);
-        }
-        let verdict = if self.request.statistics { self.columns.match_header(None, header) } else { BlockMatch::Some };
-        if verdict == BlockMatch::None {
-            return Ok(1);
-        }
-        let whole_block = verdict == BlockMatch::All;
-        if whole_block && self.text_groups.is_none() && self.aggregate_header(block) {
-            return Ok(1);
-        }
-        let next = self.disjoint_blocks.as_slice().iter().take_while(|(of, _)| Arc::ptr_eq(of, run));
-        ahead.prefetch(run, block, next.map(|(_, block)| &**block))?;
-        let corrupt = |corrupt: crate::Corrupt| run.corrupt(block.id, &corrupt);
-        let mut read = |chunk: u16| ahead.chunk(run, block, chunk);
-        let mut chunks = ChunkCache::default();
-        let whole = self.wanted.range.min <= header.key_min && header.key_max <= self.wanted.range.max;
-        let keys = if whole && !self.groups.has_windows() && !self.needs_keys {
-            Keys::default()
-        } else {
-            let chunk = chunks.get(crate::block::KEYS_CHUNK, &mut read)?;
-            header.keys(chunk, self.wanted.range).map_err(corrupt)?
-        };
-        let rows: Vec<(u32, Range<usize>)> = wanted_series(header, Some(&keys), &self.wanted).collect();
-        let (Some((_, first)), Some((_, last))) = (rows.first(), rows.last()) else { return Ok(1) };
-        let span = first.start..last.end;
-        // The buffers are put back for the next block. After an error there is no next block.
-        let mut cells = std::mem::take(&mut self.cells);
-        for (want, cells) in self.wanted.columns.iter().zip(&mut cells) {
-            let Some(column) = header.column(want.id) else {
-                cells.clear();
-                continue;
-            };
-            let chunk = chunks.get(column.chunk(), &mut read)?;
-            cells.read(header, column, want, chunk, span.clone()).map_err(corrupt)?;
-        }
-        let columns: Vec<ColumnView<'_>> = cells.iter().map(CellBuffer::column).collect();
-        let read_texts = |at: &usize| match header.column(self.wanted.columns[*at].id) {
-            Some(column) => {
-                header.decode_texts(column, chunks.get(column.chunk(), &mut read)?, span.clone()).map_err(corrupt)
-            }
-            None => Ok(CodedTexts::from_array(&StringArray::new_null(span.len()))),
-        };
-        let texts = self.columns.texts.iter().map(read_texts).collect::<Result<Vec<_>, _>>()?;
-        let input = InputRows { count: span.len(), cells: &columns, texts: &texts };
-        let (rows, mask) = if whole_block {
-            (rows, None)
-        } else {
-            self.columns.filter_rows(rows, &input, span.start, self.needs_keys)
-        };
-        let mut stretches = std::mem::take(&mut self.spans);
-        if !self.groups.can_reuse_split(if mask.is_some() { &[] } else { &rows }, &keys, span.start) {
-            stretches.clear();
-            let has_match =
-                |rows: Range<usize>| count_valid(mask.as_ref(), rows.start - span.start..rows.end - span.start) > 0;
-            rows.into_iter()
-                .for_each(|(sid, rows)| self.groups.split_rows(sid, rows, &keys, has_match, &mut stretches));
-            for stretch in &mut stretches {
-                stretch.start -= span.start as u32;
-                stretch.end -= span.start as u32;
-            }
-        }
-        let keys = if self.needs_keys { keys.slice(span.clone()) } else { Cow::default() };
-
-        self.add_rows(&stretches, &keys, &input, mask.as_ref());
-        (self.spans, self.cells) = (stretches, cells);
-        Ok(span.len())
-    }
-
-    /// Returns whether the block can be skipped, because all aggregates already have newer values for its group.
-    fn is_outdated(&self, block: &Block) -> bool {
-        let Some(group) = self.groups.last_group_of(block.header.sid_min().0) else { return false };
-        let of_one = self.request.series.is_empty() || block.header.is_single_series();
-        of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
-    }
-
-    /// Aggregates a block from its header alone, if that is possible. Returns whether it did.
-    fn aggregate_header(&mut self, block: &Block) -> bool {
-        let header = &block.header;
-        let keys = block.keys();
-        let range = self.wanted.range;
-        let single = header.is_single_series();
-        let whole = (range.min <= keys.min || single && self.newest_only) && keys.max <= range.max;
-        let mut sids = header.directory.iter().map(|run| run.sid.0);
-        if !whole || (!self.request.series.is_empty() && !single) || !sids.all(|sid| self.wanted.series.contains(sid)) {
-            return false;
-        }
-        let ends = single.then_some((keys.min, keys.max));
-        let key = single.then(|| key_statistics(header.rows, keys));
-        let (aggregates, columns, wanted) = (&self.request.aggregates, &self.columns.arguments, &self.wanted);
-        let summary = |at: usize| {
-            let of_key = aggregates[at].column == ColumnId::KEY;
-            let statistics = match columns[at] {
-                Some(column) => header.column(wanted.columns[column].id).map(|column| &column.statistics),
-                None => key.as_ref(),
-            };
-            // For a block with several series, the header does not say which series has the first or last key.
-            (!of_key || single || aggregates[at].function == Function::Rows).then_some(BlockSummary {
-                rows: header.rows,
-                ends,
-                statistics,
-            })
-        };
-        let verdict = |at: usize| self.columns.match_header(Some(at), header);
-        let can = |(at, states): (usize, &AggregateStates)| {
-            verdict(at) != BlockMatch::Some && summary(at).is_some_and(|summary| states.can_summarize(&summary))
-        };
-        if !self.states.iter().enumerate().all(can) {
-            return false;
-        }
-        let Some(group) = self.groups.group_of_range(header.sid_min().0, keys.min, keys.max) else { return false };
-        for (at, states) in self.states.iter_mut().enumerate() {
-            states.resize(self.groups.len());
-            if let Some(summary) = summary(at).filter(|_| verdict(at) == BlockMatch::All) {
-                states.summarize(group, &summary);
-            }
-        }
-        true
-    }
-
     /// Filters and aggregates a batch of rows produced by merging overlapping blocks and memtable data.
     fn aggregate_merged(&mut self, picks: &MergedRows) {
         let cells = |(at, want): (usize, &ScanColumn)| widen_to_i64(&picks.column(at, want).values, want.data_type);
         let cells: Vec<ArrayRef> = self.wanted.columns.iter().enumerate().map(cells).collect();
         let texts: Vec<_> =
-            self.columns.texts.iter().map(|at| CodedTexts::from_array(cells[*at].as_string())).collect();
+            self.columns.texts.iter().map(|at| ColumnView::from_array(&cells[*at]).encode(picks.rows)).collect();
         let cells: Vec<ColumnView<'_>> = cells[..self.cells.len()].iter().map(ColumnView::from_array).collect();
         let (sids, keys) = (picks.sids(), picks.keys());
         let mut rows = Vec::new();
@@ -549,27 +436,33 @@ impl Aggregation {
             start = end;
         }
         let keys = Keys::Decoded { start: 0, keys };
-        let mut stretches = Vec::new();
-        let input = InputRows { count: picks.rows, cells: &cells, texts: &texts };
-        let (rows, mask) = self.columns.filter_rows(rows, &input, 0, self.needs_keys);
-        for (sid, rows) in rows {
-            self.groups.split_rows(sid, rows, &keys, |rows| count_valid(mask.as_ref(), rows) > 0, &mut stretches);
-        }
-        self.add_rows(&stretches, &keys.slice(keys.rows()), &input, mask.as_ref());
+        let input = InputRows { count: picks.rows, cells: &cells, texts: &texts, header: None, constant_keys: None };
+        let (rows, mask) = self.columns.filter_rows(rows, &input, 0, self.needs_keys || self.selects_rows);
+        let spans = match self.columns.time.filter(|_| self.groups.has_windows()) {
+            Some(time) => self.split_by_column(rows, cells[time], None, 0, mask.as_ref()),
+            None => self.split_by_key(rows, &keys, 0, mask.as_ref()),
+        };
+        self.add_rows(&spans, &keys.slice(keys.rows()), &input, mask.as_ref());
     }
 
-    /// Calls [`Self::update_states`], after sorting the rows by their text keys if there are any.
+    /// Calls [`Self::update_states`], after sorting the rows by their key columns if these vary.
     fn add_rows(&mut self, spans: &[GroupSpan], keys: &[i64], input: &InputRows<'_>, mask: Option<&BooleanBuffer>) {
         let mut filters: Vec<_> = (0..self.states.len()).map(|at| self.columns.mask(Some(at), input)).collect();
-        let Some(text_groups) = &mut self.text_groups else {
+        let Some(value_groups) = &mut self.value_groups else {
             return self.update_states(spans, keys, input.cells, mask, &filters);
         };
-        let (rows, spans) = text_groups.regroup(spans, mask, input.texts);
+        if let Some(values) = input.constant_keys {
+            let spans = value_groups.relabel(spans, values);
+            return self.update_states(&spans, keys, input.cells, mask, &filters);
+        }
+        let (rows, spans) = value_groups.regroup(spans, mask, input.texts);
         for filter in filters.iter_mut().flatten() {
             *filter = BooleanBuffer::collect_bool(rows.len(), |at| filter.value(rows.value(at) as usize));
         }
         let keys: Vec<i64> = rows.values().iter().map_while(|row| keys.get(*row as usize).copied()).collect();
-        let arrays: Vec<_> = input.cells.iter().map(|column| column.gather(&rows)).collect();
+        let is_input = |at: usize| self.selects_rows || self.columns.arguments.contains(&Some(at));
+        let arrays: Vec<_> =
+            input.cells.iter().enumerate().map(|(at, column)| is_input(at).then(|| column.gather(&rows))?).collect();
         let cells: Vec<_> =
             arrays.iter().map(|array| array.as_ref().map_or(ColumnView::AllNull, ColumnView::from_array)).collect();
         self.update_states(&spans, &keys, &cells, None, &filters);
@@ -587,14 +480,14 @@ impl Aggregation {
     ) {
         let second_keys = cells.iter().zip(&self.wanted.columns).find(|(_, column)| column.id == ColumnId::SECOND_KEY);
         let second_keys = second_keys.map(|(cells, column)| (*cells, column.data_type));
-        let groups = self.count_groups();
+        let (groups, times) = (self.count_groups(), self.columns.time.map(|at| cells[at]));
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(groups);
             let cells = self.columns.arguments[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);
             let valid =
                 mask.into_iter().chain(&filters[at]).chain(cells.valid()).cloned().reduce(|all, next| &all & &next);
             let cells = valid.as_ref().map_or(cells, |valid| cells.with_valid(valid));
-            states.update(&Rows { spans: stretches, keys, cells, second_keys });
+            states.update(&Rows { spans: stretches, keys, cells, second_keys, times });
         }
     }
 }
@@ -609,19 +502,5 @@ impl Iterator for Aggregation {
         let next = self.step();
         self.failed = next.is_err();
         next.transpose()
-    }
-}
-
-/// Builds column statistics for the timestamps of a single-series block from its row count and time range, because the
-/// block header stores none for that column.
-fn key_statistics(rows: usize, keys: TimeRange) -> crate::block::Statistics {
-    let (min, max) = (Some(Value::Int(keys.min)), Some(Value::Int(keys.max)));
-    crate::block::Statistics {
-        count: rows as u32,
-        min: min.clone(),
-        max: max.clone(),
-        first: min,
-        last: max,
-        ..crate::block::Statistics::default()
     }
 }

@@ -4,7 +4,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 
 use super::Aggregation;
 use super::group_batch::GroupBatch;
-use super::text_groups::TextGroups;
+use super::value_groups::ValueGroups;
 use crate::halt::Halt;
 
 /// The number of groups at which an aggregation returns its partial results and starts afresh, to bound its memory.
@@ -14,14 +14,14 @@ const TEXT_BYTES_MAX: usize = 1 << 20;
 
 impl Aggregation {
     pub(super) fn count_groups(&self) -> usize {
-        self.text_groups.as_ref().map_or(self.groups.len(), TextGroups::len)
+        self.value_groups.as_ref().map_or(self.groups.len(), ValueGroups::len)
     }
 
     /// Returns whether the groups should be emitted before more rows are read.
     pub(super) fn is_full(&self) -> bool {
         fail::fail_point!("aggregate.emit_early", |_| self.count_groups() > 0);
         self.count_groups() >= GROUPS_MAX
-            || self.text_groups.as_ref().is_some_and(|groups| groups.estimate_bytes() >= TEXT_BYTES_MAX)
+            || self.value_groups.as_ref().is_some_and(|groups| groups.estimate_bytes() >= TEXT_BYTES_MAX)
     }
 
     /// Returns the keys and states of all groups, and clears the groups.
@@ -30,9 +30,9 @@ impl Aggregation {
         let (mut sids, mut starts) = (std::mem::take(&mut self.groups.sids), std::mem::take(&mut self.groups.starts));
         self.groups.clear();
         let mut texts = Vec::new();
-        if let Some(text_groups) = &mut self.text_groups {
+        if let Some(value_groups) = &mut self.value_groups {
             let parents;
-            (parents, texts) = text_groups.emit()?;
+            (parents, texts) = value_groups.emit();
             (sids, starts) = parents.iter().map(|group| (sids[*group as usize], starts[*group as usize])).unzip();
         }
         let groups = GroupBatch { sids, starts, texts, states };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use model::TimeRange;
 use model::aggregate::{AggregateRequest, CACHE_HITS, Windows};
-use model::scan::RowsRequest;
+use model::scan::{ColumnFilter, RowsRequest, ValueTest};
 use parking_lot::Mutex;
 
 use super::Aggregation;
@@ -68,7 +68,7 @@ impl Refresh {
         request: &AggregateRequest,
     ) -> Result<Option<RefreshPart>, Halt> {
         let Some((windows, states_max)) = choose_windows(input, request) else { return Ok(None) };
-        let range = request.rows.range.intersect(CACHED_TIMES);
+        let (range, time) = (find_cached_times(request), request.options.time);
         let whole =
             TimeRange { min: windows.bounds_of(range.min - 1).1 + 1, max: windows.bounds_of(range.max + 1).0 - 1 };
         let (cache, key, origin) =
@@ -77,7 +77,7 @@ impl Refresh {
         let unchanged = match &previous {
             _ if whole.is_empty() => return Ok(None),
             Some(entry) if entry.origin.clock > origin.clock => return Ok(None),
-            Some(entry) => entry.find_unchanged(input, &windows)?,
+            Some(entry) => entry.find_unchanged(input, &windows, time.map(|time| time.id))?,
             // Block headers cannot answer the added windows, so only a request that is repeated gets them.
             None if request.windows.is_none() => {
                 cache.insert(
@@ -88,9 +88,12 @@ impl Refresh {
             }
             None => Vec::new(),
         };
-        input.ranges = Some(
-            subtract_ranges(&[request.rows.range], unchanged.iter().map(|own| own.intersect(whole)).collect()).into(),
-        );
+        if time.is_none() {
+            input.ranges = Some(
+                subtract_ranges(&[request.rows.range], unchanged.iter().map(|own| own.intersect(whole)).collect())
+                    .into(),
+            );
+        }
         let scanned = Mutex::new(Some(ScannedGroups { batches: Vec::new(), memory: cache.reserve(), open_parts: 1 }));
         let windowed = AggregateRequest { windows: Some(windows), ..request.clone() };
         Ok(Some(RefreshPart(Arc::new(Self {
@@ -130,6 +133,8 @@ impl Refresh {
             self.previous.as_ref().map_or((0, self.whole), |entry| (entry.usage.0 + 1, entry.usage.1.hull(self.whole)));
         let (kept, usage) =
             if queries < TRIM_INTERVAL { (TimeRange::ALL, (queries, needed)) } else { (needed, (0, self.whole)) };
+        // The view of a plain table lacks the chunks outside the range, so their changes are unknown.
+        let kept = if self.request.options.time.is_some() { self.whole } else { kept };
         let gaps = subtract_ranges(&[kept], self.unchanged.iter().copied().chain([self.whole]).collect());
         let scanned = GroupBatch::concat(scanned).merge(&self.windowed);
         if scanned.len() <= self.states_max {
@@ -167,7 +172,11 @@ impl RefreshPart {
     }
 
     /// Returns the scan of this part, which finishes it.
-    pub(crate) fn scan(self, input: ScanInput, rows: RowsRequest) -> Result<Batches, Halt> {
+    pub(crate) fn scan(self, input: ScanInput, mut rows: RowsRequest) -> Result<Batches, Halt> {
+        let cached: Vec<_> =
+            self.0.unchanged.iter().map(|own| own.intersect(self.0.whole)).filter(|own| !own.is_empty()).collect();
+        rows.conditions
+            .extend(self.0.request.options.time.map(|time| ColumnFilter::new(time.id, ValueTest::Outside(cached))));
         let aggregation = Aggregation::start(input, AggregateRequest { rows, ..self.0.windowed.clone() })?;
         Ok(Box::new(Aggregation { refresh: Some(self), ..aggregation }))
     }
@@ -197,19 +206,39 @@ impl RefreshPart {
     }
 }
 
+/// Returns the requested times that can be cached.
+fn find_cached_times(request: &AggregateRequest) -> TimeRange {
+    let requested =
+        request.options.time.map_or(request.rows.range, |time| request.rows.find_range(time.id).intersect(time.valid));
+    requested.intersect(CACHED_TIMES)
+}
+
+/// Does the work of [`choose_windows`] for a plain table, in which only the request's own windows are cached.
+fn choose_column_windows(input: &ScanInput, request: &AggregateRequest) -> Option<(Windows, usize)> {
+    let (Some(_), Some(Windows::Fixed { step, offset })) = (request.options.time, request.windows.clone()) else {
+        return None;
+    };
+    let rows = input.view.estimate_rows(TimeRange::ALL);
+    let is_useful = rows >= ROWS_MIN
+        && step <= WINDOW_MAX
+        && request.rows.range == TimeRange::ALL
+        && !find_cached_times(request).is_empty();
+    is_useful
+        .then(|| (Windows::Fixed { step, offset }, rows.checked_div(ROWS_PER_STATE_MIN).unwrap_or(u64::MAX) as usize))
+}
+
 /// Returns the windows to cache and the most states that are worth it, or `None` if the request is not.
 fn choose_windows(input: &ScanInput, request: &AggregateRequest) -> Option<(Windows, usize)> {
     let (rows, series) = (&request.rows, input.count_series(&input.series) as u64);
-    let groups = if request.series.len() > request.text_keys().count() { series } else { 1 };
+    let groups = if request.series.len() > request.column_keys().count() { series } else { 1 };
     // Among tables with the same timestamp, the order of reading decides which has the last value.
-    let has_ties = groups < series && request.aggregates.iter().any(|own| own.function.selects_row());
-    if !request.options.window_cache
-        || !rows.relation.is_time_series()
-        || !rows.overlay.is_empty()
-        || has_ties
-        || !decodes_many_rows(request)
-    {
+    let has_ties = (groups < series || request.options.time.is_some())
+        && request.aggregates.iter().any(|own| own.function.selects_row());
+    if !request.options.window_cache || !rows.overlay.is_empty() || has_ties || !decodes_many_rows(request) {
         return None;
+    }
+    if !rows.relation.is_time_series() {
+        return choose_column_windows(input, request);
     }
     let stored = input.view.find_stored_range(rows.range.intersect(CACHED_TIMES))?;
     let length = stored.max.abs_diff(stored.min);
@@ -232,11 +261,15 @@ fn encode_key(input: &ScanInput, request: &AggregateRequest, windows: &Windows) 
     let AggregateRequest { rows, series, aggregates, options, .. } = request;
     let types: Vec<_> = rows.relation.columns.iter().map(|column| (column.id, column.data_type)).collect();
     let sids = (input.count_series(&input.series) < input.view.list.len()).then(|| input.sids());
+    let is_time_range =
+        |own: &ColumnFilter| options.time.is_some_and(|time| time.id == own.column) && own.integer_range().is_some();
+    let conditions: Vec<_> = rows.conditions.iter().filter(|own| !is_time_range(own)).collect();
     postcard::to_stdvec(&(
         rows.relation.suid,
         types,
         sids,
-        &rows.conditions,
+        conditions,
+        options.time,
         series,
         windows,
         aggregates,

@@ -115,6 +115,8 @@ pub(super) struct Rows<'a> {
     pub(super) cells: ColumnView<'a>,
     /// The values and the type of the second key, if an aggregate needs it.
     pub(super) second_keys: Option<(ColumnView<'a>, DataType)>,
+    /// The times that choose the first or last row, if the keys do not.
+    pub(super) times: Option<ColumnView<'a>>,
 }
 
 /// A block header's statistics for one column, for aggregating the whole block into one group without decoding it.
@@ -161,6 +163,14 @@ impl AggregateStates {
             Accumulators::Extreme(GroupValues::Longs(keys)) if self.column == ColumnId::KEY => *keys.get(group)?,
             _ => None,
         }
+    }
+
+    /// Returns whether a group has a first or last row that rows with these `times` cannot replace.
+    pub(super) fn has_better_row(&self, group: usize, times: model::TimeRange) -> bool {
+        self.needs_keys()
+            && self.chosen_key(group).is_some_and(|chosen| {
+                if self.function == Function::First { chosen < times.min } else { chosen > times.max }
+            })
     }
 
     /// Sets the number of groups. New groups start with an empty state.
@@ -505,6 +515,16 @@ fn update_first_last(picks: &mut FirstLastRows, function: Function, data_type: D
     let keeps_null = function == Function::LastRow;
     let has = |row: &usize| keeps_null || rows.cells.is_valid(*row);
     for stretch in rows.spans {
+        if let Some(times) = rows.times {
+            let direction = if function == Function::First { 0 } else { !0 };
+            let timed = stretch.rows().filter(has).filter_map(|row| Some((times.integer(row)?, row)));
+            if let Some((time, row)) = timed.min_by_key(|(time, _)| time ^ direction)
+                && picks.update_key(stretch.group as usize, function, time)
+            {
+                picks.cells.put(stretch.group as usize, rows.cells, row, data_type);
+            }
+            continue;
+        }
         let found = match function {
             Function::First => stretch.rows().find(has),
             _ => stretch.rows().rev().find(has),

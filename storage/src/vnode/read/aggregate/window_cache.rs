@@ -6,15 +6,17 @@
 use std::sync::Arc;
 
 use lru::LruCache;
-use model::TimeRange;
 use model::aggregate::Windows;
+use model::{ColumnId, TimeRange};
 use parking_lot::Mutex;
 
 use super::group_batch::GroupBatch;
 use crate::halt::Halt;
+use crate::vnode::bounds::read_integers;
 use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::{ScanSpec, SeriesFilter};
 use crate::vnode::runs::header_cache::{CacheId, CacheReservation, HeaderCache};
+use crate::vnode::runs::run::Run;
 
 /// The bytes charged for an entry beside its key and its states.
 const ENTRY_OVERHEAD: usize = 4096;
@@ -56,8 +58,14 @@ impl ViewStamp {
 }
 
 impl CacheEntry {
-    /// Returns the covered windows that have the same rows in `input`, which must not be older than the entry.
-    pub(super) fn find_unchanged(&self, input: &ScanInput, windows: &Windows) -> Result<Vec<TimeRange>, Halt> {
+    /// Returns the covered windows that have the same rows in `input`, which must not be older than the entry. A plain
+    /// table has its times in the column `time`.
+    pub(super) fn find_unchanged(
+        &self,
+        input: &ScanInput,
+        windows: &Windows,
+        time: Option<ColumnId>,
+    ) -> Result<Vec<TimeRange>, Halt> {
         let (view, ViewStamp { horizon, deletes, next_sid, series, .. }) = (&input.view, self.origin);
         let has_lost_tables =
             matches!(&input.series, SeriesFilter::Set(sids) if sids.partition_point(|sid| *sid < next_sid) != series);
@@ -65,12 +73,19 @@ impl CacheEntry {
             return Ok(Vec::new());
         }
         let range = self.covered.iter().copied().fold(TimeRange::NONE, TimeRange::hull);
-        let spec = ScanSpec { series: input.series.clone(), ..ScanSpec::for_keys(range) };
+        let spec = ScanSpec {
+            series: input.series.clone(),
+            ..ScanSpec::for_keys(if time.is_some() { TimeRange::ALL } else { range })
+        };
         let widen =
             |keys: TimeRange| TimeRange { min: windows.bounds_of(keys.min).0, max: windows.bounds_of(keys.max).1 };
         let mut changed: Vec<TimeRange> = Vec::new();
-        for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > horizon && chunk.key_range.overlaps(range)) {
-            for (row, &key) in chunk.keys.iter().enumerate() {
+        for chunk in
+            view.chunks.iter().filter(|chunk| chunk.version_max > horizon && chunk.key_range.overlaps(spec.range))
+        {
+            // A NULL can only mark a window needlessly.
+            let times = chunk.columns.iter().find(|column| Some(column.id) == time).and_then(read_integers);
+            for (row, &key) in times.as_ref().map_or(&chunk.keys[..], |times| times.values()).iter().enumerate() {
                 if range.contains(key)
                     && !changed.last().is_some_and(|last| last.contains(key))
                     && chunk.versions.get(row) > horizon
@@ -80,16 +95,20 @@ impl CacheEntry {
                 }
             }
         }
-        for run in
-            view.runs.iter().filter(|run| run.header.version_max > horizon && run.header.key_range.overlaps(range))
-        {
+        let find_times = |run: &Run| time.map_or(run.header.key_range, |time| run.value_range(view.suid, time));
+        for run in view.runs.iter().filter(|run| run.header.version_max > horizon && find_times(run).overlaps(range)) {
             // The query may not cover this run, and must then work while cold storage is down.
             if run.cold().is_some() {
-                changed.push(widen(run.header.key_range.intersect(range)));
+                changed.push(widen(find_times(run).intersect(range)));
                 continue;
             }
-            let blocks = view.run_blocks(run, &spec)?.into_iter().filter(|block| block.header.version_max > horizon);
-            changed.extend(blocks.map(|block| widen(block.keys().intersect(range))));
+            let blocks = view
+                .run_headers(run, &spec, time.into_iter())?
+                .into_iter()
+                .filter(|block| block.header.version_max > horizon);
+            let times =
+                blocks.map(|block| time.map_or(block.keys(), |time| block.header.find_bounds(time).0).intersect(range));
+            changed.extend(times.filter(|times| !times.is_empty()).map(widen));
         }
         let mut unchanged = subtract_ranges(&self.covered, changed);
         unchanged.sort_unstable_by_key(|range| std::cmp::Reverse(range.max.abs_diff(range.min)));

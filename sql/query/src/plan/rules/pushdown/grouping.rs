@@ -7,9 +7,9 @@ use datafusion::physical_expr::expressions::{Column, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
-use model::ColumnId;
-use model::aggregate::{SeriesKey, Windows};
+use model::aggregate::{SeriesKey, TimeColumn, Windows, supports_grouping};
 use model::scan::{Output, RowsRequest};
+use model::{ColumnId, Precision, TimeRange, schema};
 use sql_functions::pg::time::borders::Borders;
 use sql_functions::pg::time::steps::TimeSteps;
 use sql_functions::window;
@@ -23,10 +23,15 @@ use crate::plan::semantics::guards::remove_guards;
 
 type Expr = Arc<dyn PhysicalExpr>;
 
+/// Without a condition on the time, the windows of a plain table cover the clock changes since 2000.
+const USUAL_START_MS: i64 = 946_684_800_000;
+
 /// The groups of a request, and how the query's keys follow from them.
 pub(super) struct Grouping {
     pub(super) series: Vec<SeriesKey>,
     pub(super) windows: Option<Windows>,
+    /// The column of a plain table to which the windows apply.
+    pub(super) time: Option<TimeColumn>,
     pub(super) keys: Vec<StateColumn>,
     pub(super) derived: DerivedGroups,
 }
@@ -35,10 +40,9 @@ impl Grouping {
     /// Returns `None` if a key or a condition can differ between any two rows.
     pub(super) fn plan(input: &ScanInput<'_>, rows: &RowsRequest, keys: &[Expr]) -> Option<Self> {
         let scan_schema = input.scan.schema();
-        let time = (0..scan_schema.fields().len())
-            .find(|at| rows.relation.is_time_series() && input.scan.output(*at) == Some(Output::Column(ColumnId::KEY)));
-        let columns = ScanColumns { scan: input.scan, rows, time };
-        let mut steps = TimeSteps::new(&scan_schema, time, rows.precision, rows.range);
+        let columns = ScanColumns::new(input, rows, keys);
+        let (time, column, (precision, scanned)) = (columns.time, columns.time_column(), columns.describe_times());
+        let mut steps = TimeSteps::new(&scan_schema, time, precision, scanned);
         let (mut series, mut sources) = (Vec::new(), vec![None; scan_schema.fields().len()]);
         let (mut borders, mut all_windows, mut is_clause) = (Vec::new(), Vec::new(), Vec::new());
         for expr in keys.iter().chain(&input.other_conditions) {
@@ -62,14 +66,16 @@ impl Grouping {
         }
         let (borders, window) = (borders.into_iter().reduce(Borders::union), series.len());
         if let Some(borders) = borders {
-            all_windows.push(borders.to_windows(rows.precision)?);
+            all_windows.push(borders.to_windows(precision)?);
             sources[time?] = Some(window);
         }
         all_windows.dedup();
         let mut derived_keys = Vec::new();
         let locate = |(key, is_clause): (&Expr, bool)| match key.downcast_ref::<Column>() {
             Some(column) => sources[column.index()].map(StateColumn::Column),
-            None if is_clause || borders.is_some_and(|borders| steps.is_window_start(key, borders)) => {
+            None if is_clause
+                || borders.is_some_and(|borders| column.is_none() && steps.is_window_start(key, borders)) =>
+            {
                 Some(StateColumn::Column(window))
             }
             None => {
@@ -82,9 +88,12 @@ impl Grouping {
             input.other_conditions.iter().map(|own| memoize(own, &scan_schema).ok()).collect::<Option<_>>()?;
         let nullable = scan_schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
         let scan_schema = Arc::new(arrow::datatypes::Schema::new(nullable.collect::<Vec<_>>()));
-        let derived =
-            DerivedGroups { keys: derived_keys, conditions, valid: steps.valid, scan_schema, sources, window };
-        (all_windows.len() <= 1).then(|| Self { series, windows: all_windows.pop(), keys, derived })
+        let limit = precision.max_ticks().min(i64::MAX / 2);
+        let time = column
+            .map(|own| TimeColumn { id: own.id, valid: steps.valid.intersect(TimeRange { min: -limit, max: limit }) });
+        let (valid, window) = if time.is_some() { (TimeRange::ALL, usize::MAX) } else { (steps.valid, window) };
+        let derived = DerivedGroups { keys: derived_keys, conditions, valid, scan_schema, sources, window };
+        (all_windows.len() <= 1).then(|| Self { series, windows: all_windows.pop(), time, keys, derived })
     }
 
     /// Returns whether the largest values of a key are those of the newest windows that have rows.
@@ -96,11 +105,35 @@ impl Grouping {
 struct ScanColumns<'a> {
     scan: &'a VgroupScanExec,
     rows: &'a RowsRequest,
-    /// The index of the timestamp key.
+    /// The index of the timestamp key, or of the first timestamp of a plain table that the groups depend on.
     time: Option<usize>,
+    /// Whether a plain table's columns can stand for time and device.
+    has_readings: bool,
 }
 
-impl ScanColumns<'_> {
+impl<'a> ScanColumns<'a> {
+    fn new(input: &ScanInput<'a>, rows: &'a RowsRequest, keys: &[Expr]) -> Self {
+        let scan = input.scan;
+        let has_readings =
+            rows.relation.may_hold_readings() && scan.plane().catalog().level >= model::feature_level::RELEASE_1_1;
+        let used = keys.iter().chain(&input.other_conditions).flat_map(collect_columns).map(|column| column.index());
+        let is_time = |own: &schema::Column| own.id == ColumnId::KEY || has_readings && own.data_type.is_timestamp();
+        Self { scan, rows, time: used.filter(|at| scan.stored_column(*at).is_some_and(is_time)).min(), has_readings }
+    }
+
+    /// Returns the time column, unless it is the key.
+    fn time_column(&self) -> Option<&'a schema::Column> {
+        self.scan.stored_column(self.time?).filter(|_| self.has_readings)
+    }
+
+    /// Returns the unit of the times, and those for which the windows should be right.
+    fn describe_times(&self) -> (Precision, TimeRange) {
+        let Some(column) = self.time_column() else { return (self.rows.precision, self.rows.range) };
+        let (precision, first) = (column.data_type.precision(self.rows.precision), self.rows.find_range(column.id).min);
+        let usual = precision.ms_to_ticks(USUAL_START_MS);
+        (precision, TimeRange { min: if (0..usual).contains(&first) { first } else { usual }, max: i64::MAX })
+    }
+
     /// Returns how to group by a column that is a key itself, or else an argument of one.
     fn to_series_key(&self, at: usize, is_key: bool) -> Option<SeriesKey> {
         match self.scan.output(at)? {
@@ -109,22 +142,26 @@ impl ScanColumns<'_> {
                 Some(SeriesKey::Tag(id))
             }
             Output::TableName => Some(SeriesKey::TableName),
-            Output::Column(id) if is_key && self.can_group_by(id) => Some(SeriesKey::Text(id)),
+            Output::Column(id) if self.can_group_by(id, is_key) => Some(SeriesKey::Column(id)),
             _ => None,
         }
     }
 
-    /// Returns whether the vgroups can group by a column. Its values must be equal exactly if their bytes are.
-    fn can_group_by(&self, id: ColumnId) -> bool {
-        self.rows.relation.column_by_id(id).is_some_and(|column| column.data_type.is_plain_text())
-            && self.scan.plane().catalog().level >= model::feature_level::TEXT_GROUPS
+    /// Returns whether the vgroups can group by a column, and it probably has few values.
+    fn can_group_by(&self, id: ColumnId, is_key: bool) -> bool {
+        let table = &self.rows.relation;
+        let Some(data_type) = table.column_by_id(id).map(|column| column.data_type) else { return false };
+        if self.has_readings && supports_grouping(data_type) && table.primary_key != [id] {
+            return is_key || table.segments().contains(&id) || data_type == model::DataType::Date;
+        }
+        is_key && data_type.is_plain_text() && self.scan.plane().catalog().level >= model::feature_level::TEXT_GROUPS
     }
 
     /// Returns the windows if `expr` stands for an INTERVAL or RANGE clause.
     fn find_clause_windows(&self, expr: &Expr) -> Option<Windows> {
         let call = expr.downcast_ref::<ScalarFunctionExpr>()?;
         let (time, options) = call.args().split_first()?;
-        time.downcast_ref::<Column>().filter(|time| Some(time.index()) == self.time)?;
+        time.downcast_ref::<Column>().filter(|time| Some(time.index()) == self.time && !self.has_readings)?;
         let constants: Vec<_> =
             options.iter().map(|arg| Some(arg.downcast_ref::<Literal>()?.value().clone())).collect::<Option<_>>()?;
         let parse = || window::parse_windows(&constants, self.rows.precision.unit()).ok();

@@ -8,6 +8,8 @@ use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
+use model::VgroupId;
+use model::scan::RowsRequest;
 
 use crate::exec::scan::VgroupScanExec;
 use crate::tree::Tree as _;
@@ -47,6 +49,13 @@ impl<'a> ScanInput<'a> {
             input.other_conditions.push(condition);
         }
         Some(input)
+    }
+
+    /// Returns the request of each vgroup, if all can be replaced with aggregations.
+    pub(super) fn list_requests(&self) -> Option<Vec<(VgroupId, &'a RowsRequest)>> {
+        // The `filters` of a request are inexact, and rely on a filter above the scan.
+        let is_exact = |rows: &RowsRequest| !self.other_conditions.is_empty() || rows.filters.is_empty();
+        self.scan.unlimited_requests().filter(|requests| requests.iter().all(|(_, rows)| is_exact(rows)))
     }
 
     /// Rewrites an expression over this input as one over the scan. Returns `None` if that is volatile or large.

@@ -1,4 +1,5 @@
-//! Aggregates a time series before it is joined, or before its tags are counted with DISTINCT.
+//! Aggregates a time series before it is joined, or before its tags are counted with DISTINCT. In a plain table, the
+//! segment columns and the keys of joins take the place of tags.
 //!
 //! If the operators up to an aggregation see a series only through its tags and through step functions of its time, then
 //! all rows that agree in those fare alike. Each such group is replaced with one row, which carries the partial states of
@@ -71,6 +72,8 @@ struct EarlyAggregate<'a> {
     filters: Vec<Option<PhysicalExprRef>>,
     /// Whether an outer join can fill the columns of the series with NULLs.
     is_padded: bool,
+    /// The columns of a plain table that identify devices.
+    labels: Option<Vec<ColumnId>>,
 }
 
 impl<'a> EarlyAggregate<'a> {
@@ -78,18 +81,20 @@ impl<'a> EarlyAggregate<'a> {
     fn trace(plan: &'a Plan) -> Option<(Self, Origins)> {
         if let Some(input) = ScanInput::find(plan) {
             let ScanRequest::Rows(rows) = &input.scan.requests().first()?.1 else { return None };
+            let table = &rows.relation;
+            let has_devices = table.is_time_series()
+                || !table.segments().is_empty()
+                || input.scan.is_dominant && table.may_hold_readings();
             let early = Self {
                 series: plan,
+                labels: (!table.is_time_series()).then(|| table.segments().to_vec()),
                 input,
                 keys: Vec::new(),
                 functions: Vec::new(),
                 filters: Vec::new(),
                 is_padded: false,
             };
-            return rows
-                .relation
-                .is_time_series()
-                .then(|| (early, (0..plan.schema().fields().len()).map(Some).collect()));
+            return has_devices.then(|| (early, (0..plan.schema().fields().len()).map(Some).collect()));
         }
         if let Some(join) =
             plan.downcast_ref::<HashJoinExec>().filter(|join| !join.null_aware && join.fetch().is_none())
@@ -124,11 +129,21 @@ impl<'a> EarlyAggregate<'a> {
             columns.iter().map(|column| (column.side == side).then(|| origins[column.index])?).collect()
         };
         early.is_padded |= is_padded;
-        early.add_keys(join.on().iter().map(|(left, right)| if is_left { left } else { right }), &origins)?;
+        let keys = join.on().iter().map(|(left, right)| if is_left { left } else { right });
+        let labels: Vec<_> = keys.clone().filter_map(|key| early.find_joined_column(key, &origins)).collect();
+        early.labels.iter_mut().for_each(|known| known.extend(&labels));
+        early.add_keys(keys, &origins)?;
         if let Some(filter) = join.filter() {
             early.add_keys([filter.expression()], &select(filter.column_indices()))?;
         }
         Some((early, select(&list_join_columns(join))))
+    }
+
+    /// Returns the stored column behind the key of a join whose other side is small.
+    fn find_joined_column(&self, key: &PhysicalExprRef, origins: &Origins) -> Option<ColumnId> {
+        let key = self.input.inline(&self.move_below(key, origins)?)?;
+        let column: &Column = key.downcast_ref::<CastExpr>().map_or(&key, CastExpr::expr).downcast_ref()?;
+        Some(self.input.scan.stored_column(column.index()).filter(|_| self.input.scan.is_dominant)?.id)
     }
 
     /// Adds the keys that make `exprs` constant within each group. Adds nothing and returns `None` if there are none.
@@ -161,7 +176,9 @@ impl<'a> EarlyAggregate<'a> {
         let (inlined, scan, schema) = (self.input.inline(key)?, self.input.scan, self.input.scan.schema());
         let columns: Vec<usize> = collect_columns(&inlined).iter().map(Column::index).collect();
         if let [time] = columns[..]
-            && scan.output(time)? == Output::Column(ColumnId::KEY)
+            && scan
+                .stored_column(time)
+                .is_some_and(|own| own.id == ColumnId::KEY || self.labels.is_some() && own.data_type.is_timestamp())
         {
             return Some(collect_columns(key).len() == 1 && ConstantWindows::find(&inlined, &schema, time).is_some());
         }
@@ -169,8 +186,11 @@ impl<'a> EarlyAggregate<'a> {
         let is_exact = |own: &DataType| {
             own.is_string() || own.is_integer() || matches!(own, DataType::Boolean | DataType::Timestamp(..))
         };
-        let is_label = |at: &usize| {
-            !matches!(scan.output(*at), Some(Output::Column(_))) || schema.field(*at).data_type().is_string()
+        let is_label = |at: &usize| match scan.output(*at) {
+            Some(Output::Column(id)) => {
+                schema.field(*at).data_type().is_string() || self.labels.iter().any(|known| known.contains(&id))
+            }
+            _ => true,
         };
         Some(key.is::<Column>() && is_exact(&inlined.data_type(&schema).ok()?) && columns.iter().all(is_label))
     }

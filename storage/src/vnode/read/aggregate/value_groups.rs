@@ -1,21 +1,33 @@
-//! Subdivides the groups of series and time windows by the values of text columns, one column after the other. A value
+//! Subdivides the groups of series and time windows by the values of columns, one column after the other. A value
 //! is hashed once for each entry of a block's dictionary, not for each row.
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 
-use arrow::array::{ArrayBuilder, ArrayRef, BinaryBuilder, StringArray, UInt32Array};
+use arrow::array::{ArrayBuilder, ArrayRef, AsArray, BinaryBuilder, Int64Array, StringArray, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
+use arrow::datatypes::DataType as Arrow;
 use hashbrown::HashTable;
+use model::Value;
 use model::fast_hash::{FastHashState, FastMap};
 
 use crate::codec::CodedTexts;
 use crate::halt::Halt;
 use crate::vnode::read::aggregate::groups::GroupSpan;
+use crate::vnode::values;
+use crate::vnode::write::memtable::as_type;
+
+/// The values of the key columns in some rows.
+pub(crate) enum RowKeys<'a> {
+    /// All rows have these values.
+    Constant(&'a [&'a Value]),
+    Each(&'a [CodedTexts]),
+}
 
 /// The groups after the division by one column.
 #[derive(Default)]
-struct TextKey {
+struct KeyColumn {
     values: BinaryBuilder,
     /// The position of each text in `values`. Without the texts themselves, the table stays in the CPU's cache.
     positions: HashTable<u32>,
@@ -38,7 +50,7 @@ struct EntryLookup {
     group: u32,
 }
 
-impl TextKey {
+impl KeyColumn {
     /// Replaces the group of each row with its subgroup.
     fn subdivide(&mut self, texts: &CodedTexts, rows: &[u32], groups: &mut [u32]) {
         let mut lookups: Vec<Option<EntryLookup>> = vec![None; texts.count_entries()];
@@ -53,6 +65,20 @@ impl TextKey {
                     group
                 }
             };
+        }
+    }
+
+    /// Does the same for rows that all have `value`.
+    fn subdivide_by_constant(&mut self, value: &Value, groups: &mut [u32]) {
+        let number = if let Value::Bool(flag) = value { Some(i64::from(*flag)) } else { values::int(value) }
+            .map(i64::to_le_bytes);
+        let value = self.intern_value(if let Value::Text(text) = value {
+            Some(text.as_bytes())
+        } else {
+            number.as_ref().map(|bytes| &bytes[..])
+        });
+        for equal in groups.chunk_by_mut(|one, next| one == next) {
+            equal.fill(self.intern_group(equal[0], value));
         }
     }
 
@@ -91,17 +117,40 @@ impl TextKey {
     }
 }
 
-/// The groups of an aggregation with text keys.
-pub(super) struct TextGroups {
-    keys: Vec<TextKey>,
+/// The groups of an aggregation with key columns.
+pub(super) struct ValueGroups {
+    keys: Vec<KeyColumn>,
     /// A counter for each group, for sorting. All are zero between batches.
     counters: Vec<u32>,
 }
 
-impl TextGroups {
-    /// Returns `None` if there are no text keys.
-    pub(super) fn new(keys: usize) -> Option<Self> {
-        (keys > 0).then(|| Self { keys: (0..keys).map(|_| TextKey::default()).collect(), counters: Vec::new() })
+impl ValueGroups {
+    pub(super) fn new(keys: usize) -> Self {
+        Self { keys: (0..keys).map(|_| KeyColumn::default()).collect(), counters: Vec::new() }
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.keys.len());
+    }
+
+    /// Replaces the group of each row with its subgroup. Constant keys need no `rows`.
+    pub(super) fn subdivide(&mut self, keys: &RowKeys<'_>, rows: &[u32], groups: &mut [u32]) {
+        match keys {
+            _ if groups.is_empty() => {}
+            RowKeys::Constant(values) => {
+                self.keys.iter_mut().zip(*values).for_each(|(key, value)| key.subdivide_by_constant(value, groups))
+            }
+            RowKeys::Each(texts) => {
+                self.keys.iter_mut().zip(*texts).for_each(|(key, texts)| key.subdivide(texts, rows, groups))
+            }
+        }
+    }
+
+    /// Returns `spans` with the subgroups for constant keys.
+    pub(super) fn relabel(&mut self, spans: &[GroupSpan], keys: &[&Value]) -> Vec<GroupSpan> {
+        let mut groups: Vec<u32> = spans.iter().map(|span| span.group).collect();
+        self.subdivide(&RowKeys::Constant(keys), &[], &mut groups);
+        spans.iter().zip(groups).map(|(span, group)| GroupSpan { group, ..*span }).collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -129,7 +178,7 @@ impl TextGroups {
             }
             groups.resize(rows.len(), span.group);
         }
-        self.keys.iter_mut().zip(texts).for_each(|(key, texts)| key.subdivide(texts, &rows, &mut groups));
+        self.subdivide(&RowKeys::Each(texts), &rows, &mut groups);
         self.sort_by_group(&rows, &groups)
     }
 
@@ -159,37 +208,55 @@ impl TextGroups {
         (sorted.into(), spans)
     }
 
-    /// Removes all groups. Returns the group of series and window that each was divided from, and a column for each key.
-    pub(super) fn emit(&mut self) -> Result<(Vec<u32>, Vec<ArrayRef>), Halt> {
+    /// Removes all groups. Returns the group of series and window that each was divided from, and the bytes of each key.
+    pub(super) fn emit(&mut self) -> (Vec<u32>, Vec<ArrayRef>) {
         let (mut groups, mut columns): (Vec<u32>, Vec<ArrayRef>) = ((0..self.len() as u32).collect(), Vec::new());
         for key in self.keys.iter_mut().rev() {
             let mut key = std::mem::take(key);
             let (parents, values): (Vec<u32>, Vec<u32>) =
                 groups.iter().map(|group| key.groups[*group as usize]).unzip();
-            let texts = StringArray::try_from_binary(key.values.finish())
-                .map_err(|_| Halt::corrupt("a stored text is not valid UTF-8"))?;
-            columns.insert(0, take(&texts, &UInt32Array::from(values), None).expect("each group has a value"));
+
+            columns.insert(
+                0,
+                take(&key.values.finish(), &UInt32Array::from(values), None).expect("each group has a value"),
+            );
             groups = parents;
         }
-        Ok((groups, columns))
+        (groups, columns)
     }
+}
+
+/// Converts the bytes that [`ValueGroups::emit`] returns for a key to its type.
+pub(super) fn decode_key(bytes: &ArrayRef, wanted: &Arrow) -> Result<ArrayRef, Halt> {
+    let bytes = bytes.as_binary::<i32>();
+    if *wanted == Arrow::Utf8 {
+        let texts = StringArray::try_from_binary(bytes.clone())
+            .map_err(|_| Halt::corrupt("a stored text is not valid UTF-8"))?;
+        return Ok(Arc::new(texts));
+    }
+    let numbers: Int64Array = bytes.iter().map(|value| Some(i64::from_le_bytes(*value?.first_chunk()?))).collect();
+    Ok(as_type(&(Arc::new(numbers) as ArrayRef), wanted))
 }
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::AsArray;
 
     use super::*;
 
     #[test]
     fn each_text_appears_once_in_a_batch() {
-        let mut groups = TextGroups::new(1).unwrap();
+        let mut groups = ValueGroups::new(1);
         // Each character is the text of one row, and a hyphen is NULL.
         let mut group = |rows: &str| -> String {
             let texts: StringArray = rows.chars().map(|text| (text != '-').then(|| text.to_string())).collect();
             let span = GroupSpan { group: 0, start: 0, end: rows.len() as u32 };
             groups.regroup(&[span], None, &[CodedTexts::from_array(&texts)]);
-            groups.emit().unwrap().1[0].as_string::<i32>().iter().map(|text| text.unwrap_or("-")).collect()
+            decode_key(&groups.emit().1[0], &Arrow::Utf8)
+                .unwrap()
+                .as_string::<i32>()
+                .iter()
+                .map(|text| text.unwrap_or("-"))
+                .collect()
         };
         assert_eq!(group("ab-ab-"), "ab-");
         assert_eq!(group("abca"), "abc");

@@ -1,0 +1,97 @@
+//! Presents a real-time aggregate as a view: its stored rows, and its query for the buckets after the last stored one.
+//!
+//! A subquery finds that bucket. So both halves read one snapshot, and a cached plan keeps no border.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use model::Result;
+use model::catalog::{Database, View};
+use model::quote::double_quote;
+use model::schema::{Column, Relation};
+use sqlparser::ast::{BinaryOperator, Expr, Query, SelectItem, SetExpr};
+use syntax::build;
+use syntax::parser::{list_arguments, parse_expression};
+
+use crate::tables::context::{PlanContext, ReadAccess};
+use crate::tables::names::parse_view;
+
+/// Follows the name of a real-time aggregate to refer to its stored rows.
+const STORED_SUFFIX: &str = " (stored)";
+
+/// Returns the quoted name under which a query reads only the stored rows of a table.
+#[must_use]
+pub fn quote_stored_name(database: &Database, table: &Relation) -> String {
+    let suffix = if table.hypertable_options().is_real_time { STORED_SUFFIX } else { "" };
+    [&database.name, table.schema_name(), &format!("{}{suffix}", table.local_name())].map(double_quote).join(".")
+}
+
+/// Finds the table that [`quote_stored_name`] refers to.
+pub(super) fn find_stored<'a>(database: &'a Database, name: &str) -> Option<&'a Arc<Relation>> {
+    database.relations.get(name.strip_suffix(STORED_SUFFIX)?).filter(|table| table.hypertable_options().is_real_time)
+}
+
+/// Returns the view that a statement reads in place of `table`, which it calls `name`. Writes and dumps get none.
+pub(super) fn build_view(
+    database: &Database,
+    table: &Relation,
+    name: &str,
+    context: &PlanContext,
+) -> Result<Option<(Arc<View>, Query)>> {
+    let (Some(view), Some(bucket)) = (table.as_view(), table.time_column()) else { return Ok(None) };
+    if !table.hypertable_options().is_real_time
+        || name != table.local_name()
+        || matches!(context.read_access, ReadAccess::WriteTarget(target, _) if target == table.suid)
+        || context.catalogs.as_deref().is_some_and(sql_context::catalogs::pg::dump::is_dumping)
+    {
+        return Ok(None);
+    }
+    let (stored, time) = (quote_stored_name(database, table), double_quote(&bucket.name));
+    let columns = table.columns.iter().map(|column| double_quote(&column.name)).collect::<Vec<_>>().join(", ");
+    let query = format!(
+        "WITH __recent ({columns}) AS ({}\n) SELECT {columns} FROM {stored} UNION ALL SELECT {columns} FROM __recent \
+         WHERE {time} IS NOT NULL AND ({time} > (SELECT max({time}) FROM {stored})) IS NOT FALSE",
+        view.query
+    );
+    let view = View { query, ..View::clone(&view) };
+    let mut query = parse_view(&view)?;
+    if let Some(with) = query.with.as_mut().filter(|_| bucket.data_type.is_timestamp()) {
+        let border = parse_expression(&format!("(SELECT coalesce(max({time}), '-infinity') FROM {stored})"))?;
+        skip_rows_before(&mut with.cte_tables[0].query, bucket, border);
+    }
+    Ok(Some((Arc::new(view), query)))
+}
+
+/// Adds a condition on the time of the source, which its scan can use, unless one bucket can affect another.
+fn skip_rows_before(query: &mut Query, bucket: &Column, border: Expr) -> Option<()> {
+    let find_window = |expr: &Expr| {
+        if matches!(expr, Expr::Function(call) if call.over.is_some()) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    let is_local = query.limit_clause.is_none()
+        && query.fetch.is_none()
+        && syntax::visit::visit_expressions(&*query, find_window).is_continue();
+    let select = match &mut *query.body {
+        SetExpr::Query(inner) if is_local => return skip_rows_before(inner, bucket, border),
+        SetExpr::Select(select) if is_local && select.distinct.is_none() => select,
+        _ => return None,
+    };
+    let item = select.projection.get(usize::from(bucket.id.0) - 1)?;
+    let (SelectItem::UnnamedExpr(Expr::Function(call)) | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }) =
+        item
+    else {
+        return None;
+    };
+    let (None, time @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_))) =
+        list_arguments(call)?.into_iter().nth(1)?
+    else {
+        return None;
+    };
+    let conditions = select.selection.take().into_iter().chain([build::binary(time, BinaryOperator::GtEq, border)]);
+    select.selection =
+        conditions.reduce(|own, added| build::binary(Expr::Nested(Box::new(own)), BinaryOperator::And, added));
+    Some(())
+}

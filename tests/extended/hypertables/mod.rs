@@ -1,0 +1,147 @@
+//! Tests hypertables with concurrent sessions, crashes, cold storage and dumps.
+
+mod shards;
+
+use std::cell::Cell;
+use std::process::Command;
+
+use tests::fixtures::site::Site;
+use tests::fixtures::statements::{query_lines, run, run_each};
+use tests::postgres::find_program;
+use tests::{Options, Server, column, sqlstate, wait_for, wait_until};
+
+const TABLE: &str = "CREATE TABLE r (ts timestamptz, device int, n int, PRIMARY KEY (device, ts))";
+const SHARDED: &str = "WITH (tsdb.hypertable, tsdb.segmentby = 'device', placement = 'sharded')";
+const ROWS_WITH_IDS: &str = "SELECT _rowid, * FROM r ORDER BY 1";
+
+fn with_small_chunks() -> Options {
+    Options::default().env("FAILPOINTS", "chunks.small=return(24)")
+}
+
+fn with_store(site: &Site, options: Options) -> Options {
+    options.set("defaults=2").set(&format!("backup_dir={}", site.path("store").display()))
+}
+
+/// Returns a statement that adds 1 to the row of each of 100 devices at a time.
+fn upsert(time: &str) -> String {
+    format!(
+        "INSERT INTO r SELECT {time}, i, 1 FROM generate_series(1, 100) i
+         ON CONFLICT (device, ts) DO UPDATE SET n = r.n + 1"
+    )
+}
+
+#[tokio::test]
+async fn commits_stay_whole_during_cluster_and_a_crash() {
+    let site = Site::new();
+    let options = with_store(&site, Options::default());
+    let mut server = Server::start(&site.path("data"), &options).await;
+    let [admin, writer, reader] =
+        [server.connect("postgres").await, server.connect("postgres").await, server.connect("postgres").await];
+    let setup = "CREATE TABLE r (ts timestamptz, device int, n int, padding text); CREATE TABLE total AS SELECT 0 AS n;
+        INSERT INTO r SELECT '2025-01-01', i % 10, 0, repeat('x', 1000) FROM generate_series(1, 12000) i;
+        SELECT create_hypertable('r', 'ts', 'device', 2)";
+    run_each(&admin, setup).await;
+    let (check, commits) = ("SELECT count(*), sum(n) - 1200 * (SELECT n FROM total) FROM r", Cell::new(0));
+    let write = async {
+        while writer
+            .batch_execute("BEGIN; UPDATE r SET n = n + 1 WHERE device = 3; UPDATE total SET n = n + 1; COMMIT")
+            .await
+            .is_ok()
+        {
+            commits.set(commits.get() + 1);
+        }
+    };
+    let cluster = async {
+        tokio::select! {
+                    () = run(&admin, "CLUSTER r") => {}
+                    () = async { loop { assert_eq!(query_lines(&reader, check).await, ["12000|0"]); } } => {}
+        }
+        let seen = commits.get();
+        wait_until("the writer goes on", async || commits.get() > seen).await;
+        server.kill();
+    };
+    tokio::join!(write, cluster);
+    let server = Server::start(&site.path("data"), &options).await;
+    let client = server.connect("postgres").await;
+    assert_eq!(query_lines(&client, check).await, ["12000|0"]);
+    assert_eq!(column(&client, "SELECT count(*) < 4096 FROM r WHERE _rowid < 2 ^ 40").await, ["t"]);
+}
+
+#[tokio::test]
+async fn retention_does_not_wait_for_an_open_transaction() {
+    let site = Site::new();
+    let server = Server::start(&site.path("data"), &with_small_chunks()).await;
+    let (admin, other) = (server.connect("postgres").await, server.connect("postgres").await);
+    run_each(&admin, &format!("{TABLE} WITH (tsdb.hypertable); {}", upsert("'2020-01-01'"))).await;
+    run_each(&other, &format!("BEGIN; {}", upsert("now()"))).await;
+    run(&admin, "SELECT drop_chunks('r', interval '1 day')").await;
+    run(&other, "COMMIT").await;
+    assert_eq!(query_lines(&admin, "SELECT count(*), min(ts) > '2021-01-01' FROM r").await, ["100|t"]);
+}
+
+#[tokio::test]
+async fn recent_rows_do_not_need_the_cold_store() {
+    let site = Site::new();
+    let options = with_store(&site, with_small_chunks());
+    let server = Server::start(&site.path("data"), &options).await;
+    let (client, old, recent) = (server.connect("postgres").await, upsert("'2020-01-01'"), upsert("'2100-01-01'"));
+    let setup = format!(
+        "CREATE DATABASE d VGROUPS 1; USE d; ALTER DATABASE d COLD_STORAGE '{}';
+         {TABLE} WITH (tsdb.hypertable); SELECT add_tiering_policy('r', interval '30 days'); {old}; {recent};
+         CREATE MATERIALIZED VIEW days WITH (timescaledb.continuous, timescaledb.materialized_only = false)
+             AS SELECT time_bucket('1 day', ts) AS day, sum(n) AS n FROM r GROUP BY 1;
+         OFFLOAD DATABASE d",
+        site.url()
+    );
+    run_each(&client, &setup).await;
+    assert_eq!(
+        column(&client, "SELECT is_cold FROM timescaledb_information.chunks ORDER BY range_start").await,
+        ["t", "f"]
+    );
+    assert_eq!(sqlstate(&client, "CREATE UNIQUE INDEX ON r (device, n)").await, "0A000");
+
+    std::fs::rename(site.path("store"), site.path("away")).unwrap();
+    run_each(&client, &format!("{recent}; CALL refresh_continuous_aggregate('days', '2099-01-01', '2101-01-01')"))
+        .await;
+    run(&client, &upsert("'2100-01-02'")).await;
+    let queries = "SELECT sum(n) FROM r WHERE ts > now(); SELECT n FROM days ORDER BY day;
+        SELECT n FROM r ORDER BY ts DESC LIMIT 1";
+    assert_eq!(column(&client, queries).await, ["300", "100", "200", "100", "1"]);
+    for sql in [&old, "INSERT INTO r VALUES ('2020-01-01', 1, 0)"] {
+        assert_eq!(sqlstate(&client, sql).await, "58030");
+    }
+    run_each(&client, "DROP MATERIALIZED VIEW days; SELECT drop_chunks('r', interval '30 days')").await;
+    wait_for(&client, "SELECT count(*) FROM r", 200).await;
+}
+
+#[tokio::test]
+async fn dumps_keep_the_options_and_archives_keep_the_ids() {
+    let site = Site::new();
+    let server = Server::start(&site.path("data"), &with_store(&site, with_small_chunks())).await;
+    let (client, url) = (server.connect("postgres").await, site.url());
+    let setup = format!(
+        "CREATE DATABASE dumped; CREATE DATABASE d VGROUPS 2; USE d; {TABLE} {SHARDED};
+         INSERT INTO r VALUES ('2020-01-02', 1, 1); BACKUP DATABASE d TO '{url}'; ALTER DATABASE d WAL_ARCHIVE '{url}';
+         {}; {}; FLUSH DATABASE d",
+        upsert("'2020-01-01'"),
+        upsert("'2021-01-01'")
+    );
+    run_each(&client, &setup).await;
+    let rows = query_lines(&client, ROWS_WITH_IDS).await;
+    wait_until("the archive has all rows", async || {
+        let restore = format!(
+            "USE d; DROP DATABASE IF EXISTS replayed; RESTORE DATABASE d FROM '{url}' AS replayed; USE replayed"
+        );
+        run_each(&client, &restore).await;
+        query_lines(&client, ROWS_WITH_IDS).await == rows
+    })
+    .await;
+
+    for (program, database) in [("pg_dump", "d"), ("psql", "dumped")] {
+        let target = format!("host=127.0.0.1 port={} user=root dbname={database}", server.port);
+        let output = Command::new(find_program(program)).arg("-f").arg(site.path("dump")).arg(target).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let contents = "SELECT segmentby, is_distributed FROM timescaledb_information.hypertables; SELECT sum(n) FROM r";
+    assert_eq!(query_lines(&server.connect("dumped").await, contents).await, ["device|t", "201"]);
+}
