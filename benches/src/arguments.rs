@@ -28,6 +28,7 @@ pub(crate) enum Mode {
     Memory,
     Plain,
     Composite,
+    Hypertables,
     Keys,
     Archive,
     Walks,
@@ -39,7 +40,7 @@ pub(crate) enum Mode {
     Streams,
 }
 
-const MODES: [(&str, Mode); 29] = [
+const MODES: [(&str, Mode); 30] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -60,6 +61,7 @@ const MODES: [(&str, Mode); 29] = [
     ("memory", Mode::Memory),
     ("plain", Mode::Plain),
     ("composite", Mode::Composite),
+    ("hypertables", Mode::Hypertables),
     ("keys", Mode::Keys),
     ("archive", Mode::Archive),
     ("walks", Mode::Walks),
@@ -94,6 +96,7 @@ bench [MODE] [OPTIONS]
   dnodes        queries over three dnodes that share the data, and large ones over three and six: results, CPU time and bytes
   memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
+  hypertables   size, load and retention next to a super table, a long history, and the IoT queries
   composite     inserts and scans with ten rows for each timestamp, next to a table without a composite key
   keys          lookups by key and inserts in a small and a large plain table
   small         single and batched writes, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
@@ -116,7 +119,7 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
-  --rows N         cardinality, plain, composite, keys, small, dashboards, dnodes, functions, live: rows per run (4000000)
+  --rows N         rows per run, in the modes whose data has no shape (4000000)
   --scale F        tpch: the scale factor (0.5)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      history and latest: days (1,12,168)

@@ -196,7 +196,7 @@ impl Table {
         [self.key(dialect), "ts"].into_iter().chain(columns).collect::<Vec<_>>().join(", ")
     }
 
-    fn definitions(columns: &[Column], dialect: Dialect) -> String {
+    pub(crate) fn definitions(columns: &[Column], dialect: Dialect) -> String {
         let all = columns.iter().map(|(name, kind)| format!("{name} {}", kind.sql(dialect)));
         all.collect::<Vec<_>>().join(", ")
     }

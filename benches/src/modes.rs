@@ -9,6 +9,7 @@ pub(crate) mod disorder;
 pub(crate) mod dnodes;
 pub(crate) mod functions;
 pub(crate) mod history;
+pub(crate) mod hypertables;
 pub(crate) mod idle;
 pub(crate) mod ingest;
 pub(crate) mod keys;

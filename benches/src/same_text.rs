@@ -69,15 +69,20 @@ fn count_cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
+/// Loads a table from its file in [`Workload::folder`].
+pub(crate) async fn copy_table(subject: &BenchSubject, folder: &Path, name: &str) {
+    let copy = subject.client().copy_in(&format!("COPY {name} FROM STDIN (DELIMITER '|', NULL '')")).await;
+    let mut copy = std::pin::pin!(copy.expect("the COPY starts"));
+    for message in std::fs::read(folder.join(name)).expect("the table was written").chunks(MESSAGE_BYTES) {
+        copy.send(Bytes::copy_from_slice(message)).await.expect("the rows are sent");
+    }
+    copy.finish().await.expect("the rows are stored");
+}
+
 async fn load_tables(subject: &BenchSubject, workload: &Workload<'_>) {
     for (name, create) in (workload.define_tables)(subject.dialect) {
         subject.run(&create).await;
-        let copy = subject.client().copy_in(&format!("COPY {name} FROM STDIN (DELIMITER '|', NULL '')")).await;
-        let mut copy = std::pin::pin!(copy.expect("the COPY starts"));
-        for message in std::fs::read(workload.folder.join(name)).expect("the table was written").chunks(MESSAGE_BYTES) {
-            copy.send(Bytes::copy_from_slice(message)).await.expect("the rows are sent");
-        }
-        copy.finish().await.expect("the rows are stored");
+        copy_table(subject, workload.folder, name).await;
     }
     for index in (workload.list_indexes)(subject.dialect) {
         subject.run(index).await;
@@ -135,7 +140,7 @@ async fn measure_cpu_time(
 ) -> Result<QueryTiming, tokio_postgres::Error> {
     let answer = QueryResult::from_messages(&subject.client().simple_query(sql).await?);
     let (before, started, mut count) = (crate::cpu::seconds(subject.pid), Instant::now(), 0);
-    while started.elapsed() < CPU_RUN * runs as u32 {
+    while started.elapsed() < CPU_RUN * runs as u32 || crate::cpu::seconds(subject.pid) <= before {
         subject.client().simple_query(sql).await?;
         count += 1;
     }

@@ -11,12 +11,16 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let rows = dashboards::write_tables(folder.path(), arguments.rows).expect("the tables can be written");
     let mut agree = true;
-    for zone in ["UTC", "Europe/Berlin"] {
-        report.line(&format!("CPU time in the time zone {zone}:\n"));
+    for (kind, zone) in [("hypertables", "UTC"), ("super tables", "UTC"), ("super tables", "Europe/Berlin")] {
+        report.line(&format!("CPU time on {kind} in the time zone {zone}:\n"));
         let workload = Workload {
             folder: folder.path(),
             rows,
-            define_tables: dashboards::define_tables,
+            define_tables: if kind == "hypertables" {
+                dashboards::define_hypertables
+            } else {
+                dashboards::define_tables
+            },
             list_indexes: |dialect| if dialect == Dialect::Postgres { &dashboards::INDEXES } else { &[] },
             queries: dashboards::list_queries(),
             zone,

@@ -56,6 +56,19 @@ pub(crate) fn define_tables(dialect: Dialect) -> Vec<(&'static str, String)> {
     ]
 }
 
+/// Returns the tables that a user of TimescaleDB would create.
+pub(crate) fn define_hypertables(dialect: Dialect) -> Vec<(&'static str, String)> {
+    if dialect != Dialect::Marigraph {
+        return define_tables(dialect);
+    }
+    let mut tables = define_tables(Dialect::Postgres);
+    for (name, create) in &mut tables[..2] {
+        *create +=
+            &format!(" WITH (tsdb.hypertable, tsdb.segmentby = 'device'); CREATE INDEX ON {name} (device, ts DESC)");
+    }
+    tables
+}
+
 /// Writes each table to a file of its name in `folder`, with about `rows` readings. Returns the number of all rows.
 pub(crate) fn write_tables(folder: &Path, rows: usize) -> std::io::Result<usize> {
     let create = |name| File::create(folder.join(name)).map(BufWriter::new);
