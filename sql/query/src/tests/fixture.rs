@@ -307,7 +307,7 @@ pub(crate) async fn run(
     config.options_mut().execution.time_zone = Some(zone.into());
     config.options_mut().sql_parser.dialect = datafusion::config::Dialect::PostgreSQL;
     let catalog = MemoryCatalogProvider::new();
-    for schema in ["public", "pg_catalog", "information_schema", "performance_schema"] {
+    for schema in ["public", "pg_catalog", "information_schema", "performance_schema", "timescaledb_information"] {
         catalog
             .register_schema(schema, Arc::new(FixtureSchema(schema, context.clone())))
             .map_err(|error| error.to_string())?;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use datafusion::common::ScalarValue;
 use model::quote::quote_standard_literal;
+use model::schema::Relation;
 use model::{Result, error, fail};
 use sqlparser::ast::{DataType, Expr};
 use syntax::build;
@@ -77,13 +78,26 @@ impl Arguments {
     }
 
     /// Returns the SQL for two optional bounds, each given as a time or as an interval before the present.
-    pub(super) async fn time_range(&self, context: &StatementContext, names: [&str; 2]) -> Result<[Option<String>; 2]> {
+    /// The bounds of an integer time column are plain numbers.
+    pub(super) async fn time_range(
+        &self,
+        context: &StatementContext,
+        table: &Relation,
+        names: [&str; 2],
+    ) -> Result<[Option<String>; 2]> {
         let mut range = [None, None];
+        let is_integer = table.time_column().is_some_and(|time| time.data_type.is_integer());
         for (bound, name) in range.iter_mut().zip(names) {
             let value = evaluate(context, self.0.get(name).cloned().unwrap_or_else(build::null)).await?;
             let text =
                 syntax::pgvalue::scalar_text(&value, &Default::default())?.map(|text| quote_standard_literal(&text));
             *bound = match value {
+                _ if is_integer && !value.is_null() => match value.to_string().parse::<i64>() {
+                    Ok(number) if value.data_type().is_numeric() || value.data_type().is_string() => {
+                        Some(number.to_string())
+                    }
+                    _ => fail!(InvalidParameterValue, "{name} must be an integer"),
+                },
                 ScalarValue::IntervalMonthDayNano(_) => text.map(|text| format!("now() - {text}::interval")),
                 _ if value.data_type().is_numeric() => {
                     fail!(InvalidParameterValue, "{name} must be a time or an interval")

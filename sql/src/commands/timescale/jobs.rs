@@ -91,8 +91,13 @@ fn list_aggregates(database: &Database, table: &Relation) -> Vec<Suid> {
 async fn record_cuts(context: &mut StatementContext, aggregates: &[Suid], bounds: [Option<String>; 2]) -> Result<()> {
     let mut times = [None, None];
     for (time, bound) in times.iter_mut().zip(bounds) {
-        let bound = bound.as_deref().map(parse_expression).transpose()?;
-        *time = evaluate_time(context, bound.as_ref(), Precision::Micro).await?;
+        *time = match bound.as_deref().map(str::parse) {
+            Some(Ok(number)) => Some(number),
+            _ => {
+                evaluate_time(context, bound.as_deref().map(parse_expression).transpose()?.as_ref(), Precision::Micro)
+                    .await?
+            }
+        };
     }
     let emptied = times[0].unwrap_or(i64::MIN)..=times[1].unwrap_or(i64::MAX);
     for suid in aggregates {
@@ -153,7 +158,9 @@ pub(crate) async fn refresh_buckets(
     let mut condition =
         join_conditions([start.map(|start| format!("{time} >= {start}")), end.map(|end| format!("{time} < {end}"))]);
     for cut in view.cuts() {
-        let cut = format!("timestamptz 'epoch' + interval '{cut} microseconds'");
+        let is_integer = view.time_column().is_some_and(|time| time.data_type.is_integer());
+        let cut =
+            if is_integer { cut.to_string() } else { format!("timestamptz 'epoch' + interval '{cut} microseconds'") };
         let is_cut = format!("({time} = {} AND {time} < {cut})", find_start(&cut)?);
         let (name, range) =
             (sql_query::tables::real_time::quote_stored_name(database, view), condition.as_deref().unwrap_or("true"));

@@ -138,7 +138,8 @@ impl Procedure<'_> {
                 super::streams::control::refresh(&self.context.engine.plane, &stream).await?
             }
             ("refresh_continuous_aggregate", None) => {
-                let range = self.arguments.time_range(self.context, ["window_start", "window_end"]).await?;
+                let range =
+                    self.arguments.time_range(self.context, &self.table, ["window_start", "window_end"]).await?;
                 jobs::refresh_buckets(self.context, &self.database, &self.table, range).await?;
             }
             ("drop_chunks", _) => self.drop_chunks().await?,
@@ -176,8 +177,8 @@ impl Procedure<'_> {
     }
 
     async fn drop_chunks(&mut self) -> Result<()> {
-        let range = self.arguments.time_range(self.context, ["newer_than", "older_than"]).await?;
-        let time = self.find_hypertable()?.time;
+        let range = self.arguments.time_range(self.context, &self.table, ["newer_than", "older_than"]).await?;
+        let time = self.table.hypertable().cloned().map_or_else(|| self.find_hypertable(), Ok)?.time;
         let Deleted { chunks, rows } =
             jobs::delete_rows(self.context, &self.database, &self.table, time, range).await?;
         self.context.notice("00000", format!("dropped {} chunks, and deleted {rows} rows from others", chunks.len()));
@@ -195,10 +196,8 @@ impl Procedure<'_> {
         let (Some(table), Some(time)) = (PlainTable::new(&self.database, &self.table), self.table.time_column()) else {
             return Err(not_a_hypertable(&self.table.name));
         };
-        let bounds = self.arguments.time_range(self.context, ["newer_than", "older_than"]).await?;
-        if bounds != [None, None] {
-            self.find_hypertable()?;
-        }
+        let bounds = self.arguments.time_range(self.context, &self.table, ["newer_than", "older_than"]).await?;
+
         let range = retention::evaluate_range(self.context, &table, time, &bounds).await?;
         let mut chunks = fetch_chunks(self.context.plane(), &table, time.id).await?;
         chunks.retain(|(_, chunk)| range.intersect(chunk.values) == chunk.values);

@@ -47,7 +47,8 @@ pub(super) async fn evaluate_range(
     let is_local = matches!(time.data_type, DataType::LocalTimestamp(_) | DataType::Date);
     let mut values = [None, None];
     for (value, bound) in values.iter_mut().zip(bounds) {
-        let Some(bound) = bound else { continue };
+        *value = bound.as_deref().and_then(|number| number.parse().ok());
+        let (Some(bound), None) = (bound, &value) else { continue };
         let bound =
             evaluate(context, parse_expression(&format!("({bound}){}", if is_local { "::timestamp" } else { "" }))?)
                 .await?;
@@ -77,7 +78,9 @@ pub(super) async fn drop_rows(
     deleted: &mut Deleted,
 ) -> Result<bool> {
     let catalog = context.plane().catalog();
-    let time = table.column_by_id(time).filter(|time| super::is_time(time));
+    let time = table
+        .column_by_id(time)
+        .filter(|time| super::is_time(time) || time.data_type.arrow(Precision::Micro).is_signed_integer());
     let (Some(table), Some(time)) =
         (PlainTable::find(&catalog, table.suid).filter(|now| now.relation.version == table.version), time)
     else {
