@@ -533,7 +533,7 @@ impl Group {
     }
 
     /// Returns the id and location of the leader, if it is known and is another replica.
-    pub(super) fn leader_id(&self) -> Option<(u64, Member)> {
+    pub(crate) fn leader_id(&self) -> Option<(u64, Member)> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader?;

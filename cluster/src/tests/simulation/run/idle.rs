@@ -145,7 +145,7 @@ impl Simulation {
     }
 
     /// Returns all replicas of the database, with None for each that is not open.
-    fn groups(&self) -> Vec<Option<Arc<Group>>> {
+    pub(super) fn groups(&self) -> Vec<Option<Arc<Group>>> {
         let vgroups = self.vgroups().into_iter();
         vgroups.flat_map(|(id, places)| places.into_iter().map(move |at| self.group(at, id))).collect()
     }
