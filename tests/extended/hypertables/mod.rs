@@ -68,6 +68,19 @@ async fn commits_stay_whole_during_cluster_and_a_crash() {
 }
 
 #[tokio::test]
+async fn the_vgroup_computes_the_windows_of_grafana_for_any_time() {
+    let site = Site::new();
+    let server = Server::start(&site.path("data"), &Options::default()).await;
+    let client = server.connect("postgres").await;
+    let setup = "CREATE TABLE r (ts timestamptz); INSERT INTO r VALUES (NULL);
+        INSERT INTO r SELECT to_timestamp(era * 3e9 + i * 100) FROM generate_series(-1, 2) era, generate_series(0, 2) i";
+    run_each(&client, setup).await;
+    let panel = "SELECT floor(extract(epoch FROM ts) / 300) * 300, count(*) FROM r GROUP BY 1 ORDER BY 1";
+    assert!(column(&client, &format!("EXPLAIN {panel}")).await.concat().contains("VgroupAggregateExec"));
+    assert_eq!(query_lines(&client, panel).await, ["-3000000000|3", "0|3", "3000000000|3", "6000000000|3", "NULL|1"]);
+}
+
+#[tokio::test]
 async fn retention_does_not_wait_for_an_open_transaction() {
     let site = Site::new();
     let server = Server::start(&site.path("data"), &with_small_chunks()).await;

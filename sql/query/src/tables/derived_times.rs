@@ -93,6 +93,10 @@ fn trace_number(expr: &Expr, key: &str, span: Span) -> Option<Span> {
 fn trace_time(expr: &Expr, key: &str, span: Span) -> Option<Span> {
     let (time, before, after) = match expr {
         Expr::Column(column) => return (column.name == key).then_some(span),
+        // Stored times are in UTC.
+        Expr::Cast(cast) if *cast.field.data_type() == DataType::Date32 && matches!(*cast.expr, Expr::Column(_)) => {
+            (&*cast.expr, 0.0, DAY_S)
+        }
         Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Date32 | DataType::Timestamp(..)) => {
             (&*cast.expr, DAY_S, 2.0 * DAY_S)
         }

@@ -238,11 +238,14 @@ impl<'a> RunWriter<'a> {
     }
 
     fn coding(&self, suid: Suid, id: ColumnId, data_type: DataType) -> Coding {
+        // Nearly every query of a hypertable decodes its times, and the strongest compression is slow to decode.
+        let is_chunk_time =
+            id != ColumnId::KEY && data_type.is_timestamp() && keys::CHUNK_BUCKETS.contains(&self.bucket);
         let coding = Coding::from_options(
             self.column_options.get(&(suid, id)),
             data_type,
             self.options.comp,
-            self.header.is_final,
+            self.header.is_final && !is_chunk_time,
         );
         Coding { packs_floats: self.options.columns.packs_floats(), ..coding }
     }

@@ -14,7 +14,7 @@ use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::windows::BoundedWindowAggExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, InputOrderMode, Partitioning};
-use model::scan::Output;
+use model::scan::{Output, ScanRequest};
 
 use super::memoize::is_simple_partial;
 use crate::exec::group_sort::GroupSortExec;
@@ -78,14 +78,17 @@ pub(super) fn has_small_state(function: &AggregateFunctionExpr) -> bool {
         && function.state_fields().is_ok_and(|states| states.iter().all(|state| is_fixed(state.data_type())))
 }
 
-/// Returns whether an expression over the output of `plan` depends only on tags and time windows.
+/// Returns whether an expression over the output of `plan` depends only on tags, segment columns and time windows.
 fn comes_in_runs(expr: &PhysicalExprRef, plan: &Plan) -> bool {
     let Some(column) = expr.downcast_ref::<Column>() else {
         return expr.downcast_ref::<MemoizedExpr>().is_some_and(|memoized| memoized.windows.is_some())
             || !expr.is_volatile_node() && expr.children().into_iter().all(|part| comes_in_runs(part, plan));
     };
     if let Some(scan) = plan.downcast_ref::<VgroupScanExec>() {
-        return matches!(scan.output(column.index()), Some(Output::Tag(_) | Output::TableName));
+        return match (scan.output(column.index()), scan.requests().first()) {
+            (Some(Output::Column(id)), Some((_, ScanRequest::Rows(rows)))) => rows.relation.segments().contains(&id),
+            (output, _) => matches!(output, Some(Output::Tag(_) | Output::TableName)),
+        };
     }
     let (children, source) = (plan.children(), |input| find_source(plan, input, column.index()));
     let Some(last) = children.last().filter(|_| !plan.is::<AggregateExec>()) else { return false };

@@ -25,6 +25,8 @@ type Expr = Arc<dyn PhysicalExpr>;
 
 /// Without a condition on the time, the windows of a plain table cover the clock changes since 2000.
 const USUAL_START_MS: i64 = 946_684_800_000;
+/// They last at least until 2090. Arithmetic on the seconds since 1970 is not exact for much later times.
+const USUAL_END_MS: i64 = 3_786_912_000_000;
 
 /// The groups of a request, and how the query's keys follow from them.
 pub(super) struct Grouping {
@@ -131,7 +133,13 @@ impl<'a> ScanColumns<'a> {
         let Some(column) = self.time_column() else { return (self.rows.precision, self.rows.range) };
         let (precision, first) = (column.data_type.precision(self.rows.precision), self.rows.find_range(column.id).min);
         let usual = precision.ms_to_ticks(USUAL_START_MS);
-        (precision, TimeRange { min: if (0..usual).contains(&first) { first } else { usual }, max: i64::MAX })
+        (
+            precision,
+            TimeRange {
+                min: if (0..usual).contains(&first) { first } else { usual },
+                max: precision.ms_to_ticks(USUAL_END_MS),
+            },
+        )
     }
 
     /// Returns how to group by a column that is a key itself, or else an argument of one.
