@@ -16,6 +16,8 @@ async fn keys_are_the_times_that_the_file_means() {
     for (text, options, expected) in [
         (one, "--timezone GMT-03:00", "15:00"),
         (one, "--timezone UTC+8", "04:00"),
+        ("Date;Time;v\n13/03/2026;18.00.00;1\n13/03/2026;19.00.00;2", "", "18:00 19:00"),
+        ("Date;Time;v\n13/03/2026;0800;1\n13/03/2026;1230;2", "", "08:00 12:30"),
         ("at,v\n2026-05-04T04:00-05:00,1\n2026-05-05T04:00-05:00,2", "", "09:00 09:00"),
         ("day,at,v\n2026-05-04,14:00-22:00,1\n2026-05-04,22:00-06:00,2", "", "14:00 22:00"),
         ("day,open,v\n2026-05-04,08:00-18:00,1\n2026-05-05,09:00-17:00,2", "", "00:00 00:00"),
@@ -123,4 +125,43 @@ async fn a_repeated_export_has_all_rows_names_and_types() {
         "marigraph export d.p --out p; sql -c 'DROP TABLE p' -f p/schema.sql -c '\\d p'",
         "without time zone",
     );
+}
+
+#[tokio::test]
+async fn doubts_name_the_option_that_settles_them() {
+    let fixture = ImportFixture::start().await;
+    for (text, option, row) in [
+        ("serviced,seen,v\n2025-04-01,2026-02-02 09:30,1", "--time-column seen", "2026-02-02 09:30:00+00|2025-04-01|1"),
+        ("s,day\n1770000000,2025-04-01", "--time-column s", "2026-02-02 02:40:00+00|2025-04-01"),
+        ("date,local_hour,v\n2026-03-13,7,1", "--time-of-day local_hour", "2026-03-13 07:00:00+00|1"),
+        ("ts,side\n1770000000000,'east'", r"--quote \'", "2026-02-02 02:40:00+00|east"),
+    ] {
+        assert_contains(&import(&fixture, text, ""), option);
+        assert!(!import(&fixture, text, option).contains("warning"), "{text}");
+        assert_eq!(fixture.query("SELECT * FROM t").await, [row]);
+    }
+    assert_contains(&import(&fixture, r#"{"at": "2026-01-01", "v": "10.25"}"#, ""), "numbers are strings");
+    assert_contains(&import(&fixture, "# note\n{\"v\": 0.5}\n{\"v\": \"nan\"}", "--comment '#'"), "v DOUBLE");
+    for (text, cause) in [
+        ("[\n {\n  \"v\": 1\n }\n]", "JSON"),
+        ("# note\n{\"v\": 1}", "JSON"),
+        ("a,b\n1,2,3\n2,3,4", "--header"),
+        ("date,hour,v\n2026-03-13,1,1\n2026-03-13,2,2", "--time-of-day hour"),
+    ] {
+        fixture.write("bad.csv", text);
+        fixture.assert_fails("marigraph import bad.csv --into d.bad --yes", cause);
+    }
+    assert_contains(&import(&fixture, "at,v,k\n2026-01-01,1,\"\"", "--tags k"), "empty tags become NULL");
+    fixture.write("bad.csv", "date,t,v\n2026-03-13,15,1\n2026-03-13,1015,2");
+    fixture.assert_fails("marigraph import bad.csv --into d.bad --yes --time-of-day t", "mix hours");
+    fixture.write("clock.csv", "t\n23:59:59.999999999");
+    fixture.assert_prints("sql -c 'CREATE TABLE c (t time)'; marigraph import clock.csv --into d.c", "rounded");
+}
+
+#[tokio::test]
+async fn dotted_measurements_stay_apart_with_the_safe_defaults() {
+    let fixture = ImportFixture::start().await;
+    fixture.write("x.lp", "a.b v=1 1773360000000000000\na_b v=2 1773360000000000000\n");
+    fixture.run("sql -c 'ALTER SYSTEM SET defaults = 2'; marigraph import x.lp --format lines --into d");
+    assert_eq!(fixture.query("SHOW STABLES").await.len(), 2);
 }

@@ -41,3 +41,45 @@ pq.write_table(pyarrow.table({"s": [{"a": 1}]}), "nested")"#;
         fixture.assert_fails(&format!("marigraph import {file} --format parquet --into d.t --yes"), reason);
     }
 }
+
+#[tokio::test]
+async fn no_column_is_lost_or_changed() {
+    let fixture = ImportFixture::start().await;
+    let write = r#"
+from datetime import datetime
+ts = "timestamp '2026-01-01' AS ts"
+for name, values in {
+    "clock": "date '2026-01-01' AS d, time '07:50' AS t, 1 AS v",
+    "typed": f"NULL::timestamp AS gone, {ts}, uuid '{'a' * 32}' AS u, time '07:50' AS t, date 'infinity' AS d",
+    "epoch": "1767225600 AS ts, 1 AS v",
+    "nulls": "NULL::int AS v",
+    "blobs": f"{ts}, 'a'::blob AS a, 'b'::blob AS b",
+    "bytes": "{'a': 1} AS nested, 'pump'::blob AS name",
+}.items():
+    duckdb.sql(f"COPY (SELECT {values}) TO '{name}' (FORMAT parquet)")
+duckdb.sql(f"COPY (SELECT {ts}, 1 AS v, unnest(['a/b', 'c']) AS site) TO 'parts' (FORMAT parquet, PARTITION_BY site)")
+duckdb.sql(f"COPY (SELECT {ts}, 1 AS v LIMIT 0) TO 'parts/empty.parquet'")
+old = {"use_deprecated_int96_timestamps": True, "store_schema": False}
+pq.write_table(pyarrow.table({"t": [datetime(9999, 12, 31), datetime(1, 1, 1)]}), "spark", **old)
+pq.write_table(pyarrow.table({"t": pyarrow.array([1], "timestamp[ns]")}), "nanos", **old)
+pq.write_table(pyarrow.table({"l": pyarrow.array([[1, 2]], pyarrow.list_(pyarrow.int8(), 2))}), "lists")"#;
+    run_python(&fixture, write);
+    fixture.query("CREATE TABLE bytes (name text); CREATE TABLE nanos (t text)").await;
+    for (name, options, rows) in [
+        ("clock", "", "2026-01-01 07:50:00+00|1"),
+        ("typed", "--null infinity", "2026-01-01 00:00:00+00|∅|aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa|07:50:00|∅"),
+        ("epoch", "--time-format 'epoch s'", "2026-01-01 00:00:00+00|1"),
+        ("nulls", "", "∅"),
+        ("blobs", "", r"2026-01-01 00:00:00+00|\x61|\x62"),
+        ("bytes", "--unknown-columns skip", "pump"),
+        ("parts", "", "2026-01-01 00:00:00+00|1|a/b, 2026-01-01 00:00:00+00|1|c"),
+        ("spark", "", "0001-01-01 00:00:00+00, 9999-12-31 00:00:00+00"),
+        ("nanos", "", "1970-01-01T00:00:00.000000001"),
+        ("lists", "", r#"{"1","2"}"#),
+    ] {
+        fixture.run(&format!("marigraph import {name} --format parquet --into d.{name} --yes {options}"));
+        let mut found = fixture.query(&format!("SELECT * FROM {name}")).await;
+        found.sort();
+        assert_eq!(found.join(", "), rows);
+    }
+}

@@ -70,7 +70,9 @@ pub(super) async fn hash_lines(path: &Path, args: &super::ExportArgs) -> Result<
     let (file, format, gzip) = (File::open(path), args.format, args.gzip);
     let digest = move || {
         let input: Box<dyn io::Read> = match format {
-            super::FileFormat::Parquet => Box::new(crate::import::ParquetText::open(file?).map_err(io::Error::other)?),
+            super::FileFormat::Parquet => {
+                Box::new(crate::import::ParquetText::open(file?, &[]).map_err(io::Error::other)?)
+            }
             _ if gzip => Box::new(flate2::read::GzDecoder::new(file?)),
             _ => Box::new(file?),
         };

@@ -8,6 +8,7 @@ use super::layout::{Layout, SAMPLE_BYTES};
 use super::options::{ImportOptions, Question};
 use super::plan::ImportPlan;
 use super::profile::Profile;
+use super::proposal::propose_limits;
 use super::source::InputFile;
 use super::table::Destination;
 
@@ -82,6 +83,7 @@ impl CheckReport {
             }
         }
         for (index, file) in files.iter().enumerate() {
+            report.plans[index].limits = report.plans[0].limits;
             report.plans[index].orders_repeated_hours = orders_repeated_hours;
             report.check_rows(index, file, &mut finder).map_err(|error| prefix_error(&file.name, &error))?;
         }
@@ -105,6 +107,10 @@ impl CheckReport {
         if let Some((question, other)) = report.duplicates.as_mut().zip(report.plans[0].other_time_column.as_ref()) {
             question.message += &format!("; if \"{other}\" is the time of the rows, name it with --time-column");
         }
+        let clock = report.plans[0].warnings.iter().find(|warning| warning.contains("--time-of-day"));
+        if let Some((question, warning)) = report.duplicates.as_mut().zip(clock) {
+            question.message += &format!("; {warning}");
+        }
         Ok(report)
     }
 
@@ -115,7 +121,8 @@ impl CheckReport {
         options: &ImportOptions,
         evidence: Evidence,
     ) -> Result<()> {
-        let sample = file.read_sample()?;
+        let stated = if file.is_parquet { file.open_parquet()?.columns } else { Vec::new() };
+        let (sample, options) = (file.read_sample()?, &ImportOptions { stated, ..options.clone() });
         let mut layout = Layout::detect(&sample, options)?;
         layout.edits.insert_file_name(&file.path);
         self.question = layout.ask_encoding(&sample, options);
@@ -135,6 +142,9 @@ impl CheckReport {
         // The first file defines a new table.
         let mut plan = ImportPlan::new(&profile, self.plans.first().map_or(table, |first| &first.table))?;
         self.question = plan.questions.drain(..).next();
+        if let Some(first) = self.plans.first_mut().filter(|_| table.limits.is_none()) {
+            first.extend_new_database(propose_limits(&profile, &plan.mapping, table.has_safe_defaults));
+        }
         self.plans.push(plan);
         Ok(())
     }

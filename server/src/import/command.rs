@@ -11,6 +11,8 @@ use super::convert::prefix_error;
 use super::file_list::{FILE_LIST, check_export};
 use super::load::{CsvLoader, write_error_file};
 use super::options::{DuplicatePolicy, ImportOptions, Question};
+use super::partitions::{assign_partitions, parse_folder};
+use super::plan::Notation;
 use super::resume::Checkpoint;
 use super::source::{InputFile, file_error};
 use super::table::{Destination, QueryRunner, TablePath};
@@ -69,7 +71,7 @@ pub(crate) struct ImportArgs {
 /// The formats of imported and exported files.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(crate) enum FileFormat {
-    /// Values separated by commas or another character.
+    /// Values separated by commas or another character, or JSON Lines.
     Csv,
     /// InfluxDB's line protocol.
     Lines,
@@ -101,9 +103,10 @@ impl ImportArgs {
         let (path, zone) = (TablePath::parse(&self.into)?, self.options.parse_timezone()?);
         let table = Destination::look_up(&mut self.server.connect(zone).await?, path).await?;
         self.adapt_to_table(&table)?;
-        let files = self.open_files()?;
+        let mut files = self.open_files()?;
+        assign_partitions(&mut files, &self.files, &table);
         if self.format == FileFormat::Parquet {
-            self.adapt_to_parquet(&files[0])?;
+            self.adapt_to_parquet(&mut files)?;
         }
         let report = self.check_and_ask(&files, &table)?;
         print_report(&files, &report, self.dry_run || table.columns.is_empty());
@@ -165,10 +168,9 @@ impl ImportArgs {
         Ok(())
     }
 
-    /// Takes the types of a new table from the first file, and rejects the options that describe text.
-    fn adapt_to_parquet(&mut self, first: &InputFile) -> Result<()> {
+    /// Starts with a file that has rows, because the first defines a new table, and rejects the options that describe text.
+    fn adapt_to_parquet(&mut self, files: &mut [InputFile]) -> Result<()> {
         let ImportOptions {
-            time_format: None,
             decimal: None,
             delimiter: None,
             quote: None,
@@ -181,7 +183,7 @@ impl ImportArgs {
         else {
             fail!(InvalidParameterValue, "options for the notation and layout of CSV do not apply to Parquet");
         };
-        self.options.types = first.open_parquet().map_err(|error| prefix_error(&first.name, &error))?.types;
+        files.sort_by_cached_key(|file| file.open_parquet().is_ok_and(|text| text.is_empty));
         self.options.exact = true;
         Ok(())
     }
@@ -278,13 +280,24 @@ fn prompt(text: &str) -> Option<String> {
     Some(io::stdin().lines().next()?.ok()?.trim().to_lowercase())
 }
 
+/// Returns the files of a format in a directory and in its partitions.
 fn list_directory(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
-    let entries = directory.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut paths: Vec<PathBuf> = entries.map_err(|fault| file_error("read", directory, &fault))?;
-    paths.retain(|path| path.to_string_lossy().to_lowercase().trim_end_matches(".gz").ends_with(extension));
-    if paths.is_empty() {
-        fail!(InvalidParameterValue, "directory {} has no {extension} files", directory.display());
+    let (mut folders, mut paths) = (vec![directory.to_owned()], Vec::new());
+    while let Some(folder) = folders.pop() {
+        let entries = folder.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        let mut entries: Vec<PathBuf> = entries.map_err(|fault| file_error("read", &folder, &fault))?;
+        folders.extend(
+            entries.extract_if(.., |path| extension == ".parquet" && path.is_dir() && parse_folder(path).is_some()),
+        );
+        paths.extend(entries);
     }
+    let has_ending =
+        |path: &PathBuf, ending: &str| path.to_string_lossy().to_lowercase().trim_end_matches(".gz").ends_with(ending);
+    let mut endings = [extension].into_iter().chain([".jsonl", ".ndjson"].into_iter().filter(|_| extension == ".csv"));
+    let Some(ending) = endings.find(|ending| paths.iter().any(|path| has_ending(path, ending))) else {
+        fail!(InvalidParameterValue, "directory {} has no {extension} files", directory.display());
+    };
+    paths.retain(|path| has_ending(path, ending));
     paths.sort();
     Ok(paths)
 }
@@ -293,8 +306,15 @@ fn explain_invalid_lines(report: &CheckReport, is_new_table: bool) -> Error {
     let (first, count) = (&report.errors[0], report.invalid_lines);
     let mut lines: Vec<String> =
         report.errors[1..].iter().map(Error::to_string).chain(first.fields().hint.clone()).collect();
+    let advice = match report.rows {
+        0 if first.state() == SqlState::BadCopyFileFormat => {
+            " If the header does not fit the rows, correct it, or pass --skip 1 --header false.".to_owned()
+        }
+        0 => String::new(),
+        _ => format!(" Pass --max-errors {count} to skip invalid lines, and --errors FILE to collect them."),
+    };
     lines.push(format!(
-        "Nothing was written. Found {} and {}. Pass --max-errors {count} to skip invalid lines, and --errors FILE to collect them.",
+        "Nothing was written. Found {} and {}.{advice}",
         format_count(report.rows, "valid row"),
         format_count(count, "invalid line")
     ));
@@ -305,7 +325,7 @@ fn explain_invalid_lines(report: &CheckReport, is_new_table: bool) -> Error {
 
 fn print_report(files: &[InputFile], report: &CheckReport, shows_preview: bool) {
     for (file, plan) in files.iter().zip(&report.plans) {
-        if !plan.options.exact {
+        if !plan.options.exact || plan.notations.iter().any(|own| matches!(own, Notation::Time(_))) {
             print_status(format_args!("{}: {}", file.name, plan.describe()));
         }
         plan.warnings.iter().for_each(|warning| print_error(format_args!("warning: {}: {warning}", file.name)));

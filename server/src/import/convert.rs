@@ -19,7 +19,7 @@ use super::plan::{ImportPlan, Notation};
 use super::records::Record;
 use super::slots::split_slot;
 use super::table::{ColumnRole, DAY_MINUTES};
-use super::times::{TimeNotation, nanos_of_day, read_time_of_day};
+use super::times::{TimeNotation, nanos_of_day, read_clock, read_time_of_day};
 use super::zones::{RepeatedHours, check_abbreviation};
 
 /// Converts one record at a time, and holds the result until the next one.
@@ -48,6 +48,12 @@ pub(crate) struct RowConverter<'a> {
     zeros_line: Option<u64>,
     /// The first line that has PM in a field of its own.
     meridiem_line: Option<u64>,
+    /// The first line with a text that keeps its quotes, and their character.
+    quoted_line: Option<(u64, char)>,
+    /// The first line with an empty text in a tag that names its child table.
+    empty_tag_line: Option<u64>,
+    /// Whether the times of day that have only digits are hours.
+    has_bare_hours: Option<bool>,
     /// The line of the latest row, if it looks like the totals below a spreadsheet.
     totals_line: Option<u64>,
 }
@@ -81,6 +87,9 @@ impl<'a> RowConverter<'a> {
             rounded_line: None,
             zeros_line: None,
             meridiem_line: None,
+            quoted_line: None,
+            empty_tag_line: None,
+            has_bare_hours: None,
             totals_line: None,
         })
     }
@@ -89,7 +98,12 @@ impl<'a> RowConverter<'a> {
     pub(crate) fn convert(&mut self, record: &Record) -> Result<bool> {
         let plan = self.plan;
         if let Some(fault) = record.fault {
-            fail!(BadCopyFileFormat, "{fault}");
+            let key = plan.layout.dialect.json.as_ref().and_then(|json| json.find_unknown_key(&record.raw));
+            fail!(
+                BadCopyFileFormat,
+                "{}{fault}",
+                key.map(|key| format!("key {:?}: ", excerpt(&key))).unwrap_or_default()
+            );
         }
         if !plan.options.exact && record.is_blank() {
             return Ok(false);
@@ -147,6 +161,7 @@ impl<'a> RowConverter<'a> {
         let plan = self.plan;
         let (source, column) = &plan.mapping[at];
         let value = self.read_field(record, source.index, column.data_type);
+        self.examine_field(at, record, value)?;
         let cell = &mut self.cells[at];
         cell.text.clear();
         cell.is_null = value.is_none();
@@ -154,11 +169,8 @@ impl<'a> RowConverter<'a> {
             return if column.nullable { Ok(()) } else { Err(error!(NotNullViolation, "the value is missing")) };
         };
         match &plan.notations[at] {
-            Notation::Standard => {
-                self.meridiem_line =
-                    self.meridiem_line.or((value == "PM" && !plan.options.exact).then_some(record.line));
-                cell.text.push_str(value);
-            }
+            Notation::Standard => cell.text.push_str(value),
+            Notation::EncodedText => cell.text = decode_text(value)?,
             Notation::Number(mark) => {
                 let number = read_number(value, *mark, plan.layout.dialect.delimiter)?;
                 self.rounded_line =
@@ -187,10 +199,31 @@ impl<'a> RowConverter<'a> {
         let cell = &mut self.cells[at];
         cell.validator.clear();
         cell.validator.append(Literal::Text(&cell.text), &self.context)?;
-        if plan.options.exact && column.data_type.is_timestamp() {
+        if matches!(plan.notations[at], Notation::Standard) && plan.options.exact && column.data_type.is_timestamp() {
             self.count_rounding(column.data_type, TimeNotation::ISO.read(value).map_or(0, |time| time.nanos));
         }
         if column.role == ColumnRole::Key { self.check_retention(at) } else { Ok(()) }
+    }
+
+    /// Notes the ways in which a valid value may not be stored as the file means it.
+    fn examine_field(&mut self, at: usize, record: &Record, value: Option<&str>) -> Result<()> {
+        let ((source, column), Some(value)) = (&self.plan.mapping[at], value) else { return Ok(()) };
+        if let Some(clock) = source.time_of_day.map(|index| record.field(index).trim()).filter(|clock| is_digits(clock))
+            && *self.has_bare_hours.get_or_insert(clock.len() <= 2) != (clock.len() <= 2)
+        {
+            fail!(InvalidParameterValue, "the times of day mix hours, like 15, with hours and minutes, like 0015");
+        }
+        if matches!(column.data_type, DataType::Time(_)) {
+            self.rounded_times += u64::from(read_time_of_day(value).is_some_and(|time| time.nanos % 1000 != 0));
+        } else if value.is_empty() && column.role == ColumnRole::Tag && self.series_role == ColumnRole::Tag {
+            self.empty_tag_line.get_or_insert(record.line);
+        } else if !self.plan.options.exact && column.data_type.is_text() {
+            self.meridiem_line = self.meridiem_line.or((value == "PM").then_some(record.line));
+            let is_around = |quote: &char| value.strip_prefix(*quote).is_some_and(|rest| rest.ends_with(*quote));
+            let quote = ['\'', '"'].into_iter().find(is_around).filter(|_| !record.is_quoted(source.index));
+            self.quoted_line = self.quoted_line.or(quote.map(|quote| (record.line, quote)));
+        }
+        Ok(())
     }
 
     /// Returns the value of a field, or `None` for NULL. Quotes protect spaces and words such as NULL in text.
@@ -321,6 +354,12 @@ impl<'a> RowConverter<'a> {
                 self.rounded_line
                     .map(|line| format!("numbers are rounded to their column's type, first in line {line}")),
             )
+            .chain(self.quoted_line.map(|(line, quote)| {
+                format!("values keep their quotes, first in line {line}; to remove them, add --quote \\{quote}")
+            }))
+            .chain(self.empty_tag_line.map(|line| {
+                format!("empty tags become NULL, first in line {line}; --tags chooses the tags of a new table")
+            }))
             .chain(self.plan.limits.describe_expiry(self.lifetime_ms_min / 60_000))
             .chain(self.zeros_line.map(|line| format!("numbers lose their leading zeros, first in line {line}")))
             .chain(
@@ -329,6 +368,11 @@ impl<'a> RowConverter<'a> {
             )
             .collect()
     }
+}
+
+fn decode_text(bytea: &str) -> Result<String> {
+    let text = hex::decode(bytea.trim_start_matches("\\x")).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    text.ok_or_else(|| error!(CharacterNotInRepertoire, "the bytes {} are not valid UTF-8", excerpt(bytea)))
 }
 
 fn read_number(text: &str, mark: Option<DecimalMark>, delimiter: u8) -> Result<std::borrow::Cow<'_, str>> {
@@ -356,7 +400,7 @@ fn read_time(notation: &TimeNotation, text: &str, time_of_day: Option<&str>) -> 
         fail!(InvalidDatetimeFormat, "{:?} is not a valid date (expected {})", excerpt(text), notation.label);
     };
     let Some(time_of_day) = time_of_day else { return Ok(date) };
-    match read_time_of_day(time_of_day).filter(|_| nanos_of_day(&date) == 0) {
+    match read_time_of_day(time_of_day).or_else(|| read_clock(time_of_day)).filter(|_| nanos_of_day(&date) == 0) {
         Some(time) => Ok(DateTimeFields { days: date.days, ..time }),
         None => Err(error!(
             InvalidDatetimeFormat,

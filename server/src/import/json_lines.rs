@@ -15,8 +15,11 @@ pub(super) struct JsonColumns(HashMap<String, usize>);
 
 impl JsonColumns {
     /// Returns the columns and a header with their keys, if the first line of `sample` is an object.
-    pub(super) fn detect(sample: &str) -> Option<(Self, Record)> {
-        let lines = sample.trim_start().split(['\n', '\r']);
+    pub(super) fn detect(sample: &str, comment: Option<char>) -> Option<(Self, Record)> {
+        let lines = sample
+            .trim_start()
+            .split(['\n', '\r'])
+            .filter(|line| !line.is_empty() && !line.starts_with(comment.as_slice()));
         split_object(lines.clone().next()?).filter(|members| !members.is_empty())?;
         let (mut columns, mut header) = (HashMap::new(), Record::default());
         for (key, _) in lines.filter_map(split_object).flatten() {
@@ -26,6 +29,14 @@ impl JsonColumns {
             }
         }
         Some((Self(columns), header))
+    }
+
+    /// Returns the first key of a line that has no column.
+    pub(super) fn find_unknown_key(&self, line: &[u8]) -> Option<String> {
+        split_object(std::str::from_utf8(line).ok()?)?
+            .into_iter()
+            .map(|(key, _)| key)
+            .find(|key| !self.0.contains_key(key))
     }
 
     /// Adds the values of a line to an empty record. Numbers and nested values keep their text.
@@ -53,6 +64,13 @@ impl JsonColumns {
         }
         Ok(())
     }
+}
+
+/// Returns whether a text starts like an object or an array of objects, after any comment lines.
+pub(super) fn starts_like_json(text: &str) -> bool {
+    let lines = text.lines().filter(|line| !line.starts_with(['#', '/']));
+    let start: String = lines.flat_map(str::chars).filter(|next| !next.is_whitespace()).take(3).collect();
+    start.trim_start_matches('[').starts_with("{\"")
 }
 
 /// Returns the keys of an object, each with the text of its value.

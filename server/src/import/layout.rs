@@ -7,7 +7,7 @@ use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use model::{Result, error, fail};
 
 use super::encoding::{ask_encoding, detect_encoding};
-use super::json_lines::JsonColumns;
+use super::json_lines::{JsonColumns, starts_like_json};
 use super::numbers::{is_boolean, is_missing, normalize_number};
 use super::options::{DecimalMark, ImportOptions, Question};
 use super::records::{Dialect, Record, RecordReader};
@@ -52,24 +52,26 @@ impl Layout {
         let encoding = if options.exact { UTF_8 } else { detect_encoding(sample, options.encoding.as_deref())? };
         let may_be_json =
             !options.exact && options.delimiter.is_none() && options.skip.is_none() && options.header.is_none();
-        let mut layout = match may_be_json.then(|| JsonColumns::detect(&encoding.decode(sample).0)).flatten() {
-            None if sample.starts_with(b"{\"") => {
-                return Err(error!(BadCopyFileFormat, "the file is JSON, not CSV").with_hint(
-                    "JSON Lines needs one whole object on each line, and no options for the layout of CSV.",
-                ));
-            }
-            None => Self::detect_csv(sample, encoding, options)?,
-            Some((columns, header)) => Self {
-                encoding,
-                dialect: Dialect { json: Some(columns), comment: options.comment, ..Dialect::CSV },
-                edits: RowEdits::default(),
-                names: name_columns(Some(&header), header.width()),
-                header: Some(header),
-                first_line: 1,
-                quotes_everything: false,
-                warnings: Vec::new(),
-            },
-        };
+        let mut layout =
+            match may_be_json.then(|| JsonColumns::detect(&encoding.decode(sample).0, options.comment)).flatten() {
+                None if sample.starts_with(b"{\"") || may_be_json && starts_like_json(&encoding.decode(sample).0) => {
+                    return Err(error!(BadCopyFileFormat, "the file is JSON, not CSV").with_hint(
+                        "JSON Lines needs one whole object on each line, and no options for the layout of CSV. \
+                     --comment skips comment lines.",
+                    ));
+                }
+                None => Self::detect_csv(sample, encoding, options)?,
+                Some((columns, header)) => Self {
+                    encoding,
+                    dialect: Dialect { json: Some(columns), comment: options.comment, ..Dialect::CSV },
+                    edits: RowEdits::default(),
+                    names: name_columns(Some(&header), header.width()),
+                    header: Some(header),
+                    first_line: 1,
+                    quotes_everything: false,
+                    warnings: Vec::new(),
+                },
+            };
         let (mut edits, added) = RowEdits::new(&layout, options)?;
         edits.repeated_header = layout.edits.repeated_header.take();
         for label in added {

@@ -10,6 +10,7 @@
 mod check;
 mod command;
 mod convert;
+mod doubts;
 mod duplicates;
 mod encoding;
 mod file_list;
@@ -22,6 +23,7 @@ mod matching;
 mod numbers;
 mod options;
 mod parquet;
+mod partitions;
 mod plan;
 mod profile;
 mod proposal;

@@ -19,6 +19,9 @@ pub(crate) struct ImportOptions {
     /// The column of the file that holds the timestamp key. Defaults to the first column with times.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) time_column: Option<String>,
+    /// The column with the time of day for a column of dates, written like 08:30, 08.30.00, 0830, 083000, or 8 for the hour.
+    #[arg(long, value_name = "COLUMN")]
+    pub(crate) time_of_day: Option<String>,
     /// The decimal mark.
     #[arg(long, value_name = "MARK")]
     pub(crate) decimal: Option<DecimalMark>,
@@ -73,10 +76,19 @@ pub(crate) struct ImportOptions {
     /// Read CSV as `marigraph export` writes it: detect nothing, and keep spaces and empty rows.
     #[arg(long, conflicts_with_all = ["time_format", "decimal", "delimiter", "encoding", "skip", "header"])]
     pub(crate) exact: bool,
-    /// The types of the columns, if the file states them.
+    /// The columns, if the file states them.
     #[arg(skip)]
     #[serde(skip)]
-    pub(crate) types: Vec<model::DataType>,
+    pub(crate) stated: Vec<StatedColumn>,
+}
+
+/// A column in the schema of a Parquet file.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct StatedColumn {
+    /// The type to propose, or the name of one that cannot be imported.
+    pub(super) data_type: Result<model::DataType, String>,
+    /// Whether the files are divided into folders by this column.
+    pub(super) is_partition: bool,
 }
 
 /// The character before the fraction of a number.
@@ -150,6 +162,11 @@ impl ImportOptions {
     /// Returns the time zone of times without an offset. An offset counts eastwards, as in ISO 8601.
     pub(crate) fn parse_timezone(&self) -> Result<TimeZone> {
         self.timezone.as_deref().map_or(Ok(TimeZone::UTC), super::zones::parse_zone)
+    }
+
+    /// Returns the type of a column, if the file states one that can be imported.
+    pub(super) fn stated_type(&self, index: usize) -> Option<model::DataType> {
+        self.stated.get(index)?.data_type.as_ref().ok().copied()
     }
 
     /// Sets the option that a question asked for.

@@ -1,9 +1,10 @@
 //! The result of detection: the statements to run, and the way to read each field.
 
-use model::{DataType, Result, fail};
+use model::{DataType, Result, error, fail};
 use serde::{Deserialize, Serialize};
 use sql_context::catalogs::names::quote_ident;
 
+use super::doubts::list_doubts;
 use super::layout::Layout;
 use super::matching::match_columns;
 use super::numbers::normalize_number;
@@ -32,6 +33,8 @@ pub(super) enum Notation {
     /// Without a known decimal mark, only numbers that do not depend on it are valid.
     Number(Option<DecimalMark>),
     Time(TimeNotation),
+    /// The bytes of a text, in the notation of bytea.
+    EncodedText,
 }
 
 /// The plan for importing one file. It can be carried out only if it has no questions.
@@ -63,7 +66,7 @@ impl ImportPlan {
         if !table.columns.is_empty() {
             return Self::with_mapping(profile, table, match_columns(profile, table)?);
         }
-        if profile.rows == 0 {
+        if profile.rows == 0 && profile.options.stated.is_empty() {
             fail!(
                 BadCopyFileFormat,
                 "the file has a header but no valid rows, so the types of its columns are unknown"
@@ -112,7 +115,15 @@ impl ImportPlan {
             questions: Vec::new(),
             warnings: profile.layout.warnings.clone(),
         };
+        plan.warnings.extend(list_doubts(profile, &mapping, table.columns.is_empty()));
         for (source, column) in mapping {
+            if let Some(Err(name)) = profile.options.stated.get(source.index).map(|stated| &stated.data_type) {
+                let error = error!(
+                    FeatureNotSupported,
+                    "column \"{}\" has the type {name}, which cannot be imported", column.name
+                );
+                return Err(error.with_hint("Write it as text or JSON, or as separate columns."));
+            }
             plan.add_column(profile, source, column);
         }
         plan.report_unmatched_columns(&unknown);
@@ -120,8 +131,14 @@ impl ImportPlan {
     }
 
     fn add_column(&mut self, profile: &Profile, source: FieldSource, column: TableColumn) {
+        let stated = self.options.stated_type(source.index);
+        let is_number = stated.is_some_and(|stated| stated.is_integer() || stated.is_float());
+        let has_format = self.options.time_format.is_some() && stated == Some(DataType::Text);
+        let needs_notation = (column.data_type.is_timestamp() || column.data_type == DataType::Date)
+            && (is_number || has_format || source.time_of_day.is_some());
         let notation = match column.data_type {
-            _ if self.options.exact => Ok(Notation::Standard),
+            text if text.is_text() && stated == Some(DataType::BYTEA) => Ok(Notation::EncodedText),
+            _ if self.options.exact && !needs_notation => Ok(Notation::Standard),
             time if time.is_timestamp() || time == DataType::Date => {
                 profile.choose_notation(source.index).map(Notation::Time)
             }
@@ -149,7 +166,10 @@ impl ImportPlan {
             self.slots.push(clock);
             self.warnings.push(format!("column \"{name}\" gets the start of each time slot"));
         }
-        if source.time_of_day.is_some_and(|at| at != source.index + 1) && self.table.columns.is_empty() {
+        if source.time_of_day.is_some_and(|at| at != source.index + 1 || profile.columns[at].times_of_day == 0)
+            && self.options.time_of_day.is_none()
+            && self.table.columns.is_empty()
+        {
             let other = &profile.layout.names[clock];
             self.warnings
                 .push(format!("\"{other}\" is the time of day of \"{name}\"; if it is a duration, add --text {other}"));
@@ -158,7 +178,7 @@ impl ImportPlan {
             self.warnings
                 .push(format!("column \"{name}\" is text, because it has commas where others have decimal points"));
         }
-        if self.table.columns.is_empty() && self.options.types.is_empty() && profile.columns[source.index].filled == 0 {
+        if self.table.columns.is_empty() && stated.is_none() && profile.columns[source.index].filled == 0 {
             self.warnings.push(format!("column \"{name}\" is text, because it has no values; if other files have numbers in it, create the table yourself"));
         }
         self.warn_about_label(source, &column);
@@ -229,6 +249,13 @@ impl ImportPlan {
         Ok(self)
     }
 
+    /// Lets the database that this plan creates hold the times of another file too.
+    pub(super) fn extend_new_database(&mut self, needed: TimeLimits) {
+        let precision = std::cmp::min_by_key(self.limits.precision, needed.precision, |own| own.nanos_per_tick());
+        self.limits = TimeLimits { precision, keep_minutes: self.limits.keep_minutes.max(needed.keep_minutes) };
+        self.create[0] = format_create_database(&self.table.path.database, self.limits);
+    }
+
     pub(super) fn has_role(&self, role: ColumnRole) -> bool {
         self.mapping.iter().any(|(_, column)| column.role == role)
     }
@@ -246,7 +273,8 @@ impl ImportPlan {
 
     /// Describes in one line how the file is read.
     pub(crate) fn describe(&self) -> String {
-        let mut parts = vec![self.layout.describe()];
+        let mut parts =
+            vec![if self.options.stated.is_empty() { self.layout.describe() } else { "Parquet".to_owned() }];
         if self.notations.iter().any(|notation| matches!(notation, Notation::Number(Some(DecimalMark::Comma)))) {
             parts.push("decimal comma".to_owned());
         }

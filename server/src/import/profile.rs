@@ -8,12 +8,12 @@ use sql::copy::write_iso_time;
 use syntax::pgvalue::{DateOrder, DateTimeFields};
 
 use super::layout::{Layout, SAMPLE_BYTES};
-use super::numbers::{is_boolean, is_missing, is_numeric_code, normalize_number};
+use super::numbers::{is_any_of, is_boolean, is_missing, is_numeric_code, normalize_number};
 use super::options::{AskedOption, Choice, DecimalMark, ImportOptions, Question};
 use super::records::Record;
 use super::slots::SlotEvidence;
 use super::states::StateColumns;
-use super::times::{TimeNotation, is_ordered_date, nanos_of_day, read_time_of_day};
+use super::times::{TimeNotation, is_ordered_date, nanos_of_day, read_clock, read_time_of_day};
 
 /// The number of different values at which a column is no longer proposed as a tag.
 const DISTINCT_MAX: usize = 100_000;
@@ -23,7 +23,10 @@ const TAG_BYTES_MAX: usize = 128;
 const AMBIGUOUS_PER_EVIDENCE: u64 = 20;
 
 /// The first words in the names of columns with times of day.
-const CLOCK_WORDS: [&str; 9] = ["time", "hour", "clock", "zeit", "uhrzeit", "heure", "hora", "ora", "tijd"];
+pub(super) const CLOCK_WORDS: [&str; 9] = ["time", "hour", "clock", "zeit", "uhrzeit", "heure", "hora", "ora", "tijd"];
+
+/// The numbers that JSON can write only as strings.
+const NON_FINITE_NUMBERS: [&str; 5] = ["nan", "inf", "-inf", "infinity", "-infinity"];
 
 /// The statistics of the columns of a file.
 pub(crate) struct Profile {
@@ -32,6 +35,8 @@ pub(crate) struct Profile {
     pub(super) columns: Vec<ColumnProfile>,
     pub(super) rows: u64,
     notations: Vec<TimeNotation>,
+    /// The column that the option `time_of_day` names.
+    given_clock: Option<usize>,
     pub(super) states: StateColumns,
 }
 
@@ -58,7 +63,11 @@ pub(super) struct ColumnProfile {
     is_example_ambiguous: bool,
     /// The number of values that are a time of day without a date.
     pub(super) times_of_day: u64,
+    /// The number of values like 0830 or 08.30.00, if the column is named like a clock.
+    clock_readings: Option<u64>,
     pub(super) has_time_of_day: bool,
+    /// Whether some time of day is not zero.
+    pub(super) is_after_midnight: bool,
     slots: SlotEvidence,
     /// The digits needed for fractions of a second: 0, 3, 6 or 9.
     pub(super) second_digits: u32,
@@ -85,7 +94,12 @@ impl ColumnProfile {
     }
 
     fn has_times_of_day(&self) -> bool {
-        self.is_mostly(self.times_of_day.saturating_sub(if self.has_slots() { 0 } else { self.slots.invalid_offsets }))
+        self.values > 0 && self.clock_readings == Some(self.values)
+            || self.is_mostly(self.times_of_day.saturating_sub(if self.has_slots() {
+                0
+            } else {
+                self.slots.invalid_offsets
+            }))
     }
 
     fn add_value(&mut self, line: u64, text: &str, notations: &[TimeNotation]) {
@@ -94,6 +108,9 @@ impl ColumnProfile {
             return;
         }
         self.values += 1;
+        self.clock_readings = self
+            .clock_readings
+            .map(|count| count + u64::from(matches!(text.len(), 4 | 7 | 8) && read_clock(text).is_some()));
         self.booleans += u64::from(is_boolean(text));
         let (is_number, is_time) = (self.add_number(line, text), self.add_time(line, text, notations));
         if let Some(distinct) = &mut self.distinct
@@ -155,6 +172,7 @@ impl ColumnProfile {
             return false;
         };
         self.times += 1;
+        self.is_after_midnight |= nanos_of_day(&time) != 0;
         self.has_time_of_day |= nanos_of_day(&time) != 0 || text.contains(':');
         self.earliest_day = Some(self.earliest_day.map_or(time.days, |day| day.min(time.days)));
         self.add_fraction(&time);
@@ -202,12 +220,14 @@ impl Profile {
                         | "mac"
                 )
             ),
+            clock_readings: CLOCK_WORDS.contains(&name.as_str()).then_some(0),
             distinct: Some(HashSet::new()),
             slots: SlotEvidence::new(name),
             ..ColumnProfile::default()
         };
         Ok(Self {
             columns: layout.names.iter().map(new_column).collect(),
+            given_clock: options.time_of_day.as_deref().map(|name| layout.find_column(name)).transpose()?,
             states: StateColumns::new(&layout.names),
             layout,
             options: options.clone(),
@@ -227,7 +247,7 @@ impl Profile {
     }
 
     pub(super) fn add_record(&mut self, record: &Record) {
-        if record.fault.is_none() && !record.is_blank() {
+        if record.fault.is_none() && (!record.is_blank() || !self.options.stated.is_empty()) {
             self.rows += 1;
             for (column, text) in self.columns.iter_mut().zip(record.trimmed_fields()) {
                 column.add_value(record.line, text, &self.notations);
@@ -235,7 +255,8 @@ impl Profile {
             if self.layout.dialect.json.is_some() {
                 // JSON has its own notation for numbers, so a string such as "1.10" is text.
                 for (at, column) in self.columns.iter_mut().enumerate() {
-                    column.has_numeric_code |= record.is_quoted(at) && column.numbers > 0;
+                    column.has_numeric_code |=
+                        record.is_quoted(at) && column.numbers > 0 && !is_any_of(record.field(at), &NON_FINITE_NUMBERS);
                 }
             }
             self.states.add_record(record, &self.columns);
@@ -244,6 +265,9 @@ impl Profile {
 
     /// Returns the column with the times of day for the dates in column `index`: the next one, or one that is named so.
     pub(super) fn find_time_of_day(&self, index: usize) -> Option<usize> {
+        if self.given_clock.is_some() || self.options.stated_type(index).is_some_and(model::DataType::is_timestamp) {
+            return self.given_clock.filter(|at| *at != index && !self.columns[index].is_after_midnight);
+        }
         let is_named = |at: &usize| match self.layout.header {
             Some(_) => self.layout.names[*at].split('_').next().is_some_and(|word| CLOCK_WORDS.contains(&word)),
             None => at + 1 == index,

@@ -15,6 +15,8 @@ const TIME_WORDS: [&str; 11] =
 const KEEP_DAYS: [i64; 3] = [3650, 36_500, 365_000];
 /// The maximum number of tags to propose. Each combination of their values is a child table.
 const TAGS_MAX: usize = 16;
+/// The most bytes that the columns of a time series can be declared with.
+const ROW_BYTES_MAX: u32 = 65_531;
 
 /// Returns the columns of a new table in their order, each with its source in the file.
 pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
@@ -36,7 +38,10 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
     }
     let timestamp = if is_series { DataType::Timestamp } else { DataType::TimestampTz(None) };
     // A time series needs a column besides its key.
-    let mut tags_left = indices.len().saturating_sub(2).min(TAGS_MAX);
+    let tags_max = indices.len().saturating_sub(2).min(TAGS_MAX);
+    let partitions: Vec<usize> =
+        indices.iter().copied().filter(|index| is_device_partition(profile, *index)).take(tags_max).collect();
+    let mut tags_left = tags_max - partitions.len();
     let mut mapping = Vec::new();
     for index in indices {
         let is_time = Some(index) == time;
@@ -44,13 +49,16 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
             DataType::Date if is_time && !is_series && time_of_day.is_none() => DataType::Date,
             _ if is_time => timestamp,
             _ if texts.contains(&index) => DataType::Text,
+            // A time series lacks these types.
+            DataType::Uuid | DataType::Time(_) if is_series => DataType::Text,
             inferred => inferred,
         };
         let is_tag = layout.edits.is_constant(index)
-            || tags
-                .as_ref()
-                .map_or(tags_left > 0 && is_like_tag(profile, index, data_type), |tags| tags.contains(&index));
-        tags_left = tags_left.saturating_sub(is_tag.into());
+            || tags.as_ref().map_or(
+                partitions.contains(&index) || tags_left > 0 && is_like_tag(profile, index, data_type),
+                |tags| tags.contains(&index),
+            );
+        tags_left = tags_left.saturating_sub((is_tag && !partitions.contains(&index)).into());
         let role = match is_series {
             true if is_time => ColumnRole::Key,
             true if is_tag => ColumnRole::Tag,
@@ -63,7 +71,22 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
         ));
     }
     mapping.sort_by_key(|(_, column)| column.role);
+    if is_series {
+        limit_binary_columns(&mut mapping);
+    }
     Ok(mapping)
+}
+
+/// Divides the rest of a time series' row among its binary columns, each of which also needs two bytes for its length.
+fn limit_binary_columns(mapping: &mut ColumnMapping) {
+    let types = mapping
+        .iter_mut()
+        .filter(|(_, column)| column.role != ColumnRole::Tag)
+        .map(|(_, column)| &mut column.data_type);
+    let (binary, others): (Vec<_>, Vec<_>) = types.partition(|own| **own == DataType::BYTEA);
+    let free = ROW_BYTES_MAX.saturating_sub(others.iter().map(|own| own.length()).sum());
+    let length = (free / binary.len().max(1) as u32).saturating_sub(2).clamp(1, DataType::STRING_LENGTH_MAX);
+    binary.into_iter().for_each(|own| *own = DataType::Varbinary(length));
 }
 
 /// Returns whether a column has neither a name nor values, as after a separator at the end of each line.
@@ -78,19 +101,27 @@ pub(super) fn find_time_column(profile: &Profile, is_available: impl Fn(usize) -
     if let Some(name) = &options.time_column {
         return layout.find_column(name).map(Some);
     }
+    // A row without a key is invalid, which only --max-errors allows.
+    let is_filled = |index: usize| {
+        let values = profile.columns[index].values;
+        values == profile.rows || options.max_errors > 0 && 2 * values > profile.rows
+    };
+    let is_timestamp = |index: usize| options.stated_type(index).is_some_and(DataType::is_timestamp);
     if let Some(index) =
-        options.types.iter().position(|stated| stated.is_timestamp()).filter(|index| is_available(*index))
+        (0..options.stated.len()).find(|index| is_timestamp(*index) && is_available(*index) && is_filled(*index))
     {
         return Ok(Some(index));
     }
     let candidates = profile.columns.iter().enumerate().filter(|(index, column)| {
-        options.types.get(*index).is_none_or(|stated| *stated == DataType::Date)
+        options
+            .stated_type(*index)
+            .is_none_or(|stated| (stated == DataType::Date || options.time_format.is_some()) && is_filled(*index))
             && is_available(*index)
             && column.is_mostly(column.times)
             && 2 * column.times > profile.rows
     });
     let ranked = candidates.filter_map(|(index, column)| {
-        let has_time_name = layout.names[index].split('_').any(|word| TIME_WORDS.contains(&word));
+        let has_time_name = has_time_name(&layout.names[index]);
         let reasons = [
             !column.is_mostly(column.numbers) || (has_time_name && index == 0),
             has_time_name,
@@ -102,10 +133,24 @@ pub(super) fn find_time_column(profile: &Profile, is_available: impl Fn(usize) -
     Ok(ranked.min().map(|(.., index)| index))
 }
 
+pub(super) fn has_time_name(name: &str) -> bool {
+    name.split('_').any(|word| TIME_WORDS.contains(&word))
+}
+
+/// Returns whether the files are divided by a column that is no part of the time.
+fn is_device_partition(profile: &Profile, index: usize) -> bool {
+    let name = profile.layout.names[index].as_str();
+    let is_label = profile.options.stated_type(index).is_some_and(|own| own == DataType::Text || own.is_integer());
+    is_label
+        && profile.options.stated[index].is_partition
+        && !has_time_name(name)
+        && !["year", "month", "week", "hour", "dt"].contains(&name)
+}
+
 fn infer_type(profile: &Profile, index: usize, timestamp: DataType) -> DataType {
     let column = &profile.columns[index];
-    if let Some(stated) = profile.options.types.get(index) {
-        if stated.is_timestamp() { timestamp } else { *stated }
+    if let Some(stated) = profile.options.stated_type(index) {
+        if stated.is_timestamp() { timestamp } else { stated }
     } else if column.is_mostly(column.numbers) {
         let mark = profile.choose_mark(index).ok().flatten().unwrap_or(DecimalMark::Point);
         match column.has_fraction[mark as usize] {
@@ -128,7 +173,11 @@ fn is_like_tag(profile: &Profile, index: usize, data_type: DataType) -> bool {
     let repeats =
         column.distinct.as_ref().is_some_and(|distinct| (1..=profile.rows / 2).contains(&(distinct.len() as u64)));
     let is_name = data_type == DataType::Text || (data_type.is_integer() && column.is_identifier);
-    is_name && repeats && !profile.states.contains(index) && 10 * column.filled >= 9 * profile.rows
+    is_name
+        && !matches!(profile.options.stated_type(index), Some(DataType::Time(_)))
+        && repeats
+        && !profile.states.contains(index)
+        && 10 * column.filled >= 9 * profile.rows
 }
 
 /// Returns limits under which no time of the file is rounded, and none expires within a year.

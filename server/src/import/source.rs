@@ -9,6 +9,7 @@ use flate2::read::MultiGzDecoder;
 use model::{Error, Result, error};
 
 use super::layout::{Layout, SAMPLE_BYTES};
+use super::partitions::Partition;
 use super::records::Record;
 use crate::backup::progress_bar;
 
@@ -23,7 +24,8 @@ pub(super) struct InputFile {
     spool: Option<File>,
     /// The size when it was opened. Bytes that are appended later are not read, because they were not checked.
     pub(super) bytes: u64,
-    is_parquet: bool,
+    pub(super) is_parquet: bool,
+    pub(super) partitions: Vec<Partition>,
 }
 
 /// Reads the unpacked contents of an [`InputFile`], and shows a progress bar.
@@ -60,14 +62,21 @@ impl InputFile {
     pub(super) fn open(path: PathBuf, is_parquet: bool) -> Result<Self> {
         if path == Path::new("-") {
             let (spool, bytes) = spool_pipe(io::stdin().lock())?;
-            return Ok(Self { path, name: "standard input".to_owned(), spool: Some(spool), bytes, is_parquet });
+            return Ok(Self {
+                path,
+                name: "standard input".to_owned(),
+                spool: Some(spool),
+                bytes,
+                is_parquet,
+                partitions: Vec::new(),
+            });
         }
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?, file)));
         let (spool, bytes) = match opened.map_err(|fault| file_error("open", &path, &fault))? {
             (metadata, _) if metadata.is_file() => (None, metadata.len()),
             (_, pipe) => spool_pipe(pipe).map(|(spool, bytes)| (Some(spool), bytes))?,
         };
-        Ok(Self { name: path.display().to_string(), path, spool, bytes, is_parquet })
+        Ok(Self { name: path.display().to_string(), path, spool, bytes, is_parquet, partitions: Vec::new() })
     }
 
     pub(super) fn is_pipe(&self) -> bool {
@@ -79,7 +88,7 @@ impl InputFile {
     }
 
     pub(super) fn open_parquet(&self) -> Result<super::ParquetText> {
-        super::ParquetText::open(self.reopen()?)
+        super::ParquetText::open(self.reopen()?, &self.partitions)
     }
 
     /// Starts reading from the beginning. `activity` labels the progress bar.

@@ -172,6 +172,16 @@ pub(super) fn read_time_of_day(text: &str) -> Option<DateTimeFields> {
     text[count_digits(text)..].starts_with(':').then(|| parse_fields(&format!("1970-01-01 {text}"), DateOrder::Ymd))?
 }
 
+/// Reads a time of day without colons: `08.30.00`, `0830`, `083000`, or an hour. Ordinary numbers can look like these.
+pub(super) fn read_clock(text: &str) -> Option<DateTimeFields> {
+    read_time_of_day(&match text.len() {
+        1 | 2 if is_digits(text) => format!("{text}:00"),
+        4 | 6 if is_digits(text) => format!("{}:{}:{:0<2}", &text[..2], &text[2..4], &text[4..]),
+        _ if text.matches('.').count() == 2 => text.replace('.', ":"),
+        _ => return None,
+    })
+}
+
 /// Returns the nanoseconds since midnight.
 pub(super) fn nanos_of_day(fields: &DateTimeFields) -> i64 {
     fields.seconds * 1_000_000_000 + fields.nanos

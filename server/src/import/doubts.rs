@@ -1,0 +1,68 @@
+//! Finds the columns that an import may have misjudged. Each warning names the option that overrides the choice.
+
+use model::DataType;
+
+use super::plan::{ColumnMapping, FieldSource};
+use super::profile::{CLOCK_WORDS, Profile};
+use super::proposal::has_time_name;
+use super::table::ColumnRole;
+
+/// Returns warnings about times that are passed over, and about numbers that become text.
+pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_table: bool) -> Vec<String> {
+    let (names, options, mut warnings) = (&profile.layout.names, &profile.options, Vec::new());
+    let key = mapping.iter().find(|(_, column)| column.role == ColumnRole::Key).map(|(source, _)| *source);
+    let is_forced_text =
+        |index: usize| options.text.iter().any(|name| profile.layout.find_column(name).ok() == Some(index));
+    // The owner of an existing table has decided what its other columns mean.
+    let is_open = |index: &usize| {
+        key.is_none_or(|key| key.index != *index && key.time_of_day != Some(*index))
+            && !is_forced_text(*index)
+            && (is_new_table || key.is_some() && mapping.iter().all(|(source, _)| source.index != *index))
+    };
+    for index in (0..names.len()).filter(is_open) {
+        let (name, column) = (&names[index], &profile.columns[index]);
+        if options.time_column.is_none()
+            && (key.is_some() || options.duplicates.is_none())
+            && could_be_time(profile, index)
+        {
+            let chosen = key.map_or("no column".to_owned(), |key| format!("\"{}\"", names[key.index]));
+            warnings.push(format!("{chosen} is the time of the rows; if \"{name}\" is, add --time-column {name}"));
+        } else if key.is_some_and(|key| lacks_time_of_day(profile, key))
+            && column.values > 0
+            && (column.is_mostly(column.times_of_day) || name.split('_').any(|word| CLOCK_WORDS.contains(&word)))
+        {
+            warnings
+                .push(format!("all times are midnight; if \"{name}\" is the time of day, add --time-of-day {name}"));
+        }
+        let is_text = mapping.iter().any(|(source, own)| source.index == index && own.data_type == DataType::Text);
+        if is_text && profile.layout.dialect.json.is_some() && column.is_mostly(column.numbers) {
+            warnings.push(format!("column \"{name}\" is text, because its numbers are strings; to store numbers, create the table yourself"));
+        }
+    }
+    if let Some(name) =
+        options.time_of_day.as_ref().filter(|_| mapping.iter().all(|(source, _)| source.time_of_day.is_none()))
+    {
+        warnings.push(format!(
+            "--time-of-day has no effect: \"{name}\" has its own column, or the dates already have times"
+        ));
+    }
+    warnings
+}
+
+fn lacks_time_of_day(profile: &Profile, key: FieldSource) -> bool {
+    key.time_of_day.is_none() && !profile.columns[key.index].is_after_midnight
+}
+
+/// Many numbers fit a given format or a spreadsheet's days, so those count only under a fitting name.
+fn could_be_time(profile: &Profile, index: usize) -> bool {
+    let column = &profile.columns[index];
+    let is_distinctive = !column.is_mostly(column.numbers)
+        || has_time_name(&profile.layout.names[index])
+        || profile.options.time_format.is_none() && profile.choose_notation(index).is_ok();
+    let is_partition = profile.options.stated.get(index).is_some_and(|stated| stated.is_partition);
+    profile.columns.len() > 1
+        && !is_partition
+        && column.is_mostly(column.times)
+        && 2 * column.times >= profile.rows
+        && is_distinctive
+}
