@@ -14,3 +14,5 @@ pub mod session;
 mod staging;
 pub mod statement;
 pub mod values;
+
+pub use staging::spool::Spool;

@@ -7,6 +7,7 @@
 //! next start.
 
 mod order;
+pub(crate) mod spool;
 
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;

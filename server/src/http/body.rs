@@ -1,6 +1,7 @@
 //! Reads the body of a request within limits of size and time, and unpacks gzip as it arrives.
 
 use std::io::Write as _;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, BodyDataStream};
 use axum::http::StatusCode;
@@ -22,6 +23,8 @@ const FREE_EXPANSION_BYTES: u64 = 4 << 20;
 const EXPANSION_MAX: u64 = 200;
 /// The unit in which memory for a whole body is reserved.
 const RESERVATION_BYTES: usize = 16 << 10;
+/// The longest wait for memory. OpenTelemetry's exporters give up after ten seconds.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// Yields the unpacked body of a request in small chunks.
 pub(super) struct BodyReader {
@@ -116,6 +119,27 @@ impl BodyReader {
             }
         }
         Ok(whole)
+    }
+}
+
+/// Fails if one request may never have this much memory, so that its sender does not repeat it.
+pub(super) fn check_memory(memory: &SqlMemory, bytes: usize) -> model::Result<()> {
+    if bytes <= memory.staging_max() / 2 {
+        return Ok(());
+    }
+    Err(error!(ProgramLimitExceeded, "the request needs more than half of the staging memory")
+        .with_hint("Divide it into smaller ones, or raise the server setting \"memory\"."))
+}
+
+/// Reserves staging memory, and waits for a while if others are using it.
+pub(super) async fn await_memory(memory: &SqlMemory, bytes: usize) -> model::Result<Box<dyn Send>> {
+    check_memory(memory, bytes)?;
+    let start = Instant::now();
+    loop {
+        match memory.reserve_message(bytes) {
+            Err(_) if start.elapsed() < MEMORY_WAIT_MAX => tokio::time::sleep(Duration::from_millis(20)).await,
+            outcome => return outcome,
+        }
     }
 }
 

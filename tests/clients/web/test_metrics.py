@@ -192,5 +192,7 @@ class MetricsTest(ServerTest):
         for (table,) in self.server.sql("SHOW as_bytes.STABLES"):
             select = f"SELECT * FROM as_json.{table} ORDER BY tbname"
             self.check_rows(select, *self.server.sql(select.replace("as_json", "as_bytes")))
+        many_objects = json.dumps({"resourceMetrics": [{}], "unknown": [{}] * 700_000})
+        self.check(self.server.post("/v1/metrics", many_objects, headers=headers), 200)
         self.check(self.server.post("/v1/metrics", text[:-1], headers=headers), 400, "not valid JSON")
         self.assertIn("damaged", status_pb2.Status.FromString(self.server.post("/v1/metrics", b"\n").content).message)

@@ -89,11 +89,22 @@ class PromqlTest(ServerTest):
             '{pod=~".+"}',
             'rate(job:Hits{tbname="x", pod!="a"}[2m])',
             'pg_class{z="", missing!~".+"}',
+            r"pg_class{pod=~`[\w-.]{1,30}|\Qb'\E.|{id}`}",
             'pg_class{pod="b\'\\\\"}',
             '{__name__=~"(?i)WAIT.*", le!~"0.*"} offset 1m',
         ]:
             self.assertEqual(query(reader, text), query(self.local, text), text)
         self.check(self.server.post("/api/v1/read", b"\xff"), 400)
+
+    def test_remote_read_of_many_samples(self):
+        self.server.sql("CREATE STABLE metrics.notes (ts timestamp, _value text) TAGS (part int)")
+        self.server.sql(f"INSERT INTO metrics.note USING metrics.notes TAGS (1) VALUES ({START * 1000}, 'text')")
+        self.server.sql("CREATE STABLE metrics.dense (ts timestamp, _value double) TAGS (part int)")
+        rows = f"SELECT 'd' || i % 30, i % 30, to_timestamp({START} + i / 1e3), i FROM generate_series(1, 300000) i"
+        self.server.sql(f"INSERT INTO metrics.dense (tbname, part, ts, _value) {rows}")
+        self.server.sql(f"CREATE USER viewer PASSWORD '{PASSWORD}'; GRANT SELECT ON metrics.* TO viewer")
+        total = query(self.start_reader("viewer"), 'sum(sum_over_time({part!=""}[11m]))', start=END)
+        self.assertEqual(float(total[0]["values"][0][1]), 300000 * 300001 / 2)
 
     def test_remote_read_obeys_grants(self):
         self.server.sql(f"CREATE USER tenant PASSWORD '{PASSWORD}'")

@@ -1,11 +1,13 @@
 //! The routes for schemaless writes, and the steps that all of their formats share.
 
+mod go_regex;
 mod histograms;
 mod influx;
 mod otlp;
 mod otlp_json;
 mod otlp_names;
 mod protobuf;
+mod read_response;
 mod remote_read;
 mod remote_write;
 mod samples;

@@ -14,7 +14,7 @@ use super::otlp_names::{Labels, add_target_labels, read_labels, translate_metric
 use super::protobuf::{Field, Message, encode_message};
 use super::samples::{MESSAGE_BYTES_MAX, PROTOBUF, SampleSink, choose_batch_bytes};
 use super::{Format, METRICS_DATABASE};
-use crate::http::body::{BodyReader, unsupported_format};
+use crate::http::body::{BodyReader, await_memory, unsupported_format};
 use crate::http::error::HttpResult;
 use crate::http::login::Client;
 
@@ -101,17 +101,10 @@ async fn write_body(client: Client, body: Body, is_json: bool) -> HttpResult {
     let database = client.header("x-marigraph-db").or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
     let mut body = BodyReader::new(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
     if is_json {
-        let bytes = otlp_json::estimate_memory(&body.data);
-        if bytes > client.memory().staging_max() / 2 {
-            return Err(error!(
-                ProgramLimitExceeded,
-                "parsing the body would take more than half of the staging memory"
-            )
-            .with_hint("Send it in smaller parts, or as Protocol Buffers.")
-            .into());
-        }
-        let _memory = client.memory().reserve_message(bytes)?;
-        body.data = otlp_json::translate(&body.data)?;
+        let (memory, json) = (client.memory(), std::mem::take(&mut body.data));
+        let reserved = await_memory(&memory, otlp_json::estimate_memory(&json)).await?;
+        let translate = move || otlp_json::translate(&json).inspect(|_| drop(reserved));
+        body.data = tokio::task::spawn_blocking(translate).await.map_err(model::Error::internal)??;
     }
     let (mut session, mut writer) = OTLP.begin_write(&client, database).await?;
     let result = session.guard.run(write_request(&session.sql.context, &mut writer, Message(&body.data))).await;

@@ -1,10 +1,12 @@
 //! Translates OTLP's JSON encoding to Protocol Buffers, so that one reader serves both.
 
+use std::{fmt, io};
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use model::{Result, error};
-use serde_json::Value;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 
-use super::protobuf::{Field, encode_message};
+use super::protobuf::{push_field_start, push_varint};
 
 pub(super) const JSON: &str = "application/json";
 
@@ -19,71 +21,151 @@ enum Kind {
     Double,
 }
 
-/// Returns an upper estimate of the memory that [`translate`] needs. Each object allocates a node of a tree.
+/// The size of the varint that is left free for the length of a message. It holds 256 MiB.
+const LENGTH_BYTES: usize = 4;
+
+/// Returns an upper bound for the result of [`translate`]. Only short objects and the numbers of arrays grow.
 pub(super) fn estimate_memory(body: &[u8]) -> usize {
-    body.iter()
-        .map(|byte| match byte {
-            b'{' => 640,
-            b'[' | b',' => 96,
-            _ => 4,
-        })
-        .sum()
+    let (mut bytes, mut is_in_array) = (body.len(), false);
+    for byte in body {
+        match byte {
+            b'{' => bytes += LENGTH_BYTES - 1,
+            b'[' | b':' => is_in_array = *byte == b'[',
+            b',' if is_in_array => bytes += 9,
+            _ => {}
+        }
+    }
+    bytes
 }
 
 /// Turns numbers into strings, because `serde_json` may change the last bit of a double.
-fn quote_numbers(body: &[u8]) -> Vec<u8> {
-    let (mut quoted, mut is_in_string, mut is_escaped, mut was_number) = (Vec::new(), false, false, false);
-    for &byte in body {
-        let is_number = !is_in_string && (matches!(byte, b'0'..=b'9' | b'-') || was_number && b".eE+".contains(&byte));
-        quoted.extend((is_number != was_number).then_some(b'"').into_iter().chain([byte]));
-        is_in_string ^= byte == b'"' && !is_escaped;
-        (is_escaped, was_number) = (byte == b'\\' && !is_escaped, is_number);
+#[derive(Default)]
+struct NumberQuoter<'a> {
+    unread: &'a [u8],
+    is_in_string: bool,
+    is_escaped: bool,
+    is_in_number: bool,
+}
+
+impl io::Read for NumberQuoter<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let (Some((&byte, rest)), Some(out)) = (self.unread.split_first(), buffer.first_mut()) else { return Ok(0) };
+        let is_number =
+            !self.is_in_string && (matches!(byte, b'0'..=b'9' | b'-') || self.is_in_number && b".eE+".contains(&byte));
+        if std::mem::replace(&mut self.is_in_number, is_number) == is_number {
+            self.is_in_string ^= byte == b'"' && !self.is_escaped;
+            (*out, self.unread, self.is_escaped) = (byte, rest, byte == b'\\' && !self.is_escaped);
+        } else {
+            *out = b'"';
+        }
+        Ok(1)
     }
-    quoted
 }
 
 pub(super) fn translate(body: &[u8]) -> Result<Vec<u8>> {
-    let request = serde_json::from_slice(&quote_numbers(body))
-        .map_err(|fault| error!(InvalidTextRepresentation, "the body is not valid JSON: {fault}"))?;
-    encode_object(&request, ["", "request"])
+    let (mut json, mut out) =
+        (serde_json::Deserializer::from_reader(NumberQuoter { unread: body, ..NumberQuoter::default() }), Vec::new());
+    let request = FieldEncoder { out: &mut out, path: ["", "request"], number: 0, kind: Kind::Message };
+    json.deserialize_map(request).and_then(|()| json.end()).map_err(|fault| {
+        let (format, cause) = (if fault.is_data() { "OTLP" } else { "JSON" }, fault.to_string());
+        error!(InvalidTextRepresentation, "the body is not valid {format}: {cause:.200}")
+    })?;
+    // The request is not a field of another message.
+    out.drain(..=LENGTH_BYTES);
+    Ok(out)
 }
 
-/// Encodes the value of the last field in `path`. Unknown fields are ignored, as OTLP requires.
-fn encode_object(object: &Value, path: [&str; 2]) -> Result<Vec<u8>> {
-    let invalid = |name: &str| error!(InvalidTextRepresentation, "the value of {name} has the wrong type");
-    let mut encoded = Vec::new();
-    for (name, values) in object.as_object().ok_or_else(|| invalid(path[1]))? {
-        if name.contains('_') {
-            return Err(error!(InvalidTextRepresentation, "the names of fields must be in lowerCamelCase"));
-        }
-        let Some((number, kind)) = find_field(path, name) else { continue };
-        for value in values
-            .as_array()
-            .map_or(std::slice::from_ref(values), Vec::as_slice)
-            .iter()
-            .filter(|value| !value.is_null())
-        {
-            let with_bytes = |bytes: &[u8]| encode_message(&[(number, Field::Bytes(bytes))]);
-            let field = match kind {
-                Kind::Message => Some(with_bytes(&encode_object(value, [path[1], name])?)),
-                Kind::Text => value.as_str().map(|text| with_bytes(text.as_bytes())),
-                Kind::Bytes => {
-                    value.as_str().and_then(|text| BASE64_STANDARD.decode(text).ok()).map(|bytes| with_bytes(&bytes))
-                }
-                _ => read_number(value, kind).map(|bits| encode_message(&[(number, Field::Number(bits))])),
-            };
-            encoded.extend(field.ok_or_else(|| invalid(name))?);
+/// Encodes the value of the last field in `path` while it is parsed. Unknown fields are ignored, as OTLP requires.
+struct FieldEncoder<'a> {
+    out: &'a mut Vec<u8>,
+    path: [&'a str; 2],
+    number: u64,
+    kind: Kind,
+}
+
+impl FieldEncoder<'_> {
+    fn push_scalar(&mut self, text: &str) -> Option<()> {
+        let bits = match self.kind {
+            Kind::Message => return None,
+            Kind::Text | Kind::Bytes => {
+                let bytes = if matches!(self.kind, Kind::Text) {
+                    text.as_bytes()
+                } else {
+                    &BASE64_STANDARD.decode(text).ok()?
+                };
+                push_field_start(self.out, self.number, bytes.len());
+                self.out.extend_from_slice(bytes);
+                return Some(());
+            }
+            Kind::Double => text.parse().ok().map(f64::to_bits)?,
+            Kind::ZigZag => text.parse::<i32>().ok().map(|number| (number << 1 ^ number >> 31).cast_unsigned())?.into(),
+            Kind::Integer => text.parse().or_else(|_| text.parse().map(i64::cast_unsigned)).ok()?,
+        };
+        push_varint(self.out, self.number << 3);
+        push_varint(self.out, bits);
+        Some(())
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for FieldEncoder<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
+        json.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for FieldEncoder<'_> {
+    type Value = ();
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "a value for {}", self.path[1])
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_bool<E: Error>(self, flag: bool) -> Result<(), E> {
+        match self.kind {
+            Kind::Integer => self.visit_str(if flag { "1" } else { "0" }),
+            _ => Err(E::invalid_type(Unexpected::Bool(flag), &self)),
         }
     }
-    Ok(encoded)
-}
 
-fn read_number(value: &Value, kind: Kind) -> Option<u64> {
-    let text = value.as_str().unwrap_or_default();
-    match kind {
-        Kind::Double => text.parse().ok().map(f64::to_bits),
-        Kind::ZigZag => text.parse::<i32>().ok().map(|number| (number << 1 ^ number >> 31).cast_unsigned().into()),
-        _ => value.as_bool().map(u64::from).or(text.parse().ok()).or(text.parse().ok().map(i64::cast_unsigned)),
+    fn visit_str<E: Error>(mut self, text: &str) -> Result<(), E> {
+        self.push_scalar(text).ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
+        while items.next_element_seed(FieldEncoder { out: self.out, ..self })?.is_some() {}
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
+        let Kind::Message = self.kind else { return Err(Error::invalid_type(Unexpected::Map, &self)) };
+        push_varint(self.out, self.number << 3 | 2);
+        self.out.extend([0x80; LENGTH_BYTES - 1].into_iter().chain([0]));
+        let start = self.out.len();
+        while let Some(name) = members.next_key::<String>()? {
+            match find_field(self.path, &name) {
+                Some((number, kind)) => members.next_value_seed(FieldEncoder {
+                    out: self.out,
+                    path: [self.path[1], &name],
+                    number,
+                    kind,
+                })?,
+                None if name.contains('_') => {
+                    return Err(Error::custom("the names of fields must be in lowerCamelCase"));
+                }
+                None => _ = members.next_value::<IgnoredAny>()?,
+            }
+        }
+        let length = self.out.len() - start;
+        for (at, byte) in self.out[start - LENGTH_BYTES..start].iter_mut().enumerate() {
+            *byte |= (length >> (7 * at)) as u8 & 0x7f;
+        }
+        Ok(())
     }
 }
 

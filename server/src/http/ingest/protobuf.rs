@@ -143,21 +143,24 @@ pub(super) fn encode_message(fields: &[(u64, Field<'_>)]) -> Vec<u8> {
             Field::Number(value) => ([number << 3, value], &[][..]),
             Field::Bytes(bytes) => ([number << 3 | 2, bytes.len() as u64], bytes),
         };
-        for mut value in varints {
-            while value >= 0x80 {
-                encoded.push(value as u8 | 0x80);
-                value >>= 7;
-            }
-            encoded.push(value as u8);
-        }
+        varints.into_iter().for_each(|value| push_varint(&mut encoded, value));
         encoded.extend_from_slice(bytes);
     }
     encoded
 }
 
-/// Encodes a `double` or `fixed64` field whose number is below 16.
-pub(super) fn encode_fixed(number: u64, bits: u64) -> Vec<u8> {
-    [&[(number << 3 | 1) as u8][..], &bits.to_le_bytes()].concat()
+pub(super) fn push_varint(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+/// Starts a field whose `length` bytes follow.
+pub(super) fn push_field_start(out: &mut Vec<u8>, number: u64, length: usize) {
+    push_varint(out, number << 3 | 2);
+    push_varint(out, length as u64);
 }
 
 pub(super) const fn decode_zigzag(value: u64) -> i64 {
