@@ -49,7 +49,7 @@ impl Simulation {
     pub(super) fn test_fast_failover(&mut self) -> SimResult {
         // A new witness gets the members' addresses with its first entries, which the leader holds back for a second.
         self.run_until("all replicas know their leaders", |own| {
-            own.groups().iter().flatten().all(|group| group.leader_id().is_some())
+            own.groups().iter().flatten().all(|group| group.is_leader() || group.leader_id().is_some())
         })?;
         let (vgroup, places) = self.vgroups().pop_first().expect("a database has vgroups");
         let (leaders, followers): (Vec<_>, Vec<_>) = places.into_iter().partition(|at| self.is_leader(*at, vgroup));
