@@ -162,6 +162,6 @@ async fn doubts_name_the_option_that_settles_them() {
 async fn dotted_measurements_stay_apart_with_the_safe_defaults() {
     let fixture = ImportFixture::start().await;
     fixture.write("x.lp", "a.b v=1 1773360000000000000\na_b v=2 1773360000000000000\n");
-    fixture.run("sql -c 'ALTER SYSTEM SET defaults = 2'; marigraph import x.lp --format lines --into d");
+    fixture.run("sql -c 'ALTER DATABASE d SET defaults = 2'; marigraph import x.lp --format lines --into d");
     assert_eq!(fixture.query("SHOW STABLES").await.len(), 2);
 }

@@ -102,7 +102,7 @@ async fn check_restore(version: &str, restore: &str, answers: &str, databases: &
     assert!(differences.is_empty(), "{restore}\n{}", differences.join("\n"));
     if databases.contains(&"d") {
         // The rows of a hypertable from before chunks stay the same when they move into one.
-        let changes = "ALTER SYSTEM SET defaults = 2; ALTER TABLE trips SET (tsdb.segmentby = 'car');
+        let changes = "ALTER DATABASE d SET defaults = 2; ALTER TABLE trips SET (tsdb.segmentby = 'car');
             INSERT INTO trips (time, car) SELECT time + i * interval '1 us', car
             FROM (SELECT * FROM trips LIMIT 1) t, generate_series(1, 5000) i";
         let client = server.connect("d").await;
@@ -110,7 +110,7 @@ async fn check_restore(version: &str, restore: &str, answers: &str, databases: &
         let rows = run_psql(&server, "d", "SELECT * FROM trips ORDER BY 1, 2, 3");
         run_psql(&server, "d", "CLUSTER trips");
         assert!(run_psql(&server, "d", "SELECT * FROM trips ORDER BY 1, 2, 3") == rows);
-        assert!(run_psql(&server, "d", "SELECT show_chunks('trips')").contains("_1_chunk"));
+        assert_eq!(tests::column(&client, "SELECT count(*) FROM trips WHERE _rowid <= 12000").await, ["0"]);
     }
 }
 

@@ -98,7 +98,7 @@ async fn write_copied_rows(context: &mut StatementContext, copy: TableCopy) -> R
 
 /// Writes all valid lines, and only then fails if too many were rejected.
 async fn write_copied_lines(context: &mut StatementContext, mut copy: LinesCopy) -> Result<u64> {
-    let distinct_dots = context.settings().has_safe_defaults();
+    let distinct_dots = context.plane().catalog().database_has_safe_defaults(&copy.database);
     let points = PointWriter::begin(
         context,
         IngestOptions { database: copy.database, distinct_dots, ..IngestOptions::default() },
