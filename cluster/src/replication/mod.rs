@@ -176,7 +176,7 @@ impl ReplicationService {
                 })
             }
             SourceRequest::Describe(name, sink) => {
-                partner::check_sink_level(&catalog, &name, sink)?;
+                self.check_sink_level(&catalog, &name, sink).await?;
                 let database = catalog.database(&name);
                 let database =
                     database.ok_or_else(|| error!(InvalidCatalogName, "the source has no database \"{name}\""))?;

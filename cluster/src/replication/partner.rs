@@ -7,10 +7,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use model::access::transfer::SourceAccess;
+use model::chunk::ChunkSummary;
 use model::replication::partner::{PartnerChange, UserRecord};
 use model::replication::{Mode, RemoteDatabase};
-use model::{Catalog, DatabaseId, Error, Result, Suid, error, feature_level};
+use model::scan::ScanRequest;
+use model::{Catalog, ColumnId, DatabaseId, Error, Result, Suid, error, feature_level};
 use serde::{Deserialize, Serialize};
 
 use super::ReplicationService;
@@ -100,21 +103,30 @@ pub(super) fn upgrade_required_error(what: &str) -> Error {
         .with_hint("Upgrade the older dnodes first. SHOW VERSIONS lists them")
 }
 
-/// Rejects a new link to a sink that could not decode the definitions of the database `name`.
-pub(super) fn check_sink_level(catalog: &Catalog, name: &str, sink: RemoteDatabase) -> Result<()> {
-    // A standby records no levels.
-    let Some(database) = catalog.database(name).filter(|_| !catalog.is_standby()) else { return Ok(()) };
-    let level = catalog.sink_levels.get(&sink.cluster).copied().unwrap_or(feature_level::TABLE_PROPERTIES - 1);
-    if level < feature_level::RELEASE_1_1
-        && catalog.level >= feature_level::RELEASE_1_1
-        && let Some(table) = database.tables().find(|table| table.hypertable().is_some())
-    {
-        return Err(feature_level::upgrade_required(&format!("cannot store the chunks of \"{}\"", table.name)));
-    }
-    check_relation_levels(level, database.relations.values().map(|relation| &**relation))
-}
-
 impl ReplicationService {
+    /// Rejects a new link to a sink that could not store the definitions or the rows of the database `name`.
+    pub(super) async fn check_sink_level(&self, catalog: &Catalog, name: &str, sink: RemoteDatabase) -> Result<()> {
+        // A standby records no levels.
+        let Some(database) = catalog.database(name).filter(|_| !catalog.is_standby()) else { return Ok(()) };
+        let level = catalog.sink_levels.get(&sink.cluster).copied().unwrap_or(feature_level::TABLE_PROPERTIES - 1);
+        check_relation_levels(level, database.relations.values().map(|relation| &**relation))?;
+        if level >= feature_level::RELEASE_1_1 || catalog.level < feature_level::RELEASE_1_1 {
+            return Ok(());
+        }
+        for table in database.relations.values() {
+            if table.hypertable().is_none() {
+                continue;
+            }
+            let vgroup = catalog.vgroup_of(database, table.series()).id;
+            let batches: Vec<_> =
+                self.router.scan(vgroup, ScanRequest::Chunks(table.suid, ColumnId::KEY)).await?.try_collect().await?;
+            if ChunkSummary::decode(&batches).iter().any(|chunk| chunk.number > 0) {
+                return Err(feature_level::upgrade_required(&format!("cannot store the chunks of \"{}\"", table.name)));
+            }
+        }
+        Ok(())
+    }
+
     /// Handles a request from a sink and returns the encoded response. `catalog` must be up to date.
     pub(super) async fn handle_partner_request(&self, catalog: &Catalog, question: PartnerRequest) -> Result<Bytes> {
         if catalog.level < feature_level::PARTNERS {
@@ -133,7 +145,7 @@ impl ReplicationService {
             }
             PartnerRequest::Describe(name, sink) => match catalog.database(&name) {
                 Some(database) => {
-                    check_sink_level(catalog, &name, sink)?;
+                    self.check_sink_level(catalog, &name, sink).await?;
                     encode(&SourceDefinitions::for_sink(catalog, database, sink))
                 }
                 None => return Err(error!(InvalidCatalogName, "the source has no database \"{name}\"")),

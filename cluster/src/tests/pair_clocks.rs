@@ -1,18 +1,23 @@
-//! Tests an active-active pair whose clocks are wrong, or pass the expiry of a TTL while the link is down.
+//! Tests an active-active pair whose clocks are wrong or pass the expiry of a TTL, or whose versions differ.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
 use ::tests::wait_until;
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use model::catalog::CatalogChange;
 use model::catalog::presets::{Lifetime, PresetChange, Ttl};
+use model::catalog::{CatalogChange, relations::RelationEdit};
+use model::chunk::ChunkSummary;
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
 use model::replication::{Action, ReplicationCommand, Url};
-use model::schema::{Relation, RelationKind};
+use model::scan::ScanRequest;
+use model::schema::definition::Hypertable;
+use model::schema::property::Property;
+use model::schema::{Column, Relation, RelationKind};
 use model::write::{Change, Tables};
-use model::{DatabaseId, Result, TimeRange, Value, error};
+use model::{ColumnId, DataType, DatabaseId, Result, TimeRange, Value, error};
 use parking_lot::Mutex;
 
 use super::dnode::{create, create_database, read, rows, settings, stop, write};
@@ -29,6 +34,8 @@ struct Machine {
     ahead_ms: AtomicI64,
     node: Mutex<Weak<Node>>,
     is_partitioned: AtomicBool,
+    /// Whether it runs the last release.
+    is_old: bool,
 }
 
 impl Clock for Machine {
@@ -99,8 +106,13 @@ impl Pair {
         let own = settings(&self.directory.path().join(at.to_string()));
         let own = Settings { background_ms: 20, clock_proven_s: self.clock_proven_s, ..own };
         let sources: Arc<dyn SourceConnector> = Arc::new(Connection(Arc::clone(&self.machines[1 - at])));
-        let world =
-            World { clock: self.machines[at].clone(), sources: Some(sources), ..LocalNetwork::new().world(&own) };
+        let feature_level = model::feature_level::NEWEST - u32::from(self.machines[at].is_old);
+        let world = World {
+            feature_level,
+            clock: self.machines[at].clone(),
+            sources: Some(sources),
+            ..LocalNetwork::new().world(&own)
+        };
         let node = Node::start(world, own).await.expect("starts");
         *self.machines[at].node.lock() = Arc::downgrade(&node);
         node
@@ -268,5 +280,47 @@ async fn deletes_between_the_starts_of_the_two_sides_leave_them_equal() {
     }
     pair.set_clock(0, HOUR_MS).await;
     pair.wait_for_rows(3).await;
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_sink_takes_a_hypertable_unless_it_has_chunks() {
+    let machines = [false, true].map(|is_old| Arc::new(Machine { is_old, ..Machine::default() }));
+    let mut pair = Pair { directory: tempfile::tempdir().unwrap(), machines, clock_proven_s: 0, nodes: Vec::new() };
+    pair.nodes = vec![pair.start(0).await, pair.start(1).await];
+    let [source, sink] = [0, 1].map(|at| pair.nodes[at].plane());
+    for (name, has_chunks) in [("chunked", true), ("d", false)] {
+        let database = create_database(&*source, name, DatabaseOptions { vgroups: 1, ..Default::default() }).await;
+        let mut table = Relation::new("h", RelationKind::Plain);
+        table.columns =
+            vec![Column::new(ColumnId(1), "t", DataType::Int), Column::new(ColumnId(2), "v", DataType::Double)];
+        table.next_column = ColumnId(3);
+        table.properties.push(Property::Hypertable(Hypertable { time: ColumnId(1), ..Default::default() }));
+        let edit = RelationEdit { relations: vec![table], ..Default::default() };
+        source.change_catalog(CatalogChange::PutRelations { database, edit }).await.unwrap();
+        let mut rows = super::updates::insert(&source.catalog().databases[name].relations["h"]);
+        if let Change::Rows(batch) = &mut rows {
+            batch.tables[0].create = Some(Vec::new());
+        }
+        if has_chunks {
+            write(&*source, database, rows.clone()).await.unwrap();
+        }
+        let link = ReplicationCommand::Create {
+            name: None,
+            url: Url("other".into()),
+            databases: vec![name.into()],
+            options: Vec::new(),
+        };
+        let refusal = sink.admin(Command::Replication(link)).await.err();
+        assert_eq!(refusal.map(|error| error.to_string().contains("chunks")), has_chunks.then_some(true));
+        write(&*source, database, rows).await.unwrap();
+    }
+    wait_until("the rows have arrived in chunk 0", async || {
+        let request = ScanRequest::Chunks(pair.relation(1, "h").suid, ColumnId::KEY);
+        let Ok(stream) = sink.scan(sink.catalog().databases["d"].vgroups[0], request).await else { return false };
+        let batches: Vec<_> = stream.try_collect().await.unwrap();
+        matches!(ChunkSummary::decode(&batches)[..], [ChunkSummary { number: 0, rows: 200, .. }])
+    })
+    .await;
     pair.stop().await;
 }

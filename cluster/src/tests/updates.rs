@@ -31,7 +31,7 @@ fn batch(relation: &Relation, keys: Keys, columns: Vec<WriteColumn>) -> Change {
     })
 }
 
-fn insert(relation: &Relation) -> Change {
+pub(super) fn insert(relation: &Relation) -> Change {
     let (key, value) = (Int32Array::from_iter_values(0..ROWS as i32), Float64Array::from(vec![0.0; ROWS as usize]));
     let column =
         |column: &Column, values| WriteColumn { id: column.id, data_type: column.data_type, values, absent: None };
