@@ -192,7 +192,7 @@ impl Planner {
         parameter_types: &[Option<PgType>],
         values: &[ScalarValue],
     ) -> Result<PlannedQuery> {
-        let mut may_refresh = true;
+        let mut may_refresh = !context.has_private_catalog;
         loop {
             let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
             names.views = self.view_columns(&names, &context).await;

@@ -129,6 +129,8 @@ pub struct Findings {
 pub struct PlanContext {
     /// The catalog version against which the statement is planned.
     pub catalog: Arc<Catalog>,
+    /// Whether the caller has edited `catalog`, so that a newer version cannot replace it.
+    pub has_private_catalog: bool,
     /// The current database.
     pub database: String,
     /// The timestamp precision of the tables that the statement reads, unless it is simply the current database's.
@@ -198,6 +200,7 @@ impl PlanContext {
     pub fn new(catalog: Arc<Catalog>, database: impl Into<String>, now_us: i64) -> Self {
         Self {
             catalog,
+            has_private_catalog: false,
             database: database.into(),
             table_precision: TablePrecision::default(),
             integer_outputs: Vec::new(),
@@ -389,6 +392,7 @@ impl PlanContext {
         // List every field, so that a new one causes a compile error here.
         let Self {
             catalog: _,
+            has_private_catalog: _,
             database,
             search_path,
             timezone,

@@ -62,28 +62,17 @@ impl TableEditor<'_> {
         if tables.len() > 1 || self.table.materialized_query().is_some_and(|view| !view.is_populated) {
             planning = planning.with_read_access(ReadAccess::Unchecked);
         }
-        loop {
-            let catalog = Arc::make_mut(&mut Arc::make_mut(&mut planning).catalog);
-            if let Some(database) = catalog.databases.get_mut(&self.database.name).map(Arc::make_mut) {
-                let numbered =
-                    tables.iter().enumerate().map(|(at, table)| (at.to_string(), Arc::new(Relation::clone(table))));
-                let definitions = database.definitions().map(|record| (record.name.clone(), Arc::clone(record)));
-                (database.relations, database.views) = (definitions.chain(numbered).collect(), Default::default());
-            }
-            let planned =
-                self.context.planner.plan_query(&*parse_internal_query(query)?, Arc::clone(&planning), &[]).await;
-            let newest = self.context.plane().catalog();
-            match planned {
-                // After an unknown name, the planner has tried a newer catalog, which lacks the numbered tables.
-                Err(error)
-                    if error.state() == model::SqlState::UndefinedTable && newest.index > planning.catalog.index =>
-                {
-                    Arc::make_mut(&mut planning).catalog = newest
-                }
-                // A position in the generated query would mislead the client.
-                planned => return planned.map_err(|error| Error::new(error.state(), error.fields().message.clone())),
-            }
+        Arc::make_mut(&mut planning).has_private_catalog = true;
+        let catalog = Arc::make_mut(&mut Arc::make_mut(&mut planning).catalog);
+        if let Some(database) = catalog.databases.get_mut(&self.database.name).map(Arc::make_mut) {
+            let numbered =
+                tables.iter().enumerate().map(|(at, table)| (at.to_string(), Arc::new(Relation::clone(table))));
+            let definitions = database.definitions().map(|record| (record.name.clone(), Arc::clone(record)));
+            (database.relations, database.views) = (definitions.chain(numbered).collect(), Default::default());
         }
+        let planned = self.context.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await;
+        // A position in the generated query would mislead the client.
+        planned.map_err(|error| Error::new(error.state(), error.fields().message.clone()))
     }
 
     /// Fails if the statement takes effect at once, but depends on rows that ROLLBACK could still change.
