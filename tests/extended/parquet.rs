@@ -67,7 +67,7 @@ pq.write_table(pyarrow.table({"l": pyarrow.array([[1, 2]], pyarrow.list_(pyarrow
     fixture.query("CREATE TABLE bytes (name text); CREATE TABLE nanos (t text)").await;
     for (name, options, rows) in [
         ("clock", "", "2026-01-01 07:50:00+00|1"),
-        ("typed", "--null infinity", "2026-01-01 00:00:00+00|∅|aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa|07:50:00|∅"),
+        ("typed", "", "2026-01-01 00:00:00+00|∅|aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa|07:50:00|infinity"),
         ("epoch", "--time-format 'epoch s'", "2026-01-01 00:00:00+00|1"),
         ("nulls", "", "∅"),
         ("blobs", "", r"2026-01-01 00:00:00+00|\x61|\x62"),

@@ -2,7 +2,7 @@
 
 use model::options::DatabaseOptions;
 pub(super) use model::schema::{COLUMN_NAME_BYTES, TABLE_NAME_BYTES};
-use model::schema::{COLUMNS_MAX, TAGS_MAX};
+use model::schema::{COLUMNS_MAX, ROW_BYTES_MAX, TAGS_MAX};
 use model::schema::{Column, RelationKind};
 use model::{DataType, Result, fail};
 
@@ -14,8 +14,7 @@ pub(super) const ZONE_NAME_BYTES: usize = 64;
 pub(super) const USER_NAME_BYTES: usize = 23;
 /// The maximum total size of a table's tags, in bytes.
 const TAG_BYTES_MAX: u64 = 16 * 1024;
-/// The maximum size of a row, in bytes.
-const ROW_BYTES_MAX: u64 = 65_531;
+
 /// The maximum length of a VARCHAR, VARBINARY or GEOMETRY, in bytes.
 const VARCHAR_MAX: u32 = 65_517;
 /// The maximum length of an NCHAR, in characters.
@@ -142,7 +141,7 @@ pub(super) fn check_schema(kind: RelationKind, columns: &[Column], tags: &[Colum
         fail!(TooManyColumns, "a super table can have at most {TAGS_MAX} tags, not {}", tags.len());
     }
     let row: u64 = columns.iter().map(max_value_bytes).sum();
-    if kind != RelationKind::Plain && row > ROW_BYTES_MAX {
+    if kind != RelationKind::Plain && row > ROW_BYTES_MAX.into() {
         fail!(TooManyColumns, "row is too large: the columns total {row} bytes, the maximum is {ROW_BYTES_MAX}");
     }
     let json = tags.iter().any(|tag| tag.data_type == DataType::Json);

@@ -1,5 +1,6 @@
 //! Proposes a new table, and a new database, for the columns of a file.
 
+use model::schema::ROW_BYTES_MAX;
 use model::{DataType, Precision, Result, fail};
 use sql_context::catalogs::names::quote_ident;
 
@@ -15,8 +16,6 @@ const TIME_WORDS: [&str; 11] =
 const KEEP_DAYS: [i64; 3] = [3650, 36_500, 365_000];
 /// The maximum number of tags to propose. Each combination of their values is a child table.
 const TAGS_MAX: usize = 16;
-/// The most bytes that the columns of a time series can be declared with.
-const ROW_BYTES_MAX: u32 = 65_531;
 
 /// Returns the columns of a new table in their order, each with its source in the file.
 pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {

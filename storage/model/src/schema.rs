@@ -26,6 +26,8 @@ pub const COLUMN_NAME_BYTES: usize = 64;
 pub const COLUMNS_MAX: usize = 4096;
 /// The maximum number of tags of a super table.
 pub const TAGS_MAX: usize = 128;
+/// The maximum declared size of a row of a time series, in bytes.
+pub const ROW_BYTES_MAX: u32 = 65_531;
 /// The first column of the tables that collectors create, as in TDengine. Such a table gathers every label that its
 /// metric has ever had, so only [`COLUMNS_MAX`] limits its tags.
 pub const COLLECTOR_KEY: &str = "_ts";

@@ -158,3 +158,44 @@ async fn dumps_keep_the_options_and_archives_keep_the_ids() {
     let contents = "SELECT segmentby, is_distributed FROM timescaledb_information.hypertables; SELECT sum(n) FROM r";
     assert_eq!(query_lines(&server.connect("dumped").await, contents).await, ["device|t", "201"]);
 }
+
+#[tokio::test]
+async fn a_hanging_store_holds_up_no_other_writer() {
+    let site = Site::new();
+    let options = Options::default().env("FAILPOINTS", "chunks.small=return(24);cold.fetch=pause");
+    let server = Server::start(&site.path("data"), &with_store(&site, options)).await;
+    let client = server.connect("postgres").await;
+    let old = upsert("'2020-01-01'");
+    let setup = format!(
+        "CREATE DATABASE d VGROUPS 1; USE d; ALTER DATABASE d COLD_STORAGE '{}'; {TABLE} WITH (tsdb.hypertable);
+        SELECT add_tiering_policy('r', interval '30 days'); {old}; OFFLOAD DATABASE d",
+        site.url()
+    );
+    run_each(&client, &setup).await;
+    let stuck = server.connect("d").await;
+    let write = async {
+        wait_for(&client, "SELECT (count(*) > 0)::int FROM pg_locks WHERE relation = 'r'::regclass", 1).await;
+        for _ in 0..10 {
+            run(&client, &upsert("'2100-01-01'")).await;
+        }
+        run_each(&client, "CREATE TABLE other AS SELECT 1 AS n; UPDATE other SET n = 2; FLUSH DATABASE d").await;
+    };
+    tokio::select! {
+        outcome = stuck.batch_execute(&old) => panic!("the old keys did not need the store: {outcome:?}"),
+        () = write => {}
+    }
+    assert_eq!(column(&client, "SELECT sum(n) FROM r WHERE ts > now()").await, ["1000"]);
+}
+
+#[tokio::test]
+async fn a_restored_copy_shows_its_own_sequence() {
+    let site = Site::new();
+    let server = Server::start(&site.path("data"), &with_store(&site, Options::default())).await;
+    let client = server.connect("postgres").await;
+    let setup = "CREATE TABLE r (id serial, ts timestamptz) WITH (tsdb.hypertable); BACKUP DATABASE postgres TO '$url';
+        RESTORE TABLE postgres.r FROM '$url' AS twin";
+    run_each(&client, &setup.replace("$url", &site.url())).await;
+    let sequence = column(&client, "SELECT split_part(pg_get_serial_sequence('twin', 'id'), '.', 2)").await.remove(0);
+    assert_ne!(sequence, "r_id_seq");
+    assert!(query_lines(&client, "SHOW CREATE TABLE twin").await[0].contains(&sequence));
+}

@@ -44,10 +44,8 @@ pub(super) fn decode_value(bytes: &[u8], data_type: DataType, precision: Precisi
         DataType::Timestamp => Value::Int(timestamp(bytes, precision)?),
         DataType::Date => {
             let days = i32::from_be_bytes(to_array(bytes).ok_or_else(bad)?);
-            if matches!(days, i32::MIN | i32::MAX) {
-                return Err(error!(DatetimeFieldOverflow, "dates cannot be infinite"));
-            }
-            Value::Int(i64::from(days) + EPOCH_DAYS)
+            let is_infinite = matches!(days, i32::MIN | i32::MAX);
+            Value::Int(i64::from(days) + if is_infinite { 0 } else { EPOCH_DAYS })
         }
         DataType::Varbinary(_) | DataType::Geometry(_) => Value::Bytes(bytes.to_vec()),
         DataType::Json | DataType::Jsonb if bytes.first() == Some(&1) => decode_text(&bytes[1..])?,

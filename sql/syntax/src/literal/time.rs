@@ -206,6 +206,9 @@ fn guess_digits_meaning(digits: &str, ticks: i64, precision: Precision) -> Optio
 /// The same as for [`parse_timestamp`].
 pub(crate) fn parse_date(text: &str, reading: &LiteralContext) -> Result<i32> {
     let trimmed = text.trim_ascii();
+    if let Some(is_negative) = crate::pgvalue::parse_infinity(text) {
+        return Ok(if is_negative { i32::MIN } else { i32::MAX });
+    }
     let days = match parse_special_word(trimmed, Precision::Milli, reading) {
         Some(ticks) => {
             let seconds = ticks?.div_euclid(1000);

@@ -9,7 +9,7 @@ use super::datetime_fields::{DateTimeFields, DateTimeParser};
 use super::settings::ValueSettings;
 use crate::pgtype::PgType;
 
-fn parse_infinity(text: &str) -> Option<bool> {
+pub(crate) fn parse_infinity(text: &str) -> Option<bool> {
     let word = text.trim();
     let (negative, word) = match word.strip_prefix(['-', '+']) {
         Some(rest) => (word.starts_with('-'), rest),

@@ -131,6 +131,7 @@ impl ColdAccess {
         let join = |pages: &[PageRange]| PageRange { length: pages.iter().map(|page| page.length).sum(), ..pages[0] };
         let requests: Vec<PageRange> = wanted.chunk_by(is_adjacent).map(join).collect();
         self.count_requests(&requests);
+        fail::fail_point!("cold.fetch");
         cache.fetching.fetch_add(1, Ordering::Relaxed);
         let responses = cache.options.store.read(&reader.run.location.url, requests, &self.cancelled);
         cache.fetching.fetch_sub(1, Ordering::Relaxed);

@@ -11,7 +11,8 @@ use arrow::datatypes::{DataType as Arrow, Field, Schema};
 use model::catalog::presets::Lifetime;
 use model::catalog::{Database, View};
 use model::quote::{double_quote, quote_literal, quote_with_backticks};
-use model::schema::sequence::{Identity, SequenceOptions};
+use model::schema::namespace::split_name;
+use model::schema::sequence::{Identity, SequenceOptions, serial_default};
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::{DataType, Error, Result, Value};
 
@@ -140,13 +141,16 @@ impl DefinitionWriter {
 
     pub(crate) fn create_relation(self, database: &Database, relation: &Relation) -> Result<String> {
         let word = if relation.kind == RelationKind::Super { "STABLE" } else { "TABLE" };
-        let mut columns: Vec<_> =
-            relation.columns.iter().map(|column| self.create_column(relation, column)).collect::<Result<_>>()?;
+        let mut columns: Vec<_> = relation
+            .columns
+            .iter()
+            .map(|column| self.create_column(database, relation, column))
+            .collect::<Result<_>>()?;
         columns.extend(self.format_constraints(database, relation)?);
         let mut text = format!("CREATE {word} {} ({})", self.quote_stored_name(&relation.name), columns.join(", "));
         if !relation.tags.is_empty() {
             let tags: Vec<_> =
-                relation.tags.iter().map(|tag| self.create_column(relation, tag)).collect::<Result<_>>()?;
+                relation.tags.iter().map(|tag| self.create_column(database, relation, tag)).collect::<Result<_>>()?;
             let _ = write!(text, " TAGS ({})", tags.join(", "));
         }
         let first_is_time = relation.columns.first().is_some_and(|of| of.data_type.is_timestamp());
@@ -179,7 +183,7 @@ impl DefinitionWriter {
         Ok(text)
     }
 
-    fn create_column(self, relation: &Relation, column: &Column) -> Result<String> {
+    fn create_column(self, database: &Database, relation: &Relation, column: &Column) -> Result<String> {
         let data_type = match column.data_type {
             // FLOAT would make a double in a new plain table.
             DataType::Float if !relation.is_time_series() => "REAL".to_owned(),
@@ -221,6 +225,13 @@ impl DefinitionWriter {
                     " (START {start} INCREMENT {increment} MINVALUE {min} MAXVALUE {max} CACHE {cache}{cycle})"
                 );
             }
+        } else if let Some(sequence) =
+            database.sequences_owned_by(relation).find(|sequence| sequence.key() == (relation.suid, column.id))
+            && let (_, name) = split_name(&sequence.name)
+            && sequence.definition.name.as_deref() != Some(name)
+        {
+            // The sequence of a restored copy has another name than its default says.
+            let _ = write!(text, " DEFAULT {}", from_stored_text(&serial_default(name), self.parser_options)?);
         } else if let Some(default) = &column.default {
             let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);
         }
