@@ -174,7 +174,7 @@ async fn a_hanging_store_holds_up_no_other_writer() {
     run_each(&client, &setup).await;
     let stuck = server.connect("d").await;
     let write = async {
-        wait_for(&client, "SELECT (count(*) > 0)::int FROM pg_locks WHERE relation = 'r'::regclass", 1).await;
+        tests::wait_for_statement(&client, &old, 1).await;
         for _ in 0..10 {
             run(&client, &upsert("'2100-01-01'")).await;
         }
