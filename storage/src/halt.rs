@@ -44,6 +44,9 @@ pub enum Halt {
     /// Cold storage could not be read or written. This fails one query or upload, and never stops a replica.
     #[error("{0}")]
     Cold(model::Error),
+    /// A scan was planned before a column was widened, and has met values of the new type. Only the scan fails.
+    #[error("the type of a column changed while the statement was running")]
+    OutdatedType,
 }
 
 impl Halt {
@@ -81,7 +84,7 @@ impl From<Halt> for io::Error {
             Halt::Disk { error, .. } => error.kind(),
             Halt::Corrupt { .. } | Halt::Newer { .. } => io::ErrorKind::InvalidData,
             Halt::Closed => io::ErrorKind::BrokenPipe,
-            Halt::Cold(_) => io::ErrorKind::Other,
+            Halt::Cold(_) | Halt::OutdatedType => io::ErrorKind::Other,
         };
         Self::new(kind, halt)
     }

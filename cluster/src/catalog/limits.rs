@@ -126,6 +126,7 @@ fn max_value_bytes(column: &Column) -> u64 {
     match column.data_type {
         DataType::NChar(n) => u64::from(n) * 4 + 2,
         DataType::Varchar(n) | DataType::Varbinary(n) | DataType::Geometry(n) => u64::from(n) + 2,
+        DataType::Jsonb => 0,
         other => u64::from(other.length()),
     }
 }

@@ -108,9 +108,12 @@ fn check_column_type(kind: RelationKind, what: &str, column: &Column) -> Result<
             InvalidTableDefinition,
             "column \"{}\" of a time-series table cannot have type JSON", column.name
         )
-        .with_hint("JSON can be the only tag of a super table, or a column of a plain table"));
+        .with_hint("Use JSONB. JSON can be the only tag of a super table, or a column of a plain table"));
     }
-    if kind != RelationKind::Plain && column.data_type.feature_level().is_some() {
+    if kind != RelationKind::Plain
+        && column.data_type.feature_level().is_some()
+        && (what, column.data_type) != ("column", DataType::Jsonb)
+    {
         fail!(
             InvalidTableDefinition,
             "{what} \"{}\" of a time-series table cannot have type {}",
@@ -351,7 +354,9 @@ fn modify_column(what: &str, columns: &mut [Column], new: &Column) -> Result<()>
             InvalidTableDefinition,
             "cannot change {what} \"{}\" from type {} to {}", old.name, old.data_type, new.data_type
         )
-        .with_hint("The only supported type change is to increase the length of a string or binary type"));
+        .with_hint(
+            "A string can become longer. A numeric column can become a larger integer, a longer DECIMAL or DOUBLE",
+        ));
     }
     old.data_type = new.data_type;
     old.compression = new.compression.clone();

@@ -8,8 +8,8 @@ use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, Vi
 use model::recovery::RecoveryChange;
 use model::schema::namespace::split_name;
 use model::schema::property::Property;
-use model::schema::{Relation, TAGS_MAX};
-use model::{Catalog, DatabaseId, Result, Suid, fail, feature_level};
+use model::schema::{Column, Relation, RelationKind, TAGS_MAX};
+use model::{Catalog, DataType, DatabaseId, Result, Suid, fail, feature_level};
 
 use super::relation::{check_definition, check_name_available, table_dropped_error};
 use super::{database, database_mut, limits};
@@ -33,7 +33,15 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
         {
             Err(feature_level::upgrade_required("has no composite keys"))
         }
-        CatalogChange::CreateRelation { database, tags, .. } => check_tag_count(catalog, *database, tags.len()),
+        CatalogChange::CreateRelation { database, kind, columns, tags, .. } => {
+            check_documents(catalog, *database, *kind, columns)?;
+            check_tag_count(catalog, *database, tags.len())
+        }
+        CatalogChange::AlterRelation { suid, change: RelationChange::AddColumn(column), .. }
+            if let Some((database, table)) = catalog.relation(*suid) =>
+        {
+            check_documents(catalog, database.id, table.kind, std::slice::from_ref(column))
+        }
         CatalogChange::AlterRelation { suid, change: RelationChange::AddTag(_), .. } => catalog
             .relation(*suid)
             .map_or(Ok(()), |(database, table)| check_tag_count(catalog, database.id, table.tags.len() + 1)),
@@ -57,6 +65,14 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
         },
         _ => Ok(()),
     }
+}
+
+fn check_documents(catalog: &Catalog, database: DatabaseId, kind: RelationKind, columns: &[Column]) -> Result<()> {
+    let has_documents = kind != RelationKind::Plain && columns.iter().any(|column| column.data_type == DataType::Jsonb);
+    if has_documents && catalog.database_level(database) < feature_level::RELEASE_1_1 {
+        return Err(feature_level::upgrade_required("has no jsonb columns in time series"));
+    }
+    Ok(())
 }
 
 fn check_tag_count(catalog: &Catalog, database: DatabaseId, count: usize) -> Result<()> {

@@ -38,7 +38,7 @@ impl From<Halt> for StartError {
             Halt::Disk { place, error } => {
                 Self::Io { what: format!("disk I/O failed at {place}"), source: io::Error::new(error.kind(), error) }
             }
-            Halt::Closed | Halt::Cold(_) => {
+            Halt::Closed | Halt::Cold(_) | Halt::OutdatedType => {
                 Self::Io { what: "could not open the data directory".to_owned(), source: halt.into() }
             }
         }

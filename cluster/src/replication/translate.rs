@@ -8,6 +8,7 @@ use model::command::{Chunk, Operation};
 use model::replication::RelationMapping;
 use model::replication::pair::{Delete, LiveTable, Page, ReplicationOp, TableState, VERSIONS};
 use model::schema::{ChildTable, Column, Relation, RelationKind};
+use model::types::widening::has_inexact_integer;
 use model::write::WriteColumn;
 use model::{Catalog, ColumnId, DatabaseId, Result, Suid, error, fail};
 
@@ -95,6 +96,17 @@ impl<'a> IdTranslator<'a> {
             match local_column(twin, relation.columns.iter().chain(relation.hidden_columns()), column.id) {
                 _ if column.id == VERSIONS => columns.push(column),
                 Some(own) if own.data_type.query_arrow(precision) == column.data_type.query_arrow(precision) => {
+                    columns.push(WriteColumn { id: own.id, ..column });
+                }
+                Some(own) if relation.is_widened() && column.data_type.widens_to(own.data_type) => {
+                    // The source has acknowledged the rows, so it is too late to refuse them.
+                    if column.data_type.may_round_as(own.data_type) && has_inexact_integer(&column.present_values()) {
+                        tracing::warn!(
+                            table = relation.name,
+                            column = own.name,
+                            "rounding replicated integers to DOUBLE"
+                        );
+                    }
                     columns.push(WriteColumn { id: own.id, ..column });
                 }
                 Some(own) => fail!(

@@ -454,6 +454,14 @@ impl TableRestorer<'_> {
                 continue;
             };
             let (was, is) = (column.data_type, now.data_type);
+            if target.is_widened()
+                && target.columns.contains(now)
+                && now.id != ColumnId::SECOND_KEY
+                && was.widens_to(is)
+            {
+                matched.push((column.id, Column { data_type: was, ..now.clone() }));
+                continue;
+            }
             if was.name() != is.name()
                 || was.query_arrow(precision) != is.query_arrow(precision)
                 || was.length_limit() > is.length_limit()

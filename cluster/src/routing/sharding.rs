@@ -9,6 +9,7 @@ use model::command::{Chunk, Operation, TableCreation, Target};
 use model::schema::RelationKind;
 use model::second_key::SecondKey;
 use model::shard::ShardDivider;
+use model::types::widening::has_inexact_integer;
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, Tables, WriteBatch};
 use model::{Name, Result, Sid, Suid, VgroupId, fail};
 
@@ -51,6 +52,28 @@ pub(super) fn batch_to_changes(part: &EntryBatch) -> Result<Vec<Change>> {
     // Encode and decode the batch, so that its columns contain only its own rows.
     let steps = EntryBatch::decode(&part.encode()).map_err(model::Error::internal)?.steps;
     steps.into_iter().filter(|step| !matches!(step.operation, Operation::Layout(_))).map(step_to_change).collect()
+}
+
+/// Refuses rows that were staged or backed up before a column became DOUBLE, if that would round their integers.
+pub(super) fn check_widened_columns(catalog: &Catalog, batch: &WriteBatch) -> Result<()> {
+    for change in &batch.changes {
+        let Change::Rows(rows) = change else { continue };
+        let table =
+            catalog.database_by_id(batch.database).and_then(|database| database.relations.get_by_suid(rows.suid));
+        let Some(table) = table.filter(|table| table.is_widened()) else { continue };
+        for written in rows.columns.iter().filter(|written| has_inexact_integer(&written.present_values())) {
+            if let Some(column) = table.column_by_id(written.id)
+                && written.data_type.may_round_as(column.data_type)
+            {
+                model::fail!(
+                    DatatypeMismatch,
+                    "column \"{}\" has become DOUBLE, which would round a value",
+                    column.name
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Precedes the first insert into each hypertable with its layout, because applying an entry must not read the catalog.

@@ -84,6 +84,7 @@ impl Router {
         }
         let catalog = self.context.catalog();
         let database = batch.database;
+        super::sharding::check_widened_columns(&catalog, &batch)?;
         let mut shares = split_by_vgroup(&catalog, batch)?;
         if let Some(split) = guards.iter().find(|guard| !catalog.vgroups.contains_key(&guard.vgroup)) {
             return Err(locks_lost(split.vgroup));

@@ -232,6 +232,7 @@ pub(crate) fn halt_to_error(halt: Halt) -> model::Error {
             .with_hint("See the server log, and restart the server once the disk works again"),
         Halt::Corrupt { .. } | Halt::Newer { .. } => model::error!(DataCorrupted, "{halt}"),
         Halt::Cold(error) => error.clone(),
+        Halt::OutdatedType => model::error!(SerializationFailure, "{halt}").with_hint("Retry the statement."),
         Halt::Closed => model::error!(CannotConnectNow, "the vnode is closed"),
     }
 }

@@ -24,6 +24,7 @@ use crate::background::set_aside::SetAside;
 use crate::commands::streams::border::TargetReader;
 use crate::commands::streams::shape::QueryShape;
 use crate::commands::streams::source::open_owner_session;
+use crate::commands::streams::source_columns::adopt_types;
 use crate::commands::streams::zone_rules::Seam;
 use crate::commands::streams::{control, is_data_error, now_ms, whole_rows, zone_rules};
 use crate::statement::duplicate_results::check_child_name;
@@ -280,6 +281,7 @@ impl Recomputer {
     pub(crate) async fn settle_definition(&self) -> Result<()> {
         if self.stream.definition.query.annotation(Annotation::NeedsBorder) != Some(true) {
             self.adopt_zone_rules().await?;
+            Box::pin(adopt_types(&self.context, &self.stream)).await?;
             return self.adopt_row_type().await;
         }
         let mut definition = StreamDefinition::clone(&self.stream.definition);
@@ -350,6 +352,8 @@ impl Recomputer {
             build::add_condition(&mut select.selection, condition);
         }
         let mut batches = Box::pin(self.context.stream_internal(select, Vec::new())).await?;
+        // The query may have been planned with a column that has just been widened.
+        Box::pin(adopt_types(&self.context, &self.stream)).await?;
         let mut known_tags = HashMap::new();
         while let Some(batch) = batches.try_next().await? {
             self.add_results(region, &batch, results, &mut known_tags)?;

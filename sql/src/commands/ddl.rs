@@ -8,6 +8,7 @@ pub(crate) mod dump;
 mod lifetime;
 pub(crate) mod plain;
 pub(crate) mod rename;
+pub(crate) mod series_columns;
 pub(crate) mod tags;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,7 +252,10 @@ async fn create_table_in(
     for option in &create.ignored {
         context.notice("00000", format!("option {option} is accepted but has no effect"));
     }
-    resolve_column_types(context, kind, create.columns.iter_mut().chain(create.tags.iter_mut().flatten()))?;
+    resolve_column_types(context, kind, &mut create.columns)?;
+    for tag in create.tags.iter_mut().flatten() {
+        tag.data_type = column_types::type_rules(context, kind).resolve_tag(tag.data_type)?;
+    }
     let (name, expiries) = (create.table.name.clone(), std::mem::take(&mut create.expiries));
     let on_commit = create.on_commit;
     let defined = match series.or_else(|| plain::create::choose_series(context, database.id, &create, kind)) {

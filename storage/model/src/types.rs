@@ -5,6 +5,7 @@
 
 mod element;
 pub mod interval;
+pub mod widening;
 
 use std::sync::Arc;
 
@@ -61,7 +62,7 @@ pub enum DataType {
     Date,
     /// PostgreSQL's `character(n)`: text of at most n characters, stored without trailing spaces. Used in plain tables.
     Char(u32),
-    /// PostgreSQL's `jsonb`, stored in a normalized form so that equal values have equal text. Used in plain tables.
+    /// PostgreSQL's `jsonb`, stored in a normalized form so that equal values have equal text.
     Jsonb,
     /// PostgreSQL's `uuid`, stored as its canonical text. This and the following types are used in plain tables.
     Uuid,

@@ -137,3 +137,19 @@ class LinesTest(ServerTest):
         self.server.post("/rest/sql/d", "CREATE TABLE s.p (id int)")
         self.check(self.write("taken,tbname=s.p v=1", "taken,tbname=s.q v=2"), 400, "dropped=1")
         self.check_rows("SELECT tbname FROM d.taken", ("s.q",))
+
+    def test_a_float_widens_an_integer_field(self):
+        self.server.sql("CREATE DATABASE w VGROUPS 2", "writer")
+
+        def write(line):
+            return self.server.post("/write?db=w", line)
+
+        large = 2**53 + 1
+        self.check(write(f"m v=20i,id={large}i"), 204)
+        self.check(write("m v=20.5"), 400, "dropped=1")
+        self.server.sql("ALTER DATABASE w SET defaults = 2")
+        self.check(write("m v=20.5"), 204)
+        self.check(write("m v=21i"), 204)
+        self.check(write(f"m v={large}i"), 400, "dropped=1")
+        self.check(write("m id=0.5"), 400, "dropped=1")
+        self.check_rows("SELECT v, id FROM w.m ORDER BY v", (20, large), (20.5, None), (21, None))

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use model::catalog::{CatalogChange, Database, View};
 use model::replication::pair::Site;
 use model::replication::{Inbound, RelationMapping, RemoteDatabase, SourceSchemaChange};
+use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, ColumnId, DatabaseId, Error, Result, Suid, error, fail};
 use serde::{Deserialize, Serialize};
@@ -272,6 +273,10 @@ pub(super) fn merge_relation(
     is_later: bool,
 ) -> Result<Relation> {
     let mut next = own.clone();
+    if theirs.is_widened() && !own.is_widened() {
+        next.properties.push(Property::Widened);
+    }
+    let is_widened = next.is_widened();
     let lives = |id: &ColumnId| theirs.columns.iter().chain(&theirs.tags).any(|column| column.id == *id);
     let dead: BTreeSet<ColumnId> = twins.iter().filter(|(id, _)| !lives(id)).map(|(_, own)| *own).collect();
     twins.retain(|id, _| lives(id));
@@ -293,7 +298,8 @@ pub(super) fn merge_relation(
             taken.insert(id);
             // A column that was dropped locally stays dropped.
             if let Some(known) = columns.iter_mut().find(|known| known.id == id) {
-                *known = merge_column(known, column, is_later).map_err(|why| conflict_error(&own.name, why))?;
+                *known =
+                    merge_column(known, column, is_later, is_widened).map_err(|why| conflict_error(&own.name, why))?;
             }
         }
     }
@@ -304,10 +310,11 @@ pub(super) fn merge_relation(
     Ok(Relation { altered_ms: own.altered_ms.max(theirs.altered_ms), ..next })
 }
 
-fn merge_column(own: &Column, theirs: &Column, is_later: bool) -> Result<Column, String> {
+fn merge_column(own: &Column, theirs: &Column, is_later: bool, is_widened: bool) -> Result<Column, String> {
     let data_type = match (own.data_type, theirs.data_type) {
         (here, there) if here == there || relation::is_wider(here, there) => here,
         (here, there) if relation::is_wider(there, here) => there,
+        (here, there) if is_widened && (here.widens_to(there) || there.widens_to(here)) => here.unify(there),
         (here, there) => {
             return Err(format!("column \"{}\" has type {there} on the source and {here} on this cluster", own.name));
         }

@@ -68,6 +68,10 @@ fn set_groups(topic: &mut Relation, groups: impl Iterator<Item = ConsumerGroup>)
 /// Gives `merged` its stream or its consumer groups. `theirs` comes from [`for_sink`].
 pub(super) fn merge(merged: &mut Relation, own: &Relation, theirs: &Relation) {
     set_groups(merged, local_groups(own).chain(theirs.groups().cloned()));
+    let revised_ms = |record: &Relation| record.topic()?.annotation::<i64>(Annotation::RevisedMs);
+    if let Some(query) = theirs.topic().filter(|_| revised_ms(theirs) > revised_ms(own)) {
+        merged.replace_property(Property::Topic(Arc::clone(query)));
+    }
     match (own.stream(), theirs.stream()) {
         (None, Some(theirs)) => merged.set_stream(Some(StreamDefinition {
             expired_before: theirs.expired_before.max(own.final_before()),

@@ -3,7 +3,7 @@
 
 use model::catalog::{CatalogChange, Database, RelationChange};
 use model::schema::property::Property;
-use model::schema::{ChildTable, Relation, RelationKind, Table};
+use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
 use model::write::WriteBatch;
 use model::{Result, error, fail};
 
@@ -11,6 +11,7 @@ use super::column_types::{resolve_column_types, type_rules};
 use super::lifetime::{lifetime_tag, set_lifetime};
 use super::plain::expressions::uses_column;
 use super::plain::{TableEditor, check_editable};
+use super::series_columns::{plan_rename, store_widened, widen_column};
 use super::tags::{self, tag_assignments};
 use super::undefined_column;
 use crate::commands::objects::view_updates::ViewUpdates;
@@ -18,7 +19,7 @@ use crate::commands::streams::tag_changes::plan_tag_change;
 use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use sql_context::access::Need;
-use syntax::statement::{AlterTable, TableName, Using};
+use syntax::statement::{AlterColumn, AlterTable, TableName, Using};
 
 /// Runs ALTER TABLE or ALTER STABLE.
 pub(crate) async fn alter_table(
@@ -52,7 +53,12 @@ pub(crate) async fn alter_table(
     if let TableOrView::Table(Table::Relation(relation)) = &found.object
         && (relation.is_time_series() || !stable)
     {
-        for change in &changes {
+        for change in &mut changes {
+            if let AlterTable::AlterColumn(name, AlterColumn::Type(data_type, None)) = change
+                && relation.is_time_series()
+            {
+                *change = AlterTable::ModifyColumn(Column::new(model::ColumnId::KEY, name.clone(), *data_type));
+            }
             if let AlterTable::AddColumn { constraints, .. } = change {
                 super::check_enum_columns(context, &found.database, relation.kind, constraints)?;
             }
@@ -107,8 +113,26 @@ async fn alter_one(
     }
     let cascaded = list_cascaded_columns(std::slice::from_ref(&change));
     let Some(change) = relation_change(context, &relation, change)? else { return Ok(()) };
+    if let RelationChange::ModifyColumn(new) = &change
+        && let Some(old) = relation.column_by_id(new.id)
+        && relation.is_time_series()
+        && old.data_type.widens_to(new.data_type)
+    {
+        let mut after = Relation::clone(&relation);
+        widen_column(&mut after, &Column { compression: new.compression.clone(), ..old.clone() }, new.data_type)?;
+        return Box::pin(store_widened(context, &found.database, &relation, after)).await;
+    }
     let views = ViewUpdates::prepare_change(context, &found.database, &relation, &change, &cascaded).await?;
-    let change = CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change };
+    let change = match change {
+        RelationChange::RenameColumn(id, name)
+            if relation.is_time_series()
+                && context.has_properties(found.database.id)
+                && let Some(column) = relation.column_by_id(id) =>
+        {
+            Box::pin(plan_rename(context, &found.database, &relation, column, &name)).await?
+        }
+        change => CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change },
+    };
     context.engine.plane.change_catalog(change).await?;
     Box::pin(views.finish(context, &found.database, false)).await
 }
@@ -181,12 +205,12 @@ fn relation_change(
         }
         AlterTable::RenameColumn(from, to) => RelationChange::RenameColumn(column(&from)?, to),
         AlterTable::AddTag(mut tag) => {
-            resolve_column_types(context, relation.kind, [&mut tag])?;
+            tag.data_type = type_rules(context, relation.kind).resolve_tag(tag.data_type)?;
             RelationChange::AddTag(tag)
         }
         AlterTable::DropTag(name) => RelationChange::DropTag(tag(&name)?),
         AlterTable::ModifyTag(mut changed) => {
-            resolve_column_types(context, relation.kind, [&mut changed])?;
+            changed.data_type = type_rules(context, relation.kind).resolve_tag(changed.data_type)?;
             changed.id = tag(&changed.name)?;
             RelationChange::ModifyTag(changed)
         }

@@ -26,6 +26,7 @@ impl TypeRules {
         let wanted = match declared {
             DataType::UnsizedFloat if self.is_plain && !self.is_tdengine_dialect => DataType::Double,
             DataType::UnsizedFloat => DataType::Float,
+            DataType::Jsonb if self.feature_level >= model::feature_level::RELEASE_1_1 => return Ok(declared),
             DataType::NUMERIC if self.postgres_values => DataType::WideNumeric,
             DataType::CharacterVarying(length)
                 if !self.is_plain && (DataType::STRING_LENGTH_MAX + 1..DataType::UNLIMITED).contains(&length) =>
@@ -51,7 +52,12 @@ impl TypeRules {
         })
     }
 
-    /// Returns the type for MODIFY COLUMN, which can only lengthen a column. A name that has several meanings keeps
+    /// Does the same for a tag, where `jsonb` means TDengine's JSON.
+    pub(crate) fn resolve_tag(self, declared: DataType) -> Result<DataType> {
+        self.resolve(if declared == DataType::Jsonb { DataType::Json } else { declared })
+    }
+
+    /// Returns the type for MODIFY COLUMN, which can only widen a column. A name that has several meanings keeps
     /// the one that it has in `current`.
     pub(super) fn resolve_modified(self, declared: DataType, current: DataType) -> Result<DataType> {
         match (declared.fallback_type(), current) {

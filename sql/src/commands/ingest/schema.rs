@@ -8,10 +8,11 @@ use model::catalog::{CatalogChange, Database, RelationChange};
 use model::schema::namespace::PUBLIC;
 use model::schema::{Relation, RelationKind, Table};
 use model::write::TableRef;
-use model::{Error, Result, Value, error, fail, feature_level};
+use model::{ColumnId, DataType, Error, Result, SqlState, Suid, Value, error, fail, feature_level};
 
 use super::stage::{Refusals, Round, foreign_child_error};
 use super::table::TableStage;
+use crate::commands::ddl::series_columns::{store_widened, widen_column};
 use crate::commands::objects;
 use crate::statement::StatementContext;
 use crate::statement::resolve::{ResolvedObject, TableOrView};
@@ -74,6 +75,27 @@ impl Refusals {
         Ok(self.tables.len() + self.changes.len() == known)
     }
 
+    /// Makes DOUBLE of the integer columns that have rejected a float, where that is allowed and changes no value.
+    /// Returns whether the round must be repeated.
+    pub(super) async fn widen_columns(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
+        let mut has_changed = false;
+        for (table, ids) in &round.narrow_columns {
+            for id in ids {
+                if self.fixed_columns.contains(&(table.suid, *id)) {
+                    continue;
+                }
+                match widen_to_double(context, table.suid, *id).await {
+                    Err(error) if error.state() == SqlState::SerializationFailure => has_changed = true,
+                    Err(error) if ["22", "2B", "42", "55"].contains(&&error.state().code()[..2]) => {
+                        self.fixed_columns.insert((table.suid, *id));
+                    }
+                    outcome => has_changed |= outcome?,
+                }
+            }
+        }
+        Ok(has_changed)
+    }
+
     /// Records the children that belong to other tables, or are outside the user's conditions on tags. Returns whether
     /// there is none.
     pub(super) async fn check_children(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
@@ -103,6 +125,24 @@ impl Refusals {
         }
         Ok(self.children.len() == known)
     }
+}
+
+/// Returns whether the column is DOUBLE afterwards.
+async fn widen_to_double(context: &StatementContext, suid: Suid, id: ColumnId) -> Result<bool> {
+    let catalog = context.plane().refresh().await?;
+    let Some((database, table)) = catalog.relation(suid) else { return Ok(false) };
+    let Some(column) = table.column_by_id(id) else { return Ok(false) };
+    if column.data_type == DataType::Double {
+        return Ok(true);
+    }
+    let object = TableOrView::Table(Table::Relation(Arc::clone(table)));
+    context
+        .authorizer()
+        .admit(Need::Alter, ResolvedObject { database: Arc::clone(database), object, conditions: Vec::new() })?;
+    let mut widened = Relation::clone(table);
+    widen_column(&mut widened, column, DataType::Double)?;
+    let names = vec![format!("{}.{}", database.name, table.name)];
+    audit_change(context, names, store_widened(context, database, table, widened)).await.map(|()| true)
 }
 
 fn check_child(
@@ -210,16 +250,24 @@ pub(super) async fn commit_drafts(
         tables.iter().flat_map(|table| list_single_changes(database, table)).collect()
     };
     let names: Vec<_> = tables.iter().map(|table| format!("{}.{}", database.name, table.draft.name)).collect();
+    let commit = async {
+        for change in changes {
+            context.create_objects(change).await?;
+        }
+        Ok(())
+    };
+    audit_change(context, names, commit).await
+}
+
+async fn audit_change(
+    context: &StatementContext,
+    names: Vec<String>,
+    change: impl Future<Output = Result<()>>,
+) -> Result<()> {
     if let Some(auditor) = context.schema_auditor.get() {
         auditor.announce_change(context, names.clone()).await?;
     }
-    let mut failure = None;
-    for change in changes {
-        failure = context.create_objects(change).await.err();
-        if failure.is_some() {
-            break;
-        }
-    }
+    let failure = change.await.err();
     if let Some(auditor) = context.schema_auditor.get() {
         auditor.record_change(context, names, failure.as_ref().map(Error::state));
     }

@@ -1,12 +1,13 @@
 //! Converts points to the rows of their tables. It works on one version of the catalog, and never waits.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::catalog::Database;
 use model::fast_hash::FastMap;
-use model::schema::{RelationKind, TABLE_NAME_BYTES, estimate_tag_bytes};
+use model::schema::{Relation, RelationKind, TABLE_NAME_BYTES, estimate_tag_bytes};
 use model::write::TableRef;
-use model::{Catalog, Error, Name, Result, Suid, TimeRange, error, fail};
+use model::{Catalog, ColumnId, Error, Name, Result, Suid, TimeRange, error, fail};
 use siphasher::sip128::SipHasher13;
 
 use super::convert::Converter;
@@ -30,6 +31,8 @@ pub(super) struct Refusals {
     pub(super) tables: FastMap<String, Error>,
     /// The tables that cannot be extended.
     pub(super) changes: FastMap<String, Error>,
+    /// The columns that cannot be widened.
+    pub(super) fixed_columns: BTreeSet<(Suid, ColumnId)>,
     /// The child tables that cannot be written, by their super table and name.
     pub(super) children: FastMap<(Suid, Name), Error>,
     /// Whether a write has failed because of a child table, so that the series cache cannot be trusted.
@@ -56,6 +59,8 @@ pub(super) struct StageContext {
 pub(super) struct Round {
     pub(super) database: Arc<Database>,
     pub(super) tables: Vec<TableStage>,
+    /// The stored tables, with their integer columns, that have rejected a float.
+    pub(super) narrow_columns: Vec<(Arc<Relation>, BTreeSet<ColumnId>)>,
     pub(super) report: IngestReport,
     /// The position after the last point of the round.
     pub(super) end: Position,
@@ -138,8 +143,18 @@ impl PointStage {
                 break true;
             }
         };
+        let narrow = self.tables.iter().filter(|table| !table.narrow_columns.is_empty());
+        let narrow_columns =
+            narrow.filter_map(|table| Some((table.stored.clone()?, table.narrow_columns.clone()))).collect();
         self.tables.retain(TableStage::has_rows);
-        Ok(Round { database: self.context.database, tables: self.tables, report: self.report, end, is_full })
+        Ok(Round {
+            database: self.context.database,
+            tables: self.tables,
+            narrow_columns,
+            report: self.report,
+            end,
+            is_full,
+        })
     }
 
     /// Checks a point and extends its table's draft. Returns `None` if there is no room for it. A point that is not

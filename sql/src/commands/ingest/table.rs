@@ -1,5 +1,6 @@
 //! The rows that one round of a schemaless write has for one table, and the draft of that table's schema.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::fast_hash::FastMap;
@@ -36,6 +37,8 @@ pub(super) struct TableStage {
     pub(super) keep: TimeRange,
     /// Whether all dnodes accept more than [`TAGS_MAX`] tags.
     pub(super) allows_many_tags: bool,
+    /// The integer columns for whose floats a point was rejected.
+    pub(super) narrow_columns: BTreeSet<ColumnId>,
     pub(super) children: Vec<TableRef>,
     /// The series that were not cached, with the indexes of their children.
     pub(super) new_series: Vec<(u128, u32)>,
@@ -71,6 +74,7 @@ impl TableStage {
             keep,
             children: Vec::new(),
             allows_many_tags: false,
+            narrow_columns: BTreeSet::new(),
             new_series: Vec::new(),
             ordinals: Vec::new(),
             keys: Vec::new(),
@@ -133,6 +137,7 @@ impl TableStage {
         as_double: bool,
     ) -> Result<usize> {
         self.targets.clear();
+        let mut conflicts = Vec::new();
         let (mut bytes, mut highest) = ((self.builder_count + 2) * CELL_BYTES, 0);
         for field in fields.iter_mut() {
             // Fields mostly come in the order of the columns.
@@ -146,7 +151,13 @@ impl TableStage {
             }
             let column = &self.draft.columns[index];
             if column.data_type != field.data_type {
-                field.value = converter.convert_field(field, column)?;
+                match converter.convert_field(field, column) {
+                    Ok(value) => field.value = value,
+                    Err(error) if field.data_type.is_float() && column.data_type.is_integer() => {
+                        conflicts.push((column.id, error))
+                    }
+                    Err(error) => return Err(error),
+                }
             }
             if let Value::Text(text) = &field.value {
                 bytes += text.len();
@@ -161,7 +172,10 @@ impl TableStage {
             |index| self.targets.iter().zip(&*fields).any(|(own, field)| own == index && field.value != Value::Null);
         match self.required.iter().find(|index| !is_set(*index)) {
             Some(index) => Err(not_null_violation(&self.draft.columns[*index].name, &self.draft.name)),
-            None => Ok(bytes),
+            None => {
+                self.narrow_columns.extend(conflicts.iter().map(|(id, _)| id));
+                conflicts.into_iter().next().map_or(Ok(bytes), |(_, error)| Err(error))
+            }
         }
     }
 

@@ -140,6 +140,7 @@ async fn bind_source(context: &mut StatementContext, create: &CreateStream) -> R
             source.table.columns.iter().chain(&source.table.tags).map(|column| column.name.clone()).collect();
     }
     whole_rows::record_row_type(&mut source.query, &source.table);
+    super::source_columns::record_types(&mut source.query, &source.table);
     Ok(source)
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod grid;
 mod groups;
 pub(crate) mod shape;
 pub(crate) mod source;
+pub(crate) mod source_columns;
 pub(crate) mod tag_changes;
 mod taken_rows;
 mod target;

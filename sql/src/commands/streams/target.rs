@@ -57,6 +57,7 @@ impl TargetSchema {
                     values[*at] = format!("CAST({} AS {name})", values[*at]);
                     DataType::Text
                 }
+                DataType::Jsonb if shape.columns.contains(at) => DataType::Jsonb,
                 _ => {
                     let output = &planned.columns[*at];
                     return Err(refuse(&format!("column \"{}\" of type {}", output.name, output.pg_type.name))
@@ -102,7 +103,7 @@ impl TargetSchema {
             let by_name = found.iter().map(|column| indices.clone().find(|at| wanted[*at].name == column.name));
             by_name.collect::<Option<Vec<_>>>().unwrap_or_else(|| indices.collect())
         };
-        let is_same = |a: DataType, b: DataType| a == b || (a.is_plain_text() && b.is_plain_text());
+        let is_same = |a: DataType, b: DataType| a == b || b.widens_to(a) || (a.is_plain_text() && b.is_plain_text());
         let count = self.table.columns.len();
         if (count, self.table.tags.len()) == (existing.columns.len(), existing.tags.len()) {
             let order =
@@ -194,12 +195,17 @@ fn declare_tags(context: &StatementContext, create: &CreateStream, tags: &mut [C
                 tags.len()
             );
         };
-        tags[at] = Column::new(tags[at].id, name, type_rules(context, RelationKind::Super).resolve(*data_type)?);
+        tags[at] = Column::new(tags[at].id, name, type_rules(context, RelationKind::Super).resolve_tag(*data_type)?);
     }
     Ok(())
 }
 
-fn choose_type(planned: &PlannedQuery, at: usize, shape: &QueryShape, source: &Relation) -> Result<DataType> {
+pub(super) fn choose_type(
+    planned: &PlannedQuery,
+    at: usize,
+    shape: &QueryShape,
+    source: &Relation,
+) -> Result<DataType> {
     let copied = shape
         .source_column(at)
         .and_then(|name| source.column(&name).or(source.tag(&name)))

@@ -44,7 +44,9 @@ use dialect::MarigraphDialect;
 pub use object_names::{map_sequence_names, map_string_literals, nextval_argument, qualify_tables, rename_tables};
 pub use requalify::{quote_if_needed, requalify};
 pub use standard_clauses::WITH_TIES;
-pub use stored_text::{QueryEditor, from_stored_text, name_view_columns, replace_source, to_standard_quotes};
+pub use stored_text::{
+    QueryEditor, from_stored_text, name_view_columns, rename_word, replace_source, to_standard_quotes,
+};
 pub use token_edits::FRAME_EXCLUSION;
 
 /// Returns a message without its trailing semicolon and the white space around it.

@@ -118,6 +118,22 @@ pub(super) fn apply_edits(text: &str, mut edits: Vec<(u64, u64, String)>) -> Str
     respelled
 }
 
+/// Renames a column in the CREATE statement of a TSMA, or of a stream whose query is spread over several clauses.
+#[must_use]
+pub fn rename_word(statement: &str, old: &str, new: &str) -> String {
+    let mut tokens = lexer::lex(statement, ParserOptions::default()).unwrap_or_default();
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    let edits = tokens.iter().enumerate().skip(3).filter_map(|(at, token)| {
+        let Token::Word(word) = &token.token else { return None };
+        let previous = tokens[at - 1].token.to_string().to_ascii_lowercase();
+        let is_column = !["as", "from", "into", "on", "exists", "::"].contains(&previous.as_str())
+            && tokens.get(at + 1).is_none_or(|next| !matches!(next.token, Token::LParen | Token::Period));
+        (is_column && crate::build::fold_ident(&word.clone().into_ident(token.span)) == old)
+            .then(|| (token.span.start.column - 1, token.span.end.column - 1, super::quote_if_needed(new)))
+    });
+    apply_edits(statement, edits.collect())
+}
+
 /// Makes the CREATE statement of a stream read `table`, in `database` if that is given. A statement that already
 /// names the table is changed only if `is_forced`.
 #[must_use]

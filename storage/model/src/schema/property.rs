@@ -63,6 +63,8 @@ pub enum Property {
     Cuts(Vec<i64>),
     /// The chunks and further options of a hypertable or continuous aggregate.
     HypertableOptions(crate::chunk::HypertableOptions),
+    /// A numeric column of this time series was widened, so its rows may be stored in several types.
+    Widened,
 }
 
 impl Property {
@@ -76,7 +78,7 @@ impl Property {
             Self::Definition(_) | Self::EnumColumn(_) | Self::Materialized(_) | Self::Hypertable(_) => {
                 feature_level::DEFINITIONS
             }
-            Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) | Self::HypertableOptions(_) => {
+            Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) | Self::HypertableOptions(_) | Self::Widened => {
                 feature_level::RELEASE_1_1
             }
             _ => feature_level::TABLE_PROPERTIES,
@@ -100,7 +102,9 @@ impl Property {
             Self::EnumColumn((column, _)) | Self::Hypertable(Hypertable { time: column, .. }) => vec![column],
             Self::Total((column, _)) => vec![column],
             Self::HypertableOptions(options) => options.segments.iter_mut().collect(),
-            Self::Definition(_) | Self::Materialized(_) | Self::Dialect(_) | Self::Cuts(_) => Vec::new(),
+            Self::Definition(_) | Self::Materialized(_) | Self::Dialect(_) | Self::Cuts(_) | Self::Widened => {
+                Vec::new()
+            }
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
             Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
         }
@@ -348,6 +352,12 @@ impl Relation {
         properties!(self, Topic).next()
     }
 
+    /// Returns whether a numeric column was ever widened in place.
+    #[must_use]
+    pub fn is_widened(&self) -> bool {
+        self.properties.contains(&Property::Widened)
+    }
+
     /// Returns whether the table's CREATE TABLE is not committed yet.
     #[must_use]
     pub fn is_hidden(&self) -> bool {
@@ -397,12 +407,15 @@ impl Relation {
     /// Returns the feature level that a cluster needs to store this relation.
     #[must_use]
     pub fn level(&self) -> u32 {
+        let has_documents =
+            self.is_time_series() && self.columns.iter().any(|column| column.data_type == crate::DataType::Jsonb);
         let types = self.columns.iter().filter_map(|column| column.data_type.feature_level());
         self.properties
             .iter()
             .map(Property::level)
             .chain(self.second_key().map(|_| feature_level::COMPOSITE_KEYS))
             .chain((self.tags.len() > super::TAGS_MAX).then_some(feature_level::MANY_TAGS))
+            .chain(has_documents.then_some(feature_level::RELEASE_1_1))
             .chain(types.filter(|level| *level >= feature_level::COLUMN_TYPES))
             .max()
             .unwrap_or(0)

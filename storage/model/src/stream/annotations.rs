@@ -29,6 +29,8 @@ pub enum Annotation {
     ReopenedMs,
     /// For each column of a materialized view's table, whether it holds sums or averages of integers.
     Totals,
+    /// A digest of the types of the columns that the query reads, once its source has a widened column.
+    ColumnTypes,
 }
 
 impl Annotation {
@@ -43,6 +45,7 @@ impl Annotation {
             Self::IsPassive => "marigraph.is_passive",
             Self::RevisedMs => "marigraph.revised_ms",
             Self::Totals => "marigraph.totals",
+            Self::ColumnTypes => "marigraph.column_types",
             Self::ReopenedMs => "marigraph.reopened_ms",
         }
     }

@@ -49,6 +49,19 @@ impl Source for SingleSegment {
     }
 }
 
+/// A merge input that cannot be read.
+pub(crate) struct FailingSource(pub(crate) Halt);
+
+impl Source for FailingSource {
+    fn bound(&self) -> Option<(u32, i64)> {
+        Some((0, i64::MIN))
+    }
+
+    fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
+        Err(self.0.clone())
+    }
+}
+
 /// The output of a merge: an ordered list of rows, given as references into segments.
 #[derive(Default)]
 pub(crate) struct MergedRows {

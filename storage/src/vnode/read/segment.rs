@@ -45,17 +45,24 @@ pub(crate) struct ScanColumn {
     pub(crate) arrow: Arrow,
 }
 
+/// Returns the type in which each column holds all its values. A late write can have an older type than earlier ones.
+pub(crate) fn unify_types(columns: impl IntoIterator<Item = (ColumnId, DataType)>) -> BTreeMap<ColumnId, DataType> {
+    let mut types = BTreeMap::<ColumnId, DataType>::new();
+    for (id, data_type) in columns {
+        types.entry(id).and_modify(|known| *known = known.unify(data_type)).or_insert(data_type);
+    }
+    types
+}
+
 impl ScanColumn {
     /// Describes a column whose output type is the Arrow type of `data_type`.
     pub(crate) fn new(id: ColumnId, data_type: DataType, precision: Precision) -> Self {
         Self { id, data_type, arrow: data_type.arrow(precision) }
     }
 
-    /// Returns each of `columns` once, ordered by id. If a column appears with several types, the last one is used.
+    /// Returns each of `columns` once, ordered by id. If a column appears with several types, the widest is used.
     pub(crate) fn distinct(columns: impl IntoIterator<Item = (ColumnId, DataType)>, precision: Precision) -> Vec<Self> {
-        let mut types = BTreeMap::new();
-        types.extend(columns);
-        types.into_iter().map(|(id, data_type)| Self::new(id, data_type, precision)).collect()
+        unify_types(columns).into_iter().map(|(id, data_type)| Self::new(id, data_type, precision)).collect()
     }
 }
 
@@ -109,6 +116,20 @@ impl SeriesFilter {
 }
 
 impl ScanSpec {
+    /// Fails if values are stored in a wider type than the scan asks for, because converting them would change them.
+    pub(crate) fn check_types(&self, find_stored: impl Fn(ColumnId) -> Option<DataType>) -> Result<(), Halt> {
+        let is_outdated = |wanted: &ScanColumn| {
+            wanted.data_type != DataType::Double
+                && find_stored(wanted.id).is_some_and(|stored| wanted.data_type.widens_to(stored))
+        };
+        if self.columns.iter().any(is_outdated) { Err(Halt::OutdatedType) } else { Ok(()) }
+    }
+
+    /// Does the same for a memtable chunk.
+    pub(crate) fn check_chunk_types(&self, chunk: &MemChunk) -> Result<(), Halt> {
+        self.check_types(|id| Some(chunk.columns.iter().find(|column| column.id == id)?.data_type))
+    }
+
     /// Selects only the keys and versions of all rows in `range`, including the deleted ones.
     pub(crate) const fn for_keys(range: TimeRange) -> Self {
         Self { columns: Vec::new(), series: SeriesFilter::All, range, tombstones: Vec::new() }

@@ -266,6 +266,7 @@ impl View {
         }
         for chunk in self.chunks.iter().chain(more).filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
             source += 1;
+            wanted.check_chunk_types(chunk)?;
             let (chunk, wanted) = (Arc::clone(chunk), Arc::clone(wanted));
             let (due, first_sid) = (due(chunk.key_range), chunk.sid_range.0);
             let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted).map(Arc::new)));

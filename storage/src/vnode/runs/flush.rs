@@ -17,7 +17,7 @@ use model::{Suid, TimeRange};
 use crate::halt::Halt;
 use crate::kv::FinishedFile;
 use crate::vnode::chunks::BucketMap;
-use crate::vnode::read::merge::{SeriesMerge, SingleSegment, Source};
+use crate::vnode::read::merge::{FailingSource, SeriesMerge, SingleSegment, Source};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::run::{Run, RunHeader};
@@ -262,6 +262,9 @@ fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<Scan
 /// Returns a merge source for each chunk that has requested rows, oldest first.
 pub(crate) fn chunk_sources(chunks: &[Arc<MemChunk>], wanted: &ScanSpec) -> Vec<Box<dyn Source>> {
     let source = |chunk: &Arc<MemChunk>| {
+        if let Err(outdated) = wanted.check_chunk_types(chunk) {
+            return Some(Box::new(FailingSource(outdated)) as Box<dyn Source>);
+        }
         let segment = Segment::from_chunk(chunk, wanted)?;
         Some(Box::new(SingleSegment(Some(Arc::new(segment)))) as Box<dyn Source>)
     };

@@ -55,6 +55,7 @@ impl HeaderReader {
                 next = page.last.successor();
                 for block in &page.blocks[page.blocks.partition_point(|block| block.id < from)..] {
                     if block.may_have(wanted) {
+                        wanted.check_types(|id| Some(block.header.column(id)?.data_type))?;
                         found.push(Arc::clone(block));
                     }
                     if block.id >= end {

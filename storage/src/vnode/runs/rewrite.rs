@@ -78,8 +78,7 @@ impl Vnode {
                 continue;
             }
             ColdAccess::expect(runs.iter().copied(), (*suid, series.clone(), input.range), false);
-            // If a column has several types, the newest is used.
-            let mut columns = BTreeMap::new();
+            let mut columns = Vec::new();
             for run in &runs {
                 columns.extend(run.columns(*suid)?);
             }

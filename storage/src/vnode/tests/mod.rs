@@ -19,6 +19,7 @@ mod rows;
 mod script;
 mod splitting;
 mod versions;
+mod widening;
 mod window_cache;
 
 use std::path::Path;

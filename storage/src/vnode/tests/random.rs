@@ -183,7 +183,7 @@ fn operation(bench: &TestVnode, rows: &[Row], fresh: bool) -> Operation {
     let keys = rows.iter().map(|(_, key, _)| *key).collect();
     let cells: Vec<[Cell; 3]> = rows.iter().map(|(.., cells)| cells.clone()).collect();
     let ordinals = if targets.len() == 1 { Vec::new() } else { ordinals };
-    chunk(SUID, targets, ordinals, keys, &cells)
+    super::widening::vary_types(chunk(SUID, targets, ordinals, keys, &cells), bench.log.len())
 }
 
 fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {

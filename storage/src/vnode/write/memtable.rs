@@ -15,6 +15,7 @@ use model::write::WriteColumn;
 use model::{ColumnId, Precision, Suid, TimeRange};
 
 use crate::vnode::bounds::RowBounds;
+use crate::vnode::read::segment::unify_types;
 use crate::vnode::runs::key_index::KeyIndex;
 
 /// The number of small memtable chunks that are concatenated into one, so that single-row inserts do not create
@@ -280,10 +281,8 @@ impl MemChunk {
 
     /// Concatenates chunks, which are ordered oldest first.
     fn concat(chunks: &[Arc<Self>], precision: Precision) -> Self {
-        let mut ids: BTreeMap<ColumnId, model::DataType> = BTreeMap::new();
-        for column in chunks.iter().flat_map(|chunk| &chunk.columns) {
-            ids.insert(column.id, column.data_type);
-        }
+        let ids =
+            unify_types(chunks.iter().flat_map(|chunk| &chunk.columns).map(|column| (column.id, column.data_type)));
         let rows = chunks.iter().map(|chunk| chunk.rows()).sum();
         let mut sids = Vec::with_capacity(rows);
         let mut keys = Vec::with_capacity(rows);

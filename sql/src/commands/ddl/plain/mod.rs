@@ -78,9 +78,9 @@ pub(super) fn check_editable(context: &StatementContext, database: &Database, ta
     if table.is_time_series() {
         return Err(error!(
             FeatureNotSupported,
-            "\"{}\" is a time series, which does not support this change", table.name
+            "\"{}\" is a time series, which has no constraints, defaults or conversions with USING", table.name
         )
-        .with_hint("Only plain tables have constraints, defaults and ALTER COLUMN."));
+        .with_hint("Use a plain table. In a time series, ALTER COLUMN … TYPE can only widen a column."));
     }
     if !context.has_properties(database.id) {
         return Err(feature_level::upgrade_required("does not support this schema change")
