@@ -229,7 +229,7 @@ impl<'a> RowConverter<'a> {
     /// Returns the value of a field, or `None` for NULL. Quotes protect spaces and words such as NULL in text.
     fn read_field<'r>(&self, record: &'r Record, index: usize, data_type: DataType) -> Option<&'r str> {
         let (text, is_quoted) = (record.field(index), record.is_quoted(index));
-        let is_text = data_type.is_text() && data_type != DataType::Uuid;
+        let is_text = data_type.is_text() && !matches!(data_type, DataType::Uuid | DataType::Inet);
         if self.plan.options.exact || (is_quoted && is_text) {
             return Some(text).filter(|text| !text.is_empty() || (is_quoted && !self.plan.layout.quotes_everything));
         }

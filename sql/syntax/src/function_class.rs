@@ -50,7 +50,7 @@ pub const CLASSES: [(FunctionClass, &str); 8] = [
          pg_is_* pg_last_wal_* pg_listening_channels pg_my_temp_schema pg_names pg_postmaster_start_time \
          pg_regclass pg_regnamespace pg_regproc pg_regrole pg_regtype pg_relation_is_* pg_sequence_* pg_stat_get_* \
          pg_tablespace_location row_security_active server_status server_version session_user shobj_description \
-         hypertable_size to_reg* txid_current tzdata_version user version",
+         approximate_row_count hypertable_*size to_reg* txid_current tzdata_version user version",
     ),
     (FunctionClass::Unrepeatable, "clock_timestamp gen_random_uuid pg_sleep rand random sample uuid"),
     (FunctionClass::NextValue, "nextval"),

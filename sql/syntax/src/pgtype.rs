@@ -61,6 +61,7 @@ pg_types! {
     FLOAT4 = 700, "float4", 4, 1021;
     FLOAT8 = 701, "float8", 8, 1022;
     UNKNOWN = 705, "unknown", -2, 0;
+    INET = 869, "inet", -1, 1041;
     ACLITEM = 1033, "aclitem", 12, 1034;
     BPCHAR = 1042, "bpchar", -1, 1014;
     VARCHAR = 1043, "varchar", -1, 1015;
@@ -178,6 +179,7 @@ impl PgType {
             ColumnType::WideNumeric => (Self::NUMERIC, -1),
             ColumnType::Jsonb => (Self::JSONB, -1),
             ColumnType::Uuid => (Self::UUID, -1),
+            ColumnType::Inet => (Self::INET, -1),
             ColumnType::NUMERIC | ColumnType::Interval(IntervalFields::ALL, None) => (natural(), -1),
             ColumnType::Decimal(digits, scale) => {
                 (Self::NUMERIC, ((i32::from(digits) << 16) | (i32::from(scale) & 0x7ff)) + 4)
@@ -266,7 +268,7 @@ fn array_name(element: &PgType) -> &'static str {
     names!(
         "bool" "bytea" "char" "name" "int8" "int2" "int2vector" "int4" "regproc" "text" "oid" "xid" "oidvector" "json"
         "float4" "float8" "aclitem" "bpchar" "varchar" "date" "time" "timestamp" "timestamptz" "interval" "numeric"
-        "regclass" "regtype" "record" "uuid" "jsonb" "regnamespace"
+        "regclass" "regtype" "record" "uuid" "inet" "jsonb" "regnamespace"
     )
 }
 

@@ -173,7 +173,7 @@ pub const fn supports_exact_filter(data_type: DataType) -> bool {
 #[must_use]
 pub const fn supports_grouping(data_type: DataType) -> bool {
     data_type.is_plain_text()
-        || matches!(data_type, DataType::Uuid | DataType::Bool | DataType::Date)
+        || matches!(data_type, DataType::Uuid | DataType::Inet | DataType::Bool | DataType::Date)
         || data_type.is_integer() && !matches!(data_type, DataType::UBigInt)
 }
 

@@ -84,6 +84,8 @@ pub enum DataType {
     /// PostgreSQL's `numeric` without a precision, with 48 digits before the point and 28 after it. It is stored as
     /// bytes that sort like the numbers, and becomes a 256-bit decimal in queries.
     WideNumeric,
+    /// PostgreSQL's `inet`, stored as its canonical text.
+    Inet,
 }
 
 /// Expands to a pattern that matches all types whose values are text.
@@ -97,6 +99,7 @@ macro_rules! text_types {
             | $crate::DataType::Char(_)
             | $crate::DataType::Jsonb
             | $crate::DataType::Uuid
+            | $crate::DataType::Inet
             | $crate::DataType::CharacterVarying(_)
     };
 }
@@ -157,6 +160,7 @@ impl DataType {
         match self {
             Self::Char(_) | Self::Jsonb => Some(feature_level::TEXTS),
             Self::WideNumeric => Some(feature_level::DEFINITIONS),
+            Self::Inet => Some(feature_level::RELEASE_1_1),
             Self::Uuid
             | Self::Time(_)
             | Self::Interval(..)
@@ -246,6 +250,7 @@ impl DataType {
             Self::Char(_) => "CHAR",
             Self::Jsonb => "JSONB",
             Self::Uuid => "UUID",
+            Self::Inet => "INET",
             Self::Time(_) => "TIME",
             Self::Interval(..) => "INTERVAL",
             Self::Array(_) => "ARRAY",
@@ -263,7 +268,7 @@ impl DataType {
             Self::Int | Self::UInt | Self::Float | Self::UnsizedFloat | Self::Date => 4,
             timestamp_types!() | Self::Time(_) | Self::BigInt | Self::UBigInt | Self::Double => 8,
             Self::Uuid | Self::Interval(..) => 16,
-            Self::Text | Self::Array(_) | Self::BYTEA | Self::CharacterVarying(Self::UNLIMITED) => 0,
+            Self::Text | Self::Inet | Self::Array(_) | Self::BYTEA | Self::CharacterVarying(Self::UNLIMITED) => 0,
             Self::Varchar(n)
             | Self::NChar(n)
             | Self::Varbinary(n)

@@ -463,6 +463,7 @@ fn put_type(out: &mut Vec<u8>, data_type: DataType) {
         DataType::Text => (17, None),
         DataType::Date => (18, None),
         DataType::Uuid
+        | DataType::Inet
         | DataType::Time(_)
         | DataType::Interval(..)
         | DataType::TimestampTz(_)

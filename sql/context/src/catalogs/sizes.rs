@@ -21,7 +21,8 @@ const VGROUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The estimated size of a table. Overwritten and deleted rows count until they are compacted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TableSize {
-    pub(crate) rows: i64,
+    /// The number of rows.
+    pub rows: i64,
     /// The bytes that one replica has flushed to disk.
     pub bytes: i64,
 }

@@ -1,6 +1,7 @@
 //! Aggregate functions, including TDengine's selection functions ([`selection`]) and sums that detect overflow and
 //! compensate for rounding ([`sum`]).
 
+pub mod bucket_counts;
 pub mod bytea_agg;
 mod distinct;
 mod exact;
@@ -30,7 +31,7 @@ pub fn all() -> Vec<AggregateUDF> {
     all.extend(twa::all());
     all.extend(extremes::all());
     all.extend(moving::all());
-    all.extend([mode::function(), histogram::function(), series_points::function()]);
+    all.extend([mode::function(), histogram::function(), bucket_counts::function(), series_points::function()]);
     all
 }
 

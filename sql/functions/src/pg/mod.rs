@@ -12,6 +12,7 @@ mod coalesce;
 mod degrees;
 pub mod format;
 mod hashtext;
+pub mod inet;
 mod json;
 mod lag_lead;
 pub(crate) mod math;
@@ -85,6 +86,7 @@ fn all() -> Vec<ScalarUDF> {
         time::functions(),
         format::functions(),
         math::functions(),
+        inet::functions(),
         numeric::functions(),
         tdengine::functions(),
         dialect::functions(),

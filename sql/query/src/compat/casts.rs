@@ -146,7 +146,7 @@ fn rewrite_text_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr>
 }
 
 /// Returns the name of the function that casts to `data_type`, and the type's length limit: `("pg_varchar", Some(10))`
-/// for `varchar(10)`. Covers varchar, char, json, jsonb and uuid, which are all stored as text. Returns `None` for
+/// for `varchar(10)`. Covers varchar, char, json, jsonb, uuid and inet, which are stored as text. Returns `None` for
 /// other types.
 pub(super) fn text_cast_function(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
     let length = |of: &Option<CharacterLength>| match of {
@@ -166,12 +166,13 @@ pub(super) fn text_cast_function(data_type: &DataType) -> Option<(&'static str, 
         DataType::JSON => ("pg_json", None),
         DataType::JSONB => ("pg_jsonb", None),
         DataType::Uuid => ("pg_uuid", None),
+        DataType::Custom(name, _) if system_name(name).as_deref() == Some("inet") => ("pg_inet", None),
         _ => return None,
     })
 }
 
 fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<Expr> {
-    if let Some((function @ ("pg_json" | "pg_jsonb" | "pg_uuid"), _)) = text_cast_function(element) {
+    if let Some((function @ ("pg_json" | "pg_jsonb" | "pg_uuid" | "pg_inet"), _)) = text_cast_function(element) {
         return Some(call(&format!("{function}_array"), vec![take(inner)]));
     }
     let name = type_name(element)?;

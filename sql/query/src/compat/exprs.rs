@@ -321,6 +321,8 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
         )
         .ok(),
         "aclexplode" => unnest("pg_aclexplode"),
+        "host" | "masklen" | "family" => Some(call(&format!("__inet_{name}"), args()?)),
+        "histogram" => super::timescale::rewrite_histogram(function),
         "generate_series" => Some(super::series::unnest_series(args()?)),
         "gen_random_uuid" => Some(call("pg_uuid", vec![call("uuid", args()?)])),
         "variance" | "every" => {

@@ -20,6 +20,7 @@ mod series;
 mod subqueries;
 pub(crate) mod tables;
 mod ties;
+mod timescale;
 pub(crate) mod windows;
 
 use std::ops::ControlFlow;

@@ -68,6 +68,9 @@ pub(crate) fn rewrite(table: &mut TableFactor) -> Result<()> {
         let select = Select { projection, ..build::select_star(vec![Ident::new("pg_catalog"), Ident::new(&function)]) };
         let alias = alias.take().or_else(|| Some(build::alias(&function)));
         *table = TableFactor::Derived { lateral: false, subquery: Box::new(build::query(select)), alias, sample: None };
+    } else if let Some(subquery) = super::timescale::expand_report(&function, &args)? {
+        let alias = alias.take().or_else(|| Some(build::alias(&function)));
+        *table = TableFactor::Derived { lateral: true, subquery, alias, sample: None };
     } else if function == "generate_series" {
         *table = super::series::rewrite_table_call(args, ordinality, alias.take());
     } else if function != "range" {

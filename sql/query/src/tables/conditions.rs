@@ -72,7 +72,8 @@ impl<'a> ConditionBuilder<'a> {
             supports_exact_filter(own)
                 || own.is_timestamp()
                 || self.allows_all_tests
-                    && (own.is_plain_text() || matches!(own, DataType::Bool | DataType::Date | DataType::Uuid))
+                    && (own.is_plain_text()
+                        || matches!(own, DataType::Bool | DataType::Date | DataType::Uuid | DataType::Inet))
         };
         self.relation.column(name).filter(|column| column.id != ColumnId::KEY && is_supported(column.data_type))
     }

@@ -142,6 +142,7 @@ pub(crate) fn output_column_type(pg_type: PgType, arrow: &Arrow) -> Result<DataT
         PgType::TIME => DataType::Time(None),
         PgType::INTERVAL => DataType::Interval(IntervalFields::ALL, None),
         PgType::UUID => DataType::Uuid,
+        PgType::INET => DataType::Inet,
         PgType::DATE => DataType::Date,
         PgType::BYTEA => DataType::BYTEA,
         PgType::JSON => DataType::Json,

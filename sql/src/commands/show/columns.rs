@@ -59,7 +59,7 @@ fn computed_type(output: &OutputColumn, arrow: &Arrow) -> Option<DataType> {
     match (arrow, u32::try_from(output.typmod - 4)) {
         (_, Ok(length)) if output.pg_type == PgType::VARCHAR => Some(DataType::Varchar(length)),
         (Arrow::List(_), _) => None,
-        _ if matches!(output.pg_type, PgType::UUID | PgType::TIME | PgType::INTERVAL) => None,
+        _ if matches!(output.pg_type, PgType::UUID | PgType::INET | PgType::TIME | PgType::INTERVAL) => None,
         _ if output.pg_type == PgType::BYTEA => Some(DataType::Varbinary(16_382)),
         (Arrow::Int8, _) => Some(DataType::TinyInt),
         (Arrow::UInt8, _) => Some(DataType::UTinyInt),

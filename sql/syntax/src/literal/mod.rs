@@ -92,6 +92,7 @@ pub const fn pg_type_name(data_type: DataType) -> &'static str {
         DataType::Time(_) => "time without time zone",
         DataType::Interval(..) => "interval",
         DataType::Uuid => "uuid",
+        DataType::Inet => "inet",
         DataType::Array(_) => "array",
         DataType::Bool => "boolean",
         DataType::TinyInt => "tinyint",

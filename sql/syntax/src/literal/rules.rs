@@ -101,7 +101,7 @@ fn append_leniently(builder: &mut ColumnBuilder, text: &str, reading: &LiteralCo
 
 /// Returns whether a type accepts arbitrary text.
 pub(crate) fn is_string(data_type: DataType) -> bool {
-    data_type.is_text() && !matches!(data_type, DataType::Json | DataType::Jsonb | DataType::Uuid)
+    data_type.is_text() && !matches!(data_type, DataType::Json | DataType::Jsonb | DataType::Uuid | DataType::Inet)
 }
 
 /// Converts a hexadecimal or binary integer, such as `-0x1f` or `0b101`, to decimal digits. Returns None for any other

@@ -10,6 +10,7 @@ use model::{Error, Result, error, fail};
 
 use super::decode_time as when;
 use super::encode::scalar_type_name;
+use super::inet::Inet;
 use super::interval::IntervalQualifier;
 use super::numeric::NumericShape;
 use super::settings::ValueSettings;
@@ -78,6 +79,7 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
             ScalarValue::IntervalMonthDayNano(Some(IntervalQualifier::NONE.parse(text, settings.interval_style)?))
         }
         PgType::UUID => ScalarValue::Utf8(Some(format_uuid(parse_uuid(word)?))),
+        PgType::INET => Inet::parse(word)?.to_string().into(),
         PgType::JSON => from_json(text)?,
         PgType::JSONB => ScalarValue::Utf8(Some(super::json::normalize(text)?)),
         vector if vector.vector_element().is_some() => {
@@ -431,6 +433,7 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
         }
         PgType::INTERVAL => decode_interval(&fixed_bytes(pg_type, bytes)?)?,
         PgType::UUID => ScalarValue::Utf8(Some(format_uuid(fixed_bytes(pg_type, bytes)?))),
+        PgType::INET => Inet::decode(bytes).ok_or_else(|| invalid_binary(pg_type))?.to_string().into(),
         PgType::JSONB => match bytes.split_first() {
             Some((1, text)) => ScalarValue::Utf8(Some(super::json::normalize(utf8(text)?)?)),
             _ => return Err(invalid_binary(pg_type)),

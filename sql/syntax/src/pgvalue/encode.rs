@@ -398,6 +398,12 @@ fn text_writer<A: Send + Sync + 'static>(
                     Ok(())
                 }));
             }
+            PgType::INET => {
+                return Ok(Box::new(move |row, out| {
+                    out.put_slice(&super::inet::Inet::parse(value(&array, row))?.encode());
+                    Ok(())
+                }));
+            }
             PgType::UUID => {
                 return Ok(Box::new(move |row, out| {
                     out.put_slice(&super::decode::parse_uuid(value(&array, row))?);

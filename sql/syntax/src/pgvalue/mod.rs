@@ -12,6 +12,7 @@ mod decode;
 mod decode_time;
 mod encode;
 mod fast;
+pub mod inet;
 mod interval;
 pub mod json;
 mod list;

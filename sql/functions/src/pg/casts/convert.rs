@@ -91,7 +91,9 @@ impl Conversion {
             let (offsets, values) = (lists.offsets().clone(), element.convert(call, lists.values())?);
             return Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, values, lists.nulls().cloned())?));
         }
-        if from.is_null() || *from == self.arrow && !matches!(self.to, PgType::JSON | PgType::JSONB | PgType::UUID) {
+        if from.is_null()
+            || *from == self.arrow && !matches!(self.to, PgType::JSON | PgType::JSONB | PgType::UUID | PgType::INET)
+        {
             return Ok(cast(array, &self.arrow)?);
         }
         if self.arrow.is_string() && !from.is_string() {

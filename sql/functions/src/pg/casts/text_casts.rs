@@ -41,6 +41,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("pg_text_array", |of| array_type(of, PgType::TEXT), cast_array),
         BatchFunction::udf("pg_varchar_array", |of| array_type(of, PgType::VARCHAR), cast_array),
         BatchFunction::udf("pg_uuid_array", |of| array_type(of, PgType::UUID), cast_array),
+        BatchFunction::udf("pg_inet_array", |of| array_type(of, PgType::INET), cast_array),
         BatchFunction::udf("pg_json_array", |of| array_type(of, PgType::JSON), cast_array),
         BatchFunction::udf("pg_jsonb_array", |of| array_type(of, PgType::JSONB), cast_array),
         BatchFunction::udf(
@@ -57,6 +58,11 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             "pg_uuid",
             |of| checked_type(of, PgType::UUID),
             |call, args, count, _| parse_and_normalize(call, args, count, PgType::UUID),
+        ),
+        BatchFunction::udf(
+            "pg_inet",
+            |of| checked_type(of, PgType::INET),
+            |call, args, count, _| parse_and_normalize(call, args, count, PgType::INET),
         ),
     ]
 }
@@ -151,7 +157,7 @@ fn truncate_to_length(call: &Call<'_>, args: &[ArrayRef], count: usize, padded: 
     Ok(Arc::new(out.finish()))
 }
 
-/// Validates each string as a value of type `pg` (json, jsonb or uuid), and returns it in the form that is stored, such
+/// Validates each string as a value of type `pg` and returns it in the form that is stored, such
 /// as a uuid in lower case.
 fn parse_and_normalize(call: &Call<'_>, args: &[ArrayRef], count: usize, pg: PgType) -> Result<ArrayRef> {
     let texts = cast(&args[0], &DataType::Utf8)?;

@@ -1,4 +1,4 @@
-//! Type labels, which record that a text value is JSON or a UUID.
+//! Type labels, which record that a text value is JSON, a UUID or an IP address.
 //!
 //! A label is stored in the metadata of the value's own field. It is never part of the Arrow type, because DataFusion's
 //! array and row functions would not preserve it there. The planner inserts [`attach_label`], which cannot be called by
@@ -44,13 +44,13 @@ impl TypeLabel {
     pub(crate) const JSON: Self = Self::Scalar(PgType::JSON);
     /// The label of `jsonb`.
     pub const JSONB: Self = Self::Scalar(PgType::JSONB);
-    /// The label of `uuid`.
-    pub const UUID: Self = Self::Scalar(PgType::UUID);
+    /// The label of `inet`.
+    pub const INET: Self = Self::Scalar(PgType::INET);
     /// The label of `text`.
     pub const TEXT: Self = Self::Scalar(PgType::TEXT);
 
     /// Reads the PostgreSQL type recorded in the metadata of an Arrow field. Returns `None` unless the field holds
-    /// json, jsonb, uuid or a composite value with recorded field types.
+    /// json, jsonb, uuid, inet or a composite value with recorded field types.
     pub fn from_field(field: &Field) -> Option<Self> {
         if let Some(fields) = field.metadata().get(PG_FIELDS) {
             return Self::decode(&serde_json::from_str(fields).ok()?);
@@ -59,7 +59,7 @@ impl TypeLabel {
             return enums::decode(json).map(Self::Enum);
         }
         let pg = PgType::from_field(field);
-        let scalar = [PgType::JSON, PgType::JSONB, PgType::UUID]
+        let scalar = [PgType::JSON, PgType::JSONB, PgType::UUID, PgType::INET]
             .into_iter()
             .find(|scalar| [pg.oid, pg.element].contains(&scalar.oid))?;
         base_type(field.data_type()).is_string().then_some(Self::Scalar(scalar))

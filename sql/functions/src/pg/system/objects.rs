@@ -71,7 +71,13 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             "pg_relation_size",
             "pg_total_relation_size",
             "hypertable_size",
+            "hypertable_approximate_size",
+            "hypertable_index_size",
         ]),
+        RowFunction::new("approximate_row_count", "o", PgType::INT8, |call, args| {
+            let size = call.context()?.fetched.tables.get(&resolve_class(call, &args[0])?);
+            Ok(size.copied().flatten().map(|size| size.rows).into())
+        }),
         RowFunction::new("pg_database_size", "o", PgType::INT8, database_size),
     ];
     functions.map(RowFunction::udf).into()

@@ -248,7 +248,7 @@ impl Coercer<'_> {
                 let arrow = if to.arrow.is_null() { DataType::Utf8 } else { to.arrow.clone() };
                 let arrow = if to.pg == PgType::NUMERIC { PgType::NUMERIC.arrow() } else { arrow };
                 let is_labelled =
-                    TypeLabel::Scalar(to.pg).is_json() || [to.pg.oid, to.pg.element].contains(&PgType::UUID.oid);
+                    TypeLabel::Scalar(to.pg).is_json() || super::canonical_text::find_canonical_type(to.pg).is_some();
                 let field = Arc::new(if is_labelled {
                     relations::field(&id, to.pg, true)
                 } else {

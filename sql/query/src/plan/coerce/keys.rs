@@ -11,12 +11,12 @@ use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_u
 use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
 use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection};
-use sql_functions::pg::casts::enums;
 
 use super::Coercer;
 use super::elements::{needs_normal_form, to_normal_form};
 use super::json::build_ordering_key;
 use super::operators::call;
+use super::ordered_text::TextOrder;
 use super::padding::{is_padded, unpad};
 use sql_functions::aggregate::irreversible;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
@@ -38,9 +38,7 @@ impl Coercer<'_> {
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
         match self.jsonb_label(&expr) {
             Some(label) => build_ordering_key(expr.unalias(), &label),
-            None if let Some(enum_type) = self.enum_type(&expr) => {
-                enums::call(enums::POSITION, expr.unalias(), &enum_type)
-            }
+            None if let Some(order) = self.text_order(&expr) => order.encode_key(expr.unalias()),
             None if self.returns_interval(&expr) => call(length_function(), vec![expr]),
             None if self.needs_normal_form(&expr) => to_normal_form(expr),
             None => self.without_padding(expr),
@@ -58,7 +56,7 @@ impl Coercer<'_> {
             LogicalPlan::Join(join) => {
                 let pairs = join.on.iter_mut().filter(|(left, right)| {
                     self.expr_type(left) == self.expr_type(right)
-                        && self.enum_type(left).or(self.enum_type(right)).is_none()
+                        && self.text_order(left).or(self.text_order(right)).is_none()
                 });
                 pairs.flat_map(|(left, right)| [left, right]).collect()
             }
@@ -100,7 +98,7 @@ impl Coercer<'_> {
         }
         match (of.func.name(), params.args.as_mut_slice()) {
             ("__at_max" | "__at_min", [_, value, _]) => *value = self.sort_key(std::mem::take(value)),
-            ("mode", [value]) if let Some(enum_type) = self.enum_type(value) => {
+            ("mode", [value]) if let Some(TextOrder::Enum(enum_type)) = self.text_order(value) => {
                 *value = attach_label(std::mem::take(value), TypeLabel::Enum(enum_type));
             }
             // These two need no sorted input, so several calls can have different orders.
@@ -116,7 +114,7 @@ impl Coercer<'_> {
         let [arg] = params.args.as_slice() else { return of };
         match of.func.name() {
             // Among intervals of equal length, the last one is returned.
-            "min" | "max" if self.returns_interval(arg) || self.enum_type(arg).is_some() => {
+            "min" | "max" if self.returns_interval(arg) || self.text_order(arg).is_some() => {
                 let asc = of.func.name() == "max";
                 params.order_by = vec![Sort { expr: self.sort_key(arg.clone()), asc, nulls_first: true }];
                 params.distinct = false;

@@ -1,4 +1,4 @@
-//! Tracks which text values are `json`, `jsonb` or `uuid`, so that they do not decay to `text`.
+//! Tracks which text values are `json`, `jsonb`, `uuid` or `inet`, so that they do not decay to `text`.
 //!
 //! Only a [`TypeLabel`] distinguishes these types, and DataFusion drops it in CASE, rows, arrays, aggregates, unnest
 //! and elsewhere. Before coercion, one pass therefore infers the labels from the tables upwards, and attaches them
@@ -59,7 +59,7 @@ fn has_labels(plan: &LogicalPlan) -> Result<bool> {
 
 /// Returns whether the result field of a call may have a label of its own.
 fn declares_label(call: &ScalarFunction) -> bool {
-    is_json_function(call) || call.name().starts_with("pg_uuid") || call.name() == enums::CAST
+    is_json_function(call) || super::canonical_text::is_canonical_cast(call) || call.name() == enums::CAST
 }
 
 /// Returns the type of the elements, if `expr` makes an array of casts to `regclass` or `regtype`.
@@ -71,6 +71,16 @@ fn find_collected_alias(expr: &Expr) -> Option<TypeLabel> {
         "pg_regclass" | "to_regclass" => Some(TypeLabel::Scalar(PgType::REGCLASS)),
         "pg_regtype" | "to_regtype" => Some(TypeLabel::Scalar(PgType::REGTYPE)),
         _ => None,
+    }
+}
+
+fn converts_to_text(expr: &Expr) -> bool {
+    match expr {
+        Expr::ScalarFunction(call) => {
+            matches!(call.name(), "pg_text" | "pg_varchar" | "pg_bpchar") || call.name().starts_with(TEXTCAT.name())
+        }
+        Expr::BinaryExpr(binary) => binary.op == Operator::StringConcat,
+        _ => false,
     }
 }
 
@@ -193,6 +203,14 @@ impl LabelInference {
             }
             other => self.derive_label(other, site),
         };
+        if converts_to_text(&expr) {
+            let print = |arg: Expr| {
+                let is_address = self.existing_label(&arg, site) == Some(TypeLabel::INET)
+                    && type_of(&arg, &site.schema)?.is_string();
+                Ok(Transformed::yes(if is_address { sql_functions::pg::inet::to_text().call(vec![arg]) } else { arg }))
+            };
+            expr = expr.map_children(print).data()?;
+        }
         // JSON functions read the labels at run time, and by then the optimizer may have dropped the label of a column.
         if matches!(&expr, Expr::ScalarFunction(call) if is_json_function(call) && !call.name().starts_with("__")) {
             let restate = |arg: Expr| {

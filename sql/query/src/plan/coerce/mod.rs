@@ -27,14 +27,15 @@ mod bytea;
 mod casts;
 mod dialect;
 mod elements;
-mod enums;
 mod fields;
 mod json;
 mod keys;
 mod labels;
 mod lists;
 mod operators;
+mod ordered_text;
 
+mod canonical_text;
 mod padding;
 mod recursion;
 mod sets;
@@ -42,7 +43,6 @@ mod ticks;
 mod times;
 pub(super) mod totals;
 mod unify;
-mod uuids;
 mod zeros;
 
 use std::sync::Arc;
@@ -151,6 +151,9 @@ impl ExprPlanner for EarlyCoercion {
 
     fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         check_planning_cancelled()?;
+        if let Some(test) = (Coercer { schema, context: &self.0 }).plan_subnet_test(&raw) {
+            return Ok(PlannerResult::Planned(test));
+        }
         let op = match raw.op {
             BinaryOperator::Plus => Operator::Plus,
             BinaryOperator::Minus => Operator::Minus,
@@ -251,7 +254,7 @@ struct Coercer<'a> {
 impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
-            let expr = self.normalize_uuid_operands(self.decode_hex_operands(self.compare_enums(expr)?)?)?;
+            let expr = self.canonicalize_operands(self.decode_hex_operands(self.compare_by_keys(expr)?)?)?;
             let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {
                     let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;

@@ -25,7 +25,7 @@ impl NeededFacts {
     fn add_call(&mut self, expr: &Expr, context: &CatalogContext) {
         let Expr::ScalarFunction(call) = expr else { return };
         match call.name() {
-            "pg_table_size" => {
+            "pg_table_size" | "approximate_row_count" => {
                 let name = call.args.first().and_then(|table| table.as_literal()?.try_as_str()?);
                 self.table_sizes.insert(name.and_then(|name| names::resolve_relation_oid(context, name)));
             }

@@ -16,6 +16,7 @@ pub(super) const fn includes(data_type: DataType) -> bool {
     matches!(
         data_type,
         DataType::Uuid
+            | DataType::Inet
             | DataType::Time(_)
             | DataType::Interval(..)
             | DataType::TimestampTz(_)

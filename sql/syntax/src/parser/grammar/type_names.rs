@@ -51,6 +51,7 @@ fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
         "TIMESTAMPTZ" => DataType::TimestampTz(fractional_digits(cursor)?),
         "INTERVAL" => interval(cursor)?,
         "UUID" => DataType::Uuid,
+        "INET" => DataType::Inet,
         "BOOL" | "BOOLEAN" => DataType::Bool,
         "TINYINT" => unsigned(cursor, DataType::TinyInt, DataType::UTinyInt),
         "SMALLINT" => unsigned(cursor, DataType::SmallInt, DataType::USmallInt),
@@ -85,7 +86,7 @@ fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
         "JSONB" => DataType::Jsonb,
         "DECIMAL" | "NUMERIC" | "DEC" => decimal(cursor, position)?,
         "DATE" => DataType::Date,
-        "TIMETZ" | "MONEY" | "INET" | "CIDR" | "XML" | "BIT" | "BLOB" | "POINT" | "OID" | "TSVECTOR" | "HSTORE" => {
+        "TIMETZ" | "MONEY" | "CIDR" | "XML" | "BIT" | "BLOB" | "POINT" | "OID" | "TSVECTOR" | "HSTORE" => {
             return Err(error!(FeatureNotSupported, "type {} is not supported", name.to_lowercase()).at(position));
         }
         _ => {

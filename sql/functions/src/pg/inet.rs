@@ -1,0 +1,60 @@
+//! The functions behind `inet`, whose values are canonical text.
+
+use datafusion::common::Result;
+use datafusion::logical_expr::ScalarUDF;
+use sql_context::error::to_datafusion;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::inet::Inet;
+
+use super::scalar::{Cell, RowFunction, text};
+
+pub(super) fn functions() -> Vec<ScalarUDF> {
+    let accessors = [
+        RowFunction::new("__inet_host", "t", PgType::TEXT, |_, args| Ok(parse(&args[0])?.address.to_string().into())),
+        RowFunction::new("__inet_masklen", "t", PgType::INT4, |_, args| Ok(Cell::Int(parse(&args[0])?.prefix.into()))),
+        RowFunction::new("__inet_family", "t", PgType::INT4, |_, args| Ok(Cell::Int(parse(&args[0])?.family().into()))),
+    ];
+    accessors
+        .map(RowFunction::udf)
+        .into_iter()
+        .chain([to_sort_key(), from_sort_key(), to_text(), test_containment()])
+        .collect()
+}
+
+fn parse(value: &Cell) -> Result<Inet> {
+    Inet::parse(text(value)?).map_err(to_datafusion)
+}
+
+/// Returns the function that computes [`Inet::sort_key`].
+pub fn to_sort_key() -> ScalarUDF {
+    RowFunction::new("__inet_key", "t", PgType::TEXT, |_, args| Ok(parse(&args[0])?.sort_key().into())).udf()
+}
+
+/// Returns the inverse of [`to_sort_key`].
+pub fn from_sort_key() -> ScalarUDF {
+    RowFunction::new("__inet_value", "t", PgType::INET, |_, args| Ok(text(&args[0])?.rsplit(' ').next().into())).udf()
+}
+
+/// Returns the cast to text, which always shows the prefix.
+pub fn to_text() -> ScalarUDF {
+    RowFunction::new("__inet_text", "t", PgType::TEXT, |_, args| {
+        parse(&args[0]).map(|Inet { address, prefix }| format!("{address}/{prefix}").into())
+    })
+    .udf()
+}
+
+/// Returns the function that applies the operator in its second argument to the two others.
+pub fn test_containment() -> ScalarUDF {
+    RowFunction::new("__inet_containment", "ttt", PgType::BOOL, |_, args| {
+        let (left, right) = (parse(&args[0])?, parse(&args[2])?);
+        let (contains, is_contained) = (left.contains(right), right.contains(left));
+        Ok(Cell::Bool(match text(&args[1])? {
+            "<<" => is_contained && !contains,
+            "<<=" => is_contained,
+            ">>" => contains && !is_contained,
+            ">>=" => contains,
+            _ => contains || is_contained,
+        }))
+    })
+    .udf()
+}

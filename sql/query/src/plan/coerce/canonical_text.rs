@@ -1,0 +1,116 @@
+//! Compares UUIDs and IP addresses. They are held as canonical text, so a literal in another spelling must be normalized.
+
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::planner::RawBinaryExpr;
+use datafusion::logical_expr::{Expr, lit};
+use sqlparser::ast::BinaryOperator;
+
+use super::Coercer;
+use super::bytea::compares_operands;
+use crate::tree::Tree;
+use sql_context::error::to_datafusion;
+use sql_functions::pg::casts::type_label::TypeLabel;
+use sql_functions::pg::inet;
+use syntax::pgtype::PgType;
+use syntax::pgvalue::{ValueSettings, decode};
+
+impl Coercer<'_> {
+    /// Normalizes the literals in a comparison, CASE, IN list or array function that has such an operand. Also
+    /// removes casts from literals and parameters, so that a scan can look up the values.
+    pub(super) fn canonicalize_operands(&self, mut expr: Expr) -> Result<Expr> {
+        if let Expr::Case(case) = &mut expr
+            && let Some(pg_type) = case.expr.as_ref().and_then(|operand| self.canonical_scalar_type(operand))
+        {
+            for (when, _) in &mut case.when_then_expr {
+                **when = self.canonicalize(std::mem::take(when), pg_type)?;
+            }
+        }
+        // For each operand in turn, whether it is an array.
+        let arrays: &[bool] = match &expr {
+            Expr::ScalarFunction(call) => match call.name() {
+                "pg_any" | "array_prepend" => &[false, true],
+                "array_append" | "array_position" | "array_positions" | "array_replace_all" | "pg_array_remove" => {
+                    &[true]
+                }
+                "nullif" => &[],
+                _ => return Ok(expr),
+            },
+            other if compares_operands(other) => &[],
+            _ => return Ok(expr),
+        };
+        let mut found = None;
+        expr.apply_children(|operand| {
+            found = found.or_else(|| {
+                if arrays.is_empty() { self.canonical_scalar_type(operand) } else { self.canonical_type(operand) }
+            });
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        let Some(element) = found else { return Ok(expr) };
+        let mut arrays = arrays.iter();
+        let mut next_type = || element.array_type().filter(|_| arrays.next() == Some(&true)).unwrap_or(element);
+        expr.map_children(|operand| self.canonicalize(operand, next_type()).map(Transformed::yes)).data()
+    }
+
+    /// Plans an operator that tests whether one network contains another.
+    pub(super) fn plan_subnet_test(&self, RawBinaryExpr { op, left, right }: &RawBinaryExpr) -> Option<Expr> {
+        let is_address = |operand| self.expr_type(operand).is_some_and(|of| of.pg == PgType::INET);
+        let applies = match op {
+            BinaryOperator::PGBitwiseShiftLeft | BinaryOperator::PGBitwiseShiftRight | BinaryOperator::PGOverlap => {
+                is_address(left) || is_address(right)
+            }
+            BinaryOperator::Custom(symbol) => matches!(symbol.as_str(), "<<=" | ">>="),
+            _ => false,
+        };
+        applies.then(|| inet::test_containment().call(vec![left.clone(), lit(op.to_string()), right.clone()]))
+    }
+
+    fn canonicalize(&self, operand: Expr, pg_type: PgType) -> Result<Expr> {
+        Ok(match without_casts(&operand) {
+            Expr::Literal(ScalarValue::Utf8(Some(text)), _) => {
+                lit(decode(pg_type, false, text.as_bytes(), &ValueSettings::default()).map_err(to_datafusion)?)
+            }
+            value @ (Expr::Placeholder(_) | Expr::Literal(..)) if self.canonical_type(value).is_some() => value.clone(),
+            _ => operand,
+        })
+    }
+
+    fn canonical_scalar_type(&self, expr: &Expr) -> Option<PgType> {
+        self.canonical_type(expr).filter(|_| self.arrow_type(expr).is_some_and(|arrow| arrow.is_string()))
+    }
+
+    fn canonical_type(&self, expr: &Expr) -> Option<PgType> {
+        match expr {
+            Expr::Column(_) | Expr::Placeholder(_) | Expr::Literal(_, Some(_)) => {
+                find_canonical_type(self.expr_type(expr)?.pg)
+            }
+            _ => find_canonical_label(expr),
+        }
+    }
+}
+
+/// Returns `uuid` or `inet`, given that type or an array of it.
+pub(super) fn find_canonical_type(given: PgType) -> Option<PgType> {
+    [PgType::UUID, PgType::INET].into_iter().find(|known| [given.oid, given.element].contains(&known.oid))
+}
+
+fn find_canonical_label(expr: &Expr) -> Option<PgType> {
+    if let TypeLabel::Scalar(pg_type) = TypeLabel::from_expr(expr)? { find_canonical_type(*pg_type) } else { None }
+}
+
+pub(super) fn is_canonical_cast(call: &ScalarFunction) -> bool {
+    call.name().starts_with("pg_uuid") || call.name().starts_with("pg_inet")
+}
+
+fn without_casts(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::ScalarFunction(call) if is_canonical_cast(call) => match call.args.as_slice() {
+            [Expr::Cast(cast)] => without_casts(&cast.expr),
+            [operand] => without_casts(operand),
+            _ => expr,
+        },
+        Expr::ScalarFunction(call) if find_canonical_label(expr).is_some() => without_casts(&call.args[0]),
+        _ => expr,
+    }
+}
