@@ -148,6 +148,7 @@ impl PeerService {
                 Response::Maintained
             }
             Request::Statistics(request) => Response::Statistics(self.sessions.local_statistics(request)),
+            Request::PolicyRuns => Response::PolicyRuns(self.sessions.policy_runs.lock().clone()),
             Request::Connections => Response::Connections(self.sessions.local_connections()),
             Request::Stop { backend, what } => Response::Stopped(self.sessions.cancel_local_backend(backend, what)),
             Request::Recovery(task) => match self.jobs.answer_task(task).await {

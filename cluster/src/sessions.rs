@@ -4,9 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::join_all;
 use model::connection::{CancelScope, Connection, Connections};
+use model::policy::JobHistory;
 use model::schema::property::Owner;
 use model::statements::{StatementStatistics, StatisticsRequest};
 use model::{DnodeId, Error, Result, error, feature_level};
+use parking_lot::Mutex;
 
 use crate::context::DnodeContext;
 use crate::peers::{Request, Response};
@@ -15,12 +17,14 @@ use crate::peers::{Request, Response};
 pub(crate) struct SessionRegistry {
     /// The sessions of this process, if it serves any.
     local: OnceLock<Arc<dyn Connections>>,
+    /// What the background sessions of policies have done here.
+    pub(crate) policy_runs: Mutex<Vec<JobHistory>>,
     context: Arc<DnodeContext>,
 }
 
 impl SessionRegistry {
     pub(crate) fn new(context: &Arc<DnodeContext>) -> Arc<Self> {
-        Arc::new(Self { local: OnceLock::default(), context: Arc::clone(context) })
+        Arc::new(Self { local: OnceLock::default(), policy_runs: Mutex::default(), context: Arc::clone(context) })
     }
 
     /// Registers the sessions of this process, so that any dnode can list and cancel them. Only the first call has an
@@ -49,12 +53,9 @@ impl SessionRegistry {
 
     /// Returns the client connections of all reachable dnodes, ordered by dnode.
     pub(crate) async fn cluster_connections(&self) -> Vec<Connection> {
-        let catalog = self.context.catalog();
-        let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
-        let asked = others.map(|peer| self.context.world.network.call(&peer.endpoint, Request::Connections));
         let mut all = self.local_connections();
-        for answer in join_all(asked.collect::<Vec<_>>()).await {
-            if let Ok(Response::Connections(said)) = answer {
+        for (_, answer) in self.ask_peers(0, || Request::Connections).await {
+            if let Response::Connections(said) = answer {
                 all.extend(said);
             }
         }
@@ -69,18 +70,39 @@ impl SessionRegistry {
 
     /// Returns or resets the statement statistics of all reachable dnodes. During an upgrade, covers only this one.
     pub(crate) async fn cluster_statistics(&self, request: StatisticsRequest) -> Vec<(DnodeId, StatementStatistics)> {
-        let (catalog, own) = (self.context.catalog(), self.context.dnode());
-        let is_supported = catalog.level >= feature_level::STATEMENT_STATISTICS;
-        let others: Vec<_> = catalog.dnodes.values().filter(|peer| is_supported && peer.id != own).collect();
-        let calls =
-            others.iter().map(|peer| self.context.world.network.call(&peer.endpoint, Request::Statistics(request)));
-        let mut all = vec![(own, self.local_statistics(request))];
-        for (response, peer) in join_all(calls.collect::<Vec<_>>()).await.into_iter().zip(&others) {
-            if let Ok(Response::Statistics(statistics)) = response {
-                all.push((peer.id, statistics));
+        let mut all = vec![(self.context.dnode(), self.local_statistics(request))];
+        for (dnode, answer) in
+            self.ask_peers(feature_level::STATEMENT_STATISTICS, || Request::Statistics(request)).await
+        {
+            if let Response::Statistics(statistics) = answer {
+                all.push((dnode, statistics));
             }
         }
         all
+    }
+
+    pub(crate) async fn cluster_policy_runs(&self) -> Vec<JobHistory> {
+        let mut all = self.policy_runs.lock().clone();
+        for (_, answer) in self.ask_peers(feature_level::RELEASE_1_1, || Request::PolicyRuns).await {
+            if let Response::PolicyRuns(runs) = answer {
+                all.extend(runs);
+            }
+        }
+        all
+    }
+
+    /// Returns the answers of the other reachable dnodes, or none if the cluster has not reached `level`.
+    async fn ask_peers(&self, level: u32, request: impl Fn() -> Request) -> Vec<(DnodeId, Response)> {
+        let (catalog, own) = (self.context.catalog(), self.context.dnode());
+        let others: Vec<_> = catalog.dnodes.values().filter(|peer| catalog.level >= level && peer.id != own).collect();
+        let calls: Vec<_> =
+            others.iter().map(|peer| self.context.world.network.call(&peer.endpoint, request())).collect();
+        join_all(calls)
+            .await
+            .into_iter()
+            .zip(others)
+            .filter_map(|(answer, peer)| Some((peer.id, answer.ok()?)))
+            .collect()
     }
 
     /// Cancels a query or session on any dnode.

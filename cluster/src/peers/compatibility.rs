@@ -143,6 +143,7 @@ fn requests() -> Vec<Request> {
         Request::WriterId,
         Request::StatusOf(DnodeId(2)),
         Request::FreeSeries,
+        Request::PolicyRuns,
         Request::QuietHeartbeats(vec![super::QuiescentHeartbeat {
             group: vgroup,
             replica: 9,
@@ -200,6 +201,7 @@ fn responses() -> Vec<Response> {
         Response::Written(WriteOutcome::Applied(ApplyOutcome::Done(Effect { written: 300, ..Effect::default() }))),
         Response::Maintained,
         Response::Locks(None),
+        Response::PolicyRuns(vec![Default::default()]),
         Response::Status(status),
         Response::Joined(Identity { cluster_id: 1, dnode: DnodeId(2), uuid: 3 }),
         Response::NotLeader(Some("h:1".to_owned())),

@@ -107,7 +107,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Lock(..)
         | Request::Recovery(RecoveryTask::Progress) => 2,
         Request::Recovery(RecoveryTask::InspectLog(..) | RecoveryTask::AckReader(..) | RecoveryTask::Refresh) => 5,
-        Request::Statistics(_) => return (Lane::Bulk, Some(Duration::from_secs(4))),
+        Request::Statistics(_) | Request::PolicyRuns => return (Lane::Bulk, Some(Duration::from_secs(4))),
         Request::Recovery(_) => return (Lane::Bulk, None),
         Request::Define(_) | Request::Join { .. } => 20,
         Request::Maintain { .. } | Request::Compact { .. } => 24 * 3600,

@@ -160,6 +160,8 @@ pub enum Request {
     /// Asks how many more series the receiver accepts, as a [`Response::Index`]. Needs
     /// [`model::feature_level::SERIES_PAGES`].
     FreeSeries,
+    /// Asks for the runs of policies. Needs [`model::feature_level::RELEASE_1_1`].
+    PolicyRuns,
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -327,6 +329,8 @@ pub enum Response {
     Statistics(model::statements::StatementStatistics),
     /// The response to [`Request::TakeLocks`], or `None` if the dnode granted no locks in the previous term.
     Locks(Option<locks::LockHandover>),
+    /// The response to [`Request::PolicyRuns`].
+    PolicyRuns(Vec<model::policy::JobHistory>),
 }
 
 /// The version and the clock reading that a dnode reports to its peers.

@@ -164,6 +164,11 @@ impl DataPlane for Plane {
                 }
                 Command::IdentifySession(backend) => Ok(Reply::Owner(self.sessions.owner(backend))),
                 Command::Statistics(request) => Ok(Reply::Statistics(self.sessions.cluster_statistics(request).await)),
+                Command::PolicyRuns => Ok(Reply::PolicyRuns(self.sessions.cluster_policy_runs().await)),
+                Command::PublishPolicyRuns(runs) => {
+                    *self.sessions.policy_runs.lock() = runs;
+                    Ok(Reply::Done)
+                }
                 Command::Connections => Ok(Reply::Connections(self.sessions.cluster_connections().await)),
                 Command::Stop { dnode, backend, what } => {
                     self.sessions.stop_session(dnode, backend, what).await.map(|()| Reply::Done)

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::catalog::Database;
-use model::quote::quote_standard_literal;
+use model::plane::Command;
+use model::policy::{JobHistory, JobKind, JobRun, PolicyJob};
 use model::schema::Relation;
 use model::schema::definition::Policy;
-use model::{Result, Suid};
+use model::{Result, Suid, error};
 use parking_lot::Mutex;
+use sql_context::catalogs::jobs::find_next_start;
 use sql_context::plain_table::PlainTable;
 use supervisor::TaskSet;
 use tokio::time::Instant;
@@ -24,16 +26,9 @@ use crate::commands::timescale::jobs;
 use crate::statement::Engine;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_DELAY: Duration = Duration::from_secs(10);
+
 /// The most jobs of each kind that run at a time on one dnode.
 const RUNNING_JOBS_MAX: usize = 2;
-
-/// A refresh runs first, while its rows still exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum JobKind {
-    Refresh,
-    Retention,
-}
 
 type JobId = (JobKind, Suid);
 
@@ -45,10 +40,32 @@ struct QueuedJob {
     has_started: bool,
 }
 
-struct LastRun {
-    policy: Policy,
+/// A job for which this dnode is responsible.
+#[derive(Clone)]
+struct OwnJob {
+    table: PlainTable,
+    job: PolicyJob,
+    history: JobHistory,
+    /// The end of the last run.
     ended_at: Instant,
-    problem: Option<String>,
+}
+
+impl OwnJob {
+    fn may_run(&self) -> bool {
+        !self.history.is_held && !self.job.options.is_paused
+    }
+
+    fn is_due(&self) -> bool {
+        let next_start = find_next_start(&self.job, &self.history);
+        let now = match self.history.runs.last() {
+            // A jump of the clock must not prolong a pause.
+            Some(last) if next_start != self.job.options.next_start_ms => {
+                last.finished_ms + self.ended_at.elapsed().as_millis() as i64
+            }
+            _ => now_ms(),
+        };
+        self.may_run() && next_start <= Some(now)
+    }
 }
 
 /// The clocks of all policies, including those that another dnode runs now.
@@ -68,13 +85,13 @@ impl JobClocks {
             let is_restored = catalog.presets.restored_ms.contains_key(&database.id);
             let is_added = !catalog.is_standby()
                 && self.databases.as_ref().is_some_and(|known| known.contains(&database.id) || !is_restored);
-            for (kind, relation, policy) in list_policies(database) {
+            for (relation, PolicyJob { kind, policy, .. }) in list_jobs(database) {
                 let kept =
-                    before.remove(&(kind, relation.suid)).filter(|(known, _)| known == policy).map(|(_, clock)| clock);
+                    before.remove(&(kind, relation.suid)).filter(|(known, _)| *known == policy).map(|(_, clock)| clock);
                 let clock = proven
                     .or(kept)
                     .unwrap_or_else(|| PolicyClock::new(now_ms() - engine.plane.clock_lead_ms(), is_added));
-                self.clocks.insert((kind, relation.suid), (policy.clone(), clock));
+                self.clocks.insert((kind, relation.suid), (policy, clock));
             }
         }
         self.databases = Some(catalog.databases.values().map(|database| database.id).collect());
@@ -89,22 +106,22 @@ impl JobClocks {
     }
 }
 
-fn list_policies(database: &Database) -> impl Iterator<Item = (JobKind, &Arc<Relation>, &Policy)> {
-    let hypertables = database.tables().filter_map(|table| Some((table, table.hypertable()?)));
-    hypertables.flat_map(|(table, hypertable)| {
-        let policies = [(JobKind::Refresh, &hypertable.refresh), (JobKind::Retention, &hypertable.retention)];
-        policies.into_iter().filter_map(move |(kind, policy)| Some((kind, table, policy.as_ref()?)))
-    })
+fn list_jobs(database: &Database) -> impl Iterator<Item = (&Arc<Relation>, PolicyJob)> {
+    database.tables().flat_map(|table| table.jobs().map(move |job| (table, job)))
 }
 
 /// The state of the policies that this dnode runs.
 #[derive(Default)]
-pub(super) struct PolicyScheduler(Mutex<BTreeMap<JobId, LastRun>>);
+pub(super) struct PolicyScheduler(Mutex<BTreeMap<JobId, OwnJob>>);
 
 impl PolicyScheduler {
-    /// Returns an alert for each policy whose last run failed.
+    /// Returns an alert for each policy whose last run failed. A message can quote values, so it is left out.
     pub(super) fn list_problems(&self) -> Vec<String> {
-        self.0.lock().values().filter_map(|run| run.problem.clone()).collect()
+        let describe = |OwnJob { table, history, .. }: &OwnJob| {
+            let (code, _) = history.runs.last()?.error.as_ref()?;
+            Some(format!("a policy of {}.{} fails with SQLSTATE {code}", table.database.name, table.relation.name))
+        };
+        self.0.lock().values().filter(|own| own.may_run()).filter_map(describe).collect()
     }
 
     pub(super) async fn run(self: &Arc<Self>, engine: &Arc<Engine>) {
@@ -115,43 +132,63 @@ impl PolicyScheduler {
         loop {
             tasks.wait_for_any(POLL_INTERVAL).await;
             clocks.update(engine);
-            let mut jobs = list_own_jobs(engine);
-            jobs.retain(|id, _| clocks.find_time(engine, *id).is_some());
-            self.0.lock().retain(|id, last| jobs.get(id).is_some_and(|(_, policy)| *policy == last.policy));
-            queue.retain(|job| if job.has_started { tasks.is_running(&job.id) } else { jobs.contains_key(&job.id) });
+            queue.retain(|job| !job.has_started || tasks.is_running(&job.id));
+            let jobs = self.update_jobs(engine, &clocks);
+            queue.retain(|job| job.has_started || jobs.get(&job.id).is_some_and(OwnJob::is_due));
             let queued: BTreeSet<JobId> = queue.iter().map(|job| job.id).collect();
-            for (&id, (table, _)) in jobs.iter().filter(|(id, _)| !queued.contains(id) && self.is_due(id)) {
-                queue.push(QueuedJob { id, tables: list_used_tables(id.0, table), has_started: false });
+            for (&id, own) in jobs.iter().filter(|(id, own)| !queued.contains(id) && own.is_due()) {
+                queue.push(QueuedJob { id, tables: list_used_tables(id.0, &own.table), has_started: false });
             }
             for id in admit_jobs(&mut queue) {
-                let (table, policy) = jobs[&id].clone();
                 let Some(time_ms) = clocks.find_time(engine, id) else { continue };
-                tasks.start(id, || Arc::clone(self).run_and_record(Arc::clone(engine), id, table, policy, time_ms));
+                tasks.start(id, || Arc::clone(self).run_and_record(Arc::clone(engine), id, jobs[&id].clone(), time_ms));
             }
+            let histories = jobs
+                .into_iter()
+                .map(|(id, own)| JobHistory { is_running: tasks.is_running(&id), ..own.history })
+                .collect();
+            let _ = engine.plane.admin(Command::PublishPolicyRuns(histories)).await;
         }
     }
 
-    fn is_due(&self, id: &JobId) -> bool {
-        self.0.lock().get(id).is_none_or(|last| {
-            let schedule = Duration::from_millis(last.policy.schedule_ms).max(POLL_INTERVAL);
-            last.ended_at.elapsed() >= if last.problem.is_some() { RETRY_DELAY } else { schedule }
-        })
+    /// Follows the catalog and the leaders, and returns the jobs. One with a new range starts a new history.
+    fn update_jobs(&self, engine: &Engine, clocks: &JobClocks) -> BTreeMap<JobId, OwnJob> {
+        let (catalog, mut jobs) = (engine.plane.catalog(), self.0.lock());
+        let mut before = std::mem::take(&mut *jobs);
+        for database in catalog.databases.values().filter(|_| !catalog.is_standby()) {
+            let keeps_rows = catalog.presets.in_restore_grace_period(database.id, now_ms());
+            for (relation, job) in list_jobs(database) {
+                let is_own = engine.plane.is_leader(catalog.vgroup_of(database, relation.series()).id)
+                    && catalog.check_writable(database.id, relation.suid).is_ok();
+                let Some(table) = PlainTable::new(database, relation).filter(|_| is_own) else { continue };
+                let id = (job.kind, relation.suid);
+                let known = before.remove(&id).filter(|known| known.job.policy.offsets == job.policy.offsets);
+                let (history, ended_at) = known
+                    .map_or_else(|| (JobHistory::default(), Instant::now()), |known| (known.history, known.ended_at));
+                let is_held = keeps_rows && job.kind == JobKind::Retention || clocks.find_time(engine, id).is_none();
+                jobs.insert(
+                    id,
+                    OwnJob { table, history: JobHistory { id: job.id, is_held, ..history }, job, ended_at },
+                );
+            }
+        }
+        jobs.clone()
     }
 
     async fn run_and_record(
         self: Arc<Self>,
         engine: Arc<Engine>,
         id: JobId,
-        table: PlainTable,
-        policy: Policy,
+        OwnJob { table, job, .. }: OwnJob,
         time_ms: i64,
     ) {
-        // An error can quote values, so the alert leaves it out.
-        let problem = Box::pin(run_job(&engine, id.0, &table, &policy, time_ms)).await.err().map(|error| {
-            let PlainTable { database, relation } = &table;
-            format!("a policy of {}.{} fails with SQLSTATE {}", database.name, relation.name, error.state().code())
-        });
-        self.0.lock().insert(id, LastRun { policy, ended_at: Instant::now(), problem });
+        let started_ms = now_ms();
+        let outcome = Box::pin(run_job(&engine, &table, &job, time_ms)).await;
+        if let Some(own) = self.0.lock().get_mut(&id).filter(|own| own.job.policy.offsets == job.policy.offsets) {
+            let error = outcome.err().map(|error| (error.state().code().to_owned(), error.to_string()));
+            own.history.record(JobRun { started_ms, finished_ms: now_ms(), error });
+            own.ended_at = Instant::now();
+        }
     }
 }
 
@@ -184,45 +221,17 @@ fn list_used_tables(kind: JobKind, table: &PlainTable) -> BTreeSet<Suid> {
     used
 }
 
-fn list_own_jobs(engine: &Engine) -> BTreeMap<JobId, (PlainTable, Policy)> {
-    let (catalog, mut jobs) = (engine.plane.catalog(), BTreeMap::new());
-    if catalog.is_standby() {
-        return jobs;
-    }
-    for database in catalog.databases.values() {
-        let may_delete = !catalog.presets.in_restore_grace_period(database.id, now_ms());
-        for (kind, relation, policy) in list_policies(database) {
-            let is_own = engine.plane.is_leader(catalog.vgroup_of(database, relation.series()).id)
-                && catalog.check_writable(database.id, relation.suid).is_ok();
-            if is_own && (may_delete || kind == JobKind::Refresh) {
-                jobs.extend(
-                    PlainTable::new(database, relation).map(|table| ((kind, relation.suid), (table, policy.clone()))),
-                );
-            }
-        }
-    }
-    jobs
-}
-
-async fn run_job(engine: &Arc<Engine>, kind: JobKind, table: &PlainTable, policy: &Policy, time_ms: i64) -> Result<()> {
+async fn run_job(engine: &Arc<Engine>, table: &PlainTable, job: &PolicyJob, time_ms: i64) -> Result<()> {
     let PlainTable { database, relation } = table;
     let settings = vec![("lock_timeout".to_owned(), "10s".to_owned())];
     let mut context =
         open_owner_session(engine, database, relation, &model::stream::SourceQuery { settings, ..Default::default() })
             .await?;
     context.now_us = Some(time_ms * 1000);
-    let range = policy
-        .offsets
-        .each_ref()
-        .map(|offset| Some(format!("now() - {}::interval", quote_standard_literal(offset.as_ref()?))));
-    let outcome = match (kind, relation.hypertable()) {
-        (JobKind::Retention, Some(hypertable)) => {
-            jobs::delete_rows(&mut context, database, relation, hypertable.time, range).await.map(drop)
-        }
-        _ => jobs::refresh_buckets(&mut context, database, relation, range).await,
-    };
+    let limit = job.options.max_runtime_ms.map_or(Duration::MAX, Duration::from_millis);
+    let outcome = tokio::time::timeout(limit, jobs::run_policy(&mut context, database, relation, job)).await;
     context.release_transaction_locks();
-    outcome
+    outcome.map_err(|_| error!(QueryCanceled, "the job has exceeded its max_runtime"))?
 }
 
 #[cfg(test)]

@@ -151,7 +151,7 @@ impl Session {
                 return Box::pin(run_modification(context, modification, need, &bound, &prepared.plan)).await;
             }
             Statement::Procedure(call) => {
-                return Box::pin(crate::commands::timescale::run(context, call, &bound)).await;
+                return Box::pin(crate::commands::timescale::query::run(context, call, &bound)).await;
             }
             Statement::Merge(statement) => return merge::run(context, statement, &bound).await,
             Statement::Compound(statement) => return compound::run(self, statement, &bound).await,

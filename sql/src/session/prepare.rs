@@ -198,7 +198,7 @@ impl Session {
                 Ok((vec![PgType::BYTEA], Some(crate::commands::admin::replication::subscribe_columns())))
             }
             Statement::Procedure(call) => {
-                Box::pin(crate::commands::timescale::describe(&self.context, call, &given)).await
+                Box::pin(crate::commands::timescale::query::describe(&mut self.context, call, given)).await
             }
             Statement::Consume(consume) => Box::pin(streams::consume::describe(&self.context, consume, given)).await,
             Statement::VerifyReplica(_) => Ok((Vec::new(), Some(crate::commands::admin::verify::columns()))),

@@ -12,6 +12,7 @@ use sqlparser::ast::{Ident, ObjectName};
 
 use super::Session;
 use crate::statement::txn::read_only::write_command_name;
+use syntax::statement::procedures::Procedure;
 use syntax::statement::streams::StreamStatement;
 use syntax::statement::{
     AccessStatement, AlterTable, ClusterStatement, CommentTarget, DnodeName, GrantTarget, IndexStatement, ObjectAction,
@@ -52,8 +53,10 @@ pub fn classify_text(session: &Session, text: &str) -> (StatementClass, &'static
     if let Some(command) = ["INSERT", "UPDATE", "DELETE"].into_iter().find(|command| starts_with(command)) {
         return (Write, command);
     }
-    // SELECT INTO creates a table.
-    if starts_with("SELECT") && !text.as_bytes().windows(4).any(|word| word.eq_ignore_ascii_case(b"INTO")) {
+    // SELECT INTO creates a table, and a procedure changes one.
+    let mut words = text.split(|letter: char| !letter.is_ascii_alphabetic() && letter != '_');
+    if starts_with("SELECT") && !words.any(|word| word.eq_ignore_ascii_case("INTO") || Procedure::find(word).is_some())
+    {
         return (Read, "SELECT");
     }
     // A statement that cannot be identified must not escape the log.
@@ -75,6 +78,7 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
     let command = || write_command_name(statement).unwrap_or("UNKNOWN");
     match statement {
         Statement::Query(_) | Statement::CachedQuery => (Read, "SELECT"),
+        Statement::Procedure(call) if call.write_command().is_none() => (Read, "SELECT"),
         Statement::InsertUnparsed | Statement::InsertValues | Statement::Insert(_) => (Write, "INSERT"),
         Statement::Modify(_) | Statement::Merge(_) => (Write, command()),
         Statement::Compound(compound) => {

@@ -106,11 +106,11 @@ pub(crate) async fn table_query(
 }
 
 /// Returns `expr` with its parameters replaced by typed literals.
-pub(crate) fn inline_parameters(
+pub(crate) fn inline_parameters<T: syntax::visit::VisitMut>(
     context: &StatementContext,
-    mut expr: Expr,
+    mut expr: T,
     bound: &BoundParameters<'_>,
-) -> Result<Expr> {
+) -> Result<T> {
     if bound.values.is_empty() {
         return Ok(expr);
     }
@@ -153,7 +153,7 @@ fn parameter_to_literal(
 }
 
 /// Returns a type as a cast names it.
-fn sql_type(pg_type: PgType) -> ast::DataType {
+pub(super) fn sql_type(pg_type: PgType) -> ast::DataType {
     if let Some(element) = PgType::from_oid(pg_type.element) {
         return ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(Box::new(sql_type(element)), None));
     }

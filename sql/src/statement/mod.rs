@@ -8,6 +8,7 @@ pub(crate) mod duplicate_results;
 mod engine;
 pub(crate) mod ingest;
 pub(crate) mod internal_queries;
+pub(crate) mod literal_rows;
 mod login;
 pub(crate) mod pending_rows;
 pub(crate) mod plan_cache;

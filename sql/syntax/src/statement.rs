@@ -15,6 +15,7 @@ mod insert;
 mod modify;
 mod objects;
 mod options;
+pub mod procedures;
 mod recovery;
 pub mod streams;
 mod table;
@@ -205,7 +206,7 @@ pub enum Statement {
     /// A statement about a function, type or extension.
     Definition(Box<definitions::DefinitionStatement>),
     /// A call of one of TimescaleDB's procedures.
-    Procedure(Box<definitions::ProcedureCall>),
+    Procedure(Box<procedures::ProcedureQuery>),
     /// `CLUSTER table`.
     ClusterTable(TableName),
     /// GRANT, REVOKE, OWNER TO and related statements.

@@ -27,6 +27,8 @@ pub const HASH_SHIFT: u8 = 24;
 pub const LAST_CHUNK: u32 = (1 << 22) - 1;
 /// A day in microseconds.
 pub const DAY_US: i64 = 86_400_000_000;
+/// The default of `chunk_time_interval`.
+pub const DEFAULT_INTERVAL_US: i64 = 7 * DAY_US;
 /// The number of rows with which a time window gets a chunk.
 const CHUNK_ROWS_MIN: u32 = 4096;
 
@@ -62,6 +64,8 @@ pub struct HypertableOptions {
     pub is_real_time: bool,
     /// Whether only CREATE TABLE has made this a hypertable, so that one `create_hypertable` still succeeds.
     pub is_only_declared: bool,
+    /// The options of the jobs, by [`crate::policy::JobKind`].
+    pub jobs: Box<[crate::policy::JobOptions; 2]>,
 }
 
 /// The rules by which the new rows of one log entry get their ids. It is part of the log's format.
@@ -94,7 +98,7 @@ impl ChunkLayout {
         let interval = table.hypertable_options().interval;
         let width = time.and_then(|time| match time.data_type.is_integer() {
             true => interval,
-            false => Some(micros_to_units(interval.unwrap_or(7 * DAY_US), time.data_type, precision)),
+            false => Some(micros_to_units(interval.unwrap_or(DEFAULT_INTERVAL_US), time.data_type, precision)),
         });
         Some(Self {
             suid: table.suid,
@@ -182,6 +186,8 @@ pub struct ChunkSummary {
     pub bytes: u64,
     /// Whether some rows are in cold storage.
     pub is_cold: bool,
+    /// Whether all rows have left the memtable, and so are compressed.
+    pub is_flushed: bool,
 }
 
 impl ChunkSummary {
@@ -207,6 +213,7 @@ impl ChunkSummary {
                 own.rows as i64,
                 own.bytes as i64,
                 own.is_cold.into(),
+                own.is_flushed.into(),
             ]
         };
         let numbers: ArrayRef = Arc::new(Int64Array::from(chunks.iter().flat_map(fields).collect::<Vec<i64>>()));
@@ -218,13 +225,14 @@ impl ChunkSummary {
     pub fn decode(batches: &[RecordBatch]) -> Vec<Self> {
         let numbers: Vec<i64> =
             batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values()).copied().collect();
-        let decode = |&[number, min, max, is_complete, rows, bytes, is_cold]: &[i64; 7]| Self {
+        let decode = |&[number, min, max, is_complete, rows, bytes, is_cold, is_flushed]: &[i64; 8]| Self {
             number: number as u32,
             values: TimeRange { min, max },
             is_complete: is_complete != 0,
             rows: rows as u64,
             bytes: bytes as u64,
             is_cold: is_cold != 0,
+            is_flushed: is_flushed != 0,
         };
         numbers.as_chunks().0.iter().map(decode).collect()
     }

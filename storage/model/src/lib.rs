@@ -23,6 +23,7 @@ pub mod multiset;
 pub mod notification;
 pub mod options;
 pub mod plane;
+pub mod policy;
 pub mod quote;
 pub mod recovery;
 pub mod redundancy;

@@ -205,6 +205,10 @@ pub enum Command {
     IdentifySession(i32),
     /// Returns or resets the statement statistics of all dnodes.
     Statistics(crate::statements::StatisticsRequest),
+    /// Publishes the state of the policies that this dnode runs.
+    PublishPolicyRuns(Vec<crate::policy::JobHistory>),
+    /// Returns what all dnodes have published.
+    PolicyRuns,
 }
 
 /// The answer to a [`Command`].
@@ -244,6 +248,8 @@ pub enum Reply {
     Owner(crate::schema::property::Owner),
     /// The reply to [`Command::Statistics`], for the reachable dnodes.
     Statistics(Vec<(DnodeId, crate::statements::StatementStatistics)>),
+    /// The reply to [`Command::PolicyRuns`], for the reachable dnodes.
+    PolicyRuns(Vec<crate::policy::JobHistory>),
 }
 
 /// The state of the cluster, as one dnode sees it.

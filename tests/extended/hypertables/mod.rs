@@ -199,3 +199,25 @@ async fn a_restored_copy_shows_its_own_sequence() {
     assert_ne!(sequence, "r_id_seq");
     assert!(query_lines(&client, "SHOW CREATE TABLE twin").await[0].contains(&sequence));
 }
+
+#[tokio::test]
+async fn every_dnode_reports_the_runs_of_a_job() {
+    let cluster = tests::fixtures::cluster::Cluster::start(2).await;
+    let client = cluster.servers[0].connect("postgres").await;
+    let setup = format!(
+        "{TABLE} WITH (tsdb.hypertable); INSERT INTO r VALUES ('2025-01-01', 1, 0);
+         CREATE MATERIALIZED VIEW daily WITH (timescaledb.continuous) AS
+             SELECT time_bucket('1 day', ts), sum(6 / n) FROM r GROUP BY 1 WITH NO DATA;
+         SELECT add_continuous_aggregate_policy('daily', NULL, NULL, interval '1 day')"
+    );
+    run_each(&client, &setup).await;
+    for server in &cluster.servers {
+        let errors = "SELECT DISTINCT sqlerrcode FROM timescaledb_information.job_errors";
+        wait_for(&server.connect("postgres").await, errors, 22012).await;
+    }
+    let repair = "UPDATE r SET n = 2; SELECT alter_job(job_id, next_start => now()) FROM timescaledb_information.jobs";
+    run_each(&client, repair).await;
+    let state = "SELECT last_run_status FROM timescaledb_information.job_stats WHERE next_start > now() + '23 hours'";
+    wait_for(&client, state, "Success").await;
+    assert_eq!(column(&client, "SELECT sum FROM daily").await, ["3"]);
+}

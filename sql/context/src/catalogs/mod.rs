@@ -8,6 +8,7 @@
 //! rows, and [`names`] and [`objects`] assign the oids.
 
 pub mod hypertables;
+pub mod jobs;
 pub mod names;
 pub mod namespaces;
 pub mod objects;

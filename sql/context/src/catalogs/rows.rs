@@ -8,6 +8,7 @@ use arrow::array::{
     new_null_array,
 };
 use arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano, IntervalUnit};
+use model::chunk::DAY_US;
 use model::{Error, Result};
 
 use super::relations::SystemRelation;
@@ -192,7 +193,7 @@ pub fn build_array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
         DataType::Date32 => build!(Date32Builder::new(), Cell::Int(value) => narrow_integer(field, *value)?),
         DataType::Interval(IntervalUnit::MonthDayNano) => build!(
             IntervalMonthDayNanoBuilder::new(),
-            Cell::Int(micros) => IntervalMonthDayNano::new(0, 0, micros.saturating_mul(1000))
+            Cell::Int(micros) => IntervalMonthDayNano::new(0, (micros / DAY_US) as i32, micros % DAY_US * 1000)
         ),
         DataType::List(item) => build_list_array(field, item, cells)?,
         other if cells.iter().all(|cell| *cell == Cell::Null) => new_null_array(other, cells.len()),

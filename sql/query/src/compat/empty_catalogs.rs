@@ -80,12 +80,14 @@ fn is_empty_catalog(table: &TableFactor) -> bool {
     }
 }
 
-/// Returns whether `expr` names a system catalog column such as `reloptions` or `attacl`. These arrays are always NULL,
+/// Returns whether `expr` names a system catalog column such as `attoptions` or `attacl`. These arrays are always NULL,
 /// because this server has no PostgreSQL-style options, and no privileges on columns or functions.
 fn is_always_null(expr: &Expr) -> bool {
-    const UNSET: [&str; 6] = ["reloptions", "attoptions", "spcoptions", "attacl", "proacl", "rolconfig"];
+    const UNSET: [&str; 5] = ["attoptions", "spcoptions", "attacl", "proacl", "rolconfig"];
     let column = match expr {
         Expr::Identifier(ident) => Some(ident),
+        // psql and pg_dump read the options of a TOAST table under this alias.
+        Expr::CompoundIdentifier(_) if expr.to_string() == "tc.reloptions" => return true,
         Expr::CompoundIdentifier(parts) => parts.last(),
         _ => None,
     };

@@ -411,7 +411,7 @@ pub(super) fn is_aggregate_name(name: &str) -> bool {
 }
 
 /// Returns whether `expr` itself is an aggregate call without OVER.
-pub(super) fn is_aggregate(expr: &Expr) -> bool {
+pub fn is_aggregate(expr: &Expr) -> bool {
     let Expr::Function(function) = expr else { return false };
     function.over.is_none() && function_name(function).is_some_and(|name| is_aggregate_name(&name))
 }

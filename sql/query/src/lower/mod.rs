@@ -28,6 +28,8 @@ pub mod user_objects;
 pub mod view_text;
 mod window;
 
+pub use {group::is_aggregate, naming::default_column_name};
+
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use syntax::build::fold_ident;
 use syntax::visit::{VisitMut, VisitorMut};
 
 /// Returns the name that PostgreSQL gives an output column without an alias.
-pub(super) fn default_column_name(expr: &Expr) -> String {
+pub fn default_column_name(expr: &Expr) -> String {
     figure_column_name(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 

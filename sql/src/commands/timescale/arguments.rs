@@ -1,33 +1,100 @@
 //! Evaluates the arguments of a procedure.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use datafusion::common::ScalarValue;
 use model::quote::quote_standard_literal;
 use model::schema::Relation;
 use model::{Result, error, fail};
-use sqlparser::ast::{DataType, Expr};
+use sqlparser::ast::{DataType, Expr, Function};
 use syntax::build;
+use syntax::parser::list_arguments;
 use syntax::statement::TableName;
-use syntax::statement::definitions::ProcedureCall;
+use syntax::statement::procedures::Procedure;
 
-use crate::commands::streams::evaluate;
+use crate::commands::streams::{evaluate, evaluate_time};
 use crate::statement::StatementContext;
-use crate::statement::internal_queries::inline_parameters;
-use crate::values::BoundParameters;
 
 pub(super) const INTERVAL: DataType = DataType::Interval { fields: None, precision: None };
 
 /// The arguments of a call by parameter. An omitted one is NULL.
-pub(super) struct Arguments(HashMap<&'static str, Expr>);
+#[derive(Clone)]
+pub(super) struct Arguments(pub(super) BTreeMap<&'static str, Expr>);
 
 impl Arguments {
-    pub(super) fn bind(context: &StatementContext, call: &ProcedureCall, bound: &BoundParameters<'_>) -> Result<Self> {
-        call.arguments
-            .iter()
-            .map(|(name, value)| Ok((*name, inline_parameters(context, value.clone(), bound)?)))
-            .collect::<Result<_>>()
-            .map(Self)
+    pub(super) fn bind(Procedure { name, parameters }: Procedure, call: &Function) -> Result<Self> {
+        let listed = list_arguments(call).filter(|_| call.over.is_none());
+        let listed = listed.ok_or_else(|| error!(WrongObjectType, "{name} is not an aggregate or window function"))?;
+        let (mut positions, mut arguments): (Vec<_>, _) = (parameters.split(' ').collect(), BTreeMap::new());
+        for (at, (given, mut value)) in listed.into_iter().enumerate() {
+            let parameter = match given.as_deref() {
+                None => positions.get(at).copied(),
+                Some("hypertable" | "continuous_aggregate" | "uncompressed_chunk") => positions.first().copied(),
+                Some("dimension") => positions.get(1).copied(),
+                Some(given) => parameters.split(' ').find(|known| *known == given),
+            };
+            let Some(parameter) = parameter else {
+                fail!(
+                    FeatureNotSupported,
+                    "argument {} of {name} is not supported",
+                    given.unwrap_or_else(|| (at + 1).to_string())
+                )
+            };
+            if let Expr::Function(dimension) = &value
+                && let Some(kind @ ("by_range" | "by_hash")) = build::fold_name_parts(&dimension.name).pop().as_deref()
+                && let Some([(_, column), size @ ..]) = list_arguments(dimension).as_deref()
+            {
+                let parameter = if kind == "by_hash" { "number_partitions" } else { "chunk_time_interval" };
+                let size = size.first().filter(|(name, _)| name.as_deref() != Some("partition_func"));
+                arguments.extend(size.map(|(_, size)| (parameter, size.clone())));
+                positions.retain(|known| {
+                    !matches!(*known, "partitioning_column" | "number_partitions" | "chunk_time_interval")
+                });
+                value = column.clone();
+            }
+            arguments.insert(
+                parameter,
+                match (parameter, value) {
+                    // A chunk is not a table.
+                    ("chunk", Expr::Cast { expr, data_type: DataType::Regclass, .. }) => *expr,
+                    ("job_id" | "max_retries", value) => build::cast(value, DataType::Int(None)),
+                    (_, value) => value,
+                },
+            );
+        }
+        Ok(Self(arguments))
+    }
+
+    /// Returns the values of some keys in the JSON object `config`, as arguments.
+    pub(super) fn unpack_config(&self, keys: impl Iterator<Item = &'static str>) -> Self {
+        let config = build::cast(self.0.get("config").cloned().unwrap_or_else(build::null), DataType::JSONB);
+        Self(
+            keys.map(|key| (key, build::call("jsonb_extract_path_text", vec![config.clone(), build::text(key)])))
+                .collect(),
+        )
+    }
+
+    pub(super) async fn integer(&self, context: &StatementContext, name: &str) -> Result<Option<i64>> {
+        Ok(self.cast(context, name, DataType::BigInt(None)).await?.try_into().ok())
+    }
+
+    /// Returns a time in milliseconds since the epoch.
+    pub(super) async fn time(&self, context: &StatementContext, name: &str) -> Result<Option<i64>> {
+        evaluate_time(context, self.0.get(name), model::Precision::Milli).await
+    }
+
+    pub(super) async fn optional_flag(&self, context: &StatementContext, name: &str) -> Result<Option<bool>> {
+        Ok(self.cast(context, name, DataType::Boolean).await?.try_into().ok())
+    }
+
+    /// Returns the length of an interval that consists only of months, and otherwise 0.
+    pub(super) async fn months(&self, context: &StatementContext, name: &str) -> Result<u32> {
+        Ok(match self.cast(context, name, INTERVAL).await? {
+            ScalarValue::IntervalMonthDayNano(Some(length)) if (length.days, length.nanoseconds) == (0, 0) => {
+                length.months.unsigned_abs()
+            }
+            _ => 0,
+        })
     }
 
     async fn cast(&self, context: &StatementContext, name: &str, data_type: DataType) -> Result<ScalarValue> {
@@ -54,7 +121,7 @@ impl Arguments {
     }
 
     pub(super) async fn flag(&self, context: &StatementContext, name: &str) -> Result<bool> {
-        Ok(self.cast(context, name, DataType::Boolean).await? == ScalarValue::from(true))
+        Ok(self.optional_flag(context, name).await? == Some(true))
     }
 
     /// Returns an interval in the default style, which every session can read.
@@ -72,6 +139,7 @@ impl Arguments {
             return Ok(None);
         };
         match (i64::from(length.months) * 30 + i64::from(length.days)) * 86_400_000 + length.nanoseconds / 1_000_000 {
+            0 if name == "max_runtime" => Ok(Some(0)),
             milliseconds @ 1.. => Ok(Some(milliseconds.unsigned_abs())),
             _ => fail!(InvalidParameterValue, "{name} must be positive"),
         }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use model::catalog::Database;
 use model::catalog::relations::RelationEdit;
-use model::quote::double_quote;
+use model::policy::{JobKind, PolicyJob};
+use model::quote::{double_quote, quote_standard_literal};
 use model::schema::Relation;
 use model::schema::definition::Hypertable;
 use model::schema::property::Property;
@@ -36,6 +37,26 @@ fn quote_column(table: &Relation, id: ColumnId) -> Result<String> {
 
 fn join_conditions(bounds: [Option<String>; 2]) -> Option<String> {
     bounds.into_iter().flatten().reduce(|first, second| format!("{first} AND {second}"))
+}
+
+/// Runs the job of a policy once.
+pub(crate) async fn run_policy(
+    context: &mut StatementContext,
+    database: &Arc<Database>,
+    table: &Arc<Relation>,
+    job: &PolicyJob,
+) -> Result<()> {
+    let range = job
+        .policy
+        .offsets
+        .each_ref()
+        .map(|offset| Some(format!("now() - {}::interval", quote_standard_literal(offset.as_ref()?))));
+    match (job.kind, table.hypertable()) {
+        (JobKind::Retention, Some(hypertable)) => {
+            delete_rows(context, database, table, hypertable.time, range).await.map(drop)
+        }
+        _ => refresh_buckets(context, database, table, range).await,
+    }
 }
 
 /// Deletes the rows from `start` until before `end`.

@@ -4,109 +4,167 @@ mod arguments;
 pub(crate) mod cluster;
 pub(crate) mod declarations;
 pub(crate) mod jobs;
+mod policies;
+pub(crate) mod query;
 mod retention;
+mod select_list;
 
 use std::sync::Arc;
 
 use model::access::Privileges;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
-use model::quote::{double_quote, quote_standard_literal};
-use model::schema::definition::{Hypertable, Policy};
+use model::policy::{JobKind, storage_policy_id};
+use model::quote::double_quote;
+use model::schema::definition::Hypertable;
 use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
 use model::shard::Placement;
 use model::{ColumnId, DataType, Result, error, fail};
-use sql_context::catalogs::hypertables::{CHUNK_SCHEMA, fetch_chunks, name_chunk};
+use sql_context::catalogs::hypertables::{CHUNK_SCHEMA, fetch_chunks, name_chunk, parse_chunk_name};
 use sql_context::plain_table::PlainTable;
-use sqlparser::ast;
-use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::ChunkOption;
-use syntax::statement::definitions::{CallForm, ProcedureCall};
+use syntax::statement::procedures::Procedure;
 
 use self::retention::Deleted;
 use super::objects::{self, SchemaObject};
 use crate::statement::StatementContext;
-use crate::statement::internal_queries::{internal_select, parse_internal_query, quote_table_name};
-use crate::values::{BoundParameters, Description, Outcome};
+use crate::statement::internal_queries::{internal_select, quote_table_name};
+use crate::statement::literal_rows::{LiteralColumn, TextRow};
 use arguments::Arguments;
 use sql_context::access::Need;
 
-const DAY_MS: u64 = 86_400_000;
+/// Parameters that only tune how TimescaleDB stores or processes rows.
+const IGNORED_PARAMETERS: [&str; 6] = [
+    "associated_schema_name",
+    "associated_table_prefix",
+    "include_tiered_data",
+    "buckets_per_batch",
+    "max_batches_per_execution",
+    "refresh_newest_first",
+];
 
-/// Returns the types of the parameters, and the columns of the result.
-pub(crate) async fn describe(
-    context: &StatementContext,
-    call: &ProcedureCall,
-    declared: &[Option<PgType>],
-) -> Result<Description> {
-    let projection = call.arguments.iter().map(|(name, value)| build::aliased_item(value.clone(), name)).collect();
-    let parameters =
-        context.plan(&build::query(ast::Select { projection, ..build::empty_select() }), declared).await?.parameters;
-    let result = context.plan(&*result_query(call, &Relation::new("", RelationKind::Plain), false, &[])?, &[]).await?;
-    Ok((parameters, (call.form != CallForm::Call).then_some(result.columns)))
-}
-
-/// Returns a query for what TimescaleDB would return.
-fn result_query(
-    call: &ProcedureCall,
-    table: &Relation,
-    has_changed: bool,
-    chunks: &[String],
-) -> Result<Box<ast::Query>> {
-    let (id, [schema, name]) = (table.suid.0, [table.schema_name(), table.local_name()].map(quote_standard_literal));
-    let list = match (call.name, call.form) {
-        ("create_hypertable", CallForm::Table) => {
-            format!("{id} AS hypertable_id, {schema} AS schema_name, {name} AS table_name, {has_changed} AS created")
-        }
-        (procedure @ "create_hypertable", _) => {
-            format!("ROW({id}, {schema}, {name}, {has_changed})::text AS {procedure}")
-        }
-        (procedure @ ("drop_chunks" | "show_chunks"), _) if chunks.is_empty() => {
-            format!("'' AS {procedure} WHERE false")
-        }
-        (procedure @ ("drop_chunks" | "show_chunks"), _) => format!(
-            "'{CHUNK_SCHEMA}.' || name AS {procedure} FROM unnest(string_to_array('{}', ',')) AS name",
-            chunks.join(",")
-        ),
-        (procedure, _) if procedure.starts_with("add_") => {
-            format!("{} AS {procedure}", if has_changed { i64::from(id) } else { -1 })
-        }
-        (procedure, _) => format!("'' AS {procedure}"),
+/// Returns the columns of a procedure's result.
+fn list_columns(Procedure { name, .. }: Procedure) -> Vec<LiteralColumn> {
+    let columns: &[_] = match name {
+        "create_hypertable" => &[
+            ("hypertable_id", PgType::INT4),
+            ("schema_name", PgType::TEXT),
+            ("table_name", PgType::TEXT),
+            ("created", PgType::BOOL),
+        ],
+        "alter_job" => &policies::ALTERED_JOB_COLUMNS,
+        _ => &[(name, if name.starts_with("add_") { PgType::INT4 } else { PgType::TEXT })],
     };
-    parse_internal_query(&format!("SELECT {list}"))
+    columns.iter().map(|(name, pg_type)| LiteralColumn::new(name, *pg_type)).collect()
 }
 
-pub(crate) async fn run(
-    context: &mut StatementContext,
-    call: &ProcedureCall,
-    bound: &BoundParameters<'_>,
-) -> Result<Outcome> {
-    context.plane().refresh().await?;
-    let arguments = Arguments::bind(context, call, bound)?;
-    let name = arguments.table(context).await?;
-    let (database, object) =
-        objects::find(context, &name).await?.ok_or_else(|| crate::statement::resolve::undefined_table(&name))?;
+/// Calls a procedure, and returns its rows.
+async fn call(context: &mut StatementContext, procedure: Procedure, arguments: Arguments) -> Result<Vec<TextRow>> {
+    let name = procedure.name;
+    let Some((database, object)) = find_target(context, &arguments).await? else {
+        return Ok(vec![vec![None; list_columns(procedure).len()]]);
+    };
+    context.note_implied_objects([object.name().to_owned()]);
     object
-        .authorize(
-            context,
-            if call.name == "show_chunks" { Need::Any(Privileges::SELECT) } else { Need::Alter },
-            &database,
-        )
+        .authorize(context, if procedure.writes() { Need::Alter } else { Need::Any(Privileges::SELECT) }, &database)
         .await?;
     let table = Arc::clone(match &object {
         SchemaObject::Table(table) => table,
-        other => database.materialized_table(other.name()).ok_or_else(|| not_a_hypertable(&name.name))?,
+        other => database.materialized_table(other.name()).ok_or_else(|| not_a_hypertable(other.name()))?,
     });
-    let mut procedure = Procedure { context, arguments, database, table, chunks: Vec::new() };
-    let has_changed = Box::pin(procedure.execute(call.name)).await?;
-    if call.form == CallForm::Call {
-        return Ok(Outcome::Command("CALL".to_owned()));
+    for ignored in IGNORED_PARAMETERS.iter().filter(|parameter| arguments.0.contains_key(*parameter)) {
+        context.notice("00000", format!("argument {ignored} has no effect"));
     }
-    let result = result_query(call, &procedure.table, has_changed, &procedure.chunks)?;
-    super::completion::finish_statement(context).await?;
-    context.run_query(&result, Vec::new()).await.map(Outcome::Rows)
+    for refused in ["drop_created_before", "check_config"] {
+        if arguments.text(context, refused).await?.is_some() {
+            fail!(FeatureNotSupported, "argument {refused} of {name} is not supported");
+        }
+    }
+    let mut call = ProcedureCall { context, arguments, database, table, chunks: Vec::new() };
+    let has_changed = Box::pin(call.execute(name)).await?;
+    super::completion::finish_statement(call.context).await?;
+    let table = &call.table;
+    let row = match name {
+        "alter_job" => return call.describe_job().await,
+        "create_hypertable" => vec![
+            table.suid.0.to_string(),
+            table.schema_name().to_owned(),
+            table.local_name().to_owned(),
+            has_changed.to_string(),
+        ],
+        _ if procedure.returns_set() || !call.chunks.is_empty() => {
+            return Ok(call.chunks.iter().map(|chunk| vec![Some(format!("{CHUNK_SCHEMA}.{chunk}"))]).collect());
+        }
+        _ if !name.starts_with("add_") => vec![String::new()],
+        _ if !has_changed => vec!["-1".to_owned()],
+        _ => {
+            vec![find_job_kind(name).map_or(storage_policy_id(table.suid), |kind| kind.job_id(table.suid)).to_string()]
+        }
+    };
+    Ok(vec![row.into_iter().map(Some).collect()])
+}
+
+/// Finds the table of the first argument. Returns `None` for a missing job that may be skipped.
+async fn find_target(
+    context: &mut StatementContext,
+    arguments: &Arguments,
+) -> Result<Option<(Arc<Database>, SchemaObject)>> {
+    let catalog = context.plane().catalog();
+    let find = |matches: &dyn Fn(&Relation) -> bool| {
+        catalog.databases.values().find_map(|database| {
+            Some((
+                Arc::clone(database),
+                SchemaObject::Table(Arc::clone(database.tables().find(|table| matches(table))?)),
+            ))
+        })
+    };
+    if arguments.0.contains_key("job_id") {
+        // A lookup of the job of a compression policy gives NULL.
+        let Some(id) = arguments.integer(context, "job_id").await? else {
+            context.notice("00000", "the job id is NULL, skipping".to_owned());
+            return Ok(None);
+        };
+        let found = find(&|table| {
+            table.jobs().any(|job| job.id == id) || table.hypertable().is_some() && storage_policy_id(table.suid) == id
+        });
+        if found.is_none() {
+            skip(context, arguments, error!(UndefinedObject, "job {id} not found")).await?;
+        }
+        Ok(found)
+    } else if arguments.0.contains_key("chunk") {
+        let text = arguments.required_text(context, "chunk").await?;
+        parse_chunk_name(&text)
+            .and_then(|(suid, _)| find(&|table| table.suid == suid))
+            .ok_or_else(|| undefined_chunk(&text))
+            .map(Some)
+    } else {
+        let name = arguments.table(context).await?;
+        objects::find(context, &name).await?.ok_or_else(|| crate::statement::resolve::undefined_table(&name)).map(Some)
+    }
+}
+
+/// Returns the error, or with `if_exists` or `if_not_exists` reports it as a notice.
+async fn skip(context: &mut StatementContext, arguments: &Arguments, error: model::Error) -> Result<()> {
+    if !arguments.flag(context, "if_exists").await? && !arguments.flag(context, "if_not_exists").await? {
+        return Err(error);
+    }
+    context.notice("00000", format!("{error}, skipping"));
+    Ok(())
+}
+
+/// Returns the kind of job that a procedure adds or removes.
+fn find_job_kind(procedure: &str) -> Option<JobKind> {
+    match procedure.split_once('_')?.1 {
+        "retention_policy" => Some(JobKind::Retention),
+        "continuous_aggregate_policy" => Some(JobKind::Refresh),
+        _ => None,
+    }
+}
+
+fn undefined_chunk(name: &str) -> model::Error {
+    error!(UndefinedTable, "chunk \"{name}\" does not exist").with_hint("show_chunks lists the chunks of a hypertable.")
 }
 
 fn not_a_hypertable(name: &str) -> model::Error {
@@ -119,7 +177,7 @@ fn is_time(column: &Column) -> bool {
 }
 
 /// One running call.
-struct Procedure<'a> {
+struct ProcedureCall<'a> {
     context: &'a mut StatementContext,
     arguments: Arguments,
     database: Arc<Database>,
@@ -128,7 +186,7 @@ struct Procedure<'a> {
     chunks: Vec<String>,
 }
 
-impl Procedure<'_> {
+impl ProcedureCall<'_> {
     /// Returns whether the call has changed anything.
     async fn execute(&mut self, name: &str) -> Result<bool> {
         let stream = self.context.plane().catalog().stream(self.table.suid);
@@ -142,6 +200,9 @@ impl Procedure<'_> {
                     self.arguments.time_range(self.context, &self.table, ["window_start", "window_end"]).await?;
                 jobs::refresh_buckets(self.context, &self.database, &self.table, range).await?;
             }
+            ("alter_job" | "run_job" | "delete_job", _) => self.manage_job(name).await?,
+            ("compress_chunk" | "convert_to_columnstore", _) => self.convert_chunk(true).await?,
+            ("decompress_chunk" | "convert_to_rowstore", _) => self.convert_chunk(false).await?,
             ("drop_chunks", _) => self.drop_chunks().await?,
             ("show_chunks", _) => self.show_chunks().await?,
             ("add_tiering_policy" | "remove_tiering_policy", _) => {
@@ -165,9 +226,7 @@ impl Procedure<'_> {
                 self.context
                     .notice("00000", format!("{name} has no effect: the view follows every change of its source"));
             }
-            _ if name.ends_with("retention_policy") || name.ends_with("aggregate_policy") => {
-                return self.change_policy(name).await;
-            }
+            _ if let Some(kind) = find_job_kind(name) => return self.change_policy(name, kind).await,
             _ => self.context.notice(
                 "00000",
                 format!("{name} has no effect: all rows are compressed and ordered as they are stored"),
@@ -205,33 +264,21 @@ impl Procedure<'_> {
         Ok(())
     }
 
-    async fn change_tiering(&mut self, is_added: bool) -> Result<bool> {
-        let name = self.table.name.clone();
-        if self.table.hypertable().is_none() || self.table.materialized_query().is_some() {
-            fail!(WrongObjectType, "\"{name}\" is not a hypertable");
+    async fn convert_chunk(&mut self, compresses: bool) -> Result<()> {
+        let text = self.arguments.required_text(self.context, "chunk").await?;
+        let (table, (_, name)) = PlainTable::new(&self.database, &self.table)
+            .zip(parse_chunk_name(&text))
+            .ok_or_else(|| undefined_chunk(&text))?;
+        let chunks = fetch_chunks(self.context.plane(), &table, ColumnId::KEY).await?;
+        let found = chunks.iter().find(|(vgroup, chunk)| name_chunk(&self.table, *vgroup, chunk.number) == name);
+        let (_, chunk) = found.ok_or_else(|| undefined_chunk(&text))?;
+        if !compresses {
+            self.context.notice("00000", format!("chunk \"{name}\" stays compressed, and its rows can be changed"));
+        } else if !chunk.is_flushed {
+            self.context.plane().admin(model::plane::Command::Flush(self.database.id)).await?;
         }
-        let age = self.arguments.milliseconds(self.context, "move_after").await?;
-        match (is_added, self.table.hypertable_options().cold_after_ms) {
-            (true, Some(_)) => {
-                return self.skip(error!(DuplicateObject, "tiering policy already exists for \"{name}\"")).await;
-            }
-            (false, None) => {
-                return self.skip(error!(UndefinedObject, "tiering policy not found for \"{name}\"")).await;
-            }
-            (true, None) if age.is_none() => fail!(InvalidParameterValue, "add_tiering_policy needs move_after"),
-            (true, None) if !self.context.plane().catalog().cold.databases.contains_key(&self.database.id) => {
-                return Err(error!(
-                    ObjectNotInPrerequisiteState,
-                    "database \"{}\" has no cold storage", self.database.name
-                )
-                .with_hint("Set COLD_STORAGE in ALTER DATABASE."));
-            }
-            (true, None) => drop(self.find_hypertable()?),
-            (false, Some(_)) => {}
-        }
-        let mut table = self.edit();
-        table.edit_hypertable_options(|options| options.cold_after_ms = age);
-        self.store(table, &[]).await.map(|()| true)
+        self.chunks.push(name);
+        Ok(())
     }
 
     /// Returns the option that adds the column in an argument to the segment columns.
@@ -282,15 +329,8 @@ impl Procedure<'_> {
         .await
     }
 
-    /// Returns the error, or with `if_exists` or `if_not_exists` reports it as a notice.
     async fn skip(&mut self, error: model::Error) -> Result<bool> {
-        if !self.arguments.flag(self.context, "if_exists").await?
-            && !self.arguments.flag(self.context, "if_not_exists").await?
-        {
-            return Err(error);
-        }
-        self.context.notice("00000", format!("{}, skipping", error.fields().message));
-        Ok(false)
+        skip(self.context, &self.arguments, error).await.map(|()| false)
     }
 
     async fn create_hypertable(&mut self) -> Result<bool> {
@@ -356,51 +396,5 @@ impl Procedure<'_> {
         declarations::set_chunk_options(self.context, &self.database, &mut table, options).await?;
         let edit = RelationEdit { relations: vec![table], dropped: vec![old.suid], ..RelationEdit::default() };
         self.context.create_objects(CatalogChange::PutRelations { database: self.database.id, edit }).await.map(drop)
-    }
-
-    async fn change_policy(&mut self, name: &str) -> Result<bool> {
-        if self.table.is_time_series() {
-            let hint = format!("Use KEEP in ALTER DATABASE, or in ALTER STABLE {}.", self.table.name);
-            return Err(error!(FeatureNotSupported, "{name} is not supported for a time series").with_hint(hint));
-        }
-        let mut hypertable = self.find_hypertable()?;
-        let (noun, policy, offsets) = match name.ends_with("retention_policy") {
-            true => ("retention", &mut hypertable.retention, ["", "drop_after"]),
-            false if hypertable.bucket_width.is_some() => {
-                ("refresh", &mut hypertable.refresh, ["start_offset", "end_offset"])
-            }
-            false => fail!(WrongObjectType, "\"{}\" is not a continuous aggregate", self.table.name),
-        };
-        *policy = match (name.starts_with("add_"), &policy) {
-            (true, Some(_)) => {
-                return self
-                    .skip(error!(DuplicateObject, "{noun} policy already exists for \"{}\"", self.table.name))
-                    .await;
-            }
-            (false, None) => {
-                return self.skip(error!(UndefinedObject, "{noun} policy not found for \"{}\"", self.table.name)).await;
-            }
-            (false, Some(_)) => None,
-            (true, None) => {
-                let offsets = [
-                    self.arguments.interval(self.context, offsets[0]).await?,
-                    self.arguments.interval(self.context, offsets[1]).await?,
-                ];
-                if noun == "retention" && offsets[1].is_none() {
-                    fail!(InvalidParameterValue, "{name} needs drop_after");
-                }
-                Some(Policy {
-                    offsets,
-                    schedule_ms: self
-                        .arguments
-                        .milliseconds(self.context, "schedule_interval")
-                        .await?
-                        .unwrap_or(DAY_MS),
-                })
-            }
-        };
-        let mut table = self.edit();
-        table.replace_property(Property::Hypertable(hypertable));
-        self.store(table, &[]).await.map(|()| true)
     }
 }

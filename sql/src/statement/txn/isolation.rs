@@ -29,11 +29,8 @@ pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &
     match statement {
         // These must see every row.
         Statement::AlterTable { .. } => context.snapshot.iter().for_each(|snapshot| snapshot.note_own_ddl()),
-        Statement::Index(_)
-        | Statement::Truncate { .. }
-        | Statement::Object(_)
-        | Statement::Stream(_)
-        | Statement::Procedure(_) => {}
+        Statement::Index(_) | Statement::Truncate { .. } | Statement::Object(_) | Statement::Stream(_) => {}
+        Statement::Procedure(call) if call.write_command().is_some() => {}
         _ => context.planner.snapshot.clone_from(&context.snapshot),
     }
     Ok(())

@@ -98,7 +98,7 @@ pub(crate) fn write_command_name(statement: &Statement) -> Option<&'static str> 
         Statement::Stream(statement) => statement.command_tag(),
         Statement::Consume(_) => "CONSUME",
         Statement::Definition(statement) => statement.command_tag(),
-        Statement::Procedure(call) if call.name != "show_chunks" => call.name,
+        Statement::Procedure(call) => call.write_command()?,
         Statement::Object(statement) => statement.command_tag(),
         Statement::CreateDnode { .. } => "CREATE DNODE",
         Statement::CreateMnode { .. } => "CREATE MNODE",

@@ -46,6 +46,7 @@ impl Statement {
     pub fn visit_trees(&mut self, visitor: &mut dyn VisitorMut<Break = ()>) -> ControlFlow<()> {
         match self {
             Self::Query(query) | Self::Declare { query, .. } => query.visit_dyn(visitor),
+            Self::Procedure(call) => call.query.visit_dyn(visitor),
             Self::CreateTableAs(create) => create.query.visit_dyn(visitor),
             Self::Copy(copy) => visit_all(&mut copy.query, visitor),
             Self::Insert(insert) => {

@@ -1,7 +1,6 @@
-//! Statements about functions, enums and extensions, and calls of TimescaleDB's procedures.
+//! Statements about functions, enums and extensions.
 
 use model::schema::definition::SqlFunction;
-use sqlparser::ast::Expr;
 
 use super::{DropBehavior, RoleName, TableName};
 
@@ -85,58 +84,4 @@ impl DefinitionStatement {
             _ => alter,
         }
     }
-}
-
-/// TimescaleDB's procedures, each with the parameters that follow its table.
-pub const PROCEDURES: [(&str, &[&str]); 17] = [
-    (
-        "create_hypertable",
-        &[
-            "time_column_name",
-            "partitioning_column",
-            "number_partitions",
-            "chunk_time_interval",
-            "create_default_indexes",
-            "if_not_exists",
-            "migrate_data",
-        ],
-    ),
-    ("add_retention_policy", &["drop_after", "if_not_exists", "schedule_interval"]),
-    ("remove_retention_policy", &["if_exists"]),
-    ("add_continuous_aggregate_policy", &["start_offset", "end_offset", "schedule_interval", "if_not_exists"]),
-    ("remove_continuous_aggregate_policy", &["if_not_exists", "if_exists"]),
-    ("refresh_continuous_aggregate", &["window_start", "window_end", "force"]),
-    ("drop_chunks", &["older_than", "newer_than", "verbose"]),
-    ("show_chunks", &["older_than", "newer_than"]),
-    ("add_tiering_policy", &["move_after", "if_not_exists"]),
-    ("remove_tiering_policy", &["if_exists"]),
-    ("add_compression_policy", &["compress_after", "if_not_exists", "schedule_interval"]),
-    ("remove_compression_policy", &["if_exists"]),
-    ("add_columnstore_policy", &["after", "if_not_exists", "schedule_interval"]),
-    ("remove_columnstore_policy", &["if_exists"]),
-    ("add_reorder_policy", &["index_name", "if_not_exists"]),
-    ("add_dimension", &["column_name", "number_partitions", "chunk_time_interval", "if_not_exists"]),
-    ("set_chunk_time_interval", &["chunk_time_interval", "dimension_name"]),
-];
-
-/// The way in which a procedure is called.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallForm {
-    /// `SELECT f(…)`.
-    Value,
-    /// `SELECT * FROM f(…)`.
-    Table,
-    /// `CALL f(…)`.
-    Call,
-}
-
-/// A statement that only calls one of the [`PROCEDURES`].
-#[derive(Clone, Debug)]
-pub struct ProcedureCall {
-    /// The procedure.
-    pub name: &'static str,
-    /// The form, which determines the result.
-    pub form: CallForm,
-    /// The arguments by parameter. The table is `relation`.
-    pub arguments: Vec<(&'static str, Expr)>,
 }

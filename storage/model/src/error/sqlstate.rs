@@ -258,6 +258,8 @@ sql_states! {
     SnapshotTooOld = "72000", Never;
     /// The configuration file has an error.
     ConfigFileError = "F0000", Never;
+    /// A DO block has run RAISE EXCEPTION.
+    RaiseException = "P0001", Never;
     /// An internal error, which indicates a bug in this server.
     InternalError = "XX000", Never;
     /// Stored data is corrupt: it fails its checksum.

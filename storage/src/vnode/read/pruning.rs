@@ -92,7 +92,9 @@ impl View {
                         rows: 0,
                         bytes: 0,
                         is_cold,
+                        is_flushed: true,
                     });
+                    chunk.is_flushed &= rows == 0 || bytes > 0;
                     chunk.values = chunk.values.hull(bounds.map_or(TimeRange::ALL, |bounds| bounds.values(column)));
                     chunk.is_complete &= bounds.is_some_and(|bounds| bounds.is_complete(column));
                     (chunk.rows, chunk.bytes, chunk.is_cold) =

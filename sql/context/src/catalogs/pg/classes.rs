@@ -47,8 +47,11 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
                 let is_referenced = context.current_database().is_some_and(|of| !of.references_to(table).is_empty());
                 let checks = table.checks().count() as i64
                     + i64::from(objects.is_dump && (table.is_time_series() || table.hypertable().is_some()));
+                let policies = Some(crate::catalogs::jobs::describe_policies(table))
+                    .filter(|list| !list.is_empty() && !objects.is_dump);
                 let own = vec![
                     ("relreplident", "d".into()),
+                    ("reloptions", policies.map_or(Cell::Null, Cell::Texts)),
                     ("relhasindex", (!listed_indexes(table).is_empty()).into()),
                     ("relchecks", checks.into()),
                     ("relispopulated", table.materialized_query().is_none_or(|view| view.is_populated).into()),

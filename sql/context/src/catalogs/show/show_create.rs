@@ -177,6 +177,10 @@ impl DefinitionWriter {
         if !options.is_empty() {
             let _ = write!(text, " WITH ({})", options.join(", "));
         }
+        let policies = crate::catalogs::jobs::describe_policies(relation);
+        if !policies.is_empty() {
+            let _ = write!(text, " /* policies: {} */", policies.join(", "));
+        }
         if let Some(comment) = &relation.comment {
             let _ = write!(text, " COMMENT {}", quote_literal(comment));
         }

@@ -63,7 +63,7 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         };
     };
     match word.as_str() {
-        "SELECT" | "CALL" if let Some(call) = procedure::call(cursor)? => Ok(call),
+        "SELECT" | "WITH" | "CALL" if procedure::is_mentioned(cursor) => procedure::statement(cursor),
         "CREATE" | "ALTER" | "DROP" | "COMMENT" if let Some(own) = definitions::statement(cursor, &word)? => Ok(own),
         "SELECT" | "WITH" | "VALUES" | "TABLE" => query::query(cursor),
         "EXPLAIN" => query::explain(cursor),

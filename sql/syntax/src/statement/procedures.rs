@@ -1,0 +1,137 @@
+//! TimescaleDB's procedures: the functions that manage hypertables, and that run outside the query engine.
+
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{Expr, ObjectName, Query, TableFactor};
+
+use crate::build::fold_name_parts;
+use crate::visit::{Visit, Visitor};
+
+/// Each procedure with its parameters, in order.
+#[rustfmt::skip]
+const PROCEDURES: [(&str, &str); 25] = [
+    ("create_hypertable", "relation time_column_name partitioning_column number_partitions chunk_time_interval \
+        create_default_indexes if_not_exists migrate_data associated_schema_name associated_table_prefix"),
+    ("add_dimension", "relation column_name number_partitions chunk_time_interval if_not_exists"),
+    ("set_chunk_time_interval", "relation chunk_time_interval dimension_name"),
+    ("refresh_continuous_aggregate", "relation window_start window_end force"),
+    ("drop_chunks", "relation older_than newer_than verbose"),
+    ("show_chunks", "relation older_than newer_than"),
+    ("compress_chunk", "chunk if_not_compressed recompress"),
+    ("convert_to_columnstore", "chunk if_not_columnstore recompress"),
+    ("decompress_chunk", "chunk if_compressed"),
+    ("convert_to_rowstore", "chunk if_columnstore if_compressed"),
+    ("add_retention_policy", "relation drop_after if_not_exists schedule_interval initial_start timezone \
+        drop_created_before"),
+    ("remove_retention_policy", "relation if_exists"),
+    ("add_continuous_aggregate_policy", "relation start_offset end_offset schedule_interval if_not_exists \
+        initial_start timezone include_tiered_data buckets_per_batch max_batches_per_execution refresh_newest_first"),
+    ("remove_continuous_aggregate_policy", "relation if_not_exists if_exists"),
+    ("add_tiering_policy", "relation move_after if_not_exists"),
+    ("remove_tiering_policy", "relation if_exists"),
+    ("add_compression_policy", "relation compress_after if_not_exists schedule_interval initial_start timezone \
+        compress_created_before"),
+    ("remove_compression_policy", "relation if_exists"),
+    ("add_columnstore_policy", "relation after if_not_exists schedule_interval initial_start timezone created_before"),
+    ("remove_columnstore_policy", "relation if_exists"),
+    ("add_reorder_policy", "relation index_name if_not_exists initial_start timezone"),
+    ("remove_reorder_policy", "relation if_exists"),
+    ("alter_job", "job_id schedule_interval max_runtime max_retries retry_period scheduled config next_start \
+        if_exists check_config fixed_schedule initial_start timezone job_name"),
+    ("run_job", "job_id"),
+    ("delete_job", "job_id"),
+];
+
+/// One of TimescaleDB's procedures.
+#[derive(Clone, Copy, Debug)]
+pub struct Procedure {
+    /// Its name.
+    pub name: &'static str,
+    /// The names of its parameters, separated by spaces.
+    pub parameters: &'static str,
+}
+
+impl Procedure {
+    /// Looks up a word in any case.
+    #[must_use]
+    pub fn find(word: &str) -> Option<Self> {
+        PROCEDURES
+            .iter()
+            .find(|(name, _)| word.eq_ignore_ascii_case(name))
+            .map(|&(name, parameters)| Self { name, parameters })
+    }
+
+    fn from_name(name: &ObjectName) -> Option<Self> {
+        let mut parts = fold_name_parts(name);
+        Self::find(&parts.pop()?).filter(|_| parts.is_empty() || parts == ["public"])
+    }
+
+    /// Returns the procedure that an expression calls at its top.
+    #[must_use]
+    pub fn from_expr(expr: &Expr) -> Option<Self> {
+        if let Expr::Function(call) = expr { Self::from_name(&call.name) } else { None }
+    }
+
+    /// Returns the procedure that an item of FROM calls.
+    #[must_use]
+    pub fn from_table(table: &TableFactor) -> Option<Self> {
+        match table {
+            TableFactor::Table { name, args: Some(_), .. } | TableFactor::Function { name, .. } => {
+                Self::from_name(name)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether a call can change anything.
+    #[must_use]
+    pub fn writes(&self) -> bool {
+        self.name != "show_chunks"
+    }
+
+    /// Returns whether a call returns any number of rows.
+    #[must_use]
+    pub fn returns_set(&self) -> bool {
+        self.name.ends_with("_chunks")
+    }
+}
+
+/// Lists all calls of procedures in a tree.
+pub fn list_procedures(tree: &impl Visit) -> Vec<Procedure> {
+    struct Collector(Vec<Procedure>);
+
+    impl Visitor for Collector {
+        type Break = ();
+
+        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+            self.0.extend(Procedure::from_expr(expr));
+            ControlFlow::Continue(())
+        }
+
+        fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
+            self.0.extend(Procedure::from_table(table));
+            ControlFlow::Continue(())
+        }
+    }
+
+    let mut collector = Collector(Vec::new());
+    let _ = tree.visit(&mut collector);
+    collector.0
+}
+
+/// A query that calls procedures.
+#[derive(Clone, Debug)]
+pub struct ProcedureQuery {
+    /// The query.
+    pub query: Query,
+    /// Whether it was written as CALL, which returns no rows.
+    pub is_call: bool,
+}
+
+impl ProcedureQuery {
+    /// Returns the name of the first procedure that writes.
+    #[must_use]
+    pub fn write_command(&self) -> Option<&'static str> {
+        list_procedures(&self.query).into_iter().find(Procedure::writes).map(|procedure| procedure.name)
+    }
+}
