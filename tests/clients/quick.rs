@@ -5,7 +5,7 @@ mod dumps;
 mod privileges;
 mod web;
 
-use tests::clients::{client_file, compare_with_postgres};
+use tests::clients::{ClientDatabase, client_file, compare_with_postgres};
 use tests::postgres::jdbc_jar;
 
 #[tokio::test]
@@ -51,4 +51,12 @@ async fn sqlalchemy_and_alembic_migrate_and_write() {
 #[tokio::test]
 async fn django_migrates_writes_and_introspects() {
     compare_with_postgres(|database| database.run("python3", &[&client_file("django_orm.py")])).await;
+}
+
+#[tokio::test]
+async fn django_timescaledb_migrates_and_queries() {
+    let database = ClientDatabase::marigraph("").await;
+    let printed = database.run("python3", &[&client_file("django_timescale.py")]);
+    assert_eq!(printed, "[48.0, 0.5]\n[0.5, None, 48.0]\n[0, 0, 1, 0]\n10.0.0.1\n");
+    assert_eq!(database.query("SELECT time_interval FROM timescaledb_information.dimensions"), "2 days\n");
 }

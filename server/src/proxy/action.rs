@@ -153,6 +153,7 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         | Statement::Insert(_)
         | Statement::Modify(_)
         | Statement::Truncate { .. } => Action::WriteRows,
+        Statement::Do(block) => classify_block(&block, escapes),
         Statement::Begin { .. } => Action::Begin,
         Statement::Commit { chain } => Action::Commit { chain },
         Statement::Rollback { chain } => Action::Rollback { chain },
@@ -185,6 +186,13 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         Statement::Close(name) => Action::CloseCursor(name),
         _ => Action::Immediate,
     }
+}
+
+/// Nothing tells which branches have run, so their effects on the session cannot be restored, like a temporary table.
+fn classify_block(block: &syntax::statement::block::Block, escapes: bool) -> Action {
+    let mut actions = block.list_statements().into_iter().map(|inner| classify_statement(inner.clone(), escapes));
+    let keeps_session = actions.all(|action| matches!(action, Action::Read | Action::WriteRows | Action::Immediate));
+    if keeps_session { Action::Immediate } else { Action::CreateTemporary }
 }
 
 fn classify_query(effects: SideEffects) -> Action {

@@ -82,7 +82,7 @@ fn required_right(statement: &Statement) -> Right<'_> {
         ) => Right::PerObject,
 
         // The statement that these stand for is checked when it runs.
-        S::Deferred(_) | S::Prepare { .. } | S::Execute { .. } => Right::Nothing,
+        S::Deferred(_) | S::Prepare { .. } | S::Execute { .. } | S::Do(_) => Right::Nothing,
         S::Empty | S::Other(_) | S::Accepted(_) | S::Use(_) | S::Channel(_) | S::Preset { owner: None, .. }
         | S::ShowSetting(_) | S::Set { .. } | S::Reset(_) | S::Discard(_) | S::Deallocate(_)
         | S::Begin { .. } | S::Commit { .. } | S::Rollback { .. } | S::SetTransaction { .. } | S::SetConstraints(..)

@@ -96,7 +96,7 @@ impl Session {
 
     /// Runs a statement under the statement timeout. `described` is true if the statement was prepared immediately
     /// before this call, so that its plan is still current.
-    async fn run_with_timeout(
+    pub(super) async fn run_with_timeout(
         &mut self,
         prepared: &PreparedStatement,
         parameters: Vec<Parameter>,
@@ -153,6 +153,7 @@ impl Session {
             Statement::Procedure(call) => {
                 return Box::pin(crate::commands::timescale::query::run(context, call, &bound)).await;
             }
+            Statement::Do(block) => return super::block::run(self, block).await,
             Statement::Merge(statement) => return merge::run(context, statement, &bound).await,
             Statement::Compound(statement) => return compound::run(self, statement, &bound).await,
             Statement::Consume(consume) => return Box::pin(streams::consume::run(context, consume, &bound)).await,

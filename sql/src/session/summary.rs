@@ -113,6 +113,7 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
         Statement::Subscribe => (Read, "SUBSCRIBE"),
         Statement::Accepted(tag) | Statement::Other(UnimplementedStatement::Accept(tag)) => (Read, tag),
         Statement::Access(statement) => (Definition, statement.command_tag()),
+        Statement::Do(_) => (Definition, "DO"),
         Statement::ClusterTable(_) => (Definition, "CLUSTER"),
         Statement::Flush(_) => (Definition, "FLUSH DATABASE"),
         Statement::Compact { .. } => (Definition, "COMPACT DATABASE"),
@@ -183,6 +184,7 @@ pub fn summarize(session: &Session, text: &str) -> StatementSummary {
 
 fn list_rights(statement: &Statement) -> Vec<&'static str> {
     match statement {
+        Statement::Do(block) => block.list_statements().into_iter().flat_map(list_rights).collect(),
         Statement::Access(access) => match &**access {
             AccessStatement::Privileges(grant) => {
                 let keywords: BTreeSet<_> = grant.privileges.iter().map(|name| name.keyword()).collect();
@@ -246,6 +248,9 @@ impl ObjectNames {
             Statement::Compound(compound) => {
                 compound.common_tables.iter_mut().for_each(|table| self.add_statement(&mut table.statement));
                 self.add_statement(&mut compound.body);
+            }
+            Statement::Do(block) => {
+                block.list_statements().into_iter().for_each(|inner| self.add_statement(&mut inner.clone()))
             }
             Statement::Access(statement) => self.add_access(statement),
             _ => self.add_targets(statement),

@@ -15,7 +15,7 @@ const ALTERNATIVES: [(&[&str], &str); 9] = [
     (&["ASSIGN LEADER"], "To resume a vgroup on its surviving replica, use RESTORE VGROUP … ACCEPT DATA LOSS."),
     (&[" QNODE", " SNODE", " BNODE"], "Every dnode runs queries. To add capacity, use CREATE DNODE."),
     (&[" VTABLE"], "Instead of a virtual table, create a view that combines the tables with FULL JOIN … USING (ts)."),
-    (&[" TRIGGER", " PROCEDURE", "DO is"], "Run these statements from the client. Streams and topics follow changes."),
+    (&[" TRIGGER", " PROCEDURE"], "Run these statements from the client. Streams and topics follow changes."),
     (&[" AGGREGATE"], "Put the expression into a view, or compute it in the client."),
 ];
 

@@ -41,7 +41,7 @@ pub enum Outcome {
 /// A notice or warning that is sent to the client in addition to the result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// `NOTICE` or `WARNING`.
+    /// A severity below ERROR, such as `NOTICE`.
     pub severity: &'static str,
     /// The five-character SQLSTATE.
     pub code: &'static str,

@@ -4,6 +4,7 @@
 //! Options and similar values are stored in types defined here. Expressions remain in sqlparser's AST.
 
 mod access;
+pub mod block;
 mod channel;
 mod compound;
 mod copy;
@@ -207,6 +208,8 @@ pub enum Statement {
     Definition(Box<definitions::DefinitionStatement>),
     /// A call of one of TimescaleDB's procedures.
     Procedure(Box<procedures::ProcedureQuery>),
+    /// DO.
+    Do(Box<block::Block>),
     /// `CLUSTER table`.
     ClusterTable(TableName),
     /// GRANT, REVOKE, OWNER TO and related statements.

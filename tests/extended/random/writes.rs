@@ -17,7 +17,7 @@ async fn record(client: &Client, statements: &str) -> Vec<String> {
         _ => None,
     };
     let mut lines = Vec::new();
-    for sql in statements.split(';') {
+    for sql in statements.split(|letter| letter == ';' && !statements.starts_with("DO")) {
         match client.simple_query(sql).await {
             Ok(messages) => lines.extend(messages.into_iter().filter_map(describe)),
             Err(error) => lines.push(format!("{:?}", error.code())),

@@ -148,7 +148,7 @@ fn rewrite_text_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr>
 /// Returns the name of the function that casts to `data_type`, and the type's length limit: `("pg_varchar", Some(10))`
 /// for `varchar(10)`. Covers varchar, char, json, jsonb, uuid and inet, which are stored as text. Returns `None` for
 /// other types.
-pub(super) fn text_cast_function(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
+pub fn text_cast_function(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
     let length = |of: &Option<CharacterLength>| match of {
         Some(CharacterLength::IntegerLength { length, .. }) => Some(*length),
         _ => None,

@@ -25,6 +25,7 @@ pub(crate) mod windows;
 
 use std::ops::ControlFlow;
 
+pub use casts::text_cast_function;
 pub(crate) use json::populated_table;
 use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 

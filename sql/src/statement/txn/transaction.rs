@@ -28,6 +28,8 @@ const COALESCE_INTERVAL: usize = 8;
 /// The transaction of a session: its state, buffered writes and savepoints.
 pub(crate) struct Transaction {
     state: TransactionState,
+    /// Whether only a running DO has made this a block.
+    is_inline_block: bool,
     buffered: Vec<BufferedChange>,
     /// The number of leading changes that [`Self::coalesce`] has processed.
     coalesced: usize,
@@ -78,6 +80,7 @@ impl Transaction {
     pub(crate) fn new(reserved: MemoryReservation) -> Self {
         Self {
             state: TransactionState::None,
+            is_inline_block: false,
             buffered: Vec::new(),
             coalesced: 0,
             bytes: 0,
@@ -117,6 +120,17 @@ impl Transaction {
         fresh
     }
 
+    /// Treats an implicit transaction as a block while DO runs, so that it can have savepoints.
+    pub(crate) fn enter_inline_block(&mut self) {
+        self.is_inline_block = self.begin();
+    }
+
+    pub(crate) fn leave_inline_block(&mut self) {
+        if std::mem::take(&mut self.is_inline_block) {
+            self.state = TransactionState::Implicit;
+        }
+    }
+
     /// Opens an implicit transaction, unless a transaction is already open.
     pub(crate) fn begin_implicit(&mut self) {
         if self.state == TransactionState::None {
@@ -138,6 +152,7 @@ impl Transaction {
 
     /// Handles an error. A block enters the failed state until ROLLBACK, and an implicit transaction ends.
     pub(crate) fn fail(&mut self) {
+        self.leave_inline_block();
         match self.state {
             TransactionState::Block => {
                 self.state = TransactionState::Failed;
@@ -155,6 +170,7 @@ impl Transaction {
         self.discard();
         self.savepoints.clear();
         self.state = TransactionState::None;
+        self.is_inline_block = false;
     }
 
     fn discard(&mut self) {

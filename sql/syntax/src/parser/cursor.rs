@@ -26,7 +26,7 @@ pub(crate) struct Cursor<'a> {
     pub compound_command: Option<&'static str>,
     /// Whether the statement has long chains of AND and OR that must be rebalanced.
     has_long_chains: bool,
-    options: ParserOptions,
+    pub options: ParserOptions,
     labels: Labels,
     /// The positions of double-quoted tokens, if the session treats them as strings. Such a token is still accepted as
     /// a name where the grammar allows only a name.

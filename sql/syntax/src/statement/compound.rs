@@ -47,6 +47,10 @@ impl Statement {
         match self {
             Self::Query(query) | Self::Declare { query, .. } => query.visit_dyn(visitor),
             Self::Procedure(call) => call.query.visit_dyn(visitor),
+            Self::Compound(compound) => {
+                compound.common_tables.iter_mut().try_for_each(|table| table.statement.visit_trees(visitor))?;
+                compound.body.visit_trees(visitor)
+            }
             Self::CreateTableAs(create) => create.query.visit_dyn(visitor),
             Self::Copy(copy) => visit_all(&mut copy.query, visitor),
             Self::Insert(insert) => {

@@ -2,6 +2,7 @@
 
 mod alter;
 mod backup;
+mod block;
 mod channel;
 mod comment;
 mod compound;
@@ -67,6 +68,7 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "CREATE" | "ALTER" | "DROP" | "COMMENT" if let Some(own) = definitions::statement(cursor, &word)? => Ok(own),
         "SELECT" | "WITH" | "VALUES" | "TABLE" => query::query(cursor),
         "EXPLAIN" => query::explain(cursor),
+        "DO" => block::statement(cursor),
         _ if is_stream_statement(cursor.upcoming_tokens()) => stream::statement(cursor, &word),
         "CONSUME" => topic::consume(cursor),
         "INSERT" => Ok(Statement::Insert(Box::new(insert::insert(cursor)?))),
@@ -247,8 +249,9 @@ fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statem
                 format!("{word} {what} is not supported {reason}").trim_end().to_owned(),
             ))
         }
-        "KILL" | "DO" | "CALL" | "IMPORT" | "LOAD" | "REFRESH" | "SECURITY" | "PAUSE" | "RESUME" | "RELOAD"
-        | "RECOVER" => Statement::Other(UnimplementedStatement::Refuse(format!("{word} is not supported"))),
+        "KILL" | "CALL" | "IMPORT" | "LOAD" | "REFRESH" | "SECURITY" | "PAUSE" | "RESUME" | "RELOAD" | "RECOVER" => {
+            Statement::Other(UnimplementedStatement::Refuse(format!("{word} is not supported")))
+        }
         _ => return Err(cursor.unexpected()),
     };
     skip_rest(cursor);
