@@ -2,8 +2,10 @@
 
 import os
 from datetime import UTC, datetime, timedelta
+from ipaddress import ip_network
 
 import django
+import psycopg
 from django.conf import settings
 from django.db import connection, migrations, models
 from django.db.migrations.state import ProjectState
@@ -39,3 +41,5 @@ for buckets in [days, filled]:
     print([row["mean"] for row in buckets.annotate(mean=models.Avg("warm"))])
 print(readings.filter(sender__gt="10.0.0.9").histogram("warm", 0, 50, 2).get()["histogram"])
 print(readings.filter(sender__endswith=".1").get().sender)
+query = "SELECT max(sender) FROM plant_reading WHERE sender << %b"
+print(psycopg.Cursor(connection.connection).execute(query, [ip_network("10.0.0.0/30")]).fetchone()[0])

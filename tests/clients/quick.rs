@@ -57,6 +57,6 @@ async fn django_migrates_writes_and_introspects() {
 async fn django_timescaledb_migrates_and_queries() {
     let database = ClientDatabase::marigraph("").await;
     let printed = database.run("python3", &[&client_file("django_timescale.py")]);
-    assert_eq!(printed, "[48.0, 0.5]\n[0.5, None, 48.0]\n[0, 0, 1, 0]\n10.0.0.1\n");
+    assert_eq!(printed, "[48.0, 0.5]\n[0.5, None, 48.0]\n[0, 0, 1, 0]\n10.0.0.1\n10.0.0.1\n");
     assert_eq!(database.query("SELECT time_interval FROM timescaledb_information.dimensions"), "2 days\n");
 }

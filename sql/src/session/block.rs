@@ -22,6 +22,7 @@ pub(super) fn run<'a>(session: &'a mut Session, block: &'a Block) -> BoxFuture<'
         session.begin_implicit();
         session.context.transaction.enter_inline_block();
         let mut runner = BlockRunner { session, variables: Variables::default(), handled: Vec::new() };
+        runner.variables.set_found(false);
         // After an error, aborting the transaction leaves the inline block.
         runner.run_block(block).await?;
         session.context.transaction.leave_inline_block();
@@ -96,9 +97,24 @@ impl BlockRunner<'_> {
             Step::Sql(statement) => match self.execute(statement).await? {
                 Outcome::Rows(_) => Err(error!(SyntaxError, "query has no destination for result data")
                     .with_hint("To discard the result of a SELECT, write PERFORM instead.")),
+                Outcome::Command(tag)
+                    if matches!(tag.split(' ').next(), Some("INSERT" | "UPDATE" | "DELETE" | "MERGE")) =>
+                {
+                    self.variables.set_found(!tag.ends_with(" 0"));
+                    Ok(())
+                }
                 _ => Ok(()),
             },
-            Step::Perform(query) => self.query(query).await?.stream.try_for_each(|_| std::future::ready(Ok(()))).await,
+            Step::Perform(query) => {
+                let count = self
+                    .query(query)
+                    .await?
+                    .stream
+                    .try_fold(0, |count, batch| std::future::ready(Ok(count + batch.num_rows())))
+                    .await?;
+                self.variables.set_found(count > 0);
+                Ok(())
+            }
             Step::If(branches, otherwise) => {
                 for (condition, steps) in branches {
                     if InputRules::CAST.parse_bool(self.evaluate(condition).await?.as_deref().unwrap_or("f"))? {
@@ -115,6 +131,7 @@ impl BlockRunner<'_> {
                     self.variables.assign(names, &result.columns, row)?;
                     self.run_steps(steps).await?;
                 }
+                self.variables.set_found(!result.rows.is_empty());
                 Ok(())
             }
             Step::Raise(raise) => self.raise(raise).await,

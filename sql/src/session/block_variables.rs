@@ -46,6 +46,12 @@ impl Variables {
         self.scopes.pop();
     }
 
+    /// Sets FOUND, which has the outermost scope to itself.
+    pub(super) fn set_found(&mut self, has_rows: bool) {
+        let found = Variable::Scalar(DataType::Boolean, Box::new(build::boolean(has_rows)));
+        self.scopes.splice(..self.scopes.len().min(1), [HashMap::from([("found".to_owned(), found)])]);
+    }
+
     /// Defines SQLSTATE and SQLERRM for the rest of the innermost block.
     pub(super) fn describe_error(&mut self, error: &Error) {
         let values = [("sqlstate", error.state().code()), ("sqlerrm", &error.fields().message)];
@@ -69,6 +75,11 @@ impl Variables {
                 }
                 // Chunks have no oids.
                 Some(Variable::Scalar(DataType::Regclass, value)) if text(at).and_then(parse_chunk_name).is_some() => {
+                    **value = literal(at)
+                }
+                Some(Variable::Scalar(DataType::Timestamp(None, _), value))
+                    if columns.get(at).is_some_and(|column| column.nanosecond_type.is_some()) =>
+                {
                     **value = literal(at)
                 }
                 // A cast would cut the text off.

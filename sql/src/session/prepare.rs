@@ -127,6 +127,10 @@ impl Session {
     ///
     /// Errors in the statement's names and types.
     pub async fn prepare(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
+        // Drivers send a network as a cidr, which has the formats of an inet.
+        const CIDR_OID: u32 = 650;
+        let types: &[u32] =
+            &Vec::from_iter(types.iter().map(|&oid| if oid == CIDR_OID { PgType::INET.oid } else { oid }));
         self.context.check_role(&parsed.statement)?;
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::Result;
@@ -24,16 +25,19 @@ pub(crate) struct LiteralColumn {
     pub(crate) name: String,
     pg_type: PgType,
     enum_type: Option<String>,
+    /// The Arrow type of a timestamp in nanoseconds, which no SQL type can keep.
+    pub(crate) nanosecond_type: Option<String>,
 }
 
 impl LiteralColumn {
     pub(crate) fn new(name: &str, pg_type: PgType) -> Self {
-        Self { name: name.to_owned(), pg_type, enum_type: None }
+        Self { name: name.to_owned(), pg_type, enum_type: None, nanosecond_type: None }
     }
 
     fn cast(&self, text: Expr) -> Expr {
         match &self.enum_type {
             Some(json) => build::call(enums::CAST, vec![build::cast(text, sql_type(self.pg_type)), build::text(json)]),
+            None if let Some(name) = &self.nanosecond_type => build::call("arrow_cast", vec![text, build::text(name)]),
             None => build::cast(text, sql_type(self.pg_type)),
         }
     }
@@ -77,6 +81,8 @@ impl LiteralRows {
     ) -> Result<Self> {
         let columns = rows.columns.iter().zip(rows.schema.fields()).map(|(column, field)| LiteralColumn {
             enum_type: field.metadata().get(enums::PG_ENUM).cloned(),
+            nanosecond_type: matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _))
+                .then(|| field.data_type().to_string()),
             ..LiteralColumn::new(&column.name, column.pg_type)
         });
         let (mut result, settings) = (Self::new(context, columns.collect()), Arc::new(settings));

@@ -27,7 +27,13 @@ fn parse(value: &Cell) -> Result<Inet> {
 
 /// Returns the function that computes [`Inet::sort_key`].
 pub fn to_sort_key() -> ScalarUDF {
-    RowFunction::new("__inet_key", "t", PgType::TEXT, |_, args| Ok(parse(&args[0])?.sort_key().into())).udf()
+    RowFunction::new("__inet_key", "a", PgType::TEXT, |call, args| {
+        if call.fields[0].data_type().is_nested() {
+            return Err(to_datafusion(model::error!(FeatureNotSupported, "rows and arrays of inet cannot be ordered")));
+        }
+        Ok(parse(&args[0])?.sort_key().into())
+    })
+    .udf()
 }
 
 /// Returns the inverse of [`to_sort_key`].

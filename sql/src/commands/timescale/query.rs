@@ -97,7 +97,8 @@ impl CallResolver<'_> {
                 std::iter::once(&mut from.relation).chain(from.joins.iter_mut().map(|join| &mut join.relation))
             })
             .collect();
-        let is_always_read = tables.len() == 1 && select.selection.is_none() && query.limit_clause.is_none();
+        let is_always_read =
+            tables.len() == 1 && select.selection.is_none() && query.limit_clause.is_none() && query.fetch.is_none();
         for table in tables {
             let (
                 Some(procedure),

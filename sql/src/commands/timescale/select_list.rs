@@ -62,10 +62,7 @@ impl SplitSelect {
         }
         let CallExtractor { inputs, calls, combines_rows, .. } = extractor;
         let has_groups = select.having.is_some() || select.group_by != GroupByExpr::Expressions(Vec::new(), Vec::new());
-        let clauses_follow_calls = sorts_results
-            || combines_rows
-            || select.distinct.is_some()
-            || calls.iter().any(|call| call.procedure.returns_set());
+        let order_follows_calls = sorts_results || combines_rows || select.distinct.is_some();
         let mut output = build::query(Select { distinct: select.distinct.take(), ..build::empty_select() });
         let hidden_columns = inputs.len();
         select.projection.extend(inputs);
@@ -76,9 +73,18 @@ impl SplitSelect {
         {
             return Err(misplaced_call(procedure));
         }
-        if clauses_follow_calls {
-            (output.order_by, output.limit_clause, output.fetch) =
-                (input.order_by.take(), input.limit_clause.take(), input.fetch.take());
+        output.order_by = input.order_by.take_if(|_| order_follows_calls);
+        if order_follows_calls || calls.iter().any(|call| call.procedure.returns_set()) {
+            (output.limit_clause, output.fetch) = (input.limit_clause.take(), input.fetch.take());
+            // The limit would decide which calls are made.
+            if let Some(call) = calls.iter().find(|call| call.procedure.writes())
+                && (output.limit_clause.is_some() || output.fetch.is_some())
+            {
+                return Err(error!(
+                    FeatureNotSupported,
+                    "LIMIT on the results of {} is not supported", call.procedure.name
+                ));
+            }
         }
         Ok(Self { input, calls, items, hidden_columns, output })
     }

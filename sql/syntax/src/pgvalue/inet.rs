@@ -86,7 +86,12 @@ impl Inet {
 
 impl fmt::Display for Inet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.address)?;
+        match self.address {
+            IpAddr::V6(address) if let Ok(bits @ 0x1_0000..) = u32::try_from(address.to_bits()) => {
+                write!(f, "::{}", Ipv4Addr::from_bits(bits))?
+            }
+            address => write!(f, "{address}")?,
+        }
         if self.prefix < count_bits(self.address) { write!(f, "/{}", self.prefix) } else { Ok(()) }
     }
 }

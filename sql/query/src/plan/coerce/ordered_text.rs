@@ -13,6 +13,7 @@ use sql_functions::pg::casts::type_label::TypeLabel;
 use sql_functions::pg::inet;
 
 use super::Coercer;
+use super::bytea::{any_operand, compares_operands};
 use crate::tree::Tree;
 
 /// A type with an order of its own.
@@ -71,6 +72,13 @@ impl Coercer<'_> {
         let is_ordering = |argument: &Expr| {
             matches!(argument.as_literal().and_then(|text| text.try_as_str()?), Some("<" | "<=" | ">" | ">="))
         };
+        let is_other_text = |value: &Expr| {
+            !has_order(Some(value))
+                && self
+                    .expr_type(value)
+                    .is_some_and(|known| !known.is_unknown() && known.pg != syntax::pgtype::PgType::INET)
+                && value.as_literal().is_none()
+        };
         let refused = match &expr {
             Expr::BinaryExpr(binary)
                 if matches!(binary.op, Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq) =>
@@ -78,6 +86,14 @@ impl Coercer<'_> {
                 return by_key(expr);
             }
             Expr::Between(_) => return by_key(expr),
+            // A text can spell the same address in another way.
+            other
+                if matches!(order, TextOrder::Inet)
+                    && compares_operands(other)
+                    && any_operand(other, is_other_text)? =>
+            {
+                return by_key(expr);
+            }
             Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least") => {
                 return Ok(order.decode_key(by_key(expr)?));
             }
@@ -99,7 +115,7 @@ impl Coercer<'_> {
             Expr::ScalarFunction(call) if matches!(call.name(), "array_append" | "array_prepend") => {
                 return check_literals(&expr, &order).map(|_| expr);
             }
-            other if super::bytea::compares_operands(other) => return check_literals(other, &order).map(|_| expr),
+            other if compares_operands(other) => return check_literals(other, &order).map(|_| expr),
             _ => return Ok(expr),
         };
         let name = match &order {
