@@ -42,8 +42,11 @@ const CRATE_DEPENDENCIES: [(&str, &[&str]); 14] = [
     ("benches", &["tests"]),
 ];
 
+/// Only some modules of this folder have a layer.
+const PLANNER: &str = "sql/query/src/plan";
+
 /// The module layers of the large crates, from the lowest up. A module may depend only on those listed before it.
-const MODULE_LAYERS: [(&str, &[&str]); 5] = [
+const MODULE_LAYERS: [(&str, &[&str]); 6] = [
     (
         "cluster/src",
         &[
@@ -117,6 +120,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 5] = [
         &["asynchronous", "error", "settings", "memory", "plain_table", "locks", "notifier", "access", "catalogs"],
     ),
     ("sql/query/src", &["tree", "exec", "compat", "tables", "lower", "plan"]),
+    (PLANNER, &["rule_wrapper", "workarounds", "semantics", "rules", "runtime", "rule_order", "shared_states"]),
     ("sql/src", &["staging", "copy", "values", "statement", "commands", "session", "background"]),
 ];
 
@@ -202,6 +206,7 @@ fn referenced_modules(text: &str, depth: usize) -> Vec<String> {
 fn modules_depend_only_on_lower_layers() {
     let mut wrong = Vec::new();
     for (top, layers) in MODULE_LAYERS {
+        let is_planner = top == PLANNER;
         let top = root().join(top);
         let layer_of = |module: &str| layers.iter().position(|known| *known == module);
         for path in sources_of(&top) {
@@ -210,12 +215,12 @@ fn modules_depend_only_on_lower_layers() {
             let is_test = parts.iter().any(|part| part.contains("test"))
                 || parts == ["peers", "local"]
                 || parts == ["peers", "compatibility"];
-            if is_test || parts == ["lib"] {
+            if is_test || parts == ["lib"] || is_planner && layer_of(parts[0]).is_none() {
                 continue;
             }
             let own = layer_of(parts[0])
                 .unwrap_or_else(|| panic!("{} is a new module: assign it a layer in tests/tidy.rs", parts[0]));
-            let text = read(&path);
+            let text = if is_planner { read(&path).replace("crate::plan::", "crate::") } else { read(&path) };
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let depth = parts.iter().filter(|part| **part != "mod").count();
             let above = referenced_modules(code, depth)

@@ -7,6 +7,7 @@
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 type Visitor<'f, 'n, T> = &'f mut dyn FnMut(&'n T) -> Result<TreeNodeRecursion>;
@@ -96,4 +97,33 @@ impl PlanTree for LogicalPlan {
     fn rewrite_nodes_up(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
         self.transform_up_with_subqueries(&mut rewrite as Rewriter<'_, Self>)
     }
+}
+
+/// Returns whether an expression contains a subquery.
+pub(crate) fn has_subquery(expr: &Expr) -> bool {
+    let is = |expr: &Expr| {
+        matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_))
+    };
+    Tree::exists(expr, |expr| Ok(is(expr))).unwrap_or(true)
+}
+
+/// Applies `rewrite` to the expressions of one plan node, keeping their output names. An expression is skipped unless
+/// `matches` is true for some part of it.
+pub(crate) fn rewrite_expressions(
+    plan: LogicalPlan,
+    matches: fn(&Expr) -> bool,
+    rewrite: impl Fn(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let names = NamePreserver::new(&plan);
+    let checked = |expr: Expr| {
+        if !Tree::exists(&expr, |part| Ok(matches(part)))? {
+            return Ok(Transformed::no(expr));
+        }
+        let name = names.save(&expr);
+        Ok(rewrite(expr)?.update_data(|expr| name.restore(expr)))
+    };
+    plan.rewrite_exprs(|expr| match expr {
+        Expr::GroupingSet(_) => Tree::map_children(expr, checked),
+        _ => checked(expr),
+    })
 }

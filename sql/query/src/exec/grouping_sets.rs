@@ -6,12 +6,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::EquivalenceProperties;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::{
@@ -19,7 +17,6 @@ use datafusion::physical_plan::{
 };
 
 use crate::exec::boilerplate::plan_methods;
-use crate::tree::Tree;
 
 /// Passes its input through, but hides all of its orderings, equivalences and partitioning keys from the optimizer.
 #[derive(Debug)]
@@ -65,29 +62,13 @@ impl ExecutionPlan for UnknownExec {
 
 /// The rule that inserts [`UnknownExec`] below aggregations with grouping sets. It must run before all rules that use
 /// equivalences or orderings.
-#[derive(Debug)]
-pub(crate) struct GroupingSetsRule;
-
-impl PhysicalOptimizerRule for GroupingSetsRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            let sets = node.downcast_ref::<AggregateExec>().is_some_and(|groups| !groups.group_expr().is_single());
-            let Some(input) = node.children().first().filter(|_| sets).map(|input| Arc::clone(input)) else {
-                return Ok(Transformed::no(node));
-            };
-            if input.is::<AggregateExec>() {
-                return Ok(Transformed::no(node));
-            }
-            replace_children_if_necessary(node, vec![Arc::new(UnknownExec::new(input))]).map(Transformed::yes)
-        })
-        .data()
+pub(crate) fn hide_input_properties(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let sets = node.downcast_ref::<AggregateExec>().is_some_and(|groups| !groups.group_expr().is_single());
+    let Some(input) = node.children().first().filter(|_| sets).map(|input| Arc::clone(input)) else {
+        return Ok(Transformed::no(node));
+    };
+    if input.is::<AggregateExec>() {
+        return Ok(Transformed::no(node));
     }
-
-    fn name(&self) -> &'static str {
-        "grouping_sets"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    replace_children_if_necessary(node, vec![Arc::new(UnknownExec::new(input))]).map(Transformed::yes)
 }

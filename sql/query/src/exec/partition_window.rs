@@ -9,12 +9,10 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::compute::{concat, concat_batches};
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::physical_expr::window::WindowExpr;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{
@@ -26,35 +24,16 @@ use model::scan::cell_bytes;
 use super::boilerplate::plan_methods;
 use super::encoding::{Decoder, Encoder, Portable};
 use super::key_runs::split_into_runs;
-use crate::tree::Tree;
 
 /// The number of copies of a partition that exist while it is evaluated: its batches, and their concatenation.
 const INPUT_COPIES: usize = 2;
 
 /// The rule that substitutes [`PartitionWindowExec`] for DataFusion's operator. It must run after all rules that match
 /// on the shape of the plan.
-#[derive(Debug)]
-pub(crate) struct PartitionWindowRule;
-
-impl PhysicalOptimizerRule for PartitionWindowRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            let Some(window) = node.downcast_ref::<WindowAggExec>() else { return Ok(Transformed::no(node)) };
-            let (input, properties) = (Arc::clone(window.input()), Arc::clone(window.properties()));
-            Ok(Transformed::yes(
-                Arc::new(PartitionWindowExec { input, calls: window.window_expr().into(), properties }) as _,
-            ))
-        })
-        .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "partition_windows"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn replace_window(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(window) = node.downcast_ref::<WindowAggExec>() else { return Ok(Transformed::no(node)) };
+    let (input, properties) = (Arc::clone(window.input()), Arc::clone(window.properties()));
+    Ok(Transformed::yes(Arc::new(PartitionWindowExec { input, calls: window.window_expr().into(), properties })))
 }
 
 /// Appends the results of window functions to rows that are sorted by their partition keys.

@@ -8,12 +8,10 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, RecordBatch, UInt64Array, make_comparator};
 use datafusion::arrow::compute::SortOptions;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, StandardWindowExpr, WindowUDFExpr};
@@ -26,31 +24,14 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::{Decoder, Encoder, Portable};
 use crate::exec::boilerplate::plan_methods;
-use crate::tree::Tree;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
 /// The rule that replaces DataFusion's window operator with the faster [`RankExec`] for `row_number`, `rank` and
 /// `dense_rank`. It must run after the rules that sort and partition the input.
-#[derive(Debug)]
-pub(crate) struct SortedRankRule;
-
-impl PhysicalOptimizerRule for SortedRankRule {
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|node| {
-            let rank = node.downcast_ref().and_then(RankExec::replace_window);
-            Ok(rank.map_or(Transformed::no(node), |rank| Transformed::yes(Arc::new(rank) as Plan)))
-        })
-        .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "sorted_ranks"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn replace_ranking(node: Plan) -> Result<Transformed<Plan>> {
+    let rank = node.downcast_ref().and_then(RankExec::replace_window);
+    Ok(rank.map_or(Transformed::no(node), |rank| Transformed::yes(Arc::new(rank) as Plan)))
 }
 
 /// The ranking functions that [`RankExec`] computes.

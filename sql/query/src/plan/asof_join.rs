@@ -27,7 +27,7 @@ use model::scan::{Output, RowsRequest, ScanRequest};
 use model::{ColumnId, TimeRange, error};
 
 use super::origin::{replace_scan, trace_to_scan};
-use super::rules::rule_wrapper::{Rule, wrap_rule};
+use super::rule_wrapper::{Rule, wrap_rule};
 use crate::exec::asof_join::{JoinInput, MatchRange, NearestExec};
 use crate::exec::scan::VgroupScanExec;
 use crate::tree::PlanTree;

@@ -8,7 +8,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::cast_to;
 use super::operators::is_comparison;
-use crate::plan::workarounds::in_lists::rewrite_expressions;
+use crate::tree::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
 
 /// Casts each bigint parameter to bigint, wherever its type can affect the result.

@@ -25,8 +25,8 @@ use datafusion::logical_expr::{
 
 use super::{distinct, null_safe_join, outer_columns};
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
-use crate::plan::runtime::shared_states::has_subquery;
 use crate::tree::Tree;
+use crate::tree::has_subquery;
 use sql_context::error::{to_datafusion, unsupported_subquery};
 
 /// The distinct values of the outer columns for which a subquery is computed.

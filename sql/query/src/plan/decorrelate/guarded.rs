@@ -12,9 +12,9 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, Subque
 
 use super::predicates::to_subquery;
 use crate::plan::coerce::is_division_or_cast;
-use crate::plan::runtime::shared_states::has_subquery;
-use crate::plan::workarounds::in_lists::rewrite_expressions;
 use crate::tree::Tree;
+use crate::tree::has_subquery;
+use crate::tree::rewrite_expressions;
 
 /// Copies the guards in `expr`, which reads `schema`, into the subqueries that they protect.
 pub(super) fn copy_guards(expr: Expr, schema: &DFSchema) -> Result<Expr> {

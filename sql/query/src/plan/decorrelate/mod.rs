@@ -284,7 +284,7 @@ fn filter_input_first(node: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 fn is_simple_condition(part: &Expr) -> bool {
-    !part.is_volatile() && !part.contains_outer() && !super::runtime::shared_states::has_subquery(part)
+    !part.is_volatile() && !part.contains_outer() && !crate::tree::has_subquery(part)
 }
 
 /// Moves conditions on the left side of a join below it, so that LATERAL is computed only for the rows that pass.

@@ -13,7 +13,7 @@ use model::{DataPlane, Result, VgroupId};
 use super::Plan;
 use super::placement::{is_work, list_vgroups};
 use crate::exec::scan::VgroupScanExec;
-use crate::plan::rules::tuning::MeasuredRows;
+use crate::plan::runtime::tuning::MeasuredRows;
 use crate::plan::scans::{all_nodes, table_of};
 use crate::tables::table::{ASSUMED_TABLE_ROWS, NARROW_TABLES_MAX, fetch_statistics};
 use crate::tree::Tree;

@@ -20,7 +20,7 @@ use super::codec::functions::FunctionTable;
 use super::lease::{self, LEASE_PATH};
 use super::task::{LocalQuery, QueryId, TaskCodec};
 use crate::plan::Planner;
-use crate::plan::runtime::shared_states::SharedStates;
+use crate::plan::shared_states::SharedStates;
 use sql_context::memory::SqlMemory;
 
 /// The size limit of a task. Its lists of tables take up to five bytes for each.

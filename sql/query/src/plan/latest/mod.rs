@@ -22,9 +22,9 @@ use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecu
 use datafusion::functions_window::row_number::row_number;
 use datafusion::logical_expr::{Aggregate, Expr, ExprFunctionExt, Filter, LogicalPlan, Projection, Window, ident, lit};
 
-use super::runtime::shared_states::has_subquery;
 use super::scans::{all_tables, list_scans, number_scans, table_of, with_table};
 use crate::tree::PlanTree;
+use crate::tree::has_subquery;
 
 /// The maximum number of nodes in a plan that is searched for scans that need only each table's newest or oldest row.
 /// The search takes more than linear time.

@@ -129,8 +129,7 @@ fn is_bare_scan(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::TableScan(scan) => has_only_exact_filters(scan),
         LogicalPlan::Projection(projection) => {
-            !projection.expr.iter().any(crate::plan::runtime::shared_states::has_subquery)
-                && is_bare_scan(&projection.input)
+            !projection.expr.iter().any(crate::tree::has_subquery) && is_bare_scan(&projection.input)
         }
         LogicalPlan::SubqueryAlias(alias) => is_bare_scan(&alias.input),
         _ => false,

@@ -8,10 +8,8 @@ use std::sync::Arc;
 use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::error::ArrowError;
 use datafusion::arrow::record_batch::RecordBatch;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::error::DataFusionError;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::CrossJoinExec;
 use futures::stream::BoxStream;
@@ -20,7 +18,6 @@ use model::Error;
 use model::scan::{RowStream, cell_bytes};
 
 use crate::exec::pipe::wrap_in_pipe;
-use crate::tree::Tree;
 
 /// The row count up to which batches are coalesced. A batch of this size is never combined with another.
 const ROWS_MAX: usize = 4096;
@@ -106,31 +103,13 @@ pub(in crate::plan) fn gather_batches(input: Arc<dyn ExecutionPlan>) -> Arc<dyn 
 
 /// The rule that combines the many small output batches of a cross join into larger ones, because each batch that is
 /// passed to another thread has a synchronization cost.
-#[derive(Debug)]
-pub(super) struct CoalesceCrossJoinRule;
-
-impl PhysicalOptimizerRule for CoalesceCrossJoinRule {
-    fn optimize(
-        &self,
-        plan: Arc<dyn ExecutionPlan>,
-        _: &ConfigOptions,
-    ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-        plan.transform_up(|node| {
-            if !node.is::<CrossJoinExec>() {
-                return Ok(Transformed::no(node));
-            }
-            Ok(Transformed::yes(gather_batches(node)))
-        })
-        .data()
+pub(crate) fn gather_cross_join(
+    node: Arc<dyn ExecutionPlan>,
+) -> Result<Transformed<Arc<dyn ExecutionPlan>>, DataFusionError> {
+    if !node.is::<CrossJoinExec>() {
+        return Ok(Transformed::no(node));
     }
-
-    fn name(&self) -> &'static str {
-        "gather_cross_joins"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    Ok(Transformed::yes(gather_batches(node)))
 }
 
 #[cfg(test)]
@@ -157,7 +136,7 @@ mod tests {
         let context = datafusion::prelude::SessionContext::new();
         let query = context.sql("SELECT * FROM range(1000) a, range(4) b").await.expect("a query");
         let plan = query.create_physical_plan().await.expect("a plan");
-        let plan = CoalesceCrossJoinRule.optimize(plan, &ConfigOptions::new()).expect("a plan");
+        let plan = gather_cross_join(plan).expect("a plan").data;
         let batches = datafusion::physical_plan::collect(plan, context.task_ctx()).await.expect("rows");
         assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 4000);
         assert!(batches.len() < 30, "{}", batches.len());

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
@@ -16,26 +14,12 @@ use model::scan::ScanRequest;
 
 use crate::exec::memoized::memoize;
 use crate::exec::scan::VgroupScanExec;
-use crate::tree::Tree;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
 /// The rule. It runs before DataFusion's, because a wrapped expression hides its sort order.
-#[derive(Debug)]
-pub(super) struct MemoizeRule;
-
-impl PhysicalOptimizerRule for MemoizeRule {
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|node| Ok(rewrite_operator(&node)?.map_or(Transformed::no(node), Transformed::yes))).data()
-    }
-
-    fn name(&self) -> &'static str {
-        "memoize"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn memoize_expressions(node: Plan) -> Result<Transformed<Plan>> {
+    Ok(rewrite_operator(&node)?.map_or(Transformed::no(node), Transformed::yes))
 }
 
 fn has_stored_rows(plan: &Plan) -> bool {

@@ -8,7 +8,7 @@
 //! This is the first physical rule, so it sees plans as they were created, and later rules arrange partitioning and
 //! order around the new leaves. Operators that it does not recognize are left unchanged.
 //!
-//! Start reading at [`PushdownRule`].
+//! Start reading at [`push_into_scans`].
 
 mod filters;
 mod grouping;
@@ -24,7 +24,6 @@ use datafusion::config::ConfigOptions;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -45,22 +44,9 @@ use crate::plan::origin::replace_scan;
 use sql_context::settings::Pushdown;
 
 /// The physical rule that pushes aggregations, limits and time bounds down into the scans of vgroups.
-#[derive(Debug)]
-pub struct PushdownRule;
-
-impl PhysicalOptimizerRule for PushdownRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let pushdown = config.extensions.get::<Pushdown>().copied().unwrap_or_default();
-        push_down(plan, None, pushdown)
-    }
-
-    fn name(&self) -> &'static str {
-        "pushdowns"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn push_into_scans(plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    let pushdown = config.extensions.get::<Pushdown>().copied().unwrap_or_default();
+    push_down(plan, None, pushdown)
 }
 
 /// A top-k limit: only the `rows` rows with the largest values in output column `column` are needed.

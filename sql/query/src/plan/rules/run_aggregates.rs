@@ -4,12 +4,10 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::windows::BoundedWindowAggExec;
@@ -24,31 +22,14 @@ use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::WalkExec;
 use crate::exec::table_order::TableOrderExec;
 use crate::plan::workarounds::dynamic_filters::find_source;
-use crate::tree::Tree;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
 /// The rule. It runs after DataFusion's, which look for their own operator.
-#[derive(Debug)]
-pub(super) struct RunAggregateRule;
-
-impl PhysicalOptimizerRule for RunAggregateRule {
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|node| {
-            Ok(replace_aggregate(&node)
-                .or_else(|| GroupSortExec::replace(&node))
-                .map_or(Transformed::no(node), Transformed::yes))
-        })
-        .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "run_aggregates"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn aggregate_by_runs(node: Plan) -> Result<Transformed<Plan>> {
+    Ok(replace_aggregate(&node)
+        .or_else(|| GroupSortExec::replace(&node))
+        .map_or(Transformed::no(node), Transformed::yes))
 }
 
 fn replace_aggregate(plan: &Plan) -> Option<Plan> {

@@ -1,19 +1,16 @@
 //! Lets queries finish that need more memory than they have, by replacing operators that cannot spill.
 //!
 //! A sort with a LIMIT keeps that many rows in memory and cannot spill. Above a size limit it is replaced with a full
-//! sort, which can spill ([`LargeLimitRule`]).
+//! sort, which can spill ([`replace_large_top_k`]).
 //!
 //! Hash joins and merges cannot spill either. A query that runs out of memory before its first row is planned again
 //! with the next [`Strategy`].
 
 use std::sync::Arc;
 
-use crate::tree::Tree;
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::limit::LocalLimitExec;
@@ -29,40 +26,17 @@ const VALUE_BYTES: usize = 256;
 
 /// The rule that replaces a top-k sort with a full sort and a limit if its rows may not fit in memory. It must run
 /// after all rules that look for a limit in a sort.
-#[derive(Debug)]
-pub(super) struct LargeLimitRule {
-    /// The maximum estimated size in bytes of the rows that a top-k sort may keep in memory.
-    bytes_max: usize,
-}
-
-impl LargeLimitRule {
-    /// Creates the rule. `memory_bytes` is the memory available to all queries.
-    pub(super) fn new(memory_bytes: usize) -> Self {
-        Self { bytes_max: memory_bytes / LIMIT_MEMORY_DIVISOR }
-    }
-}
-
-impl PhysicalOptimizerRule for LargeLimitRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            let Some(sort) = node.downcast_ref::<SortExec>() else { return Ok(Transformed::no(node)) };
-            match sort.fetch() {
-                Some(rows) if rows.saturating_mul(row_bytes(&sort.schema())) > self.bytes_max => {
-                    let all = Arc::new(sort.with_fetch(None)) as Arc<dyn ExecutionPlan>;
-                    Ok(Transformed::yes(Arc::new(LocalLimitExec::new(all, rows)) as _))
-                }
-                _ => Ok(Transformed::no(node)),
-            }
-        })
-        .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "large_limits"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
+pub(crate) fn replace_large_top_k(
+    node: Arc<dyn ExecutionPlan>,
+    memory_bytes: usize,
+) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(sort) = node.downcast_ref::<SortExec>() else { return Ok(Transformed::no(node)) };
+    match sort.fetch() {
+        Some(rows) if rows.saturating_mul(row_bytes(&sort.schema())) > memory_bytes / LIMIT_MEMORY_DIVISOR => {
+            let all = Arc::new(sort.with_fetch(None)) as Arc<dyn ExecutionPlan>;
+            Ok(Transformed::yes(Arc::new(LocalLimitExec::new(all, rows))))
+        }
+        _ => Ok(Transformed::no(node)),
     }
 }
 
@@ -120,12 +94,12 @@ mod tests {
 
     #[test]
     fn top_k_is_used_only_if_rows_fit_in_memory() {
-        let rule = LargeLimitRule::new(LIMIT_MEMORY_DIVISOR * VALUE_BYTES * 10);
+        let memory_bytes = LIMIT_MEMORY_DIVISOR * VALUE_BYTES * 10;
         let planned = |rows: usize| {
             let schema = Arc::new(Schema::new(vec![Field::new("t", DataType::Utf8, true)]));
             let order = LexOrdering::new([PhysicalSortExpr::new_default(Arc::new(Column::new("t", 0)))]);
             let sort = SortExec::new(order.expect("one column"), Arc::new(EmptyExec::new(schema)));
-            let plan = rule.optimize(Arc::new(sort.with_fetch(Some(rows))), &ConfigOptions::default()).expect("a plan");
+            let plan = replace_large_top_k(Arc::new(sort.with_fetch(Some(rows))), memory_bytes).expect("a plan").data;
             displayable(plan.as_ref()).indent(false).to_string()
         };
         assert!(planned(10).starts_with("SortExec: TopK(fetch=10)"), "{}", planned(10));

@@ -9,7 +9,6 @@ use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowExpr};
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use model::ColumnId;
@@ -25,62 +24,25 @@ use sql_context::settings::Pushdown;
 
 /// The rule that replaces DataFusion's window operator with [`WalkExec`] for functions that can be computed batch by
 /// batch, without buffering a whole partition. It runs before DataFusion's rules.
-#[derive(Debug)]
-pub(super) struct StreamingWindowRule;
-
-impl PhysicalOptimizerRule for StreamingWindowRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let is_optimizing = config.extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.optimizer);
-        plan.transform_up(|node| {
-            Ok(rewrite_window(&node, is_optimizing)?.map_or(Transformed::no(node), Transformed::yes))
-        })
+pub(crate) fn stream_windows(plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    let is_optimizing = config.extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.optimizer);
+    plan.transform_up(|node| Ok(rewrite_window(&node, is_optimizing)?.map_or(Transformed::no(node), Transformed::yes)))
         .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "walks"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
 }
 
 /// The optimizer rule that runs last and sets the final inputs of Marigraph's own operators.
 ///
 /// It makes the input of a [`TableOrderExec`] a child in the plan again, after it was hidden from the other rules.
 /// It also removes the sort operators below ASOF and WINDOW joins, which sort their inputs themselves.
-#[derive(Debug)]
-pub(super) struct FinalizeInputsRule;
-
-impl PhysicalOptimizerRule for FinalizeInputsRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            if let Some(join) = node.downcast_ref::<NearestExec>() {
-                return Ok(Transformed::yes(Arc::new(join.with_internal_sort()) as _));
-            }
-            Ok(
-                match node
-                    .downcast_ref::<TableOrderExec>()
-                    .filter(|own| own.is_hidden)
-                    .map(|own| Arc::clone(&own.input))
-                {
-                    Some(window) if window.is::<WalkExec>() => Transformed::yes(window),
-                    Some(window) => Transformed::yes(Arc::new(TableOrderExec::new(window, None, false)) as _),
-                    None => Transformed::no(node),
-                },
-            )
-        })
-        .data()
+pub(crate) fn finalize_inputs(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    if let Some(join) = node.downcast_ref::<NearestExec>() {
+        return Ok(Transformed::yes(Arc::new(join.with_internal_sort())));
     }
-
-    fn name(&self) -> &'static str {
-        "feeds"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    Ok(match node.downcast_ref::<TableOrderExec>().filter(|own| own.is_hidden).map(|own| Arc::clone(&own.input)) {
+        Some(window) if window.is::<WalkExec>() => Transformed::yes(window),
+        Some(window) => Transformed::yes(Arc::new(TableOrderExec::new(window, None, false))),
+        None => Transformed::no(node),
+    })
 }
 
 fn rewrite_window(window: &Arc<dyn ExecutionPlan>, is_optimizing: bool) -> Result<Option<Arc<dyn ExecutionPlan>>> {

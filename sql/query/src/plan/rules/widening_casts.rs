@@ -6,11 +6,11 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr, lit};
 
-use super::rule_wrapper::{Rule, wrap_rule};
+use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::{PlanTree, Tree};
 
 /// Extends DataFusion's simplification of filters.
-pub(super) fn narrow_literals(rule: Rule) -> Rule {
+pub(in crate::plan) fn narrow_literals(rule: Rule) -> Rule {
     wrap_rule(rule, "simplify_expressions", |rule, plan, config| {
         rule.rewrite(plan, config)?.transform_data(|plan| {
             let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };

@@ -29,7 +29,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::operator_statistics::StatisticsRegistry;
 use datafusion::prelude::SessionConfig;
 
-use crate::plan::rules::tuning::MeasuredRows;
+use crate::plan::runtime::tuning::MeasuredRows;
 use crate::tables::PlanContext;
 use crate::tables::table::EstimateRows;
 use crate::tables::unique_tags::WindowKeys;
@@ -217,7 +217,7 @@ impl Session for QueryState {
         let analyzed = crate::plan::semantics::guards::guard_arguments(analyzed)?;
         let zone = sql_functions::pg::scalar::zone(self.config.options())?;
         let analyzed = crate::plan::semantics::frame_exclusion::apply(analyzed, zone)?;
-        let analyzed = crate::plan::rules::series::stream_constant_series(analyzed, self)?;
+        let analyzed = crate::plan::runtime::series::stream_constant_series(analyzed, self)?;
         let plan = self.shared.optimizer().optimize(analyzed, self, |_, _| {})?;
         if self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {
             return crate::plan::latest::narrow_scans(plan, &self.props.alias_generator);

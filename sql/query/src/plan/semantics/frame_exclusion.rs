@@ -26,7 +26,7 @@ use model::error;
 use super::local_frames::LocalFrame;
 use crate::compat::windows::EXCLUSION_KEY;
 use crate::plan::scans::all_nodes;
-use crate::plan::workarounds::in_lists::rewrite_expressions;
+use crate::tree::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
 use sql_context::error::to_datafusion;
 use sql_context::memory::query_context::check_cancelled;

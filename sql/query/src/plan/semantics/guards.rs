@@ -24,9 +24,9 @@ use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use serde::{Deserialize, Serialize};
 
 use crate::exec::encoding::{Decoder, Encoder};
-use crate::plan::runtime::shared_states::has_subquery;
 use crate::plan::scans::all_nodes;
-use crate::plan::workarounds::in_lists::rewrite_expressions;
+use crate::tree::has_subquery;
+use crate::tree::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
 use sql_context::memory::query_context::check_cancelled;
 use sql_functions::pg::{AS_NULLABLE, NORMALIZE_FLOAT};

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Window, WindowF
 use model::types::interval::length_nanos;
 
 use crate::plan::scans::all_nodes;
-use crate::plan::workarounds::in_lists::rewrite_expressions;
+use crate::tree::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::time::interval_compare::length_function;
 

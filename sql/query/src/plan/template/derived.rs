@@ -9,8 +9,8 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, try_cast};
 
-use crate::plan::runtime::shared_states::has_subquery;
 use crate::tables::filter::has_parameter;
+use crate::tree::has_subquery;
 use crate::tree::{PlanTree, Tree};
 
 /// Returns the plan with new parameters after the `given` ones, and the expression for each.

@@ -20,8 +20,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
-use crate::plan::runtime::shared_states::has_subquery;
+use crate::plan::rule_wrapper::{Rule, wrap_rule};
+use crate::tree::has_subquery;
 use crate::tree::{PlanTree, Tree};
 use syntax::build;
 use syntax::visit::visit_expressions_mut;

@@ -32,7 +32,7 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::scan::VgroupScanExec;
-use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
 /// Corrects DataFusion's rule for dynamic filters. Returns other rules unchanged.

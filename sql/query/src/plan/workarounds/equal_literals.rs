@@ -11,7 +11,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
-use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
+use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::{PlanTree, Tree};
 
 /// Makes the rule that folds constants also remove the metadata from the literals of equalities in conditions.

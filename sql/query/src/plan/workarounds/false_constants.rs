@@ -13,44 +13,24 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, lit};
 use datafusion::physical_expr::intervals::utils::check_support;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 
 use crate::tree::Tree;
 
 /// The rule that applies [`hide_equations`] to all filters. It runs before DataFusion's rules.
-#[derive(Debug)]
-pub(crate) struct FalseConstantRule;
-
-impl PhysicalOptimizerRule for FalseConstantRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            if let Some(filter) = node.downcast_ref::<FilterExec>()
-                && let Some(predicate) = hide_equations(filter.predicate(), &filter.input().schema())
-            {
-                return Ok(Transformed::yes(
-                    Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?) as _,
-                ));
-            }
-            Ok(Transformed::no(node))
-        })
-        .data()
+pub(crate) fn protect_filter(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    if let Some(filter) = node.downcast_ref::<FilterExec>()
+        && let Some(predicate) = hide_equations(filter.predicate(), &filter.input().schema())
+    {
+        return Ok(Transformed::yes(Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?)));
     }
-
-    fn name(&self) -> &'static str {
-        "false_constants"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    Ok(Transformed::no(node))
 }
 
 /// Returns an equivalent predicate that DataFusion does not analyze, if it could solve this one wrongly.

@@ -23,7 +23,7 @@ use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMer
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 
 use super::fence::{FenceExec, VisibleOrder};
-use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
 /// Wraps DataFusion's rule that inserts sorts, hiding the sort orders that joins and window operators wrongly claim to

@@ -3,7 +3,7 @@
 //! DataFusion pushes projections down twice. The first pass may embed a projection in a filter. The second pass then
 //! mistakes the filter's output columns for its input columns, if the sides of a join have columns with the same name.
 //!
-//! Start reading at [`SplitFilterProjectionRule`].
+//! Start reading at [`split_projection`].
 //!
 //! Without this module, the SQL case `query/join` fails at:
 //!
@@ -14,12 +14,9 @@
 
 use std::sync::Arc;
 
-use crate::tree::Tree;
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
@@ -27,30 +24,14 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 /// The rule that splits a filter with a built-in projection into a plain filter and a projection. It runs just before
 /// DataFusion's second projection pushdown, which can mix up the columns of the combined form. That pass then merges
 /// the two operators again.
-#[derive(Debug)]
-pub(crate) struct SplitFilterProjectionRule;
-
-impl PhysicalOptimizerRule for SplitFilterProjectionRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };
-            let Some(chosen) = filter.projection() else { return Ok(Transformed::no(node)) };
-            let bare = FilterExecBuilder::from(filter).apply_projection(None)?.build()?;
-            let schema = bare.schema();
-            let columns = chosen.iter().map(|at| {
-                let name = schema.field(*at).name();
-                ProjectionExpr { expr: Arc::new(Column::new(name, *at)), alias: name.clone() }
-            });
-            Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(columns, Arc::new(bare))?) as Arc<dyn ExecutionPlan>))
-        })
-        .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "bare_filters"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn split_projection(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(node)) };
+    let Some(chosen) = filter.projection() else { return Ok(Transformed::no(node)) };
+    let bare = FilterExecBuilder::from(filter).apply_projection(None)?.build()?;
+    let schema = bare.schema();
+    let columns = chosen.iter().map(|at| {
+        let name = schema.field(*at).name();
+        ProjectionExpr { expr: Arc::new(Column::new(name, *at)), alias: name.clone() }
+    });
+    Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(columns, Arc::new(bare))?)))
 }

@@ -19,11 +19,11 @@ use std::collections::HashMap;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion, TreeNodeRewriter};
 use datafusion::common::{Column, Result, internal_err};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
-use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
-use crate::tree::{PlanTree, Tree};
+use crate::plan::rule_wrapper::{Rule, wrap_rule};
+use crate::tree::Tree;
+use crate::tree::rewrite_expressions;
 use sql_functions::pg::{AS_NULLABLE, as_nullable};
 
 /// Wraps DataFusion's expression simplifier so that it merges IN lists only where that is safe. Returns other rules
@@ -41,27 +41,6 @@ fn hide_unsafe_lists(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             expr,
             &mut InListHider { path: vec![VisitFrame { null_is_false: filters, children: Vec::new() }] },
         )
-    })
-}
-
-/// Applies `rewrite` to the expressions of one plan node, keeping their output names. An expression is skipped unless
-/// `matches` is true for some part of it.
-pub(crate) fn rewrite_expressions(
-    plan: LogicalPlan,
-    matches: fn(&Expr) -> bool,
-    rewrite: impl Fn(Expr) -> Result<Transformed<Expr>>,
-) -> Result<Transformed<LogicalPlan>> {
-    let names = NamePreserver::new(&plan);
-    let checked = |expr: Expr| {
-        if !expr.exists(|part| Ok(matches(part)))? {
-            return Ok(Transformed::no(expr));
-        }
-        let name = names.save(&expr);
-        Ok(rewrite(expr)?.update_data(|expr| name.restore(expr)))
-    };
-    plan.rewrite_exprs(|expr| match expr {
-        Expr::GroupingSet(_) => expr.map_children(checked),
-        _ => checked(expr),
     })
 }
 

@@ -11,7 +11,7 @@ use datafusion::common::{DFSchema, NullEquality, Result};
 use datafusion::logical_expr::utils::{can_hash, conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable, Filter, Join, JoinType, LogicalPlan};
 
-use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
+use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::PlanTree;
 
 /// Wraps the rule that turns cross joins into inner joins.

@@ -17,7 +17,7 @@ use datafusion::physical_expr::OrderingRequirements;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_children_if_necessary};
 
-use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
 /// Wraps DataFusion's plan sanity check so that a rejected plan is repaired with sorts and checked again. Returns other

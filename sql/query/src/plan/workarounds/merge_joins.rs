@@ -24,7 +24,7 @@ use datafusion::physical_plan::joins::SortMergeJoinExec;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
-use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
 /// Wraps DataFusion's join selection and projection pushdown rules so that they preserve the filters of sort-merge

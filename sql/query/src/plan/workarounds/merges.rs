@@ -4,7 +4,7 @@
 //! still treats the result as sorted by (a, b), so a later sort by (a, b) is removed and rows come out of order.
 //! Merging on the full order makes that assumption true.
 //!
-//! Start reading at [`FullMergeOrderRule`].
+//! Start reading at [`extend_merge_order`].
 //!
 //! Without this module, the SQL case `query/over` fails at:
 //!
@@ -16,38 +16,19 @@
 
 use std::sync::Arc;
 
-use crate::tree::Tree;
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::LexOrdering;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 
 /// The rule that extends each sort-preserving merge to the full order of its input. It must run last, so that no other
 /// rule adds a merge after it.
-#[derive(Debug)]
-pub(crate) struct FullMergeOrderRule;
-
-impl PhysicalOptimizerRule for FullMergeOrderRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            let Some(merge) = node.downcast_ref::<SortPreservingMergeExec>() else { return Ok(Transformed::no(node)) };
-            let Some(whole) = find_full_order(merge) else { return Ok(Transformed::no(node)) };
-            let merge = SortPreservingMergeExec::new(whole, Arc::clone(merge.input())).with_fetch(merge.fetch());
-            Ok(Transformed::yes(Arc::new(merge) as Arc<dyn ExecutionPlan>))
-        })
-        .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "whole_merges"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn extend_merge_order(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(merge) = node.downcast_ref::<SortPreservingMergeExec>() else { return Ok(Transformed::no(node)) };
+    let Some(whole) = find_full_order(merge) else { return Ok(Transformed::no(node)) };
+    let merge = SortPreservingMergeExec::new(whole, Arc::clone(merge.input())).with_fetch(merge.fetch());
+    Ok(Transformed::yes(Arc::new(merge)))
 }
 
 /// Returns the longest sort order of the input that extends the keys of `merge`. For example, a merge on `a` may have

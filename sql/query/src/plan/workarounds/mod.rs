@@ -1,6 +1,6 @@
 //! Workarounds for bugs in DataFusion's optimizer.
 //!
-//! Each names a query that DataFusion 55 gets wrong. After an upgrade, take a workaround out of [`super::rules`], and
+//! Each names a query that DataFusion 55 gets wrong. After an upgrade, take a workaround out of [`super::rule_order`], and
 //! delete it if the SQL cases and `make random` still pass.
 
 pub(crate) mod duplicates;

@@ -7,11 +7,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinType, Result, resources_err};
-use datafusion::config::ConfigOptions;
 use datafusion::execution::TaskContext;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::joins::NestedLoopJoinExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{
@@ -24,34 +22,15 @@ use crate::exec::encoding::{Decoder, Encoder, Portable};
 use crate::tree::Tree;
 
 /// The rule that puts a [`SingleUseExec`] on the left input of such joins.
-#[derive(Debug)]
-pub(crate) struct NestedLoopSpillRule;
-
-impl PhysicalOptimizerRule for NestedLoopSpillRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| {
-            let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() else { return Ok(Transformed::no(node)) };
-            let shares_matches = join.right().properties().partitioning.partition_count() > 1
-                && matches!(
-                    join.join_type(),
-                    JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark
-                );
-            if !shares_matches && !join.left().exists(|input| Ok(input.downcast_ref::<RepartitionExec>().is_some()))? {
-                return Ok(Transformed::no(node));
-            }
-            let inputs = vec![SingleUseExec::wrap(Arc::clone(join.left())), Arc::clone(join.right())];
-            replace_children_if_necessary(node, inputs).map(Transformed::yes)
-        })
-        .data()
+pub(crate) fn guard_left_input(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() else { return Ok(Transformed::no(node)) };
+    let shares_matches = join.right().properties().partitioning.partition_count() > 1
+        && matches!(join.join_type(), JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark);
+    if !shares_matches && !join.left().exists(|input| Ok(input.downcast_ref::<RepartitionExec>().is_some()))? {
+        return Ok(Transformed::no(node));
     }
-
-    fn name(&self) -> &'static str {
-        "nested_loop_spills"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    let inputs = vec![SingleUseExec::wrap(Arc::clone(join.left())), Arc::clone(join.right())];
+    replace_children_if_necessary(node, inputs).map(Transformed::yes)
 }
 
 /// Passes on the only partition of its input, and reports a lack of memory if it is executed again.

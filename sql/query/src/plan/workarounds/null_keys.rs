@@ -7,7 +7,7 @@ use datafusion::common::NullEquality;
 use datafusion::logical_expr::LogicalPlan;
 
 use crate::plan::decorrelate::null_safe_join;
-use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
+use crate::plan::rule_wrapper::{Rule, wrap_rule};
 
 /// Wraps the rule that finds the keys of joins.
 pub(in crate::plan) fn spell_out_null_equality(rule: Rule) -> Rule {

@@ -24,7 +24,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
 use super::fence::{FenceExec, VisibleOrder, remove_fences};
-use crate::plan::rules::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
 /// Wraps DataFusion's rule that inserts sorts, so that it cannot push a sort below an OFFSET. The rule would give that

@@ -18,8 +18,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
-use super::in_lists::rewrite_expressions;
 use crate::tree::Tree;
+use crate::tree::rewrite_expressions;
 
 const NAME: &str = "pg_per_row";
 

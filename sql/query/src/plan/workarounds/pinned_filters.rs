@@ -16,7 +16,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
 
-use crate::plan::rules::rule_wrapper::{Rule, wrap_rule};
+use crate::plan::rule_wrapper::{Rule, wrap_rule};
 
 /// Wraps DataFusion's filter pushdown rule so that it does not move predicates whose meaning would change, such as
 /// those that call `random()`. Returns other rules unchanged.

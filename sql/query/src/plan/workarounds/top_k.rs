@@ -14,10 +14,8 @@ use std::sync::Arc;
 
 use crate::tree::Tree;
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::Transformed;
 use datafusion::physical_expr::AcrossPartitions;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
@@ -27,24 +25,11 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// The rule that keeps a parallel top-k sort from losing rows. DataFusion drops a sort key that is constant within each
 /// partition, even if its value differs between partitions. This rule runs afterwards and repairs such sorts.
-#[derive(Debug)]
-pub(crate) struct PartitionedTopKRule;
-
-impl PhysicalOptimizerRule for PartitionedTopKRule {
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|parent| Arc::clone(&parent).map_children(|child| Ok(correct_sort(child, &parent)))).data()
-    }
-
-    fn name(&self) -> &'static str {
-        "separate_top_rows"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+pub(crate) fn correct_input_sorts(parent: Plan) -> Result<Transformed<Plan>> {
+    Arc::clone(&parent).map_children(|child| Ok(correct_sort(child, &parent)))
 }
 
-/// Repairs `node` if it is a top-k sort that may have lost a key; see [`PartitionedTopKRule`]. If `parent` merges the
+/// Repairs `node` if it is a top-k sort that may have lost a key; see [`correct_input_sorts`]. If `parent` merges the
 /// sorted partitions, the sort takes over the keys of that merge. Otherwise each partition is sorted in full and then
 /// limited.
 fn correct_sort(node: Plan, parent: &Plan) -> Transformed<Plan> {

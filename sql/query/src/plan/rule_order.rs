@@ -1,15 +1,4 @@
-//! Selects the optimizer rules: DataFusion's, with our corrections, and our own.
-
-pub(super) mod coalesce;
-mod memoize;
-pub mod pushdown;
-pub(super) mod rule_wrapper;
-mod run_aggregates;
-pub(super) mod series;
-pub(super) mod spills;
-mod streaming_windows;
-pub(crate) mod tuning;
-mod widening_casts;
+//! Lists the optimizer rules in order: DataFusion's, with our corrections, and our own.
 
 use std::sync::Arc;
 
@@ -17,12 +6,14 @@ use datafusion::optimizer::Optimizer;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 
 use super::asof_join;
+use super::rule_wrapper::{PhysicalRule, Rule, node_rule, plan_rule};
+use super::rules::{coalesce, memoize, pushdown, run_aggregates, spills, streaming_windows, widening_casts};
 use super::runtime::planner_pool::CancellableRule;
 use super::workarounds::{
     duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists, lost_keys,
     lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
 };
-use rule_wrapper::{PhysicalRule, Rule};
+use crate::exec::{grouping_sets, partition_window, rank};
 
 /// Logical rules that have no effect on a single-table query without subqueries.
 const MULTI_TABLE_RULES: [&str; 13] = [
@@ -118,50 +109,75 @@ impl RuleSet {
     /// Returns the physical optimizer rules of this set, in the order in which they run. `memory_bytes` is the memory
     /// available to all queries.
     pub(super) fn physical(self, memory_bytes: usize) -> Vec<PhysicalRule> {
+        let (optimizes, joins) = (self != Self::Required, self != Self::OneTable);
+        let before = [
+            (true, plan_rule("pushdowns", pushdown::push_into_scans)),
+            (true, node_rule("grouping_sets", grouping_sets::hide_input_properties)),
+            (joins, plan_rule("walks", streaming_windows::stream_windows)),
+            (optimizes, node_rule("memoize", memoize::memoize_expressions)),
+            (true, node_rule("false_constants", false_constants::protect_filter)),
+        ];
+        let after = [
+            (true, node_rule("separate_top_rows", top_k::correct_input_sorts)),
+            (true, node_rule("whole_merges", merges::extend_merge_order)),
+            (true, node_rule("large_limits", move |node| spills::replace_large_top_k(node, memory_bytes))),
+            (joins, node_rule("feeds", streaming_windows::finalize_inputs)),
+            (joins, node_rule("partition_windows", partition_window::replace_window)),
+            (joins, node_rule("gather_cross_joins", coalesce::gather_cross_join)),
+            (joins, node_rule("nested_loop_spills", nested_loops::guard_left_input)),
+            (joins && optimizes, node_rule("sorted_ranks", rank::replace_ranking)),
+            (optimizes, node_rule("run_aggregates", run_aggregates::aggregate_by_runs)),
+        ];
+        let all = before.into_iter().chain(self.list_corrected_rules().map(|rule| (true, rule))).chain(after);
+        all.filter_map(|(is_used, rule)| is_used.then_some(rule)).collect()
+    }
+
+    /// Returns DataFusion's physical rules, with our workarounds.
+    fn list_corrected_rules(self) -> impl Iterator<Item = PhysicalRule> {
         let mut rules = PhysicalOptimizer::default().rules;
         rules.retain(|rule| self.includes(rule.name()));
         if self == Self::All
             && let Some(second) = rules.iter().rposition(|rule| rule.name() == PROJECTION_RULE)
         {
-            rules.insert(second, Arc::new(filters::SplitFilterProjectionRule));
+            rules.insert(second, node_rule("bare_filters", filters::split_projection));
         }
-        let corrected = rules
+        rules
             .into_iter()
             .map(offsets::fence_offsets)
             .map(false_orders::hide_false_orders)
             .map(merge_joins::keep_filters)
             .map(dynamic_filters::route_by_position)
-            .map(lost_orders::restore_orders);
-        rules = corrected.map(|rule| Arc::new(CancellableRule(rule)) as _).collect();
-        rules.insert(0, Arc::new(pushdown::PushdownRule));
-        rules.insert(1, Arc::new(crate::exec::grouping_sets::GroupingSetsRule));
-        rules.insert(2, Arc::new(false_constants::FalseConstantRule));
-        if self != Self::Required {
-            rules.insert(2, Arc::new(memoize::MemoizeRule));
-        }
-        rules.push(Arc::new(top_k::PartitionedTopKRule));
-        rules.push(Arc::new(merges::FullMergeOrderRule));
-        rules.push(Arc::new(spills::LargeLimitRule::new(memory_bytes)));
-        if self != Self::OneTable {
-            rules.insert(2, Arc::new(streaming_windows::StreamingWindowRule));
-            rules.push(Arc::new(streaming_windows::FinalizeInputsRule));
-            rules.push(Arc::new(crate::exec::partition_window::PartitionWindowRule));
-            rules.push(Arc::new(coalesce::CoalesceCrossJoinRule));
-            rules.push(Arc::new(nested_loops::NestedLoopSpillRule));
-        }
-        if self == Self::All {
-            rules.push(Arc::new(crate::exec::rank::SortedRankRule));
-        }
-        if self != Self::Required {
-            rules.push(Arc::new(run_aggregates::RunAggregateRule));
-        }
-        rules
+            .map(lost_orders::restore_orders)
+            .map(|rule| Arc::new(CancellableRule(rule)) as _)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::rule_wrapper;
+
+    #[test]
+    fn our_rules_keep_their_order() {
+        let (first, sorts) = ("pushdowns grouping_sets", "separate_top_rows whole_merges large_limits");
+        let joins = format!("{sorts} feeds partition_windows gather_cross_joins nested_loop_spills");
+        for (set, expected) in [
+            (
+                RuleSet::All,
+                format!("walks memoize false_constants * bare_filters * {joins} sorted_ranks run_aggregates"),
+            ),
+            (RuleSet::OneTable, format!("memoize false_constants * {sorts} run_aggregates")),
+            (RuleSet::Required, format!("walks false_constants * {joins}")),
+        ] {
+            let rules = set.physical(1 << 30);
+            let mut names: Vec<_> = rules
+                .iter()
+                .map(|rule| if rule_wrapper::is_datafusion_rule(rule.name()) { "*" } else { rule.name() })
+                .collect();
+            names.dedup();
+            assert_eq!(names.join(" "), format!("{first} {expected}"));
+        }
+    }
 
     #[test]
     fn every_named_rule_exists() {
@@ -172,7 +188,6 @@ mod tests {
         }
         // Each wrapper asserts that its rule exists.
         RuleSet::All.logical();
-        RuleSet::All.physical(1 << 30);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Wraps one of DataFusion's optimizer rules in a function of ours, which prepares a plan node for the rule or keeps
-//! the rule away from it.
+//! Makes optimizer rules of functions. A function can also wrap one of DataFusion's rules, to prepare a plan node for it
+//! or to keep it away.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,7 +12,10 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::ExecutionPlan;
 
-pub(in crate::plan) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+use crate::tree::Tree;
+
+type Plan = Arc<dyn ExecutionPlan>;
+pub(super) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
 type Apply = fn(&Rule, LogicalPlan, &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>>;
 
@@ -24,7 +27,7 @@ pub(super) fn is_datafusion_rule(name: &str) -> bool {
 }
 
 /// Wraps `rule` so that `apply` runs in its place, if the rule is called `name`. Returns other rules unchanged.
-pub(in crate::plan) fn wrap_rule(rule: Rule, name: &str, apply: Apply) -> Rule {
+pub(super) fn wrap_rule(rule: Rule, name: &str, apply: Apply) -> Rule {
     debug_assert!(is_datafusion_rule(name), "DataFusion has no rule named {name}");
     if rule.name() == name { Arc::new(RuleWrapper { rule, apply }) } else { rule }
 }
@@ -50,33 +53,60 @@ impl OptimizerRule for RuleWrapper {
     }
 }
 
-pub(in crate::plan) type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+pub(super) type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-type ApplyPhysical = fn(&PhysicalRule, Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
+type ApplyPhysical = fn(&PhysicalRule, Plan, &ConfigOptions) -> Result<Plan>;
 
 /// Like [`wrap_rule`], but for a physical rule, which receives the whole plan.
-pub(in crate::plan) fn wrap_physical_rule(rule: PhysicalRule, name: &str, apply: ApplyPhysical) -> PhysicalRule {
+pub(super) fn wrap_physical_rule(rule: PhysicalRule, name: &'static str, apply: ApplyPhysical) -> PhysicalRule {
     debug_assert!(is_datafusion_rule(name), "DataFusion has no rule named {name}");
-    if rule.name() == name { Arc::new(PhysicalRuleWrapper { rule, apply }) } else { rule }
+    if rule.name() != name {
+        return rule;
+    }
+    let checks_schema = rule.schema_check();
+    Arc::new(FunctionRule { name, checks_schema, apply: Box::new(move |plan, config| apply(&rule, plan, config)) })
 }
 
-/// A physical optimizer rule that is applied through a wrapper function.
-#[derive(Debug)]
-struct PhysicalRuleWrapper {
-    rule: PhysicalRule,
-    apply: ApplyPhysical,
+/// Makes a rule of a function that rewrites a whole plan.
+pub(super) fn plan_rule(
+    name: &'static str,
+    apply: impl Fn(Plan, &ConfigOptions) -> Result<Plan> + Send + Sync + 'static,
+) -> PhysicalRule {
+    Arc::new(FunctionRule { name, checks_schema: true, apply: Box::new(apply) })
 }
 
-impl PhysicalOptimizerRule for PhysicalRuleWrapper {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        (self.apply)(&self.rule, plan, config)
+/// Makes a rule that rewrites each operator, from the leaves up.
+pub(super) fn node_rule(
+    name: &'static str,
+    rewrite: impl Fn(Plan) -> Result<Transformed<Plan>> + Send + Sync + 'static,
+) -> PhysicalRule {
+    plan_rule(name, move |plan, _| Ok(plan.transform_up(&rewrite)?.data))
+}
+
+type PlanRewrite = dyn Fn(Plan, &ConfigOptions) -> Result<Plan> + Send + Sync;
+
+struct FunctionRule {
+    name: &'static str,
+    checks_schema: bool,
+    apply: Box<PlanRewrite>,
+}
+
+impl std::fmt::Debug for FunctionRule {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl PhysicalOptimizerRule for FunctionRule {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
+        (self.apply)(plan, config)
     }
 
     fn name(&self) -> &str {
-        self.rule.name()
+        self.name
     }
 
     fn schema_check(&self) -> bool {
-        self.rule.schema_check()
+        self.checks_schema
     }
 }

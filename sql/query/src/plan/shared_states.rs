@@ -12,18 +12,19 @@ use datafusion::common::config::ConfigNonZeroUsize;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::session_state::SessionStateBuilder;
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 use datafusion::prelude::SessionConfig;
 use model::Result;
 
-use super::query_state::QueryState;
-use crate::plan::rules::RuleSet;
+use super::runtime::query_state::QueryState;
+use crate::plan::rule_order::RuleSet;
 use crate::plan::semantics::guards;
 use crate::plan::{asof_join, fill};
 use crate::tables::PlanContext;
 use crate::tree::Tree;
+use crate::tree::has_subquery;
 use sql_context::asynchronous;
 use sql_context::catalogs::CatalogContext;
 use sql_context::error::from_datafusion;
@@ -188,12 +189,4 @@ impl PlanShape {
         shape.simple &= visited.is_ok();
         shape
     }
-}
-
-/// Returns whether an expression contains a subquery.
-pub(crate) fn has_subquery(expr: &Expr) -> bool {
-    let is = |expr: &Expr| {
-        matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_))
-    };
-    expr.exists(|expr| Ok(is(expr))).unwrap_or(true)
 }
