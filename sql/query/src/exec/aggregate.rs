@@ -28,10 +28,10 @@ use model::{ColumnId, DataPlane, VgroupId};
 use serde::{Deserialize, Serialize};
 
 use super::boilerplate::plan_methods;
-use super::declared::DeclaredExec;
 use super::derived_groups::DerivedGroups;
 use super::encoding::{Decoder, Encoder, Portable, refuse};
 use super::join_filter::narrow_request;
+use super::pass_through::PassThroughExec;
 use super::scan::{ScanTargets, VgroupScanExec, estimate_statistics};
 use super::snapshot_plane::SnapshotPlane;
 use super::{rebatch, vgroup_read};
@@ -323,7 +323,7 @@ impl Portable for VgroupAggregateExec {
             properties: Arc::new(own),
             metrics: ExecutionPlanMetricsSet::new(),
         };
-        Ok(DeclaredExec::wrap(Arc::new(leaf), all))
+        Ok(PassThroughExec::declare(Arc::new(leaf), all))
     }
 }
 

@@ -8,9 +8,9 @@ use model::aggregate::AggregateRequest;
 use model::scan::{KeyedRequest, ScanRequest};
 
 use super::VgroupScanExec;
-use crate::exec::declared::DeclaredExec;
 use crate::exec::encoding::{Decoder, Encoder, Portable, refuse};
 use crate::exec::end_rows::EndRows;
+use crate::exec::pass_through::PassThroughExec;
 use crate::exec::snapshot_plane::SnapshotPlane;
 use crate::exec::top_rows::TopRows;
 
@@ -60,6 +60,6 @@ impl Portable for VgroupScanExec {
                 Arc::clone(schema),
             )
         };
-        Ok(DeclaredExec::wrap(Arc::new(scan), properties))
+        Ok(PassThroughExec::declare(Arc::new(scan), properties))
     }
 }

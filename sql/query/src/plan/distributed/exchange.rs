@@ -27,7 +27,7 @@ use uuid::Uuid;
 
 use super::Plan;
 use crate::exec::boilerplate::plan_methods;
-use crate::exec::declared::DeclaredExec;
+use crate::exec::pass_through::PassThroughExec;
 use crate::tree::Tree;
 
 /// The dnode that reads each vgroup of a query.
@@ -87,7 +87,7 @@ impl StageExec {
         known.clear_orderings();
         known.clear_per_partition_constants();
         let properties = Arc::new(PlanProperties::clone(self.input.properties()).with_eq_properties(known));
-        let unordered = DeclaredExec::wrap(Arc::clone(&self.input), properties);
+        let unordered = PassThroughExec::declare(Arc::clone(&self.input), properties);
         let receiver = NetworkShuffleExec::try_new(split(unordered, partitions)?, self.dnodes.len())?;
         self.connect(split(Arc::clone(&self.input), partitions * consumers)?, Arc::new(receiver))
     }

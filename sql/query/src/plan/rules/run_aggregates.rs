@@ -17,10 +17,10 @@ use model::scan::{Output, ScanRequest};
 use super::memoize::is_simple_partial;
 use crate::exec::group_sort::GroupSortExec;
 use crate::exec::memoized::MemoizedExpr;
+use crate::exec::pass_through::{PassThroughExec, Purpose};
 use crate::exec::run_aggregate::{AggregateCall, CallInput, RunAggregateExec};
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::WalkExec;
-use crate::exec::table_order::TableOrderExec;
 use crate::plan::workarounds::dynamic_filters::find_source;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -79,8 +79,9 @@ fn comes_in_runs(expr: &PhysicalExprRef, plan: &Plan) -> bool {
         // The partner of a row changes only with its key.
         (None, Some(join)) => join.on().iter().all(|(_, key)| comes_in_runs(key, last)),
         (None, None) => {
-            let appends_columns =
-                plan.is::<WalkExec>() || plan.is::<TableOrderExec>() || plan.is::<BoundedWindowAggExec>();
+            let appends_columns = plan.is::<WalkExec>()
+                || PassThroughExec::find_input(plan, Purpose::TableOrder).is_some()
+                || plan.is::<BoundedWindowAggExec>();
             appends_columns && column.index() < last.schema().fields().len() && comes_in_runs(expr, last)
         }
     }

@@ -15,9 +15,9 @@ use model::ColumnId;
 use model::scan::{Order, Output};
 
 use crate::exec::asof_join::NearestExec;
+use crate::exec::pass_through::{PassThroughExec, Purpose};
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::{InputOrder, WalkExec};
-use crate::exec::table_order::TableOrderExec;
 use crate::plan::origin::{replace_scan, trace_to_scan};
 use crate::tree::Tree;
 use sql_context::settings::Pushdown;
@@ -32,15 +32,15 @@ pub(crate) fn stream_windows(plan: Arc<dyn ExecutionPlan>, config: &ConfigOption
 
 /// The optimizer rule that runs last and sets the final inputs of Marigraph's own operators.
 ///
-/// It makes the input of a [`TableOrderExec`] a child in the plan again, after it was hidden from the other rules.
+/// It makes the input of a [`PassThroughExec`] a child in the plan again, after it was hidden from the other rules.
 /// It also removes the sort operators below ASOF and WINDOW joins, which sort their inputs themselves.
 pub(crate) fn finalize_inputs(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     if let Some(join) = node.downcast_ref::<NearestExec>() {
         return Ok(Transformed::yes(Arc::new(join.with_internal_sort())));
     }
-    Ok(match node.downcast_ref::<TableOrderExec>().filter(|own| own.is_hidden).map(|own| Arc::clone(&own.input)) {
+    Ok(match PassThroughExec::find_input(&node, Purpose::HiddenInput) {
         Some(window) if window.is::<WalkExec>() => Transformed::yes(window),
-        Some(window) => Transformed::yes(Arc::new(TableOrderExec::new(window, None, false))),
+        Some(window) => Transformed::yes(PassThroughExec::claim_order(Purpose::TableOrder, window, None)),
         None => Transformed::no(node),
     })
 }
@@ -70,11 +70,11 @@ fn rewrite_window(window: &Arc<dyn ExecutionPlan>, is_optimizing: bool) -> Resul
             let order = LexOrdering::new(keys.chain(first.order_by().iter().cloned()));
             replace_children_if_necessary(
                 Arc::clone(window),
-                vec![Arc::new(TableOrderExec::new(Arc::clone(&input), order, false))],
+                vec![PassThroughExec::claim_order(Purpose::TableOrder, Arc::clone(&input), order)],
             )?
         }
     };
-    Ok(Some(Arc::new(TableOrderExec::new(window, None, true))))
+    Ok(Some(PassThroughExec::claim_order(Purpose::HiddenInput, window, None)))
 }
 
 fn has_composite_key(scan: &VgroupScanExec) -> bool {

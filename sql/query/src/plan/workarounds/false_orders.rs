@@ -22,7 +22,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 
-use super::fence::{FenceExec, VisibleOrder};
+use super::fence::{VisibleOrder, add_fence};
 use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
@@ -33,7 +33,7 @@ pub(crate) fn hide_false_orders(rule: PhysicalRule) -> PhysicalRule {
         // The fences stay in the plan, because a sort checks the order of its input again when it runs.
         let fenced = plan.transform_up(|node| match find_true_order(&node)? {
             VisibleOrder::All => Ok(Transformed::no(node)),
-            order => Ok(Transformed::yes(FenceExec::permanent(node, order))),
+            order => Ok(Transformed::yes(add_fence(node, order, true))),
         })?;
         rule.optimize(fenced.data, config)
     })

@@ -1,29 +1,22 @@
-//! An operator that shields a part of a plan from DataFusion's rules.
+//! Shields a part of a plan from DataFusion's rules.
 
-use std::fmt;
 use std::sync::Arc;
 
+use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{Result, internal_err};
-use datafusion::execution::TaskContext;
 use datafusion::physical_expr::{EquivalenceProperties, LexOrdering};
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
-};
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, PlanProperties};
 
-use crate::exec::boilerplate::plan_methods;
+use crate::exec::pass_through::{PassThroughExec, Purpose};
 use crate::tree::Tree;
 
-/// Removes the optimization barriers ([`FenceExec`]) that were inserted only for the duration of one optimizer rule.
+/// Removes the optimization barriers that were inserted only for the duration of one optimizer rule.
 pub(crate) fn remove_fences(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let remove = |node: Arc<dyn ExecutionPlan>| match node.downcast_ref::<FenceExec>() {
-        Some(fence) if !fence.is_permanent => Ok(Transformed::yes(Arc::clone(&fence.input))),
-        _ => Ok(Transformed::no(node)),
-    };
-    plan.transform_up(remove).data()
+    let find_input = |node: &_| PassThroughExec::find_input(node, Purpose::Fence { is_permanent: false });
+    plan.transform_up(|node| Ok(find_input(&node).map_or(Transformed::no(node), Transformed::yes))).data()
 }
 
-/// Selects which sort orders of its input an optimization barrier ([`FenceExec`]) reports to the operators above it.
+/// Selects which sort orders of its input an optimization barrier reports to the operators above it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum VisibleOrder {
     All,
@@ -33,39 +26,27 @@ pub(crate) enum VisibleOrder {
     None,
 }
 
-/// Passes its input through unchanged. The optimizer cannot push anything below it.
-#[derive(Debug)]
-pub(crate) struct FenceExec {
+/// Wraps `input` in an optimization barrier. Unless it is permanent, it lasts until [`remove_fences`] is called.
+pub(crate) fn add_fence(
+    input: Arc<dyn ExecutionPlan>,
     order: VisibleOrder,
     is_permanent: bool,
-    input: Arc<dyn ExecutionPlan>,
-    properties: Arc<PlanProperties>,
+) -> Arc<dyn ExecutionPlan> {
+    let derive: fn(&Arc<dyn ExecutionPlan>) -> PlanProperties = match order {
+        VisibleOrder::All => |input| replace_orders(input, input.equivalence_properties().clone()),
+        VisibleOrder::FirstChild => |input| {
+            let mut visible = input.equivalence_properties().clone();
+            visible.clear_orderings();
+            visible.add_orderings(first_child_orders(input));
+            replace_orders(input, visible)
+        },
+        VisibleOrder::None => |input| replace_orders(input, EquivalenceProperties::new(input.schema())),
+    };
+    PassThroughExec::derive(Purpose::Fence { is_permanent }, input, derive)
 }
 
-impl FenceExec {
-    /// Wraps `input` in an optimization barrier that lasts until [`remove_fences`] is called.
-    pub(crate) fn temporary(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
-        Arc::new(Self::new(input, order, false))
-    }
-
-    /// Wraps `input` in an optimization barrier that stays in the final plan.
-    pub(crate) fn permanent(input: Arc<dyn ExecutionPlan>, order: VisibleOrder) -> Arc<dyn ExecutionPlan> {
-        Arc::new(Self::new(input, order, true))
-    }
-
-    fn new(input: Arc<dyn ExecutionPlan>, order: VisibleOrder, is_permanent: bool) -> Self {
-        let mut visible = input.properties().equivalence_properties().clone();
-        match order {
-            VisibleOrder::All => {}
-            VisibleOrder::FirstChild => {
-                visible.clear_orderings();
-                visible.add_orderings(first_child_orders(&input));
-            }
-            VisibleOrder::None => visible = EquivalenceProperties::new(input.schema()),
-        }
-        let properties = Arc::new(PlanProperties::clone(input.properties()).with_eq_properties(visible));
-        Self { order, is_permanent, input, properties }
-    }
+fn replace_orders(input: &Arc<dyn ExecutionPlan>, visible: EquivalenceProperties) -> PlanProperties {
+    PlanProperties::clone(input.properties()).with_eq_properties(visible)
 }
 
 /// Returns the sort orders that the join or window operator `node` inherits from its first input. A later rule may have
@@ -76,30 +57,5 @@ fn first_child_orders(node: &Arc<dyn ExecutionPlan>) -> Vec<LexOrdering> {
         [child] if child.schema() == node.schema() => first_child_orders(child),
         [child, ..] => child.properties().equivalence_properties().oeq_class().to_vec(),
         [] => Vec::new(),
-    }
-}
-
-impl DisplayAs for FenceExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl ExecutionPlan for FenceExec {
-    plan_methods!(name = "FenceExec", properties, one_input, no_expressions);
-
-    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
-        vec![false]
-    }
-
-    fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        children.pop().map_or_else(
-            || internal_err!("FenceExec has no input"),
-            |input| Ok(Arc::new(Self::new(input, self.order, self.is_permanent)) as _),
-        )
-    }
-
-    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        self.input.execute(partition, context)
     }
 }

@@ -23,7 +23,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::SortMergeJoinExec;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 
-use super::fence::{FenceExec, VisibleOrder, remove_fences};
+use super::fence::{VisibleOrder, add_fence, remove_fences};
 use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
@@ -41,7 +41,7 @@ pub(crate) fn keep_filters(rule: PhysicalRule) -> PhysicalRule {
         let fenced = plan.transform_up(|node| {
             let has_filter = node.downcast_ref::<SortMergeJoinExec>().is_some_and(|join| join.filter().is_some());
             Ok(if has_filter {
-                Transformed::yes(FenceExec::temporary(node, VisibleOrder::All))
+                Transformed::yes(add_fence(node, VisibleOrder::All, false))
             } else {
                 Transformed::no(node)
             })

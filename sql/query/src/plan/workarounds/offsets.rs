@@ -2,7 +2,7 @@
 //!
 //! DataFusion pushes a sort below a limit together with the number of rows to fetch, but ignores the rows that the
 //! limit skips. While that rule runs, each OFFSET below an operator that needs an order is therefore hidden behind a
-//! [`FenceExec`] that exposes no order.
+//! fence that exposes no order.
 //!
 //! DataFusion also removes the sort below a limit if a projection between them drops the sort keys. The limit is
 //! therefore moved directly above its sort.
@@ -23,7 +23,7 @@ use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
-use super::fence::{FenceExec, VisibleOrder, remove_fences};
+use super::fence::{VisibleOrder, add_fence, remove_fences};
 use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
 
@@ -65,5 +65,5 @@ fn add_fences(node: Arc<dyn ExecutionPlan>, is_sorted_above: bool) -> Result<Arc
     let children = node.children().into_iter().map(|child| add_fences(Arc::clone(child), is_sorted_above || sorts));
     let children = children.collect::<Result<_>>()?;
     let node = replace_children_if_necessary(node, children)?;
-    Ok(if is_sorted_above && skips_rows(&node) { FenceExec::temporary(node, VisibleOrder::None) } else { node })
+    Ok(if is_sorted_above && skips_rows(&node) { add_fence(node, VisibleOrder::None, false) } else { node })
 }

@@ -50,21 +50,18 @@ use parking_lot::Mutex;
 use super::Plan;
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::asof_join::NearestExec;
-use crate::exec::declared::DeclaredExec;
 use crate::exec::encoding::{Decoder, Encoder, PlanConverter, Portable, check_field, coding_error, refuse};
 use crate::exec::group_sort::GroupSortExec;
-use crate::exec::grouping_sets::UnknownExec;
 use crate::exec::local_aggregate::WholeGroupsExec;
 use crate::exec::partition_window::PartitionWindowExec;
+use crate::exec::pass_through::PassThroughExec;
 use crate::exec::pipe::wrap_in_pipe;
 use crate::exec::rank::RankExec;
 use crate::exec::run_aggregate::RunAggregateExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::WalkExec;
-use crate::exec::table_order::TableOrderExec;
 use crate::plan::rules::coalesce::{GATHER_NAME, gather_batches};
 use crate::plan::runtime::batch_size::BatchSizeExec;
-use crate::plan::workarounds::fence::FenceExec;
 use crate::plan::workarounds::nested_loops::SingleUseExec;
 use functions::FunctionTable;
 use syntax::stack::with_large_stack;
@@ -112,7 +109,7 @@ const OPERATORS: [OperatorCodec; 17] = [
     OperatorCodec {
         applies: only_declares_properties,
         encode: |plan, to| to.put_plan(plan.children()[0]).and_then(|()| to.put_properties(plan.properties())),
-        decode: |from| Ok(DeclaredExec::wrap(from.take_plan()?, from.take_properties()?)),
+        decode: |from| Ok(PassThroughExec::declare(from.take_plan()?, from.take_properties()?)),
     },
 ];
 
@@ -130,8 +127,7 @@ fn is_builtin(plan: &Plan) -> bool {
 
 /// Returns whether an operator passes its input through, and exists only for what it tells the optimizer.
 pub(super) fn only_declares_properties(plan: &Plan) -> bool {
-    (plan.is::<DeclaredExec>() || plan.is::<FenceExec>() || plan.is::<UnknownExec>() || plan.is::<TableOrderExec>())
-        && plan.children().len() == 1
+    plan.is::<PassThroughExec>() && plan.children().len() == 1
 }
 
 fn encode_builtin(plan: &Plan, to: &mut Encoder<'_>) -> Result<()> {
@@ -154,7 +150,7 @@ fn encode_boundary(plan: &Plan, to: &mut Encoder<'_>) -> Result<()> {
 fn decode_boundary(from: &mut Decoder<'_>) -> Result<Plan> {
     let bytes: Vec<u8> = from.take()?;
     let boundary = DistributedCodec.try_decode(&bytes, &[], from.context.task_ctx(), from.converter)?;
-    Ok(DeclaredExec::wrap(boundary, from.take_properties()?))
+    Ok(PassThroughExec::declare(boundary, from.take_properties()?))
 }
 
 impl Portable for BroadcastExec {
@@ -237,7 +233,8 @@ impl PlanCodec {
 
     fn encode_operator(&self, plan: &Plan) -> Result<Vec<u8>> {
         if self.omitted.iter().any(|input| Arc::ptr_eq(input, plan)) {
-            let stand_in = DeclaredExec::wrap(Arc::new(EmptyExec::new(plan.schema())), Arc::clone(plan.properties()));
+            let stand_in =
+                PassThroughExec::declare(Arc::new(EmptyExec::new(plan.schema())), Arc::clone(plan.properties()));
             return self.encode_operator(&stand_in);
         }
         let Some(kind) = OPERATORS.iter().position(|codec| (codec.applies)(plan)) else { return refuse(plan.name()) };
