@@ -17,14 +17,12 @@ use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::projection::ProjectionExpr;
 use datafusion::physical_expr::{EquivalenceProperties, LexOrdering};
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
-use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::{SortExec, sort_batch};
-use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, Partitioning, PlanProperties,
@@ -49,11 +47,10 @@ const ROWS_MAX: usize = 8192;
 pub(crate) enum FusedStep {
     /// Computes final aggregate results from partial states.
     Aggregate(FinalAggregate),
-    /// Sorts the rows by the keys `by`. `sorted` is true if the scan already returns each partition in that order.
+    /// Sorts the rows by the keys `by`.
     Sort {
         by: LexOrdering,
         fetch: Option<usize>,
-        sorted: bool,
     },
     Limit {
         skip: usize,
@@ -74,8 +71,6 @@ pub(crate) struct FinalAggregate {
     pub(crate) input_schema: SchemaRef,
     /// The output schema: the group columns and the aggregate results.
     pub(crate) schema: SchemaRef,
-    /// Whether each group comes from a single vgroup and appears at most once in a batch.
-    pub(crate) has_local_groups: bool,
 }
 
 /// An operator that aggregates, sorts, limits and projects the result of a single-partition scan in one step. For a few
@@ -129,7 +124,7 @@ impl FusedStep {
             return Some(Self::Project { exprs: list.expr().to_vec(), schema });
         }
         if let Some(sort) = plan.downcast_ref::<SortExec>() {
-            return Some(Self::Sort { by: sort.expr().clone(), fetch: sort.fetch(), sorted: false });
+            return Some(Self::Sort { by: sort.expr().clone(), fetch: sort.fetch() });
         }
         if let Some(limit) = plan.downcast_ref::<GlobalLimitExec>() {
             return Some(Self::Limit { skip: limit.skip(), fetch: limit.fetch() });
@@ -137,19 +132,13 @@ impl FusedStep {
         let whole = plan.downcast_ref::<WholeGroupsExec>().map(WholeGroupsExec::aggregate);
         let aggregate = whole.or_else(|| plan.downcast_ref::<AggregateExec>())?;
         let (groups, functions) = (aggregate.group_expr().clone(), Arc::from(aggregate.aggr_expr()));
-        let finish = FinalAggregate {
-            groups,
-            functions,
-            input_schema: aggregate.input_schema(),
-            schema,
-            has_local_groups: true,
-        };
+        let finish = FinalAggregate { groups, functions, input_schema: aggregate.input_schema(), schema };
         can_finalize(aggregate).then_some(Self::Aggregate(finish))
     }
 
     /// Returns whether the step must see all its input before it returns any output.
     fn is_blocking(&self) -> bool {
-        matches!(self, Self::Aggregate(_) | Self::Sort { sorted: false, .. })
+        matches!(self, Self::Aggregate(_) | Self::Sort { .. })
     }
 
     /// Returns the output schema of the step, if it differs from the input schema.
@@ -171,9 +160,7 @@ impl FusedStep {
     fn apply(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         match self {
             Self::Aggregate(finish) => finish.finalize(batch),
-            Self::Sort { fetch: None, sorted: true, .. } => Ok(batch.clone()),
-            Self::Sort { fetch: Some(fetch), sorted: true, .. } => Ok(batch.slice(0, batch.num_rows().min(*fetch))),
-            Self::Sort { by, fetch, sorted: false } => sort_batch(batch, by, *fetch),
+            Self::Sort { by, fetch } => sort_batch(batch, by, *fetch),
             Self::Limit { skip, fetch } => {
                 let skip = batch.num_rows().min(*skip);
                 let rows = batch.num_rows() - skip;
@@ -191,17 +178,10 @@ impl FusedStep {
 
     /// Builds the DataFusion operator that is equivalent to this step.
     fn build_operator(&self, input: Plan) -> Result<Plan> {
-        let apart = input.output_partitioning().partition_count() > 1;
         Ok(match self {
-            Self::Aggregate(finish) => finish.build_operator(to_single_partition(input))?,
-            Self::Sort { by, fetch, sorted } => {
-                let sort = |input| SortExec::new(by.clone(), input).with_fetch(*fetch);
-                let input =
-                    if *sorted { input } else { Arc::new(sort(input).with_preserve_partitioning(apart)) as Plan };
-                let merge = |input| SortPreservingMergeExec::new(by.clone(), input).with_fetch(*fetch);
-                if apart { Arc::new(merge(input)) } else { input }
-            }
-            Self::Limit { skip, fetch } => Arc::new(GlobalLimitExec::new(to_single_partition(input), *skip, *fetch)),
+            Self::Aggregate(finish) => finish.build_operator(input)?,
+            Self::Sort { by, fetch } => Arc::new(SortExec::new(by.clone(), input).with_fetch(*fetch)),
+            Self::Limit { skip, fetch } => Arc::new(GlobalLimitExec::new(input, *skip, *fetch)),
             Self::Project { exprs, .. } => Arc::new(ProjectionExec::try_new(exprs.iter().cloned(), input)?),
         })
     }
@@ -217,16 +197,8 @@ impl FinalAggregate {
         let (functions, no_filters) = (self.functions.to_vec(), vec![None; self.functions.len()]);
         let (groups, rows) = (self.groups.clone(), Arc::clone(&self.input_schema));
         let aggregate = AggregateExec::try_new(AggregateMode::Final, groups, functions, no_filters, input, rows)?;
-        let whole = if self.has_local_groups { WholeGroupsExec::try_from_aggregate(&aggregate) } else { None };
+        let whole = WholeGroupsExec::try_from_aggregate(&aggregate);
         Ok(whole.map_or_else(|| Arc::new(aggregate) as Plan, |whole| Arc::new(whole)))
-    }
-}
-
-/// Coalesces all partitions of a plan into one.
-fn to_single_partition(plan: Plan) -> Plan {
-    match plan.output_partitioning().partition_count() {
-        1 => plan,
-        _ => Arc::new(CoalescePartitionsExec::new(plan)),
     }
 }
 
@@ -339,7 +311,7 @@ mod tests {
         let by = groups.iter().enumerate().map(|(at, (name, _))| (column(name, at), (*name).to_owned())).collect();
         let results = schema(&[groups, &[("n", DataType::Int64)]].concat());
         let (groups, functions) = (PhysicalGroupBy::new_single(by), Arc::from([Arc::new(count)]));
-        FinalAggregate { groups, functions, input_schema: rows, schema: results, has_local_groups: true }
+        FinalAggregate { groups, functions, input_schema: rows, schema: results }
     }
 
     /// Returns the result rows, and whether DataFusion's operators were needed.
@@ -378,7 +350,7 @@ mod tests {
         let listed = schema(&[("rows", DataType::Int64), ("of", DataType::Utf8)]);
         let steps = vec![
             FusedStep::Aggregate(count_aggregate(&groups)),
-            FusedStep::Sort { by, fetch: Some(3), sorted: false },
+            FusedStep::Sort { by, fetch: Some(3) },
             FusedStep::Limit { skip: 1, fetch: Some(2) },
             FusedStep::Project { exprs, schema: listed },
         ];
@@ -418,13 +390,8 @@ mod tests {
         let [rows, states, results] = ["b", "m[max]", "m"].map(|name| schema(&[(name, DataType::Boolean)]));
         let max = AggregateExprBuilder::new(max_udaf(), vec![column("b", 0)]).schema(Arc::clone(&rows)).alias("m");
         let functions = Arc::from([Arc::new(max.build().expect("an aggregate"))]);
-        let finish = FinalAggregate {
-            groups: PhysicalGroupBy::default(),
-            functions,
-            input_schema: rows,
-            schema: results,
-            has_local_groups: true,
-        };
+        let finish =
+            FinalAggregate { groups: PhysicalGroupBy::default(), functions, input_schema: rows, schema: results };
         let batch = RecordBatch::try_new(Arc::clone(&states), vec![Arc::new(BooleanArray::from(vec![true]))]);
         let (found, operators) =
             run_steps(states, vec![batch.expect("a state")], vec![FusedStep::Aggregate(finish)]).await;
