@@ -30,6 +30,28 @@ use datafusion::arrow::datatypes::{ArrowPrimitiveType, DataType};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
 
+/// Implements the traits by which DataFusion compares functions, for a type that is identified by a key such as its name.
+#[macro_export]
+macro_rules! identify_by {
+    ($type:ty, |$value:ident| $key:expr) => {
+        impl PartialEq for $type {
+            fn eq(&self, other: &Self) -> bool {
+                let [one, other] = [self, other].map(|$value| $key);
+                one == other
+            }
+        }
+
+        impl Eq for $type {}
+
+        impl std::hash::Hash for $type {
+            fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+                let $value = self;
+                std::hash::Hash::hash(&$key, state);
+            }
+        }
+    };
+}
+
 /// Calls `body` with the arguments as arrays and the number of rows. If all arguments are scalars, the arrays have one
 /// row and the result is a scalar too.
 pub fn invoke_on_arrays(

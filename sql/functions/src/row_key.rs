@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, BinaryBuilder};
-use datafusion::arrow::datatypes::{DataType, Int64Type};
+use datafusion::arrow::array::{Array, ArrayRef, BinaryBuilder};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Int64Type};
 use datafusion::common::{Result, plan_err};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::TypeSignature;
 use model::second_key::SecondKeys;
 
+use crate::pg::batch_function::{BatchFunction, plain_field};
 use crate::to_numbers;
 
 /// The function that returns bytes in the order of the rows.
@@ -19,40 +21,28 @@ pub const REVERSED_ROW_KEY: &str = "__reversed_row_key";
 /// Returns both functions.
 #[must_use]
 pub fn functions() -> [ScalarUDF; 2] {
-    [ROW_KEY, REVERSED_ROW_KEY].map(|name| ScalarUDF::from(RowKey(name, Signature::any(2, Volatility::Immutable))))
+    let returns = |fields: &[FieldRef]| match fields[1].data_type() {
+        key if key.is_numeric() || key.is_string() => plain_field(DataType::Binary),
+        other => plan_err!("a composite key cannot have type {other}"),
+    };
+    let create = |name, body| BatchFunction::immutable(name, TypeSignature::Any(2), returns, body);
+    [
+        create(ROW_KEY, |_, arrays, _, _| encode_keys(arrays, false)),
+        create(REVERSED_ROW_KEY, |_, arrays, _, _| encode_keys(arrays, true)),
+    ]
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct RowKey(&'static str, Signature);
-
-impl ScalarUDFImpl for RowKey {
-    fn name(&self) -> &str {
-        self.0
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.1
-    }
-
-    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        match &arguments[1] {
-            key if key.is_numeric() || key.is_string() => Ok(DataType::Binary),
-            other => plan_err!("a composite key cannot have type {other}"),
+fn encode_keys(arrays: &[ArrayRef], is_reversed: bool) -> Result<ArrayRef> {
+    let times = to_numbers::<Int64Type>(&arrays[0])?;
+    let values = &arrays[1];
+    let (second_keys, mut keys, mut key) = (SecondKeys::new(values), BinaryBuilder::new(), Vec::new());
+    for (row, time) in times.iter().enumerate() {
+        let second_key = if values.is_valid(row) { second_keys.get(row) } else { Default::default() };
+        second_key.encode_row_key(time.unwrap_or(0), &mut key);
+        if is_reversed {
+            key[size_of::<i64>()..].iter_mut().for_each(|byte| *byte = !*byte);
         }
+        keys.append_option(time.map(|_| &key));
     }
-
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let times = to_numbers::<Int64Type>(&call.args[0].to_array(call.number_rows)?)?;
-        let values = call.args[1].to_array(call.number_rows)?;
-        let (second_keys, mut keys, mut key) = (SecondKeys::new(&values), BinaryBuilder::new(), Vec::new());
-        for (row, time) in times.iter().enumerate() {
-            let second_key = if values.is_valid(row) { second_keys.get(row) } else { Default::default() };
-            second_key.encode_row_key(time.unwrap_or(0), &mut key);
-            if self.0 == REVERSED_ROW_KEY {
-                key[size_of::<i64>()..].iter_mut().for_each(|byte| *byte = !*byte);
-            }
-            keys.append_option(time.map(|_| &key));
-        }
-        Ok(ColumnarValue::Array(Arc::new(keys.finish())))
-    }
+    Ok(Arc::new(keys.finish()))
 }

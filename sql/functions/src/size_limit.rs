@@ -4,7 +4,6 @@
 //! Before each call, an upper bound on the size of the result is computed from the arguments, and that much memory is
 //! reserved. For a string result, the reservation is held until the result is dropped.
 
-use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -95,19 +94,7 @@ impl std::fmt::Debug for SizeLimitedFunction {
     }
 }
 
-impl PartialEq for SizeLimitedFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.inner == other.inner
-    }
-}
-
-impl Eq for SizeLimitedFunction {}
-
-impl Hash for SizeLimitedFunction {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.inner.hash(state);
-    }
-}
+crate::identify_by!(SizeLimitedFunction, |function| &function.inner);
 
 impl ScalarUDFImpl for SizeLimitedFunction {
     fn name(&self) -> &str {

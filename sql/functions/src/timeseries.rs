@@ -11,94 +11,72 @@ use datafusion::arrow::compute::kernels::numeric::sub;
 use datafusion::arrow::compute::kernels::zip::zip;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, UInt64Type};
 use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::TypeSignature;
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
-use datafusion::logical_expr::{
-    ColumnarValue, PartitionEvaluator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, WindowUDF,
-    WindowUDFImpl,
-};
+use datafusion::logical_expr::{PartitionEvaluator, ScalarUDF, Signature, Volatility, WindowUDF, WindowUDFImpl};
 use model::error;
 
 use super::aggregate::twa::{decode_points, window_averages};
 use super::to_numbers;
+use crate::pg::batch_function::{BatchFunction, plain_field};
+use crate::pg::scalar::Call;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
 
 /// Returns `__spread` and `__elapsed`, which compute TDengine's SPREAD and ELAPSED from a group's minimum and maximum.
 #[must_use]
 pub fn scalar_functions() -> Vec<ScalarUDF> {
-    let signature = || Signature::variadic_any(Volatility::Immutable);
+    let spread_field = |fields: &[FieldRef]| match fields[0].data_type() {
+        given if given.is_numeric() || matches!(given, DataType::Null | DataType::Timestamp(..)) => {
+            plain_field(DataType::Float64)
+        }
+        _ => Err(to_datafusion(error!(UndefinedFunction, "spread requires a numeric or timestamp argument"))),
+    };
+    let elapsed_field =
+        |fields: &[FieldRef]| require_time_unit(fields[0].data_type()).and(plain_field(DataType::Float64));
     vec![
-        ScalarUDF::from(SpanFunction { elapsed: false, signature: signature() }),
-        ScalarUDF::from(SpanFunction { elapsed: true, signature: signature() }),
+        BatchFunction::immutable("__spread", TypeSignature::VariadicAny, spread_field, |_, arrays, _, _| {
+            Ok(Arc::new(subtract_to_doubles(&arrays[1], &arrays[0])?))
+        }),
+        BatchFunction::immutable("__elapsed", TypeSignature::VariadicAny, elapsed_field, compute_elapsed),
     ]
+}
+
+fn require_time_unit(data_type: &DataType) -> Result<arrow::datatypes::TimeUnit> {
+    match data_type {
+        DataType::Timestamp(unit, _) => Ok(*unit),
+        _ => Err(to_datafusion(error!(UndefinedFunction, "elapsed requires a timestamp argument"))),
+    }
+}
+
+/// Computes `__elapsed(min, max, unit)`. `unit` is the result's unit in nanoseconds, or 0 for the timestamp precision.
+///
+/// For a time window, `__elapsed` also takes the first and last timestamp of the whole partition, and the window's
+/// start and end. It measures from the start if there are rows before the window, and up to the end if there are rows
+/// after it.
+fn compute_elapsed(_: &Call<'_>, arrays: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
+    let of = require_time_unit(arrays[0].data_type())?;
+    let spans = match arrays {
+        [min, max, _, first, last, start, end] => {
+            // Use the window's boundary if the partition has rows beyond it.
+            let low = zip(&lt(first, start)?, start, min)?;
+            let high = zip(&gt_eq(last, end)?, end, max)?;
+            let spans = subtract_to_doubles(&low, &high)?;
+            let own = min.nulls().cloned();
+            Float64Array::new(spans.values().clone(), own)
+        }
+        _ => subtract_to_doubles(&arrays[0], &arrays[1])?,
+    };
+    let unit = cast(&arrays[2], &DataType::Int64)?;
+    let unit = unit.as_primitive::<Int64Type>().iter().next().flatten().unwrap_or(0);
+    let scale = if unit == 0 { 1.0 } else { unit_nanos(of) as f64 / unit as f64 };
+    Ok(Arc::new(spans.unary::<_, Float64Type>(|span| span * scale)))
 }
 
 /// Returns the window function `__twa`, which computes the time-weighted average of each INTERVAL window.
 #[must_use]
 pub fn window_functions() -> Vec<WindowUDF> {
     vec![WindowUDF::from(TwaWindowFunction { signature: Signature::variadic_any(Volatility::Immutable) })]
-}
-
-/// Computes TDengine's SPREAD or ELAPSED: a group's maximum minus its minimum, as a DOUBLE. The calls are
-/// `__spread(max, min)` and `__elapsed(min, max, unit)`. `unit` is the result's unit in nanoseconds, or 0 for the
-/// timestamp precision.
-///
-/// For a time window, `__elapsed` also takes the first and last timestamp of the whole partition, and the window's
-/// start and end. It measures from the start if there are rows before the window, and up to the end if there are rows
-/// after it.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct SpanFunction {
-    elapsed: bool,
-    signature: Signature,
-}
-
-impl ScalarUDFImpl for SpanFunction {
-    fn name(&self) -> &'static str {
-        if self.elapsed { "__elapsed" } else { "__spread" }
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        let time = matches!(args.first(), Some(DataType::Timestamp(..)));
-        let number = args.first().is_some_and(|first| first.is_numeric() || first.is_null());
-        if time || (number && !self.elapsed) {
-            return Ok(DataType::Float64);
-        }
-        let name = if self.elapsed {
-            "elapsed requires a timestamp argument"
-        } else {
-            "spread requires a numeric or timestamp argument"
-        };
-        Err(to_datafusion(error!(UndefinedFunction, "{name}")))
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let arrays = ColumnarValue::values_to_arrays(&args.args)?;
-        if !self.elapsed {
-            return Ok(ColumnarValue::Array(Arc::new(subtract_to_doubles(&arrays[1], &arrays[0])?)));
-        }
-        let DataType::Timestamp(of, _) = *arrays[0].data_type() else {
-            return Err(to_datafusion(error!(UndefinedFunction, "elapsed requires a timestamp argument")));
-        };
-        let spans = match arrays.as_slice() {
-            [min, max, _, first, last, start, end] => {
-                // Use the window's boundary if the partition has rows beyond it.
-                let low = zip(&lt(first, start)?, start, min)?;
-                let high = zip(&gt_eq(last, end)?, end, max)?;
-                let spans = subtract_to_doubles(&low, &high)?;
-                let own = min.nulls().cloned();
-                Float64Array::new(spans.values().clone(), own)
-            }
-            _ => subtract_to_doubles(&arrays[0], &arrays[1])?,
-        };
-        let unit = cast(&arrays[2], &DataType::Int64)?;
-        let unit = unit.as_primitive::<Int64Type>().iter().next().flatten().unwrap_or(0);
-        let scale = if unit == 0 { 1.0 } else { unit_nanos(of) as f64 / unit as f64 };
-        Ok(ColumnarValue::Array(Arc::new(spans.unary::<_, Float64Type>(|span| span * scale))))
-    }
 }
 
 /// Returns `high - low` as doubles. Integers and timestamps are subtracted exactly first, because converting large

@@ -2,7 +2,6 @@
 //! types of their arguments.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray};
@@ -11,11 +10,12 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature,
+    Volatility,
 };
 use model::error;
 
-use super::scalar::{Call, session};
+use super::scalar::Call;
 use crate::invoke_on_arrays;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
@@ -30,14 +30,29 @@ pub(super) type Body = fn(&Call<'_>, &[ArrayRef], usize, &FieldRef) -> Result<Ar
 
 /// A scalar function that receives its arguments as uncoerced Arrow arrays.
 #[derive(Clone)]
-pub(super) struct BatchFunction {
+pub(crate) struct BatchFunction {
     name: &'static str,
     returns: ReturnFieldFn,
     body: Body,
     signature: Signature,
 }
 
+/// Returns the result field of a function whose Arrow type says all.
+pub(crate) fn plain_field(data_type: DataType) -> Result<FieldRef> {
+    Ok(Field::new("", data_type, true).into())
+}
+
 impl BatchFunction {
+    /// Creates a function that depends only on its arguments.
+    pub(crate) fn immutable(
+        name: &'static str,
+        arguments: TypeSignature,
+        returns: ReturnFieldFn,
+        body: Body,
+    ) -> ScalarUDF {
+        ScalarUDF::from(Self { name, returns, body, signature: Signature::new(arguments, Volatility::Immutable) })
+    }
+
     /// Creates a function that accepts any number of arguments. `returns` must reject unsupported argument types.
     pub(super) fn udf(name: &'static str, returns: ReturnFieldFn, body: Body) -> ScalarUDF {
         let any = [Signature::nullary(Volatility::Stable), Signature::variadic_any(Volatility::Stable)];
@@ -52,19 +67,7 @@ impl fmt::Debug for BatchFunction {
     }
 }
 
-impl PartialEq for BatchFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for BatchFunction {}
-
-impl Hash for BatchFunction {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
+crate::identify_by!(BatchFunction, |function| function.name);
 
 impl ScalarUDFImpl for BatchFunction {
     fn name(&self) -> &str {
@@ -75,8 +78,9 @@ impl ScalarUDFImpl for BatchFunction {
         &self.signature
     }
 
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        datafusion::common::internal_err!("return_type was called on {} instead of return_field_from_args", self.name)
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        let fields = types.iter().cloned().map(plain_field).collect::<Result<Vec<_>>>()?;
+        Ok((self.returns)(&fields)?.data_type().clone())
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
@@ -99,8 +103,7 @@ impl ScalarUDFImpl for BatchFunction {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let call =
-            Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
+        let call = Call::from_args(&args);
         invoke_on_arrays(&args, |arrays, count| (self.body)(&call, arrays, count, &args.return_field))
     }
 }

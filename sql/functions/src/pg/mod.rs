@@ -6,7 +6,7 @@
 //! Start reading at [`scalar::RowFunction`], which turns a row-wise function into a DataFusion function.
 
 pub mod arrays;
-mod batch_function;
+pub(crate) mod batch_function;
 pub mod casts;
 mod coalesce;
 mod degrees;

@@ -44,7 +44,11 @@ pub(crate) struct Call<'a> {
     pub(crate) fields: &'a [FieldRef],
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
+    pub(crate) fn from_args(args: &'a ScalarFunctionArgs) -> Self {
+        Self { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields }
+    }
+
     /// Returns the session's context, or an internal error if the query was planned without a session.
     pub(crate) fn context(&self) -> Result<&Arc<CatalogContext>> {
         self.session.ok_or_else(|| DataFusionError::Internal("function needs a session, but the query has none".into()))
@@ -138,19 +142,7 @@ impl std::fmt::Debug for RowFunction {
     }
 }
 
-impl PartialEq for RowFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for RowFunction {}
-
-impl std::hash::Hash for RowFunction {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
+crate::identify_by!(RowFunction, |function| function.name);
 
 impl ScalarUDFImpl for RowFunction {
     fn name(&self) -> &str {
@@ -185,8 +177,7 @@ impl ScalarUDFImpl for RowFunction {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let call =
-            Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
+        let call = Call::from_args(&args);
         let letters = self.parameter_codes(args.args.len()).unwrap_or_default();
         let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let count = if scalar && self.signature.volatility != Volatility::Volatile { 1 } else { args.number_rows };

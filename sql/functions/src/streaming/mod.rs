@@ -11,7 +11,6 @@ mod tests;
 mod values;
 mod windows;
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
@@ -83,19 +82,7 @@ pub fn all() -> impl Iterator<Item = WindowUDF> {
     windows::all().into_iter().chain(values::all()).map(WindowUDF::from)
 }
 
-impl PartialEq for StreamingFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for StreamingFunction {}
-
-impl Hash for StreamingFunction {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
+crate::identify_by!(StreamingFunction, |function| &function.name);
 
 impl WindowUDFImpl for StreamingFunction {
     fn name(&self) -> &str {

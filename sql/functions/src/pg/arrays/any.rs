@@ -22,7 +22,7 @@ use model::fast_hash::FastMap;
 use super::parse_array;
 use crate::normal_form::normalize_values;
 use crate::pg::casts::text::value_to_text;
-use crate::pg::scalar::{Call, session};
+use crate::pg::scalar::Call;
 use sql_context::memory::query_context::check_cancelled;
 
 /// A hash set of the values of a list.
@@ -230,8 +230,7 @@ impl ScalarUDFImpl for AnyFunction {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let call =
-            Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
+        let call = Call::from_args(&args);
         let [wanted, arrays] = args.args.as_slice() else { return exec_err!("= ANY requires a value and an array") };
         let count = args.number_rows;
         let wanted = normalize_values(&wanted.to_array(count)?);

@@ -18,7 +18,7 @@ use datafusion::logical_expr::{
 use model::error;
 
 use crate::pg::numeric::to_unscaled;
-use crate::pg::scalar::{Call, session};
+use crate::pg::scalar::Call;
 use crate::pg::time::datetime_ops::to_intervals;
 use crate::{floats, invoke_on_arrays};
 use sql_context::catalogs::relations;
@@ -66,8 +66,7 @@ impl ScalarUDFImpl for Conversion {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let call =
-            Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
+        let call = Call::from_args(&args);
         invoke_on_arrays(&args, |arrays, _| self.convert(&call, &arrays[0]))
     }
 }

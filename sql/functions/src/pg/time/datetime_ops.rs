@@ -17,6 +17,7 @@ use chrono::{DateTime, Months, NaiveDateTime};
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::config::ConfigOptions;
 use datafusion::error::DataFusionError;
+use datafusion::logical_expr::TypeSignature;
 use datafusion::logical_expr::{
     ColumnarValue, Operator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
@@ -26,6 +27,7 @@ use super::infinity;
 use super::{is_infinite, per_second, to_local, to_utc};
 use crate::floats;
 use crate::invoke_on_arrays;
+use crate::pg::batch_function::{BatchFunction, plain_field};
 use crate::pg::scalar::zone;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::{TimeZone, unit_nanos};
@@ -382,42 +384,18 @@ pub(crate) fn scale_interval(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) 
     Ok(IntervalMonthDayNano::new(whole(months)?, result_days, (nanos / 1e3).round_ties_even() as i64 * 1000))
 }
 
-/// The unary minus operator for intervals.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct IntervalNegation {
-    signature: Signature,
-}
-
 static NEGATION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    let signature = Signature::any(1, Volatility::Immutable);
-    Arc::new(ScalarUDF::from(IntervalNegation { signature }))
+    let returns = |_: &[_]| plain_field(INTERVAL);
+    Arc::new(BatchFunction::immutable("interval_negated", TypeSignature::Any(1), returns, |_, arrays, _, _| {
+        let turned: Result<Vec<_>> =
+            to_intervals(&arrays[0])?.iter().map(|of| of.map(negate_interval).transpose()).collect();
+        Ok(Arc::new(IntervalMonthDayNanoArray::from(turned?)))
+    }))
 });
 
 /// Returns the function that negates an interval.
 pub fn negation() -> &'static Arc<ScalarUDF> {
     &NEGATION
-}
-
-impl ScalarUDFImpl for IntervalNegation {
-    fn name(&self) -> &'static str {
-        "interval_negated"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(INTERVAL)
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        invoke_on_arrays(&args, |arrays, _| {
-            let turned: Result<Vec<_>> =
-                to_intervals(&arrays[0])?.iter().map(|of| of.map(negate_interval).transpose()).collect();
-            Ok(Arc::new(IntervalMonthDayNanoArray::from(turned?)))
-        })
-    }
 }
 
 #[cfg(test)]

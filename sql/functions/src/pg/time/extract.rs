@@ -15,7 +15,7 @@ use super::{SECOND_NS, Timestamps, is_infinite, parse_unit, split_local, to_time
 use crate::invoke_on_arrays;
 use crate::pg::batch_function::{BatchFunction, map_parsed, result_field};
 use crate::pg::numeric::{from_unscaled, quotient};
-use crate::pg::scalar::{Call, session};
+use crate::pg::scalar::Call;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::calendar::{Date, EPOCH_JULIAN_DAY, Unit, period_number};
@@ -293,8 +293,7 @@ impl ScalarUDFImpl for Extract {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let call =
-            Call { session: session(&args.config_options), options: &args.config_options, fields: &args.arg_fields };
+        let call = Call::from_args(&args);
         invoke_on_arrays(&args, |arrays, _| match args.return_type() {
             result @ DataType::Decimal128(_, scale) => {
                 let values = extract(&call, arrays, |value| value.to_decimal(scale.unsigned_abs().into()))?;
