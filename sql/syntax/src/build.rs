@@ -272,6 +272,16 @@ pub fn is_placeholder(expr: &Expr) -> bool {
     }
 }
 
+/// Returns whether `expr` is a call with OVER.
+pub fn is_window_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(call) if call.over.is_some())
+}
+
+/// Returns an expression without the parentheses around it.
+pub fn strip_parentheses(expr: &Expr) -> &Expr {
+    if let Expr::Nested(inner) = expr { strip_parentheses(inner) } else { expr }
+}
+
 /// Returns the arguments of a call. Returns `None` if an argument is named or is `*`, or if the argument list has
 /// clauses.
 pub fn arguments(function: &Function) -> Option<Vec<&Expr>> {

@@ -3,13 +3,12 @@
 //! A test in `sql_query` compares it with the registered functions. Expand users' functions before consulting it.
 
 use std::collections::HashMap;
-use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
 use sqlparser::ast::{Expr, Function};
 
 use crate::build::{arguments, fold_name_parts};
-use crate::visit::{Visit, visit_expressions};
+use crate::visit::{Visit, find_expr};
 
 /// The dependencies and side effects of a function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,12 +119,10 @@ impl FunctionClass {
 
 /// Returns the name of the first function in `tree` whose name and class satisfy `matches`.
 pub fn find_call(tree: &impl Visit, matches: impl Fn(&str, FunctionClass) -> bool) -> Option<String> {
-    let found = visit_expressions(tree, |expr| {
-        let Expr::Function(call) = expr else { return ControlFlow::Continue(()) };
-        let name = fold_name_parts(&call.name).pop().filter(|name| matches(name, FunctionClass::of_call(call)));
-        name.map_or(ControlFlow::Continue(()), ControlFlow::Break)
-    });
-    found.break_value()
+    find_expr(tree, |expr| {
+        let Expr::Function(call) = expr else { return None };
+        fold_name_parts(&call.name).pop().filter(|name| matches(name, FunctionClass::of_call(call)))
+    })
 }
 
 /// Returns whether `tree` calls a volatile function.

@@ -81,6 +81,12 @@ pg_types! {
 }
 
 impl PgType {
+    /// Returns whether the text of a value is the name of an object, which must be looked up.
+    #[must_use]
+    pub fn is_oid_alias(self) -> bool {
+        matches!(self, Self::REGCLASS | Self::REGTYPE | Self::REGPROC | Self::REGNAMESPACE)
+    }
+
     /// Returns the scalar or array type with this OID.
     #[must_use]
     pub fn from_oid(oid: u32) -> Option<Self> {

@@ -6,7 +6,7 @@ use sqlparser::ast::{Expr, Query, SelectItem, SetExpr, Value};
 
 use crate::build::arguments;
 use crate::function_class::{FunctionClass, find_call};
-use crate::visit::{Visit, Visitor, visit_expressions};
+use crate::visit::{Visit, Visitor, for_each_expr};
 
 /// The side effects of a query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub fn side_effects(query: &Query) -> SideEffects {
         _ => Vec::new(),
     };
     let mut effects = SideEffects { writes: query.visit(&mut WriteFinder).is_break(), ..SideEffects::default() };
-    let _ = visit_expressions(query, |expr| {
+    for_each_expr(query, |expr| {
         if let Expr::Function(function) = expr {
             let class = FunctionClass::of_call(function);
             effects.writes |= class.writes();
@@ -66,7 +66,6 @@ pub fn side_effects(query: &Query) -> SideEffects {
                 }
             }
         }
-        ControlFlow::<()>::Continue(())
     });
     effects
 }

@@ -107,44 +107,111 @@ forward! {
     pre_visit_value: ValueWithSpan, post_visit_value: ValueWithSpan,
 }
 
-/// Calls `look` for every expression, outer ones first, until it breaks.
-pub fn visit_expressions<B>(tree: &impl Visit, look: impl FnMut(&Expr) -> ControlFlow<B>) -> ControlFlow<B> {
-    /// Adapts a closure over expressions to the visitor interface.
-    struct Expressions<F>(F);
-    impl<B, F: FnMut(&Expr) -> ControlFlow<B>> Visitor for Expressions<F> {
-        type Break = B;
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<B> {
-            self.0(expr)
+/// Defines functions that call a closure from one hook of a visitor, until it breaks.
+macro_rules! closure_visitors {
+    ($($(#[$doc:meta])* $name:ident($tree:ty, $visitor:ident::$hook:ident, $node:ty, $subqueries:literal);)+) => {$(
+        $(#[$doc])*
+        pub fn $name<B>(tree: $tree, mut visit: impl FnMut($node) -> ControlFlow<B>) -> ControlFlow<B> {
+            struct Adapter<'a, B>(&'a mut dyn FnMut($node) -> ControlFlow<B>, usize);
+            impl<B> $visitor for Adapter<'_, B> {
+                type Break = B;
+                count_queries!($visitor);
+                fn $hook(&mut self, node: $node) -> ControlFlow<B> {
+                    if self.1 == 0 || $subqueries { self.0(node) } else { ControlFlow::Continue(()) }
+                }
+            }
+            tree.visit(&mut Adapter(&mut visit, 0))
         }
-    }
-    tree.visit(&mut Expressions(look))
+    )+};
 }
 
-/// Calls `change` for every expression, inner ones first, until it breaks.
-pub fn visit_expressions_mut<B>(
-    tree: &mut impl VisitMut,
-    change: impl FnMut(&mut Expr) -> ControlFlow<B>,
-) -> ControlFlow<B> {
-    /// Adapts a closure that modifies expressions to the visitor interface.
-    struct Expressions<F>(F);
-    impl<B, F: FnMut(&mut Expr) -> ControlFlow<B>> VisitorMut for Expressions<F> {
-        type Break = B;
-        fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<B> {
-            self.0(expr)
+macro_rules! count_queries {
+    (Visitor) => { count_queries!(@ &Query); };
+    (VisitorMut) => { count_queries!(@ &mut Query); };
+    (@ $query:ty) => {
+        fn pre_visit_query(&mut self, _: $query) -> ControlFlow<B> {
+            self.1 += 1;
+            ControlFlow::Continue(())
         }
-    }
-    tree.visit(&mut Expressions(change))
+        fn post_visit_query(&mut self, _: $query) -> ControlFlow<B> {
+            self.1 -= 1;
+            ControlFlow::Continue(())
+        }
+    };
 }
 
-/// Calls `look` for the name of every table, until it breaks.
-pub fn visit_relations<B>(tree: &impl Visit, look: impl FnMut(&ObjectName) -> ControlFlow<B>) -> ControlFlow<B> {
-    /// Adapts a closure over table names to the visitor interface.
-    struct Relations<F>(F);
-    impl<B, F: FnMut(&ObjectName) -> ControlFlow<B>> Visitor for Relations<F> {
-        type Break = B;
-        fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<B> {
-            self.0(name)
-        }
-    }
-    tree.visit(&mut Relations(look))
+closure_visitors! {
+    /// Visits every expression, outer ones first.
+    visit_expressions(&impl Visit, Visitor::pre_visit_expr, &Expr, true);
+    /// Visits every expression, inner ones first.
+    visit_expressions_mut(&mut impl VisitMut, VisitorMut::post_visit_expr, &mut Expr, true);
+    /// Visits the expressions outside of subqueries, outer ones first.
+    visit_own_expressions(&impl Visit, Visitor::pre_visit_expr, &Expr, false);
+    /// Visits the expressions outside of subqueries, outer ones first.
+    visit_own_expressions_mut(&mut impl VisitMut, VisitorMut::pre_visit_expr, &mut Expr, false);
+    /// Visits the name of every table.
+    visit_relations(&impl Visit, Visitor::pre_visit_relation, &ObjectName, true);
+    /// Visits every item of FROM.
+    visit_tables(&impl Visit, Visitor::pre_visit_table_factor, &TableFactor, true);
+    /// Visits every SELECT, outer ones first.
+    visit_selects_mut(&mut impl VisitMut, VisitorMut::pre_visit_select, &mut Select, true);
+}
+
+/// Breaks with a value if there is one.
+pub fn break_on<B>(found: Option<B>) -> ControlFlow<B> {
+    found.map_or(ControlFlow::Continue(()), ControlFlow::Break)
+}
+
+/// Returns the first result of `find`, from the outermost expression inwards.
+pub fn find_expr<T>(tree: &impl Visit, mut find: impl FnMut(&Expr) -> Option<T>) -> Option<T> {
+    visit_expressions(tree, |expr| break_on(find(expr))).break_value()
+}
+
+/// Returns whether any expression matches.
+pub fn any_expr(tree: &impl Visit, mut matches: impl FnMut(&Expr) -> bool) -> bool {
+    find_expr(tree, |expr| matches(expr).then_some(())).is_some()
+}
+
+/// Returns whether any item of FROM matches.
+pub fn any_table(tree: &impl Visit, matches: impl Fn(&TableFactor) -> bool) -> bool {
+    visit_tables(tree, |table| break_on(matches(table).then_some(()))).is_break()
+}
+
+/// Returns all results of `find` for the expressions outside of subqueries.
+pub fn collect_own<T>(tree: &impl Visit, mut find: impl FnMut(&Expr) -> Option<T>) -> Vec<T> {
+    let mut found = Vec::new();
+    let _ = visit_own_expressions(tree, |expr| {
+        found.extend(find(expr));
+        ControlFlow::<()>::Continue(())
+    });
+    found
+}
+
+/// Returns whether any expression outside of subqueries matches.
+pub fn any_own_expr(tree: &impl Visit, matches: impl Fn(&Expr) -> bool) -> bool {
+    visit_own_expressions(tree, |expr| break_on(matches(expr).then_some(()))).is_break()
+}
+
+/// Calls `visit` for every expression, outer ones first.
+pub fn for_each_expr(tree: &impl Visit, mut visit: impl FnMut(&Expr)) {
+    let _ = visit_expressions(tree, |expr| {
+        visit(expr);
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+/// Calls `change` for every expression, inner ones first.
+pub fn for_each_expr_mut(tree: &mut impl VisitMut, mut change: impl FnMut(&mut Expr)) {
+    let _ = visit_expressions_mut(tree, |expr| {
+        change(expr);
+        ControlFlow::<()>::Continue(())
+    });
+}
+
+/// Returns whether an expression has a subquery.
+pub fn has_subquery(expr: &Expr) -> bool {
+    any_expr(expr, |part| match part {
+        Expr::Function(call) => matches!(call.args, ast::FunctionArguments::Subquery(_)),
+        other => matches!(other, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. }),
+    })
 }

@@ -482,7 +482,7 @@ pub(super) fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &Fiel
         DataType::Utf8 => return Ok(Arc::clone(array)),
         DataType::LargeUtf8 | DataType::Utf8View | DataType::Null => return Ok(cast(array, &DataType::Utf8)?),
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 | DataType::Boolean
-            if !is_oid_alias(&call.fields[0]) =>
+            if !PgType::from_field(&call.fields[0]).is_oid_alias() =>
         {
             return Ok(cast(array, &DataType::Utf8)?);
         }
@@ -495,10 +495,6 @@ pub(super) fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &Fiel
         out.append_option(syntax::pgvalue::value_text(array, row, of, &settings).map_err(to_datafusion)?);
     }
     Ok(Arc::new(out.finish()))
-}
-
-fn is_oid_alias(field: &FieldRef) -> bool {
-    matches!(PgType::from_field(field), PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }
 
 /// Implements `array_ndims`. An empty array has no dimensions.

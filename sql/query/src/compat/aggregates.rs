@@ -1,15 +1,13 @@
 //! Rewrites aggregates into an `array_agg` that collects the input and a scalar function that reduces the array to one
 //! value.
 
-use std::ops::ControlFlow;
-
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
     ObjectName, OrderByExpr, WindowFrameBound, WindowSpec, WindowType,
 };
 
 use syntax::build::{boolean, call, ordered, text};
-use syntax::visit::visit_expressions;
+use syntax::visit::any_expr;
 
 /// Rewrites an aggregate call into `array_agg` of its argument.
 pub(super) fn collect_values(function: &mut Function) -> Expr {
@@ -39,13 +37,12 @@ pub(super) fn collect_pairs(function: &mut Function) -> Option<Expr> {
 pub(super) fn string_agg(function: &mut Function) -> Option<Expr> {
     distinct_order(function);
     let [_, separator] = two_arguments(function)?;
-    let varies = visit_expressions(separator, |part| match part {
-        Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_) => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
+    let varies = any_expr(separator, |part| {
+        matches!(part, Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_))
     });
     let slides = matches!(&function.over, Some(WindowType::WindowSpec(WindowSpec { window_frame: Some(frame), .. }))
         if frame.start_bound != WindowFrameBound::Preceding(None));
-    if varies.is_continue() && !slides {
+    if !varies && !slides {
         return None;
     }
     Some(call("pg_join_pairs", vec![collect_pairs(function)?]))

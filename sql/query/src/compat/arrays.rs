@@ -1,14 +1,12 @@
 //! Rewrites casts of array literals, array subscripts and slices, and access to the fields of a row.
 
-use std::ops::ControlFlow;
-
 use model::Result;
 use sqlparser::ast::{AccessExpr, Array, ArrayElemTypeDef, DataType, Expr, Function, Query, Subscript};
 
 use super::system_name;
 use sql_functions::pg::{ArrayLiteral, values_marker};
 use syntax::build::{as_string_literal, call, cast, fold_ident, null, number, take, text};
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::for_each_expr_mut;
 
 /// The maximum length in bytes of an array literal such as `'{1,2}'` that is rewritten to `ARRAY[1, 2]`. A longer
 /// literal stays a string, which the planner parses.
@@ -48,7 +46,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
 /// Replaces each `ARRAY[…]` with a call of `make_array`. DataFusion would plan the elements of `ARRAY[…]` without
 /// access to outer columns, CTEs and parameter types.
 pub(super) fn rewrite_constructors(query: &mut Query) {
-    let _ = visit_expressions_mut(query, |expr| {
+    for_each_expr_mut(query, |expr| {
         if let Expr::Array(array) = expr {
             if array.elem.iter().any(|element| !matches!(element, Expr::Value(_))) {
                 // A string takes the type of the other elements, so DataFusion must not see it as text.
@@ -58,7 +56,6 @@ pub(super) fn rewrite_constructors(query: &mut Query) {
             }
             *expr = call("make_array", std::mem::take(&mut array.elem));
         }
-        ControlFlow::<()>::Continue(())
     });
 }
 

@@ -5,17 +5,15 @@
 //!
 //! Start reading at [`simplify_if_empty`].
 
-use std::ops::ControlFlow;
-
 use sqlparser::ast::{
-    DataType, Expr, Function, FunctionArg, FunctionArgExpr, Query, Select, SelectItem, SetExpr, SetOperator,
-    SetQuantifier, TableFactor, TableWithJoins,
+    DataType, Expr, FunctionArg, FunctionArgExpr, Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier,
+    TableFactor, TableWithJoins,
 };
 
 use super::subqueries::is_scalar_aggregate;
 use super::system_name;
 use syntax::build::{arguments, boolean, call, cast, empty_query, null, number};
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::any_expr;
 
 /// System catalogs that are always empty, because this server has no such objects.
 const EMPTY_CATALOGS: [&str; 12] = [
@@ -139,24 +137,13 @@ pub(super) fn typed_null(data_type: DataType) -> Expr {
 
 /// Returns whether an expression contains a subquery or an array function, which DataFusion may be unable to plan.
 fn is_hard_to_plan(expr: &Expr) -> bool {
-    /// A visitor that stops at the first subquery or array function.
-    struct Hard;
-    impl Visitor for Hard {
-        type Break = ();
-        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            ControlFlow::Break(())
-        }
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            let set =
-                |of: &Function| matches!(system_name(&of.name).as_deref(), Some("unnest" | "generate_subscripts"));
-            match expr {
-                Expr::AnyOp { .. } | Expr::AllOp { .. } => ControlFlow::Break(()),
-                Expr::Function(of) if set(of) => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(()),
+    syntax::visit::has_subquery(expr)
+        || any_expr(expr, |part| match part {
+            Expr::Function(call) => {
+                matches!(system_name(&call.name).as_deref(), Some("unnest" | "generate_subscripts"))
             }
-        }
-    }
-    expr.visit(&mut Hard).is_break()
+            other => matches!(other, Expr::AnyOp { .. } | Expr::AllOp { .. }),
+        })
 }
 
 /// Returns a stand-in for `expr` in a SELECT that returns no rows, where only the column's type matters. It is usually

@@ -1,7 +1,5 @@
 //! Rewrites subqueries that are used as values: `ARRAY(SELECT …)`, and scalar subqueries that are always empty.
 
-use std::ops::ControlFlow;
-
 use sqlparser::ast::{
     ArrayElemTypeDef, DataType, Expr, FunctionArgumentClause, FunctionArguments, GroupByExpr, Ident, OrderByKind,
     Query, Select, SelectItem, SetExpr, Value,
@@ -11,7 +9,7 @@ use super::empty_catalogs::{is_always_empty, remove_empty_recursion, typed_empty
 use super::system_name;
 use super::tables::contains_set_returning;
 use syntax::build::{self, call, call_with_clauses, empty_query, fold_ident, take};
-use syntax::visit::{Visit, Visitor, visit_expressions};
+use syntax::visit::{any_expr, any_own_expr};
 
 /// Returns whether a SELECT aggregates without GROUP BY, and so always returns exactly one row.
 pub(super) fn is_scalar_aggregate(select: &Select) -> bool {
@@ -47,26 +45,11 @@ pub(super) fn calls_common_aggregate(expr: &Expr) -> bool {
         "first",
         "last",
     ];
-    /// A visitor that finds aggregate calls. It tracks the subquery depth, because aggregates in a subquery do not
-    /// belong to this SELECT.
-    struct Aggregate(u32);
-    impl Visitor for Aggregate {
-        type Break = ();
-        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.0 += 1;
-            ControlFlow::Continue(())
-        }
-        fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.0 -= 1;
-            ControlFlow::Continue(())
-        }
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            let Expr::Function(of) = expr else { return ControlFlow::Continue(()) };
-            let known = || system_name(&of.name).is_some_and(|name| NAMES.contains(&name.as_str()));
-            if self.0 == 0 && of.over.is_none() && known() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        }
-    }
-    expr.visit(&mut Aggregate(0)).is_break()
+    let is_known = |name: String| NAMES.iter().any(|known| *known == name);
+    any_own_expr(
+        expr,
+        |part| matches!(part, Expr::Function(call) if call.over.is_none() && system_name(&call.name).is_some_and(is_known)),
+    )
 }
 
 /// Rewrites `ARRAY(SELECT …)` into a subquery with `array_agg`. Also replaces a scalar subquery that can never return a
@@ -141,11 +124,8 @@ fn inline_array_agg(query: &mut Query) -> Option<Expr> {
         query.order_by = order;
         return None;
     };
-    let window = visit_expressions(&*item, |part| match part {
-        Expr::Function(function) if function.over.is_some() => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    });
-    if contains_set_returning(item) || window.is_break() {
+
+    if contains_set_returning(item) || any_expr(&*item, syntax::build::is_window_call) {
         query.order_by = order;
         return None;
     }

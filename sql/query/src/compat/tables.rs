@@ -1,16 +1,14 @@
 //! Rewrites the items of FROM, mainly set-returning functions, and names their columns as PostgreSQL does.
 
-use std::ops::ControlFlow;
-
 use model::{Result, fail};
 use sqlparser::ast::{
-    ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Query, Select,
+    ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Select,
     TableAlias, TableAliasColumnDef, TableFactor,
 };
 
 use super::{json, system_name};
 use syntax::build::{self, WHOLE_ROW, arguments, call, fold_ident};
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::any_own_expr;
 
 /// Functions that are implemented as system tables, as pairs of function name and table name.
 const TABLE_FUNCTIONS: [(&str, &str); 6] = [
@@ -216,32 +214,11 @@ fn is_set_returning(function: &str, argument_count: usize) -> bool {
 
 /// Returns whether an expression calls a set-returning function outside of its subqueries.
 pub fn contains_set_returning(expr: &Expr) -> bool {
-    /// A visitor that stops at the first such call.
-    struct CallFinder {
-        query_depth: usize,
-    }
-    impl Visitor for CallFinder {
-        type Break = ();
-        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.query_depth += 1;
-            ControlFlow::Continue(())
-        }
-        fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.query_depth -= 1;
-            ControlFlow::Continue(())
-        }
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            if self.query_depth == 0
-                && let Expr::Function(function) = expr
-                && let Some((name, args)) = system_name(&function.name).zip(arguments(function))
-                && (name == "generate_series" || is_set_returning(&name, args.len()))
-            {
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    expr.visit(&mut CallFinder { query_depth: 0 }).is_break()
+    any_own_expr(expr, |part| {
+        let Expr::Function(function) = part else { return false };
+        let call = system_name(&function.name).zip(arguments(function));
+        call.is_some_and(|(name, args)| name == "generate_series" || is_set_returning(&name, args.len()))
+    })
 }
 
 fn argument_expr(arg: &FunctionArg) -> Option<Expr> {

@@ -1,12 +1,10 @@
 //! Rewrites TimescaleDB's `histogram`, and its reports of sizes.
 
-use std::ops::ControlFlow;
-
 use model::{Result, fail};
 use sql_functions::aggregate::bucket_counts::BUCKET_COUNTS;
 use sqlparser::ast::{DataType, Expr, Function, Query};
 use syntax::build::{self, call, cast};
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::for_each_expr_mut;
 
 /// Rewrites `histogram(x, min, max, n)`. TDengine's function of that name has a word as its second argument.
 pub(super) fn rewrite_histogram(function: &Function) -> Option<Expr> {
@@ -48,11 +46,10 @@ pub(super) fn expand_report(function: &str, args: &[Expr]) -> Result<Option<Box<
     else {
         fail!(UndefinedFunction, "function {function} takes one table");
     };
-    let _ = visit_expressions_mut(&mut query, |expr| {
+    for_each_expr_mut(&mut query, |expr| {
         if matches!(expr, Expr::Value(_)) && build::is_placeholder(expr) {
             expr.clone_from(table);
         }
-        ControlFlow::<()>::Continue(())
     });
     Ok(Some(query))
 }

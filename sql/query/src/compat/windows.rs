@@ -1,17 +1,15 @@
 //! Expands named windows (`WINDOW w AS (…)`), so that every window function has its full specification. The rules are
 //! PostgreSQL's.
 
-use std::ops::ControlFlow;
-
 use model::{Error, Result, error};
 use sqlparser::ast::{
-    Distinct, Expr, Function, Ident, NamedWindowExpr, OrderBy, OrderByKind, Query, Select, WindowFrameBound,
-    WindowSpec, WindowType,
+    Distinct, Expr, Function, Ident, NamedWindowExpr, OrderBy, OrderByKind, Select, WindowFrameBound, WindowSpec,
+    WindowType,
 };
 
 use syntax::build::{self, fold_ident};
 use syntax::parser::markers::position_of;
-use syntax::visit::{VisitMut, VisitorMut};
+use syntax::visit::{break_on, visit_own_expressions_mut};
 
 /// The start of the constant partition key that marks a frame with EXCLUDE. `current`, `group` or `ties` follows.
 pub(crate) const EXCLUSION_KEY: &str = "\u{1}exclude ";
@@ -37,64 +35,28 @@ pub(super) fn expand_named_windows(select: &mut Select, order_by: Option<&mut Or
         };
         known.push((name, spec));
     }
-    let mut windows = WindowExpander { definitions: known, depth: 0 };
-    let mut visited = visit_list(select, &mut windows);
-    if let Some(order) = order_by
-        && let OrderByKind::Expressions(exprs) = &mut order.kind
-        && visited.is_continue()
-    {
-        visited = exprs.visit(&mut windows);
-    }
-    match visited {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(error) => Err(error),
-    }
-}
-
-fn visit_list(select: &mut Select, windows: &mut WindowExpander) -> ControlFlow<Error> {
-    select.projection.visit(windows)?;
+    expand_calls(&mut select.projection, &known)?;
     if let Some(Distinct::On(keys)) = &mut select.distinct {
-        keys.iter_mut().try_for_each(|key| key.visit(windows))?;
+        keys.iter_mut().try_for_each(|key| expand_calls(key, &known))?;
     }
-    select.qualify.visit(windows)
+    expand_calls(&mut select.qualify, &known)?;
+    if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order_by {
+        expand_calls(keys, &known)?;
+    }
+    Ok(())
 }
 
-/// A visitor that expands references to the named windows of one SELECT.
-struct WindowExpander {
-    definitions: Vec<(String, WindowSpec)>,
-    /// The current subquery depth. Subqueries have their own named windows.
-    depth: usize,
-}
-
-impl VisitorMut for WindowExpander {
-    type Break = Error;
-
-    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<Error> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<Error> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
-        let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
-        if self.depth > 0 {
-            return ControlFlow::Continue(());
-        }
-        let spec = match function.over.take() {
-            Some(WindowType::NamedWindow(name)) => find_window(&self.definitions, &name).cloned(),
-            Some(WindowType::WindowSpec(spec)) => merge_with_base(spec, &self.definitions),
-            None => return ControlFlow::Continue(()),
-        };
-        match spec {
-            Ok(spec) => function.over = Some(WindowType::WindowSpec(spec)),
-            Err(error) => return ControlFlow::Break(error),
-        }
-        ControlFlow::Continue(())
-    }
+/// Subqueries are left alone, because they have their own named windows.
+fn expand_calls(tree: &mut impl syntax::visit::VisitMut, known: &[(String, WindowSpec)]) -> Result<()> {
+    let expand = |expr: &mut Expr| -> Result<()> {
+        let Expr::Function(sqlparser::ast::Function { over: Some(window), .. }) = expr else { return Ok(()) };
+        *window = WindowType::WindowSpec(match window {
+            WindowType::NamedWindow(name) => find_window(known, name)?.clone(),
+            WindowType::WindowSpec(spec) => merge_with_base(spec.clone(), known)?,
+        });
+        Ok(())
+    };
+    visit_own_expressions_mut(tree, |expr| break_on(expand(expr).err())).break_value().map_or(Ok(()), Err)
 }
 
 /// Fails with 42704 if a window function refers to an undefined window.

@@ -3,9 +3,9 @@
 //!
 //! Functions that return several rows are handled in [`super::row_functions`], and INTERP in [`super::window::interp`].
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::RangeInclusive;
 
-use model::{Error, Result, error};
+use model::{Result, error};
 use sqlparser::ast::{
     BinaryOperator, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
     Query, TimezoneInfo, Value,
@@ -18,7 +18,7 @@ use super::window::columns_in;
 use syntax::build;
 use syntax::functions::{self, FunctionKind};
 use syntax::parser::markers::Unit;
-use syntax::visit::{VisitMut, VisitorMut};
+use syntax::visit::{break_on, visit_expressions_mut};
 
 /// Returns the expression that replaces the function call `expr`, or `None` if the call needs no rewrite.
 pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
@@ -210,30 +210,16 @@ fn percent_to_fraction(percent: &Expr) -> Result<Expr> {
 /// Replaces time unit arguments, such as `1s` in `elapsed(ts, 1s)` or `1h` in `timetruncate(ts, 1h)`, with number or
 /// string literals. This must run before other rewrites interpret them as intervals.
 pub(super) fn lower_unit_arguments(query: &mut Query) -> Result<()> {
-    /// A visitor that rewrites the time unit argument of each call that has one.
-    struct Units;
-    impl VisitorMut for Units {
-        type Break = Error;
-        fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Error> {
-            let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
-            let known = function_name(function).and_then(|name| functions::Function::lookup(&name));
-            let Some((known, place)) = known.and_then(|known| Some((known, known.unit_argument()?))) else {
-                return ControlFlow::Continue(());
-            };
-            let FunctionArguments::List(list) = &mut function.args else { return ControlFlow::Continue(()) };
-            if let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(unit))) = list.args.get_mut(place) {
-                match unit_argument(unit, known.kind != FunctionKind::Scalar) {
-                    Ok(spelled) => *unit = spelled,
-                    Err(error) => return ControlFlow::Break(error),
-                }
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    match query.visit(&mut Units) {
-        ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(error) => Err(error),
-    }
+    let lower = |expr: &mut Expr| {
+        let Expr::Function(function) = expr else { return None };
+        let known = functions::Function::lookup(&function_name(function)?)?;
+        let FunctionArguments::List(list) = &mut function.args else { return None };
+        let FunctionArg::Unnamed(FunctionArgExpr::Expr(unit)) = list.args.get_mut(known.unit_argument()?)? else {
+            return None;
+        };
+        unit_argument(unit, known.kind != FunctionKind::Scalar).map(|spelled| *unit = spelled).err()
+    };
+    visit_expressions_mut(query, |expr| break_on(lower(expr))).break_value().map_or(Ok(()), Err)
 }
 
 /// Converts a time unit argument such as `1s` to a string literal or, with `in_nanos`, to a number of nanoseconds. The

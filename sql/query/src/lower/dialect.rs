@@ -16,24 +16,16 @@ use super::expressions::function_name;
 use sql_functions::cast_markers::AS_TIME;
 use syntax::build::{self, call, take};
 use syntax::functions;
-use syntax::visit::{VisitMut, VisitorMut};
+use syntax::visit::{VisitMut, VisitorMut, visit_selects_mut};
 
 /// Expands `last(a, b)` in a select list into `last(a), last(b)`, and likewise `first`, `last_row` and `cols`. Must run
 /// before the output columns are named.
 pub(super) fn expand_multi_column_calls(query: &mut Query) {
-    /// A visitor that expands multi-column calls in each select list.
-    struct Lists;
-    impl VisitorMut for Lists {
-        type Break = ();
-
-        fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-            let items = std::mem::take(&mut select.projection).into_iter();
-            select.projection =
-                items.flat_map(|item| split_call_by_column(&item).unwrap_or_else(|| vec![item])).collect();
-            ControlFlow::Continue(())
-        }
-    }
-    let _ = query.visit(&mut Lists);
+    let _: ControlFlow<()> = visit_selects_mut(query, |select| {
+        let items = std::mem::take(&mut select.projection).into_iter();
+        select.projection = items.flat_map(|item| split_call_by_column(&item).unwrap_or_else(|| vec![item])).collect();
+        ControlFlow::Continue(())
+    });
 }
 
 fn split_call_by_column(item: &SelectItem) -> Option<Vec<SelectItem>> {

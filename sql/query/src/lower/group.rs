@@ -12,12 +12,11 @@ pub(crate) mod histogram;
 pub(crate) mod subtotals;
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 use std::sync::OnceLock;
 
 use model::schema::RelationKind;
 use model::{Result, fail};
-use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, OrderBy, OrderByKind, Query};
+use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, OrderBy, OrderByKind};
 
 use super::expressions::{function_name, plain_args, require_time_column};
 use super::scope::{ColumnRole, FromItem, Scope, ScopeColumn};
@@ -31,7 +30,7 @@ use sql_functions::pg::AS_NULLABLE;
 use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::WindowClauses;
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::collect_own;
 
 /// The grouping keys of one SELECT, and the information needed to resolve ungrouped columns next to its aggregates.
 pub(super) struct Aggregation<'s> {
@@ -423,42 +422,19 @@ pub(super) fn contains_aggregate(expr: &Expr) -> bool {
 
 /// Returns the outermost aggregate calls in `expr`, excluding those in subqueries.
 pub(super) fn aggregates_in(expr: &Expr) -> Vec<Expr> {
-    /// A visitor that collects the outermost aggregate calls.
-    #[derive(Default)]
-    struct Calls {
-        found: Vec<Expr>,
-        queries: usize,
-        inside: usize,
-    }
-    impl Visitor for Calls {
-        type Break = ();
-        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.queries += 1;
-            ControlFlow::Continue(())
+    // The calls inside a call are visited right after it.
+    let mut inner_calls = 0;
+    collect_own(expr, |part| {
+        if !is_aggregate(part) {
+            return None;
         }
-        fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.queries -= 1;
-            ControlFlow::Continue(())
+        let is_outermost = inner_calls == 0;
+        if is_outermost {
+            inner_calls = collect_own(part, |inner| is_aggregate(inner).then_some(())).len();
         }
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            if self.queries == 0 && is_aggregate(expr) {
-                if self.inside == 0 {
-                    self.found.push(expr.clone());
-                }
-                self.inside += 1;
-            }
-            ControlFlow::Continue(())
-        }
-        fn post_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            if self.queries == 0 && is_aggregate(expr) {
-                self.inside -= 1;
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    let mut calls = Calls::default();
-    let _ = expr.visit(&mut calls);
-    calls.found
+        inner_calls -= 1;
+        is_outermost.then(|| part.clone())
+    })
 }
 
 /// Makes HAVING filter rows in a query with PARTITION BY that has neither aggregates nor windows.

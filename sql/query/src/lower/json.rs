@@ -13,13 +13,16 @@ use sqlparser::ast::{
 use super::expressions::{function_name, plain_args};
 use crate::lower::scope::{ColumnRole, Scope};
 use syntax::build;
+use syntax::build::strip_parentheses;
 
 /// Returns the replacement for a JSON field access or comparison, or `None` for other expressions. The subexpressions
 /// must be lowered already.
 pub(super) fn lower_json_access(expr: &Expr) -> Option<Expr> {
     match expr {
         Expr::BinaryOp { left, op, right } => {
-            let of = |name: &str| Some(build::call(name, vec![strip_parentheses(left), strip_parentheses(right)]));
+            let of = |name: &str| {
+                Some(build::call(name, vec![strip_parentheses(left).clone(), strip_parentheses(right).clone()]))
+            };
             match op {
                 BinaryOperator::Arrow => of("__json_get"),
                 BinaryOperator::LongArrow => of("__json_text"),
@@ -92,13 +95,6 @@ fn with_operand(expr: &Expr, operand: Expr) -> Option<Expr> {
         _ => return None,
     }
     Some(new)
-}
-
-fn strip_parentheses(expr: &Expr) -> Expr {
-    match expr {
-        Expr::Nested(inner) => strip_parentheses(inner),
-        _ => expr.clone(),
-    }
 }
 
 /// Regroups `j->'key' + 1`, which was parsed as `j->('key' + 1)`. In TDengine, `->` binds before arithmetic.

@@ -3,13 +3,12 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, CastKind, DataType, Expr, Ident, ObjectName, Query, Select, SelectItem, SetExpr,
-    Value,
+    AccessExpr, ArrayElemTypeDef, CastKind, DataType, Expr, Ident, ObjectName, Query, SelectItem, SetExpr, Value,
 };
 
 use super::expand::is_expanded;
 use syntax::build::fold_ident;
-use syntax::visit::{VisitMut, VisitorMut};
+use syntax::visit::visit_selects_mut;
 
 /// Returns the name that PostgreSQL gives an output column without an alias.
 pub fn default_column_name(expr: &Expr) -> String {
@@ -114,28 +113,22 @@ fn type_name(data_type: &DataType) -> String {
 ///
 /// Calls such as `last(*)` are skipped, because they expand to several columns.
 pub(super) fn name_output_columns(query: &mut Query) {
-    /// A visitor that names the output columns of each SELECT.
-    struct Namer;
-    impl VisitorMut for Namer {
-        type Break = ();
-        fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-            let mut unique = UniqueNames::default();
-            for item in &mut select.projection {
-                match item {
-                    SelectItem::UnnamedExpr(expr) if !is_expanded(expr) => {
-                        let alias = quoted_alias(&unique.allocate(&default_column_name(expr)));
-                        *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-                    }
-                    SelectItem::ExprWithAlias { alias: given, .. } => {
-                        *given = quoted_alias(&unique.allocate(&fold_ident(given)))
-                    }
-                    _ => {}
+    let _: ControlFlow<()> = visit_selects_mut(query, |select| {
+        let mut unique = UniqueNames::default();
+        for item in &mut select.projection {
+            match item {
+                SelectItem::UnnamedExpr(expr) if !is_expanded(expr) => {
+                    let alias = quoted_alias(&unique.allocate(&default_column_name(expr)));
+                    *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
                 }
+                SelectItem::ExprWithAlias { alias: given, .. } => {
+                    *given = quoted_alias(&unique.allocate(&fold_ident(given)))
+                }
+                _ => {}
             }
-            ControlFlow::Continue(())
         }
-    }
-    let _ = query.visit(&mut Namer);
+        ControlFlow::Continue(())
+    });
 }
 
 /// Makes the column names of a select list unique. The first occurrence keeps its name, and later ones get a numbered

@@ -5,9 +5,7 @@
 //!
 //! Start reading at [`Lowering::lower_sort_keys`].
 
-use std::ops::ControlFlow;
-
-use sqlparser::ast::{Distinct, Expr, Ident, OrderBy, OrderByKind, Query, Select, SelectItem};
+use sqlparser::ast::{Distinct, Expr, Ident, OrderBy, OrderByKind, Select, SelectItem};
 
 use super::group::{aggregates_in, contains_aggregate};
 use super::scope::Scope;
@@ -17,20 +15,8 @@ use crate::compat::contains_set_returning;
 use sql_context::error::strip_name_suffix;
 use syntax::build;
 use syntax::build::fold_ident;
-use syntax::visit::{Visit, Visitor};
-
-/// Returns whether an expression contains a subquery.
-pub(super) fn has_subquery(expr: &Expr) -> bool {
-    /// A visitor that stops at the first subquery.
-    struct Subquery;
-    impl Visitor for Subquery {
-        type Break = ();
-        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            ControlFlow::Break(())
-        }
-    }
-    expr.visit(&mut Subquery).is_break()
-}
+use syntax::visit::any_expr;
+pub(super) use syntax::visit::has_subquery;
 
 /// Returns the unqualified name of a column reference.
 fn column_ident(expr: &Expr) -> Option<&Ident> {
@@ -52,36 +38,17 @@ fn as_aliased_expr(item: &SelectItem) -> Option<(&Expr, &Ident)> {
 /// Returns whether the sort `key` reads an input column whose name is also the alias of a different output, as in
 /// `SELECT -x AS x FROM t ORDER BY t.x`.
 fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -> bool {
-    /// A visitor that stops at the first reference to an input column whose name is also the alias of a different
-    /// output.
-    struct Hidden<'a> {
-        items: &'a [SelectItem],
-        scope: &'a Scope,
-        /// Whether the select list has aggregates. If so, `x` in `ORDER BY x + 1` means the output column `x`, not the
-        /// input column. PostgreSQL would reject such a query.
-        grouped: bool,
-    }
-    impl Visitor for Hidden<'_> {
-        type Break = ();
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            let bare = matches!(expr, Expr::Identifier(_));
-            let Some(name) = column_ident(expr).map(fold_ident) else { return ControlFlow::Continue(()) };
-            if self.scope.resolve(expr).is_none() || bare && self.grouped {
-                return ControlFlow::Continue(());
-            }
-            let other = |(value, alias): (&Expr, &Ident)| {
-                strip_name_suffix(&alias.value) == name && column_ident(value).is_none_or(|own| fold_ident(own) != name)
-            };
-            if self.items.iter().filter_map(as_aliased_expr).any(other) {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        }
-    }
+    let is_hidden = |expr: &Expr| {
+        let Some(name) = column_ident(expr).map(fold_ident) else { return false };
+        let is_other = |(value, alias): (&Expr, &Ident)| {
+            strip_name_suffix(&alias.value) == name && column_ident(value).is_none_or(|own| fold_ident(own) != name)
+        };
+        // Beside aggregates, `x` in `ORDER BY x + 1` means the output column. PostgreSQL would reject such a query.
+        let means_output = grouped && matches!(expr, Expr::Identifier(_));
+        scope.resolve(expr).is_some() && !means_output && items.iter().filter_map(as_aliased_expr).any(is_other)
+    };
     // The argument of an aggregate always reads input columns.
-    key.visit(&mut Hidden { items, scope, grouped }).is_break()
-        || grouped && aggregates_in(key).iter().any(|call| is_shadowed(call, items, scope, false))
+    any_expr(key, is_hidden) || grouped && aggregates_in(key).iter().any(|call| is_shadowed(call, items, scope, false))
 }
 
 /// Returns whether a key refers to an output column, by name or position.

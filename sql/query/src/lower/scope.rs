@@ -8,7 +8,7 @@ pub(crate) mod privileges;
 pub(crate) mod sample;
 pub(crate) mod schemas;
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use model::schema::RelationKind;
 use model::{Result, Suid, error, fail};
@@ -21,6 +21,7 @@ use crate::lower::window::time_origin::TimeOrigin;
 pub(super) use from::named_table;
 use sql_context::error::strip_name_suffix;
 use syntax::build::{self, fold_ident};
+use syntax::visit::for_each_expr_mut;
 
 /// Classifies a column as timestamp key, data, tag or hidden, which decides how windows, grouping and `*` treat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,12 +198,11 @@ impl Scope {
         replace_exprs(&mut expr, &|part| {
             self.resolve(part).map(|(item, column)| build::qualified(&item.qualifier, &column.name))
         });
-        let _ = syntax::visit::visit_expressions_mut(&mut expr, |part| {
+        for_each_expr_mut(&mut expr, |part| {
             if let Expr::Function(call) = part {
                 call.name =
                     build::fold_name_parts(&call.name).iter().map(|part| build::ident(part)).collect::<Vec<_>>().into();
             }
-            ControlFlow::<()>::Continue(())
         });
         expr
     }

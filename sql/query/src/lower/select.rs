@@ -3,12 +3,10 @@
 //!
 //! Start reading at [`Lowering::lower_select`].
 
-use std::ops::ControlFlow;
-
 use model::{Result, error, fail};
 use sqlparser::ast::{
     BinaryOperator, DataType, Distinct, ExceptSelectItem, ExcludeSelectItem, Expr, GroupByExpr, LimitClause, OrderBy,
-    OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions,
+    OrderByKind, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions,
 };
 
 use super::expressions::{self, WINDOW_COLUMNS, at_expr, plain_args};
@@ -21,7 +19,7 @@ use crate::lower::window::time_origin::TimeOrigin;
 use sql_context::error::strip_name_suffix;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::{FillMode, Markers, RowWindowClause, WindowClauses};
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::collect_own;
 
 /// The maximum number of columns in a select list, which is the most that the wire protocol can represent.
 const COLUMNS_MAX: usize = i16::MAX as usize;
@@ -344,31 +342,8 @@ pub(super) fn check_position(expr: &Expr, width: usize, clause: &str) -> Result<
 /// Fails with 42P20 if `expr` calls a window function. `clause` names the clause that contains `expr`, such as WHERE,
 /// for the error message.
 fn reject_window_functions(expr: &Expr, clause: &str) -> Result<()> {
-    /// A visitor that finds a window function call outside of subqueries.
-    struct Windows(u32);
-    impl Visitor for Windows {
-        type Break = Expr;
-        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<Expr> {
-            self.0 += 1;
-            ControlFlow::Continue(())
-        }
-        fn post_visit_query(&mut self, _: &Query) -> ControlFlow<Expr> {
-            self.0 -= 1;
-            ControlFlow::Continue(())
-        }
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Expr> {
-            match expr {
-                Expr::Function(function) if self.0 == 0 && function.over.is_some() => ControlFlow::Break(expr.clone()),
-                _ => ControlFlow::Continue(()),
-            }
-        }
-    }
-    match expr.visit(&mut Windows(0)) {
-        ControlFlow::Break(call) => {
-            Err(at_expr(error!(WindowingError, "window functions are not allowed in {clause}"), &call))
-        }
-        ControlFlow::Continue(()) => Ok(()),
-    }
+    let refuse = |call: &Expr| at_expr(error!(WindowingError, "window functions are not allowed in {clause}"), call);
+    collect_own(expr, |part| syntax::build::is_window_call(part).then(|| refuse(part))).into_iter().try_for_each(Err)
 }
 
 /// Returns whether an ORDER BY expression is the name of an output column. Such names take precedence over the columns

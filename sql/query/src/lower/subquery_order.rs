@@ -24,7 +24,7 @@ use crate::lower::window::time_origin::TimeOrigin;
 use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::WindowClauses;
-use syntax::visit::{VisitMut, VisitorMut};
+use syntax::visit::visit_own_expressions_mut;
 
 /// Records that a subquery is sorted by one of its output columns: where in ORDER BY, and in which direction.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -134,9 +134,14 @@ pub(super) fn inherit_order(
         with_fill: None,
     });
     let order: Vec<OrderByExpr> = by.collect();
-    let mut ordered = OrderInjector { order, depth: 0 };
+    let ordered = OrderInjector { order };
     for listed in list.iter_mut() {
-        let _ = listed.expr.visit(&mut ordered);
+        let _: ControlFlow<()> = visit_own_expressions_mut(&mut listed.expr, |expr| {
+            if let Expr::Function(function) = expr {
+                ordered.add_order_by(function);
+            }
+            ControlFlow::Continue(())
+        });
     }
     let grouped = has_group_by(parts.select) || parts.select.having.is_some();
     if parts.order_by.is_none()
@@ -151,30 +156,6 @@ pub(super) fn inherit_order(
 /// A visitor that adds an ORDER BY to order-sensitive function calls that have none.
 struct OrderInjector {
     order: Vec<OrderByExpr>,
-    depth: usize,
-}
-
-impl VisitorMut for OrderInjector {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::Function(function) = expr
-            && self.depth == 0
-        {
-            self.add_order_by(function);
-        }
-        ControlFlow::Continue(())
-    }
 }
 
 impl OrderInjector {

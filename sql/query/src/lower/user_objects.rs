@@ -16,7 +16,7 @@ use syntax::function_class::{FunctionClass, has_volatile_call};
 use syntax::parser::map_sequence_names;
 use syntax::parser::{list_arguments, parse_expression};
 use syntax::statement::definitions::DefinitionKind;
-use syntax::visit::{VisitMut, visit_expressions, visit_expressions_mut};
+use syntax::visit::{VisitMut, any_expr, for_each_expr, visit_expressions_mut};
 
 use crate::tables::PlanContext;
 use crate::tables::names::ResolvedNames;
@@ -40,18 +40,12 @@ const BYTES_PER_NODE: usize = 256;
 pub(crate) fn measure_calls(query: &ast::Query, names: &ResolvedNames, context: &PlanContext) -> u64 {
     let measure = |database: &Database, query: &ast::Query| {
         let path = &context.search_path;
-        let search = visit_expressions(query, |expr| match expr {
-            Expr::Function(call)
-                if !database.find_called_functions(path, &build::fold_name_parts(&call.name)).is_empty() =>
-            {
-                ControlFlow::Break(())
-            }
-            _ => ControlFlow::Continue(()),
-        });
+        let is_defined = |name: &_| !database.find_called_functions(path, &build::fold_name_parts(name)).is_empty();
+        let has_calls = any_expr(query, |expr| matches!(expr, Expr::Function(call) if is_defined(&call.name)));
         let mut expander =
             Expander { database, path, double_division: false, checks_integers: false, depth: 0, nodes: 0 };
         // Lowering reports the errors.
-        let _ = search.is_break().then(|| expander.expand_tree(&mut query.clone()));
+        let _ = has_calls.then(|| expander.expand_tree(&mut query.clone()));
         expander.nodes as u64
     };
     let own = context.catalog.database(&context.database).map_or(0, |database| measure(database, query));
@@ -89,12 +83,11 @@ fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Resul
 /// Returns the number of expressions in a tree, and the bytes of its strings.
 fn measure_tree(tree: &Expr) -> (usize, usize) {
     let (mut nodes, mut bytes) = (0, 0);
-    let _ = visit_expressions(tree, |part| {
+    for_each_expr(tree, |part| {
         nodes += 1;
         if let Expr::Value(_) = part {
             bytes += build::as_string_literal(part).map_or(0, str::len);
         }
-        ControlFlow::<()>::Continue(())
     });
     (nodes, bytes)
 }

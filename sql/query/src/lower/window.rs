@@ -33,7 +33,7 @@ use row_windows::{FIRST_TIME, LAST_TIME, WindowNumbering, assign_window_numbers}
 use syntax::build;
 use syntax::build::fold_ident;
 use syntax::parser::markers::{Duration, FillMode, RowWindowClause, Unit, WindowClauses};
-use syntax::visit::{Visit, VisitMut, Visitor, VisitorMut};
+use syntax::visit::{VisitMut, VisitorMut, collect_own};
 use window_boundaries::{build_boundary_query, needs_boundary_query};
 
 /// The name of the generated column that holds each window's start time.
@@ -577,29 +577,7 @@ pub(super) fn is_constant(expr: &Expr) -> bool {
 
 /// Returns all column references in `expr`, excluding those in subqueries.
 pub(super) fn columns_in(expr: &Expr) -> Vec<Expr> {
-    /// A visitor that collects the column references outside of subqueries.
-    #[derive(Default)]
-    struct Columns(Vec<Expr>, usize);
-    impl Visitor for Columns {
-        type Break = ();
-        fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.1 += 1;
-            ControlFlow::Continue(())
-        }
-        fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-            self.1 -= 1;
-            ControlFlow::Continue(())
-        }
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            if self.1 == 0 && matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) {
-                self.0.push(expr.clone());
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    let mut columns = Columns::default();
-    let _ = expr.visit(&mut columns);
-    columns.0
+    collect_own(expr, |part| matches!(part, Expr::Identifier(_) | Expr::CompoundIdentifier(_)).then(|| part.clone()))
 }
 
 /// Replaces the subexpressions of `expr` for which `with` returns a value, from the top down. Does not descend into

@@ -16,7 +16,7 @@ use sqlparser::ast::{
 use sql_context::error::{LocatedError, from_datafusion};
 use syntax::build::fold_ident;
 use syntax::parser::markers::position_of;
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::{Visit, Visitor, any_table, find_expr, for_each_expr};
 
 /// Converts a DataFusion error to a client error, with its position in `query` if that can be determined.
 #[must_use]
@@ -170,47 +170,40 @@ pub(super) fn add_position(error: Error, query: &Query) -> Error {
     }
     let message = error.fields().message.clone();
     let words: Vec<&str> = message.split(|c: char| c.is_whitespace() || c == '"' || c == '.' || c == '(').collect();
-    let mut finder = NameFinder { words, function: error.state() == SqlState::UndefinedFunction, found: 0 };
-    let _ = query.visit(&mut finder);
-    if finder.found == 0 { error } else { error.at(finder.found) }
+    let found = find_expr(query, |expr| {
+        let name = match (expr, error.state() == SqlState::UndefinedFunction) {
+            (Expr::Identifier(name), false) => name,
+            (Expr::CompoundIdentifier(parts), false) => parts.last()?,
+            (Expr::Function(call), true) => call.name.0.last()?.as_ident()?,
+            _ => return None,
+        };
+        words.contains(&fold_ident(name).as_str()).then(|| position_of(expr))
+    });
+    if let Some(position @ 1..) = found { error.at(position) } else { error }
 }
 
 /// Converts an error about an undefined qualified column into one about a missing FROM-clause entry, if no table in the
 /// statement has that qualifier.
 fn detect_missing_table(error: Error, query: &Query) -> Error {
-    /// A visitor that stops at a table with the given name or alias.
-    struct Tables<'a>(&'a str);
-    impl Visitor for Tables<'_> {
-        type Break = ();
-        fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
-            let alias = match table {
-                TableFactor::Table { alias: None, name, .. } => {
-                    let last = name.0.last().and_then(|part| part.as_ident());
-                    return if last.map(fold_ident).as_deref() == Some(self.0) {
-                        ControlFlow::Break(())
-                    } else {
-                        ControlFlow::Continue(())
-                    };
-                }
-                TableFactor::Table { alias, .. }
-                | TableFactor::Derived { alias, .. }
-                | TableFactor::Function { alias, .. }
-                | TableFactor::UNNEST { alias, .. }
-                | TableFactor::NestedJoin { alias, .. } => alias,
-                _ => return ControlFlow::Break(()),
-            };
-            match alias {
-                Some(alias) if fold_ident(&alias.name) == self.0 => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(()),
-            }
-        }
-    }
     let message = &error.fields().message;
+    let may_be_named = |item: &TableFactor, wanted: &str| match item {
+        TableFactor::Table { alias: None, name, .. } => {
+            syntax::build::fold_name_parts(name).pop().is_some_and(|name| name == wanted)
+        }
+        TableFactor::Table { alias, .. }
+        | TableFactor::Derived { alias, .. }
+        | TableFactor::Function { alias, .. }
+        | TableFactor::UNNEST { alias, .. }
+        | TableFactor::NestedJoin { alias, .. } => {
+            alias.as_ref().is_some_and(|alias| fold_ident(&alias.name) == wanted)
+        }
+        _ => true,
+    };
     let qualified = message.strip_prefix("column ").and_then(|rest| rest.strip_suffix(" does not exist"));
     let table = qualified.filter(|name| !name.starts_with('"')).and_then(|name| name.split_once('.'));
     match table {
         Some((table, _))
-            if error.state() == SqlState::UndefinedColumn && query.visit(&mut Tables(table)).is_continue() =>
+            if error.state() == SqlState::UndefinedColumn && !any_table(query, |item| may_be_named(item, table)) =>
         {
             model::error!(UndefinedTable, "missing FROM-clause entry for table \"{table}\"")
         }
@@ -236,26 +229,6 @@ fn is_literal_error(state: SqlState) -> bool {
 
 /// Positions an error at the first literal whose text its message quotes.
 fn at_literal(error: Error, query: &Query) -> Error {
-    /// A visitor that finds the position of the first literal with the given text.
-    struct Literal<'a>(&'a str, u32);
-    impl Visitor for Literal<'_> {
-        type Break = ();
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            let text = match expr {
-                Expr::Value(value) => text_of(&value.value),
-                Expr::TypedString(typed) => text_of(&typed.value.value),
-                _ => None,
-            };
-            if text == Some(self.0) {
-                self.1 = match expr {
-                    Expr::TypedString(typed) => u32::try_from(typed.value.span.start.column).unwrap_or(0),
-                    other => position_of(other),
-                };
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        }
-    }
     let message = error.fields().message.clone();
     if message.contains("bytea") || message.contains("hexadecimal") {
         return at_bytea(error, query);
@@ -263,33 +236,25 @@ fn at_literal(error: Error, query: &Query) -> Error {
     let Some((from, to)) = message.find('"').zip(message.rfind('"')).filter(|(from, to)| from < to) else {
         return error;
     };
-    let mut literal = Literal(&message[from + 1..to], 0);
-    let _ = query.visit(&mut literal);
-    if literal.1 == 0 { error } else { error.at(literal.1) }
+    let wanted = Some(&message[from + 1..to]);
+    let found = find_expr(query, |expr| match expr {
+        Expr::Value(value) if text_of(&value.value) == wanted => Some(position_of(expr)),
+        Expr::TypedString(typed) if text_of(&typed.value.value) == wanted => Some(typed.value.span.start.column as u32),
+        _ => None,
+    });
+    if let Some(position @ 1..) = found { error.at(position) } else { error }
 }
 
 /// Makes an error about invalid bytea input point at the offending literal in the SQL text. The message does not quote
 /// the literal, so this works only if the query has a single cast to bytea.
 fn at_bytea(error: Error, query: &Query) -> Error {
-    /// A visitor that collects the positions of literals that may be cast to bytea.
-    struct Casts(Vec<u32>);
-    impl Visitor for Casts {
-        type Break = ();
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            match expr {
-                Expr::Cast { expr, data_type: sqlparser::ast::DataType::Bytea, .. } => self.0.push(position_of(expr)),
-                Expr::TypedString(typed) => self.0.push(u32::try_from(typed.value.span.start.column).unwrap_or(0)),
-                _ => {}
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    let mut casts = Casts(Vec::new());
-    let _ = query.visit(&mut casts);
-    match casts.0.as_slice() {
-        [position] if *position > 0 => error.at(*position),
-        _ => error,
-    }
+    let mut positions = Vec::new();
+    for_each_expr(query, |expr| match expr {
+        Expr::Cast { expr, data_type: sqlparser::ast::DataType::Bytea, .. } => positions.push(position_of(expr)),
+        Expr::TypedString(typed) => positions.push(typed.value.span.start.column as u32),
+        _ => {}
+    });
+    if let [position @ 1..=u32::MAX] = positions[..] { error.at(position) } else { error }
 }
 
 fn text_of(value: &Value) -> Option<&str> {
@@ -297,33 +262,5 @@ fn text_of(value: &Value) -> Option<&str> {
         Value::SingleQuotedString(text) | Value::EscapedStringLiteral(text) => Some(text),
         Value::DollarQuotedString(text) => Some(&text.value),
         _ => None,
-    }
-}
-
-/// A visitor that finds the first column or function whose name appears in an error message.
-struct NameFinder<'m> {
-    words: Vec<&'m str>,
-    function: bool,
-    found: u32,
-}
-
-impl Visitor for NameFinder<'_> {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-        let name = match expr {
-            Expr::Identifier(ident) if !self.function => Some(fold_ident(ident)),
-            Expr::CompoundIdentifier(parts) if !self.function => parts.last().map(fold_ident),
-            Expr::Function(call) if self.function => {
-                call.name.0.last().and_then(|part| part.as_ident()).map(fold_ident)
-            }
-            _ => None,
-        };
-        let complained = name.is_some_and(|name| self.words.iter().any(|word| *word == name));
-        if complained {
-            self.found = position_of(expr);
-            return ControlFlow::Break(());
-        }
-        ControlFlow::Continue(())
     }
 }

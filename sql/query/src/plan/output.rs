@@ -2,7 +2,6 @@
 //! parameters.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
@@ -11,14 +10,14 @@ use datafusion::common::ExprSchema as _;
 use datafusion::common::tree_node::TreeNodeRecursion;
 
 use datafusion::logical_expr::{self, LogicalPlan};
-use model::{Error, Result, error};
+use model::{Result, error};
 use sqlparser::ast::{Expr, Query, Value};
 
 use crate::tables::layout::{ATTNUM, TABLE_OID};
 use crate::tree::Tree as _;
 use sql_context::error::strip_name_suffix;
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::find_expr;
 
 /// Returns the descriptions of a plan's result columns.
 pub(super) fn describe_plan(plan: &LogicalPlan) -> Arc<[OutputColumn]> {
@@ -136,25 +135,13 @@ fn matches_declared_type(declared: PgType, data_type: &DataType) -> bool {
 ///
 /// 42P02 for `$0` and for named parameters.
 pub(super) fn highest_parameter(query: &Query) -> Result<usize> {
-    /// A visitor that finds the highest parameter number.
-    struct Highest(usize);
-    impl Visitor for Highest {
-        type Break = Error;
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Error> {
-            if let Expr::Value(value) = expr
-                && let Value::Placeholder(name) = &value.value
-            {
-                match name.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok()).filter(|n| *n > 0) {
-                    Some(n) => self.0 = self.0.max(n),
-                    None => return ControlFlow::Break(error!(UndefinedParameter, "there is no parameter {name}")),
-                }
-            }
-            ControlFlow::Continue(())
-        }
-    }
-    let mut highest = Highest(0);
-    match query.visit(&mut highest) {
-        ControlFlow::Continue(()) => Ok(highest.0),
-        ControlFlow::Break(error) => Err(error),
-    }
+    let mut highest: usize = 0;
+    let invalid = find_expr(query, |expr| {
+        let Expr::Value(value) = expr else { return None };
+        let Value::Placeholder(name) = &value.value else { return None };
+        let number = name.strip_prefix('$').and_then(|digits| digits.parse().ok()).unwrap_or(0);
+        highest = highest.max(number);
+        (number == 0).then(|| error!(UndefinedParameter, "there is no parameter {name}"))
+    });
+    invalid.map_or(Ok(highest), Err)
 }

@@ -20,7 +20,7 @@ use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::json_operators;
 use syntax::build::fold_ident;
 use syntax::pgtype::PgType;
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::{Visit, Visitor, for_each_expr};
 
 /// The types of `$1`, `$2`, … as far as they are known.
 pub(super) struct ParameterTypes(Vec<Option<PgType>>);
@@ -128,11 +128,10 @@ pub(super) fn infer_from_syntax(query: &ast::Query, types: &mut ParameterTypes) 
 
 /// Records the parameter types that follow from the calls of a lowered query, where named arguments have their places.
 pub(super) fn infer_from_calls(query: &ast::Query, types: &mut ParameterTypes) {
-    let _ = syntax::visit::visit_expressions(query, |expr| {
+    for_each_expr(query, |expr| {
         if let ast::Expr::Function(function) = expr {
             SyntaxInference(types).infer_arguments(function);
         }
-        ControlFlow::<()>::Continue(())
     });
 }
 

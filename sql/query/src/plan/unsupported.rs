@@ -1,11 +1,9 @@
 //! Recognizes the errors about unknown names that valid PostgreSQL can cause, and reports them as unsupported features.
 
-use std::ops::ControlFlow;
-
 use model::{Error, SqlState, error};
 use sqlparser::ast::{Query, TableFactor};
 use syntax::build::{fold_ident, fold_name_parts};
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::any_table;
 
 use crate::tables::context::PlanContext;
 
@@ -24,7 +22,7 @@ pub(super) fn explain_unknown_name(error: Error, query: &Query, context: &PlanCo
         SqlState::UndefinedFunction if MISSING_FUNCTIONS.contains(&name.as_str()) => {
             error!(FeatureNotSupported, "function {name} is not supported")
         }
-        SqlState::UndefinedColumn if query.visit(&mut TableFinder(&name)).is_break() => {
+        SqlState::UndefinedColumn if any_table(query, |table| find_table_name(table).as_ref() == Some(&name)) => {
             error!(FeatureNotSupported, "the whole row of \"{name}\" is not supported here")
                 .with_hint("Convert the row in a subquery that reads its table.")
         }
@@ -35,19 +33,12 @@ pub(super) fn explain_unknown_name(error: Error, query: &Query, context: &PlanCo
     }
 }
 
-/// Stops at a table with this name or alias.
-struct TableFinder<'a>(&'a str);
-
-impl Visitor for TableFinder<'_> {
-    type Break = ();
-
-    fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
-        let name = match factor {
-            TableFactor::Table { alias: Some(alias), args: None, .. }
-            | TableFactor::Derived { alias: Some(alias), .. } => Some(fold_ident(&alias.name)),
-            TableFactor::Table { name, args: None, .. } => fold_name_parts(name).pop(),
-            _ => None,
-        };
-        if name.as_deref() == Some(self.0) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+fn find_table_name(factor: &TableFactor) -> Option<String> {
+    match factor {
+        TableFactor::Table { alias: Some(alias), args: None, .. } | TableFactor::Derived { alias: Some(alias), .. } => {
+            Some(fold_ident(&alias.name))
+        }
+        TableFactor::Table { name, args: None, .. } => fold_name_parts(name).pop(),
+        _ => None,
     }
 }

@@ -13,7 +13,7 @@ use sqlparser::ast::{Expr, Query, Select, SetExpr, TableFactor};
 
 use super::names::ScopedName;
 use syntax::build::{fold_ident, fold_name_parts};
-use syntax::visit::{Visit, Visitor};
+use syntax::visit::{Visit, Visitor, collect_own};
 
 /// The maximum number of table references in a query. Those of a view or CTE count once for each reference to it.
 pub(crate) const TABLES_MAX: u64 = 4096;
@@ -204,8 +204,9 @@ impl Visitor for TableReferences {
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
-        let mut values = InSubqueryFinder { found: &mut self.in_subqueries, depth: 0 };
-        let _ = select.projection.visit(&mut values);
+        self.in_subqueries.extend(collect_own(&select.projection, |expr| {
+            if let Expr::InSubquery { subquery, .. } = expr { Some(query_address(subquery)) } else { None }
+        }));
         ControlFlow::Continue(())
     }
 
@@ -231,35 +232,6 @@ impl Visitor for TableReferences {
 
 fn query_address(query: &Query) -> usize {
     std::ptr::from_ref(query).addr()
-}
-
-/// A visitor that finds `x IN (SELECT …)` in a select list, but not inside its subqueries.
-struct InSubqueryFinder<'a> {
-    found: &'a mut HashSet<usize>,
-    depth: usize,
-}
-
-impl Visitor for InSubqueryFinder<'_> {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-        if self.depth == 0
-            && let Expr::InSubquery { subquery, .. } = expr
-        {
-            self.found.insert(query_address(subquery));
-        }
-        ControlFlow::Continue(())
-    }
 }
 
 impl TableReferences {

@@ -2,7 +2,6 @@
 //!
 //! A subquery finds that bucket. So both halves read one snapshot, and a cached plan keeps no border.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use model::Result;
@@ -12,6 +11,7 @@ use model::schema::{Column, Relation};
 use sqlparser::ast::{BinaryOperator, Expr, Query, SelectItem, SetExpr};
 use syntax::build;
 use syntax::parser::{list_arguments, parse_expression};
+use syntax::visit::any_expr;
 
 use crate::tables::context::{PlanContext, ReadAccess};
 use crate::tables::names::parse_view;
@@ -64,16 +64,8 @@ pub(super) fn build_view(
 
 /// Adds a condition on the time of the source, which its scan can use, unless one bucket can affect another.
 fn skip_rows_before(query: &mut Query, bucket: &Column, border: Expr) -> Option<()> {
-    let find_window = |expr: &Expr| {
-        if matches!(expr, Expr::Function(call) if call.over.is_some()) {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    };
-    let is_local = query.limit_clause.is_none()
-        && query.fetch.is_none()
-        && syntax::visit::visit_expressions(&*query, find_window).is_continue();
+    let is_local =
+        query.limit_clause.is_none() && query.fetch.is_none() && !any_expr(&*query, syntax::build::is_window_call);
     let select = match &mut *query.body {
         SetExpr::Query(inner) if is_local => return skip_rows_before(inner, bucket, border),
         SetExpr::Select(select) if is_local && select.distinct.is_none() => select,

@@ -40,7 +40,7 @@ use sql_query::plan::PlannedQuery;
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{Merge, MergeAction};
-use syntax::visit::{VisitMut, VisitorMut};
+use syntax::visit::visit_own_expressions_mut;
 
 /// The position of the row id in the query's output.
 const ROW_ID: usize = 1;
@@ -141,7 +141,14 @@ impl<'a> ResolvedMerge<'a> {
         let in_scope = |expr: &Expr, is_matched: bool| {
             let mut expr = expr.clone();
             if let (false, [source]) = (is_matched, qualifiers(source).as_slice()) {
-                let _ = expr.visit(&mut SourceQualifier { table: &self.table, source, depth: 0 });
+                let _: ControlFlow<()> = visit_own_expressions_mut(&mut expr, |part| {
+                    if let Expr::Identifier(name) = part
+                        && let Some(column) = self.table.relation.column(&build::fold_ident(name))
+                    {
+                        *part = build::qualified(source, &column.name);
+                    }
+                    ControlFlow::Continue(())
+                });
             }
             expr
         };
@@ -233,35 +240,4 @@ fn pair_with_columns(table: &PlainTable, names: &[String], values: &[Expr]) -> R
         fail!(SyntaxError, "INSERT has {} expressions for {} target columns", values.len(), names.len());
     }
     Ok(names.into_iter().zip(values.iter().cloned()).filter(|(_, value)| !is_default_keyword(value)).collect())
-}
-
-/// Qualifies bare column names with the source, because WHEN NOT MATCHED does not see the table's columns.
-struct SourceQualifier<'a> {
-    table: &'a PlainTable,
-    source: &'a str,
-    /// The nesting depth of subqueries, in which names stay as they are.
-    depth: usize,
-}
-
-impl VisitorMut for SourceQualifier<'_> {
-    type Break = ();
-
-    fn pre_visit_query(&mut self, _: &mut ast::Query) -> ControlFlow<()> {
-        self.depth += 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_query(&mut self, _: &mut ast::Query) -> ControlFlow<()> {
-        self.depth -= 1;
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let (0, Expr::Identifier(name)) = (self.depth, &expr)
-            && let Some(column) = self.table.relation.column(&build::fold_ident(name))
-        {
-            *expr = build::qualified(self.source, &column.name);
-        }
-        ControlFlow::Continue(())
-    }
 }

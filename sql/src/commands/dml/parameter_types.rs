@@ -10,7 +10,7 @@ use sql_context::access::Need;
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{Insert, InsertSource};
-use syntax::visit::visit_expressions;
+use syntax::visit::for_each_expr;
 
 /// Returns the types of an INSERT's parameters: the declared type if there is one, otherwise the one that its
 /// expression needs, and otherwise that of the target column.
@@ -95,10 +95,7 @@ async fn infer_from_cells(
 /// Returns the zero-based indices of the parameters in an expression.
 fn list_parameters(expr: &ast::Expr) -> Vec<usize> {
     let mut indices = Vec::new();
-    let _ = visit_expressions(expr, |part| {
-        indices.extend(parameter_index(part));
-        std::ops::ControlFlow::<()>::Continue(())
-    });
+    for_each_expr(expr, |part| indices.extend(parameter_index(part)));
     indices
 }
 

@@ -7,7 +7,6 @@
 //! 3. with RETURNING or in a plain table, all columns of the row, with NULL for those that no constraint needs;
 //! 4. with RETURNING, the columns of each table in FROM or USING, each after a separator.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::ArrayRef;
@@ -36,7 +35,7 @@ use sql_query::tables::context::{ReadAccess, mark_write_target};
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{Modification, RowAction, TargetTable};
-use syntax::visit::visit_expressions;
+use syntax::visit::any_expr;
 
 /// The query that finds the rows of an UPDATE or DELETE, with what is needed to interpret its columns.
 pub(super) struct TargetQuery<'a> {
@@ -161,10 +160,7 @@ async fn reject_multi_row_value(
     value: &Expr,
     types: &[Option<PgType>],
 ) -> Result<()> {
-    let call = |expr: &Expr| {
-        if matches!(expr, Expr::Function(_)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    };
-    if visit_expressions(value, call).is_continue() {
+    if !any_expr(value, |expr| matches!(expr, Expr::Function(_))) {
         return Ok(());
     }
     let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));

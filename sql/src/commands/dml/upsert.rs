@@ -4,7 +4,6 @@
 //! looks again. If another transaction has stored one of these in between, it releases the locks and starts over.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::ops::ControlFlow;
 
 use arrow::array::{ArrayRef, AsArray};
 use datafusion::arrow::array::{RecordBatch, UInt64Array};
@@ -45,7 +44,7 @@ use syntax::insert::{InsertBatch, TableResolver};
 use syntax::parser::parse_expression;
 use syntax::pgtype::PgType;
 use syntax::statement::{ConflictTarget, Insert, OnConflict};
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::{any_expr, for_each_expr_mut};
 
 /// The name under which DO UPDATE reads the proposed row.
 const EXCLUDED: &str = "excluded";
@@ -375,9 +374,7 @@ fn affected_twice() -> Error {
 }
 
 fn has_parameter(expr: &Expr) -> bool {
-    let stop_at_parameter =
-        |expr: &Expr| if build::is_placeholder(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
-    syntax::visit::visit_expressions(expr, stop_at_parameter).is_break()
+    any_expr(expr, build::is_placeholder)
 }
 
 /// Returns the unique indexes that a conflict target stands for.
@@ -451,17 +448,14 @@ fn matches_target(
 /// Formats an expression without its differences in quoting, qualifiers, parentheses and casts to text.
 fn normalize(expr: &Expr) -> String {
     let mut expr = expr.clone();
-    let _ = visit_expressions_mut(&mut expr, |part| {
-        match part {
-            Expr::Nested(inner) | Expr::Cast { expr: inner, data_type: sqlparser::ast::DataType::Text, .. } => {
-                *part = build::take(inner)
-            }
-            Expr::Identifier(name) => *part = build::column(&build::fold_ident(name)),
-            Expr::CompoundIdentifier(names) => *part = build::column(&build::fold_ident(&names[names.len() - 1])),
-            Expr::Function(call) => call.name = vec![build::ident(&build::fold_name_parts(&call.name).concat())].into(),
-            _ => {}
+    for_each_expr_mut(&mut expr, |part| match part {
+        Expr::Nested(inner) | Expr::Cast { expr: inner, data_type: sqlparser::ast::DataType::Text, .. } => {
+            *part = build::take(inner)
         }
-        ControlFlow::<()>::Continue(())
+        Expr::Identifier(name) => *part = build::column(&build::fold_ident(name)),
+        Expr::CompoundIdentifier(names) => *part = build::column(&build::fold_ident(&names[names.len() - 1])),
+        Expr::Function(call) => call.name = vec![build::ident(&build::fold_name_parts(&call.name).concat())].into(),
+        _ => {}
     });
     expr.to_string()
 }

@@ -28,7 +28,7 @@ use syntax::functions::{Function, FunctionKind};
 use syntax::parser::markers::{FillMode, Markers};
 use syntax::statement::streams::QueryText;
 use syntax::statement::{Statement, TableName};
-use syntax::visit::visit_expressions;
+use syntax::visit::{for_each_expr, visit_expressions};
 
 /// The tag of a target that holds the name of the source's table.
 pub(super) const TABLE_NAME_TAG: &str = "tag_tbname";
@@ -249,10 +249,7 @@ pub(super) const fn is_wildcard(item: &SelectItem) -> bool {
 
 fn list_used_columns(select: &ast::Select, table: &Relation) -> Vec<String> {
     let mut names = std::collections::BTreeSet::new();
-    let _ = visit_expressions(select, |expr| {
-        names.extend(column_name(expr));
-        ControlFlow::<()>::Continue(())
-    });
+    for_each_expr(select, |expr| names.extend(column_name(expr)));
     table.columns.iter().chain(&table.tags).filter_map(|column| names.take(&column.name)).collect()
 }
 

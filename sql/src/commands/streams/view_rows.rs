@@ -9,18 +9,17 @@ use model::schema::Relation;
 use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Select, SelectItem};
 use syntax::build::{self, fold_ident};
 use syntax::parser::markers::WindowClauses;
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::{for_each_expr_mut, visit_expressions_mut};
 
 use super::shape::find_named_item;
 use super::source::{TABLE_NAME_TAG, column_name, parse_select};
 
 /// Replaces the view's `tbname` and its whole rows, which the query calls `alias`, with columns of `table`.
 pub(super) fn bind_to_table(select: &mut Select, alias: &str, database: &Database, table: &Relation) -> Result<()> {
-    let _ = visit_expressions_mut(select, |expr| {
+    for_each_expr_mut(select, |expr| {
         if column_name(expr).is_some_and(|name| name == "tbname") {
             *expr = build::column(TABLE_NAME_TAG);
         }
-        ControlFlow::<()>::Continue(())
     });
     let Some(view) = table.stream().and_then(|stream| database.views.get(&stream.name)) else { return Ok(()) };
     let row = ViewRow::parse(&view.query)?;

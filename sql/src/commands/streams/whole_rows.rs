@@ -1,7 +1,6 @@
 //! Tracks the row type of the source of a stream that reads whole rows. All its results can change when a column or tag
 //! is added, dropped or renamed.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use model::replication::pair::HashRange;
@@ -10,7 +9,7 @@ use model::stream::{Annotation, SourceQuery, Stream, StreamDefinition};
 use model::watch::WatchAction;
 use model::{DataPlane, Result, TimeRange};
 use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
-use syntax::visit::visit_expressions;
+use syntax::visit::any_expr;
 
 use super::source::{column_name, parse_select, source_alias};
 
@@ -26,8 +25,7 @@ pub(super) fn may_read_whole_rows(query: &SourceQuery) -> bool {
         }
         _ => column_name(expr).is_some_and(|name| name == row_name && !query.columns.contains(&name)),
     };
-    visit_expressions(&select, |expr| if reads_row(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        .is_break()
+    any_expr(&select, reads_row)
 }
 
 const fn is_wildcard_argument(argument: &FunctionArg) -> bool {

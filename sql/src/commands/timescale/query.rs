@@ -10,7 +10,7 @@ use sqlparser::ast::{self, Cte, Expr, Query, SelectItem, SetExpr, TableFactor};
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::procedures::{Procedure, ProcedureQuery, list_procedures};
-use syntax::visit::{VisitMut, VisitorMut, visit_expressions, visit_expressions_mut};
+use syntax::visit::{VisitMut, VisitorMut, for_each_expr, for_each_expr_mut};
 
 use super::arguments::Arguments;
 use super::list_columns;
@@ -168,13 +168,12 @@ impl CallResolver<'_> {
     async fn call_for_row(&mut self, call: &RowCall, columns: &[LiteralColumn], row: &TextRow) -> Result<Vec<TextRow>> {
         let (mut arguments, mut condition) = (call.arguments.clone(), call.condition.clone());
         for expr in arguments.0.values_mut().chain(&mut condition) {
-            let _ = visit_expressions_mut(expr, |part| {
+            for_each_expr_mut(expr, |part| {
                 if let Expr::Identifier(name) = part
                     && let Some((column, text)) = columns.iter().zip(row).find(|(column, _)| column.name == name.value)
                 {
                     *part = column.to_literal(text.as_deref());
                 }
-                ControlFlow::<()>::Continue(())
             });
         }
         match condition.filter(|_| !self.is_dry_run) {
@@ -233,14 +232,13 @@ impl CallResolver<'_> {
     async fn plan(&mut self, query: &Query) -> Result<sql_query::plan::PlannedQuery> {
         let planned = Box::pin(self.context.plan(query, &self.parameters)).await?;
         self.parameters.resize(self.parameters.len().max(planned.parameters.len()), None);
-        let _ = visit_expressions(query, |expr| {
+        for_each_expr(query, |expr| {
             if let Some(at) = parameter_number(expr)
                 .and_then(|number| number.checked_sub(1))
                 .filter(|at| *at < planned.parameters.len())
             {
                 self.parameters[at] = Some(planned.parameters[at]);
             }
-            ControlFlow::<()>::Continue(())
         });
         Ok(planned)
     }

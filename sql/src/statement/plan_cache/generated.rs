@@ -2,7 +2,6 @@
 //! their syntax trees.
 
 use std::hash::BuildHasher;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use sql_query::plan::PlannedQuery;
 use sql_query::plan::template::literal_type::LiteralType;
 use sql_query::tables::PlanContext;
 use syntax::pgtype::PgType;
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::for_each_expr_mut;
 
 /// A query that is ready for one execution.
 pub(crate) struct GeneratedQuery<'a> {
@@ -100,13 +99,12 @@ impl TreeKey {
 }
 
 fn visit_literals(query: &mut ast::Query, visit: &mut dyn FnMut(&mut String, &mut Span)) {
-    let _ = visit_expressions_mut(query, |expr| {
+    for_each_expr_mut(query, |expr| {
         if let Expr::Value(literal) = expr
             && let Value::Number(text, _) | Value::SingleQuotedString(text) = &mut literal.value
         {
             visit(text, &mut literal.span);
         }
-        ControlFlow::<()>::Continue(())
     });
 }
 

@@ -28,7 +28,7 @@ use syntax::build::fold_ident;
 use syntax::parser::fragments::{Fragment, take_fragment};
 use syntax::parser::markers::position_of;
 use syntax::statement::{ParsedStatement, ParserOptions, Statement};
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::for_each_expr_mut;
 
 /// The maximum length in bytes of a query that is looked up in the plan cache. Longer queries are slow enough that
 /// caching gains little.
@@ -338,7 +338,7 @@ fn parameterize(
 /// Renames each temporary placeholder `#i`, which stands for the query's literal with index `i`, to `$n`, where `n` is
 /// `numbers[i]`.
 fn renumber_placeholders(query: &mut ast::Query, numbers: &[usize]) {
-    let _ = visit_expressions_mut(query, |expr| {
+    for_each_expr_mut(query, |expr| {
         if let Expr::Value(value) = expr
             && let ast::Value::Placeholder(name) = &mut value.value
             && let Some(place) = name.strip_prefix('#').and_then(|digits| digits.parse::<usize>().ok())
@@ -346,7 +346,6 @@ fn renumber_placeholders(query: &mut ast::Query, numbers: &[usize]) {
         {
             *name = format!("${number}");
         }
-        std::ops::ControlFlow::<()>::Continue(())
     });
 }
 

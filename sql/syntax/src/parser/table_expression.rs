@@ -1,7 +1,5 @@
 //! Inspects and rewrites the text of the expressions in a table's definition: checks, index keys and generated columns.
 
-use std::ops::ControlFlow;
-
 use model::Result;
 use model::quote::double_quote;
 use sqlparser::ast::{Expr, Ident};
@@ -11,7 +9,7 @@ use super::stored_text::apply_edits;
 use super::{lexer, parse_expression};
 use crate::build::fold_ident;
 use crate::statement::ParserOptions;
-use crate::visit::visit_expressions;
+use crate::visit::for_each_expr;
 
 /// Removes the parentheses around an expression, and any comment after it.
 pub(super) fn trim(text: &str) -> Result<String> {
@@ -27,14 +25,13 @@ pub(super) fn trim(text: &str) -> Result<String> {
 /// Returns the first and the last identifier of each column reference.
 fn find_references(text: &str) -> Result<Vec<(Ident, Ident)>> {
     let mut references = Vec::new();
-    let _ = visit_expressions(&parse_expression(text)?, |expr| {
+    for_each_expr(&parse_expression(text)?, |expr| {
         let parts = match expr {
             Expr::Identifier(name) => std::slice::from_ref(name),
             Expr::CompoundIdentifier(parts) => parts.as_slice(),
             _ => &[],
         };
         references.extend(parts.first().cloned().zip(parts.last().cloned()));
-        ControlFlow::<()>::Continue(())
     });
     // The parser may have added identifiers, or repeated an operand.
     references.retain(|(first, _)| first.span.start.column > 0);

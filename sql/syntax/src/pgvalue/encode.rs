@@ -111,10 +111,6 @@ pub(super) fn is_text(pg_type: PgType) -> bool {
     )
 }
 
-fn is_oid_alias(pg_type: PgType) -> bool {
-    matches!(pg_type, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
-}
-
 /// Creates the encoder that writes `array` in the format `target`.
 pub(super) fn column_encoder(array: &ArrayRef, target: &ColumnFormat) -> Result<ColumnEncoder> {
     let array = match array.data_type() {
@@ -185,7 +181,7 @@ fn required_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
         of if of.is_integer() => {
             matches!(pg_type, PgType::INT2 | PgType::INT4 | PgType::INT8 | PgType::OID | PgType::XID)
                 || matches!(pg_type, PgType::NUMERIC | PgType::FLOAT4 | PgType::FLOAT8 | PgType::CHAR)
-                || is_oid_alias(pg_type)
+                || pg_type.is_oid_alias()
         }
         DataType::Float16 | DataType::Float32 | DataType::Float64 => {
             matches!(pg_type, PgType::FLOAT4 | PgType::FLOAT8)
@@ -239,7 +235,7 @@ where
             })
         };
     }
-    if is_oid_alias(pg_type) && !target.binary {
+    if pg_type.is_oid_alias() && !target.binary {
         return Ok(Box::new(move |row, out| {
             let oid = u32::try_from(array.value(row).into()).map_err(|_| out_of_range())?;
             put_oid_alias(out, pg_type, oid, &settings);
@@ -275,7 +271,7 @@ where
             Ok(())
         }),
         PgType::OID | PgType::XID => binary!(u32),
-        reg if is_oid_alias(reg) => binary!(u32),
+        reg if reg.is_oid_alias() => binary!(u32),
         other => fail!(InternalError, "cannot send Arrow type {} as PostgreSQL type {}", array.data_type(), other.name),
     })
 }
@@ -413,7 +409,7 @@ fn text_writer<A: Send + Sync + 'static>(
             PgType::BYTEA | PgType::INT2VECTOR | PgType::OIDVECTOR => {
                 return list::text_to_binary_writer(array, target, value);
             }
-            reg if is_oid_alias(reg) => {
+            reg if reg.is_oid_alias() => {
                 return Ok(Box::new(move |row, out| {
                     let text = value(&array, row);
                     let oid = if text == "-" { Ok(0) } else { text.parse::<u32>() };

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{Expr, ObjectName, Query, TableFactor};
 
 use crate::build::fold_name_parts;
-use crate::visit::{Visit, Visitor};
+use crate::visit::{Visit, for_each_expr, visit_tables};
 
 /// Each procedure with its parameters, in order.
 #[rustfmt::skip]
@@ -98,25 +98,13 @@ impl Procedure {
 
 /// Lists all calls of procedures in a tree.
 pub fn list_procedures(tree: &impl Visit) -> Vec<Procedure> {
-    struct Collector(Vec<Procedure>);
-
-    impl Visitor for Collector {
-        type Break = ();
-
-        fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
-            self.0.extend(Procedure::from_expr(expr));
-            ControlFlow::Continue(())
-        }
-
-        fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
-            self.0.extend(Procedure::from_table(table));
-            ControlFlow::Continue(())
-        }
-    }
-
-    let mut collector = Collector(Vec::new());
-    let _ = tree.visit(&mut collector);
-    collector.0
+    let mut found = Vec::new();
+    for_each_expr(tree, |expr| found.extend(Procedure::from_expr(expr)));
+    let _: ControlFlow<()> = visit_tables(tree, |table| {
+        found.extend(Procedure::from_table(table));
+        ControlFlow::Continue(())
+    });
+    found
 }
 
 /// A query that calls procedures.

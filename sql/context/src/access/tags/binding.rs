@@ -4,6 +4,7 @@ use model::access::{TagCondition, TagTest};
 use model::schema::{Column, Relation};
 use model::{DataType, Error, Precision, Result, Value, error, fail};
 use sqlparser::ast::{self, BinaryOperator, Expr, UnaryOperator};
+use syntax::build::strip_parentheses;
 use syntax::build::{as_string_literal, fold_ident};
 use syntax::literal::{Literal, LiteralContext, LiteralRules};
 
@@ -164,13 +165,6 @@ fn count_fractional_digits(text: &str) -> i64 {
     let fraction = text.rsplit_once('.').and_then(|(_, rest)| rest.split(|next: char| !next.is_ascii_digit()).next());
     let exponent = text.split_once(['e', 'E']).and_then(|(_, exponent)| exponent.trim().parse().ok());
     (fraction.unwrap_or_default().trim_end_matches('0').len() as i64).saturating_sub(exponent.unwrap_or(0))
-}
-
-fn strip_parentheses(mut expr: &Expr) -> &Expr {
-    while let Expr::Nested(inner) = expr {
-        expr = inner;
-    }
-    expr
 }
 
 fn negate_if(negated: bool, condition: TagCondition) -> TagCondition {

@@ -2,14 +2,12 @@
 //!
 //! Implicit casts are not shown. An expression with syntax that is not known here is printed as it was written.
 
-use std::ops::ControlFlow;
-
 use model::quote::quote_standard_literal;
 use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value};
 use syntax::build::{arguments, as_string_literal, fold_ident, fold_name_parts};
 use syntax::parser::{parse_expression, to_standard_quotes};
 use syntax::pgtype::PgType;
-use syntax::visit::visit_expressions;
+use syntax::visit::for_each_expr;
 
 use crate::catalogs::names::{format_type, quote_ident};
 
@@ -53,13 +51,12 @@ pub(crate) fn format_default(stored: &str, of: PgType) -> String {
 pub(crate) fn referenced_columns(stored: &str) -> Vec<String> {
     let mut names = Vec::new();
     let Ok(parsed) = parse_expression(stored) else { return names };
-    let _ = visit_expressions(&parsed, |expr| {
+    for_each_expr(&parsed, |expr| {
         if let Expr::Identifier(name) = expr
             && !names.contains(&fold_ident(name))
         {
             names.push(fold_ident(name));
         }
-        ControlFlow::<()>::Continue(())
     });
     names
 }

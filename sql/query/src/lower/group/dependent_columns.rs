@@ -1,10 +1,8 @@
 //! Lets a query that groups by a primary key read the other columns of that table, as Django's annotations do.
 
-use std::ops::ControlFlow;
-
 use sqlparser::ast::{Expr, GroupByExpr};
 use syntax::build;
-use syntax::visit::visit_expressions;
+use syntax::visit::for_each_expr;
 
 use super::is_aggregate;
 use crate::lower::scope::{FromItem, Scope};
@@ -28,12 +26,11 @@ pub(crate) fn add_to_group_by(list: &[SelectColumn], parts: &mut Clauses<'_>, sc
     let clauses = parts.output_exprs().into_iter().map(|expr| expr.clone());
     for mut output in list.iter().map(|listed| listed.expr.clone()).chain(clauses) {
         replace_exprs(&mut output, &|part| is_aggregate(part).then(build::null));
-        let _ = visit_expressions(&output, |part| {
+        for_each_expr(&output, |part| {
             if scope.resolve(part).is_some_and(|(item, _)| determined.contains(&&item.qualifier)) {
                 let column = qualify(part).filter(|column| !grouped.contains(column));
                 grouped.extend(column);
             }
-            ControlFlow::<()>::Continue(())
         });
     }
     if let GroupByExpr::Expressions(keys, _) = &mut parts.select.group_by {

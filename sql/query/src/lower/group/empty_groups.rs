@@ -3,8 +3,6 @@
 //!
 //! Start reading at [`Lowering::adjust_empty_groups`].
 
-use std::ops::ControlFlow;
-
 use model::schema::RelationKind;
 use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, Join, JoinConstraint, JoinOperator, TableFactor};
 use syntax::function_class::has_volatile_call;
@@ -16,7 +14,7 @@ use crate::lower::select::{Clauses, SelectColumn};
 use crate::lower::window::{columns_in, replace_exprs};
 use crate::lower::{Lowering, has_group_by};
 use syntax::build::{self, ROWS_ALIAS};
-use syntax::visit::visit_expressions;
+use syntax::visit::any_expr;
 
 impl Lowering<'_> {
     /// Makes a SELECT without windows treat groups that have no input rows as TDengine does: they yield a result row
@@ -111,11 +109,8 @@ pub(crate) fn reads_rows(expr: &Expr, scope: &Scope) -> bool {
             matches!(column.role, ColumnRole::Key | ColumnRole::SecondKey | ColumnRole::Data)
         })
     };
-    let elsewhere = visit_expressions(expr, |part| match part {
-        Expr::CompoundIdentifier(_) if is_of_row(part) => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    });
-    elsewhere.is_break() || has_volatile_call(expr) || columns_in(expr).iter().any(is_of_row)
+    let elsewhere = any_expr(expr, |part| matches!(part, Expr::CompoundIdentifier(_)) && is_of_row(part));
+    elsewhere || has_volatile_call(expr) || columns_in(expr).iter().any(is_of_row)
 }
 
 /// Returns a HAVING condition that drops groups without input rows. TDengine omits them unless the query has an

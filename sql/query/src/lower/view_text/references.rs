@@ -12,7 +12,7 @@ use crate::lower::expand::is_expanded;
 use crate::lower::scope::{FromItem, Scope};
 use crate::lower::select::{SelectColumn, expand_select_list};
 use syntax::build::{fold_ident, fold_name_parts};
-use syntax::visit::{Visit, Visitor, visit_expressions};
+use syntax::visit::{Visit, Visitor, for_each_expr};
 
 /// A reference to one column.
 pub(super) struct ColumnReference<'a> {
@@ -116,13 +116,12 @@ impl ReferenceFinder<'_> {
         match item {
             SelectItem::ExprWithAlias { .. } => {}
             SelectItem::UnnamedExpr(expr) if !is_expanded(expr) => {
-                let _ = visit_expressions(expr, |part| {
+                for_each_expr(expr, |part| {
                     if let Some((_, name)) = split_reference(part)
                         && columns.iter().any(|column| column.name == fold_ident(name))
                     {
                         self.found.unnamed_items.push(UnnamedItem { select, reference: name.span.start.column });
                     }
-                    ControlFlow::<()>::Continue(())
                 });
             }
             _ => self.found.wildcards.push(Wildcard { select, start: item.span().start.column, columns }),

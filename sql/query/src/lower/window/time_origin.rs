@@ -1,12 +1,11 @@
 //! Tracks how columns depend on the time of their rows, through subqueries, views and joins. `rate` needs the bounds of
 //! each group, so it must recognize a time bucket wherever that was computed.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use sqlparser::ast::{BinaryOperator, DataType, Expr};
 use syntax::build;
-use syntax::visit::visit_expressions;
+use syntax::visit::any_expr;
 
 use super::{columns_in, replace_exprs};
 use crate::lower::calls::cast_to_timestamptz;
@@ -31,11 +30,7 @@ impl TimeOrigin {
         if let Some((_, column)) = scope.resolve(expr) {
             return if column.role == ColumnRole::Key { Self::Derived } else { column.time_origin.clone() };
         }
-        let search = visit_expressions(expr, |part| match scope.resolve(part) {
-            Some(_) if Self::trace(part, scope) != Self::Unrelated => ControlFlow::Break(()),
-            _ => ControlFlow::Continue(()),
-        });
-        if search.is_continue() {
+        if !any_expr(expr, |part| scope.resolve(part).is_some() && Self::trace(part, scope) != Self::Unrelated) {
             return Self::Unrelated;
         }
         find_bucket(expr, build::column(VALUE), scope).map_or(Self::Derived, |bounds| Self::Bucket(Arc::new(bounds)))

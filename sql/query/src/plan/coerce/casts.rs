@@ -27,7 +27,7 @@ impl Coercer<'_> {
     pub(super) fn coerce_cast(&self, cast: Cast) -> Result<Expr> {
         let to = ExprType::from_field(&cast.field);
         let Some(from) = self.expr_type(&cast.expr) else { return Ok(Expr::Cast(cast)) };
-        if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !is_oid_alias(to.pg) {
+        if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !to.pg.is_oid_alias() {
             if let (Expr::Literal(value, _), true) = (cast.expr.as_ref(), to.arrow.is_string()) {
                 // Keep a cast to text, so that the literal's type is no longer unknown.
                 let _ = value;
@@ -75,7 +75,7 @@ impl Coercer<'_> {
             return Ok(conversion(to_ticks(*cast.expr, &tick_type), to.pg, to.arrow));
         }
         let float_or_decimal = from.arrow.is_floating() || from.arrow.is_decimal();
-        let text = from.arrow.is_string() && !to.arrow.is_string() && !is_oid_alias(to.pg);
+        let text = from.arrow.is_string() && !to.arrow.is_string() && !to.pg.is_oid_alias();
         let narrower = from.arrow.is_integer() && to.arrow.is_integer() && from.arrow != to.arrow
             || from.arrow == DataType::Float64 && to.arrow == DataType::Float32 && !self.context.tdengine_functions;
         let length = |of: &DataType| matches!(of, DataType::Interval(_) | DataType::Duration(_));
@@ -360,9 +360,4 @@ fn may_be_infinite(expr: &Expr) -> bool {
 /// Casts a date or timestamp to another date or time type, preserving `infinity`.
 fn cast_keeping_infinity(expr: Expr, to: DataType) -> Expr {
     if may_be_infinite(&expr) { conversion(expr, PgType::from_arrow(&to), to) } else { cast_to(expr, to) }
-}
-
-/// Returns whether `pg` is an OID alias type, whose text form is an object name that must be looked up.
-fn is_oid_alias(pg: PgType) -> bool {
-    matches!(pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }

@@ -13,7 +13,7 @@ use sqlparser::ast::{
     WindowType,
 };
 use syntax::build;
-use syntax::visit::{visit_expressions, visit_expressions_mut};
+use syntax::visit::{any_expr, visit_expressions_mut};
 
 /// Calls `edit` for the window of each function in a lowered query.
 fn edit_windows(query: &mut Query, mut edit: impl FnMut(&mut WindowSpec) -> Result<()>) -> Result<()> {
@@ -43,10 +43,7 @@ fn computed_offsets(window: &mut WindowSpec) -> impl Iterator<Item = &mut Expr> 
 }
 
 fn has_parameter(offset: &Expr) -> bool {
-    visit_expressions(offset, |part| {
-        if build::is_placeholder(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })
-    .is_break()
+    any_expr(offset, build::is_placeholder)
 }
 
 /// Moves the offsets that have parameters into expressions from which their types can be inferred, and leaves zero in

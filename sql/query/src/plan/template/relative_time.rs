@@ -1,7 +1,5 @@
 //! Recognizes times such as `now() - 1h`, so that a plan can take them as parameters.
 
-use std::ops::ControlFlow;
-
 use datafusion::common::ScalarValue;
 use sqlparser::ast::{self, BinaryOperator, Expr, FunctionArguments};
 
@@ -10,7 +8,7 @@ use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::{Unit, as_duration};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, decode};
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::for_each_expr_mut;
 
 const DAY_NANOS: i64 = 86_400_000_000_000;
 
@@ -18,7 +16,7 @@ const DAY_NANOS: i64 = 86_400_000_000_000;
 pub(crate) fn replace_with_parameters(query: &mut ast::Query, existing: usize, context: &PlanContext) -> Vec<i64> {
     use BinaryOperator::{Gt, GtEq, Lt, LtEq};
     let mut offsets = Vec::new();
-    let _ = visit_expressions_mut(query, |expr| {
+    for_each_expr_mut(query, |expr| {
         if let Expr::BinaryOp { left, op: Gt | GtEq | Lt | LtEq, right }
         | Expr::Between { low: left, high: right, .. } = expr
         {
@@ -29,7 +27,6 @@ pub(crate) fn replace_with_parameters(query: &mut ast::Query, existing: usize, c
                 }
             }
         }
-        ControlFlow::<()>::Continue(())
     });
     if let ast::SetExpr::Select(select) = &mut *query.body
         && context.has_write_target()
@@ -42,13 +39,12 @@ pub(crate) fn replace_with_parameters(query: &mut ast::Query, existing: usize, c
 
 /// Replaces `now()` and `current_timestamp` with the parameter of this number.
 pub fn replace_current_time(tree: &mut impl syntax::visit::VisitMut, number: usize) {
-    let _ = visit_expressions_mut(tree, |expr| {
+    for_each_expr_mut(tree, |expr| {
         if matches!(expr, Expr::Function(_))
             && matches!(expr.to_string().to_ascii_lowercase().as_str(), "now()" | "current_timestamp")
         {
             *expr = Expr::value(ast::Value::Placeholder(format!("${number}")));
         }
-        ControlFlow::<()>::Continue(())
     });
 }
 

@@ -10,7 +10,6 @@
 //! ```
 
 use std::collections::HashMap;
-use std::ops::ControlFlow;
 
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result};
@@ -24,7 +23,7 @@ use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::has_subquery;
 use crate::tree::{PlanTree, Tree};
 use syntax::build;
-use syntax::visit::visit_expressions_mut;
+use syntax::visit::for_each_expr_mut;
 
 /// Plans `query` with the callback `plan`. DataFusion gives the same name to keys that differ only in a cast, as in
 /// `GROUP BY ts::date, ts::time`. If names may have collided, the query is planned again with the casts rewritten to
@@ -42,7 +41,7 @@ pub(in crate::plan) fn plan_with_distinct_keys(
         return first;
     }
     let mut query = query.clone();
-    let _ = visit_expressions_mut(&mut query, |expr: &mut ast::Expr| {
+    for_each_expr_mut(&mut query, |expr: &mut ast::Expr| {
         if let ast::Expr::Cast { expr: value, data_type, .. } = expr
             && !matches!(**value, ast::Expr::Value(_))
         {
@@ -50,7 +49,6 @@ pub(in crate::plan) fn plan_with_distinct_keys(
             let always = build::not_null(build::text(&data_type.to_string()));
             *expr = build::case(always, build::take(expr), build::null());
         }
-        ControlFlow::<()>::Continue(())
     });
     plan(query).or(first)
 }

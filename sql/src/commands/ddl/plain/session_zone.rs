@@ -1,12 +1,10 @@
 //! Finds out whether the value of an expression depends on the session's time zone.
 
-use std::ops::ControlFlow;
-
 use sqlparser::ast::{BinaryOperator, DateTimeField, Expr};
 
 use super::TableEditor;
 use syntax::build::{arguments, fold_name_parts};
-use syntax::visit::visit_expressions;
+use syntax::visit::for_each_expr;
 
 /// The functions that take an instant and do not read the session's zone.
 const ZONELESS_FUNCTIONS: [&str; 9] =
@@ -30,10 +28,7 @@ impl TableEditor<'_> {
     /// Returns whether some part of `expr` converts between an instant and a local time, without naming a zone.
     pub(super) async fn reads_session_zone(&self, expr: &Expr) -> bool {
         let mut parts = Vec::new();
-        let _ = visit_expressions(expr, |part| {
-            parts.extend((!list_operands(part).is_empty()).then(|| part.clone()));
-            ControlFlow::<()>::Continue(())
-        });
+        for_each_expr(expr, |part| parts.extend((!list_operands(part).is_empty()).then(|| part.clone())));
         for part in &parts {
             let mut operands = Vec::new();
             for operand in list_operands(part) {
