@@ -13,6 +13,7 @@ use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::recovery::backup::{BackupCommand, RestoreCommand};
 use model::schema::{Relation, RelationKind};
+use model::time::DAY_MS;
 use model::write::{Change, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, SqlState};
 
@@ -21,8 +22,6 @@ use crate::peers::local::LocalNetwork;
 use crate::peers::{Maintenance, Request};
 use crate::world::Clock;
 use crate::{Node, Settings, World};
-
-const DAY_MS: i64 = 24 * 3_600_000;
 
 /// The correct and the wrong clock reading, in days after the rows were written. KEEP is ten days.
 const CORRECT_DAY: i64 = 2;

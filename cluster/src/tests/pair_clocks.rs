@@ -16,6 +16,7 @@ use model::scan::ScanRequest;
 use model::schema::definition::Hypertable;
 use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
+use model::time::DAY_MS;
 use model::write::{Change, Tables};
 use model::{ColumnId, DataType, DatabaseId, Result, TimeRange, Value, error};
 use parking_lot::Mutex;
@@ -26,7 +27,6 @@ use crate::world::{Clock, SourceConnection, SourceConnector, SystemClock};
 use crate::{Node, Settings, World};
 
 const HOUR_MS: i64 = 3_600_000;
-const DAY_MS: i64 = 24 * HOUR_MS;
 
 /// The machine of one cluster: its clock, and the node to which the partner cluster connects.
 #[derive(Default)]

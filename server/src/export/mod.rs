@@ -16,6 +16,7 @@ use chrono::DateTime;
 use clap::Args;
 use futures::TryStreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
+use model::time::DAY_SECONDS;
 use model::{DataType, Result, error, fail};
 use sql_context::catalogs::names::quote_ident;
 use syntax::pgtype::PgType;
@@ -31,7 +32,6 @@ use crate::stdio::print_error;
 use lines::LineFormatter;
 use output::OutputFile;
 
-const DAY_SECONDS: i64 = 86_400;
 /// The amount of output that is written at once.
 const BLOCK_BYTES: usize = 1 << 20;
 

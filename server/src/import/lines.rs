@@ -6,6 +6,7 @@ use std::hash::BuildHasher;
 use std::io::Write;
 
 use model::quote::quote_literal;
+use model::time::DAY_NANOS;
 use model::{Error, Precision, Result, TimeRange, error, fail};
 use sql_context::catalogs::names::quote_ident;
 use syntax::pgvalue::TimeZone;
@@ -28,7 +29,6 @@ use crate::stdio::{print_error, print_status};
 const CHUNK_MIB_MAX: u16 = 4;
 /// The number of rejected lines that are printed.
 const SHOWN_MAX: u64 = 10;
-const DAY_NANOS: i128 = 86_400_000_000_000;
 
 /// Imports the files into the database that `--into` names, and returns the summary.
 pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {

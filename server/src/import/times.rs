@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use model::Result;
+use model::time::DAY_MS;
 use regex::Regex;
 use sql::copy::TimeFormat;
 use syntax::pgtype::PgType;
@@ -16,7 +17,6 @@ const SPREADSHEET_EPOCH_DAYS: i64 = 25_569;
 const SPREADSHEET_DAYS: std::ops::Range<f64> = 10_000.0..80_000.0;
 /// The seconds since 1970 that are detected as times: the years 1989 to 2103.
 const EPOCH_SECONDS: std::ops::Range<f64> = 6e8..4.2e9;
-const DAY_MS: i64 = 86_400_000;
 
 /// One way to read dates. Each also accepts the unambiguous dates that start with the year or name the month.
 #[derive(Clone)]

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use model::time::DAY_SECONDS;
 use model::{Result, error};
 
 use sql_functions::pg::format::strict::StrictPattern;
@@ -10,7 +11,6 @@ use syntax::pgvalue::calendar::Date;
 use syntax::pgvalue::{DateTimeFields, TimeZone};
 
 const SECOND_NANOS: i128 = 1_000_000_000;
-const DAY_SECONDS: i64 = 86_400;
 /// The years 1 to 9999, in seconds since 1970.
 const EPOCH_SECONDS: std::ops::Range<i64> = -62_135_596_800..253_402_300_800;
 

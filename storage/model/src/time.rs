@@ -3,6 +3,13 @@
 use arrow::datatypes::TimeUnit;
 use serde::{Deserialize, Serialize};
 
+/// The length of a day in milliseconds.
+pub const DAY_MS: i64 = 86_400_000;
+/// The length of a day in seconds.
+pub const DAY_SECONDS: i64 = 86_400;
+/// The length of a day in nanoseconds.
+pub const DAY_NANOS: i128 = 86_400_000_000_000;
+
 /// The unit in which a database counts timestamps: its `PRECISION` option. One such unit is called a *tick*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Precision {

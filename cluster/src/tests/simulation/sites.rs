@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use model::options::DatabaseOptions;
 use model::plane::Command;
+use model::time::DAY_MS;
 use model::{Catalog, DatabaseId};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -35,8 +36,6 @@ use super::trace::Trace;
 use crate::node::StartError;
 use crate::tests::dnode::{create_database, try_read};
 use crate::{Node, Settings};
-
-const DAY_MS: i64 = 86_400_000;
 
 /// The largest clock error, in days.
 pub(super) const CLOCK_JUMP_DAYS: i64 = 30;

@@ -7,12 +7,12 @@ use model::catalog::Database;
 use model::plane::{Command, Reply};
 use model::policy::{JobHistory, JobKind, PolicyJob};
 use model::schema::Relation;
+use model::time::DAY_MS;
 use syntax::pgvalue::TimeZone;
 
 use super::rows::{Cell, RowsBuilder};
 use super::{CatalogContext, visibility};
 
-const DAY_MS: i64 = 86_400_000;
 const DEFAULT_RETRY_PERIOD_MS: u64 = 10_000;
 /// No job runs more often than this.
 const PAUSE_MS_MIN: u64 = 1000;

@@ -9,6 +9,7 @@ use arrow::compute::{cast, take};
 use arrow::datatypes::{Int64Type, IntervalMonthDayNano, SchemaRef};
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
+use model::time::DAY_NANOS;
 use model::{TimeRange, error};
 
 use super::fill::{FILLED_ROWS_MAX, too_many_rows_error};
@@ -18,7 +19,6 @@ use sql_context::memory::query_context::check_cancelled;
 use sql_functions::to_numbers;
 
 const MINUTE_NANOS: i128 = 60_000_000_000;
-const DAY_NANOS: i128 = 1440 * MINUTE_NANOS;
 const SAMPLES_PER_BATCH: usize = 8192;
 
 /// The method that fills a column in a bucket that has no rows.

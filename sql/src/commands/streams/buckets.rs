@@ -1,14 +1,13 @@
 //! Recognizes the grouping keys that round the time of a stream's source down.
 
 use model::schema::Relation;
+use model::time::DAY_MS;
 use sqlparser::ast::{DataType, Expr, Function};
 use syntax::build::{self, fold_name_parts};
 use syntax::parser::markers::as_duration;
 
 use super::grid::list_arguments;
 use super::source::column_name;
-
-const DAY_MS: i64 = 86_400_000;
 
 /// Returns whether an expression is the source's first column.
 pub(super) fn is_time(expr: &Expr, source: &Relation) -> bool {

@@ -2,6 +2,7 @@
 
 use datafusion::common::ScalarValue;
 use model::stream::WindowExtent;
+use model::time::DAY_MS;
 use model::{Precision, Result, TimeRange, error, fail};
 use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 use syntax::parser::markers::RowWindowClause;
@@ -17,7 +18,6 @@ use syntax::pgvalue::TimeZone;
 
 /// The most windows that contain one row.
 const OVERLAPPING_WINDOWS_MAX: i64 = 100;
-const DAY_MS: i64 = 86_400_000;
 /// More than daylight saving time moves a clock.
 pub(super) const CLOCK_CHANGE_MS: i64 = 3 * 3_600_000;
 

@@ -8,14 +8,12 @@
 //! - A string of only digits is a tick count. Strings of 8 or 14 digits are rejected, because they could also be
 //!   `YYYYMMDD[hhmmss]`.
 
+use model::time::DAY_SECONDS;
 use model::{DataType, Precision, Result, error};
 
 use super::LiteralContext;
 use crate::pgtype::PgType;
 use crate::pgvalue::{DateOrder, DateTimeFields, has_month_name, scalar_type_name};
-
-/// The number of seconds in a day.
-const DAY_SECONDS: i64 = 86_400;
 
 /// PostgreSQL's epoch, 2000-01-01, in nanoseconds since 1970.
 const POSTGRES_EPOCH_NANOS: i128 = 946_684_800_000_000_000;

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Catalog, Database};
 use crate::id::{ColumnId, DatabaseId, Suid};
+use crate::time::DAY_MS;
 use crate::types::Value;
 
 const MINUTE_MS: i64 = 60_000;
-const DAY_MS: i64 = 1440 * MINUTE_MS;
 
 /// Setting values, by lower-case setting name.
 pub type SettingValues = BTreeMap<String, String>;

@@ -1,9 +1,9 @@
 //! Intervals as column values: their declared fields, their stored form, and the length by which they compare.
 
+use crate::time::DAY_NANOS;
 use arrow::datatypes::IntervalMonthDayNano;
 use serde::{Deserialize, Serialize};
 
-const DAY_NANOS: i128 = 86_400_000_000_000;
 const MONTH_NANOS: i128 = 30 * DAY_NANOS;
 
 /// The fields of an interval type, such as `DAY TO SECOND`, as the bit mask that PostgreSQL's type modifier has.

@@ -8,13 +8,13 @@ use arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano, IntervalMonthDa
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
+use model::time::DAY_NANOS;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 
 use crate::pg::batch_function::{BatchFunction, result_field};
 use crate::pg::scalar::Call;
 
-const DAY_NANOS: i128 = 86_400_000_000_000;
 const MONTH_DAYS: i128 = 30;
 
 /// Months, days and nanoseconds.
