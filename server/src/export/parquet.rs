@@ -137,6 +137,5 @@ fn parse_ticks(text: &str, unit: TimeUnit) -> Option<i64> {
 }
 
 fn parse_bytes(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_prefix("\\x")?;
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
+    hex::decode(text.strip_prefix("\\x")?).ok()
 }
