@@ -5,11 +5,12 @@
 mod fixtures;
 
 use fixtures::{Tables, describe, print, reading};
-use syntax::insert::{from_ast, read};
+use syntax::insert::{FastInsertParser, from_ast};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let (text, tables) = (format!("INSERT INTO {text}"), Tables::new(model::Precision::Milli));
-    let Ok(Some(fast)) = read(&text, &tables, &reading()) else { return };
+    let Some(parser) = FastInsertParser::begin(&text, &reading()) else { return };
+    let Ok(Some(fast)) = parser.finish(&tables) else { return };
     let full = syntax::parser::parse_insert(&text, &Default::default()).and_then(|insert| {
         from_ast(&insert, &tables, &reading(), &mut |expr, _| {
             Err(model::Error::internal(format!("{expr} is not a literal")))

@@ -300,10 +300,9 @@ impl Session {
     }
 
     /// Runs an INSERT that the session has not parsed yet (see [`syntax::message::take_unparsed_insert`]). Tries the
-    /// fast parser, which converts text directly into rows. If that fails, the general parser handles the statement or
-    /// reports its error.
+    /// fast parser, which converts text directly into rows. The general parser handles the rest.
     async fn insert_unparsed(&mut self, text: &str) -> Result<Outcome> {
-        if let Some(batches) = parse_fast_insert(&self.context, syntax::parser::trim_terminator(text)).await {
+        if let Some(batches) = parse_fast_insert(&self.context, syntax::parser::trim_terminator(text)).await? {
             return write_rows(&mut self.context, batches).await;
         }
         let parsed = self.context.parse_one(text)?;

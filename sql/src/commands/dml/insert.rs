@@ -74,38 +74,32 @@ impl TableResolver for InsertTables {
     }
 }
 
-/// Runs an INSERT … VALUES from its text. Tries the fast parser that builds no AST first, and falls back to slower
-/// parsers.
+/// Runs an INSERT … VALUES from its text.
 pub(crate) async fn insert_text(context: &mut StatementContext, text: &str) -> Result<Outcome> {
-    match parse_fast_insert(context, text).await {
+    match parse_fast_insert(context, text).await? {
         Some(batches) => write_rows(context, batches).await,
         None => parse_and_insert(context, text).await,
     }
 }
 
-/// Converts the text of an INSERT … VALUES directly into rows, without an AST. Returns `None` on any error or
-/// unsupported syntax, and the caller must then use a slower parser.
-pub(crate) async fn parse_fast_insert(context: &StatementContext, text: &str) -> Option<Vec<InsertBatch>> {
-    let mut straight = FastInsertParser::begin(text, &context.literal_context())?;
-    let mut tables = resolve_insert_tables(context, &straight.tables()).await.ok()?;
-    if straight.read_rows(&tables)? {
-        tables = resolve_insert_tables(context, &straight.all_tables()?).await.ok()?;
-        while straight.read_rows(&tables)? {}
+/// Converts the text of an INSERT … VALUES directly into rows, without an AST. Returns `None` if it needs one.
+pub(crate) async fn parse_fast_insert(context: &StatementContext, text: &str) -> Result<Option<Vec<InsertBatch>>> {
+    let Some(mut parser) = FastInsertParser::begin(text, &context.literal_context()) else { return Ok(None) };
+    let mut tables = match resolve_insert_tables(context, &parser.tables()).await {
+        Err(_) if parser.all_tables().is_none() => return Ok(None),
+        resolved => resolved?,
+    };
+    let Some(has_more) = parser.read_rows(&tables)? else { return Ok(None) };
+    if has_more {
+        let Some(names) = parser.all_tables() else { return Ok(None) };
+        tables = resolve_insert_tables(context, &names).await?;
     }
-    Some(straight.finish()).filter(|batches| identity::check_batches(&context.plane().catalog(), batches).is_ok())
+    let Some(batches) = parser.finish(&tables)? else { return Ok(None) };
+    identity::check_batches(&context.plane().catalog(), &batches).map(|()| Some(batches))
 }
 
-/// Runs an INSERT … VALUES that the fastest parser gave up on. Uses a slower text parser that reports errors, or
-/// builds an AST if that parser does not support the syntax either.
+/// Runs an INSERT … VALUES that the fast parser does not recognize.
 pub(crate) async fn parse_and_insert(context: &mut StatementContext, text: &str) -> Result<Outcome> {
-    if let Some(names) = insert::scan_tables(text) {
-        let tables = resolve_insert_tables(context, &names).await?;
-        let reading = context.literal_context();
-        if let Some(batches) = insert::read(text, &tables, &reading)? {
-            identity::check_batches(&context.plane().catalog(), &batches)?;
-            return write_rows(context, batches).await;
-        }
-    }
     let general = syntax::parser::parse_insert(text, &context.parser_options())?;
     context.text = Arc::from(text);
     Box::pin(run_insert(context, general, &BoundParameters { values: &[], types: &[] })).await

@@ -4,9 +4,6 @@
 //! not, results in [`FastPathError::Unrecognized`], and the general parser then reads the statement again. Syntax
 //! errors therefore come only from the general parser, while errors in values come from the staging code that both
 //! paths share.
-//!
-//! [`FastInsertParser`] reads text that has not been scanned before, and gives up at the first problem. The caller then
-//! takes the normal path to find out what the problem is. A statement that succeeds is thus read only once.
 
 use std::borrow::Cow;
 
@@ -29,25 +26,20 @@ enum FastPathError {
 type FastResult<T> = std::result::Result<T, FastPathError>;
 
 /// Returns whether `text` starts like an INSERT … VALUES that the fast path can handle.
-pub(super) fn is_insert(text: &str) -> bool {
+pub fn is_insert(text: &str) -> bool {
     let mut reader = InsertReader::new(text);
     reader.expect_insert_into().is_ok() && reader.head().is_ok()
 }
 
 /// Returns the tables that an INSERT refers to, or `None` if the fast path does not recognize the statement.
-pub(super) fn scan_tables(text: &str) -> Option<Vec<TableName>> {
+pub fn scan_tables(text: &str) -> Option<Vec<TableName>> {
     let mut reader = InsertReader::new(text);
     reader.expect_insert_into().ok()?;
-    let mut tables = Vec::new();
-    while !reader.at_end() {
-        reader.head().ok()?.append_tables(&mut tables);
-        reader.skip_rows().ok()?;
-    }
-    (!tables.is_empty()).then_some(tables)
+    reader.append_remaining_tables(Vec::new()).filter(|tables| !tables.is_empty())
 }
 
-/// The state of the single-pass parser behind [`super::FastInsertParser`].
-pub(super) struct FastInsertParser<'a> {
+/// Reads an INSERT … VALUES. It pauses after the first table's rows, because only the session can look up tables.
+pub struct FastInsertParser<'a> {
     reader: InsertReader<'a>,
     stage: RowStage,
     /// The target table and column list of the VALUES clause that will be read next.
@@ -56,7 +48,7 @@ pub(super) struct FastInsertParser<'a> {
 
 impl<'a> FastInsertParser<'a> {
     /// Starts reading `text`, or returns `None` if the fast path does not recognize it.
-    pub(super) fn begin(text: &'a str, reading: &LiteralContext) -> Option<Self> {
+    pub fn begin(text: &'a str, reading: &LiteralContext) -> Option<Self> {
         let mut reader = InsertReader::new(text);
         reader.expect_insert_into().ok()?;
         let head = reader.head().ok()?;
@@ -64,53 +56,38 @@ impl<'a> FastInsertParser<'a> {
     }
 
     /// Returns the tables that the caller must resolve before the next rows can be read.
-    pub(super) fn tables(&self) -> Vec<TableName> {
+    pub fn tables(&self) -> Vec<TableName> {
         let using = self.head.using.as_ref().map(|using| using.stable.clone());
         std::iter::once(self.head.table.clone()).chain(using).collect()
     }
 
-    /// Scans ahead and returns the names of all tables in the unread part of the INSERT. Returns `None` if that part
-    /// has syntax that only the general parser handles.
-    pub(super) fn all_tables(&self) -> Option<Vec<TableName>> {
-        let mut tables = self.tables();
+    /// Scans ahead, and returns the tables in the unread part. `None` means that only the general parser can read it.
+    pub fn all_tables(&self) -> Option<Vec<TableName>> {
         let mut ahead = self.reader.clone();
         ahead.skip_rows().ok()?;
-        while !ahead.at_end() {
-            ahead.head().ok()?.append_tables(&mut tables);
-            ahead.skip_rows().ok()?;
+        ahead.append_remaining_tables(self.tables())
+    }
+
+    /// Reads the rows of one table, and returns whether another table follows. Returns `None` for syntax that only the
+    /// general parser handles. That includes a syntax error after an invalid value, because it must be reported first.
+    pub fn read_rows(&mut self, resolver: &dyn TableResolver) -> Result<Option<bool>> {
+        let target = self.reader.target(&self.head, resolver, &mut self.stage);
+        match target.and_then(|target| self.reader.rows(&target, &mut self.stage)) {
+            Ok(()) if self.reader.at_end() => Ok(Some(false)),
+            Ok(()) => Ok(self.reader.head().map(|head| self.head = head).is_ok().then_some(true)),
+            Err(FastPathError::Failed(error)) if scan_tables(self.reader.text).is_some() => Err(error),
+            Err(_) => Ok(None),
         }
-        Some(tables)
     }
 
-    /// Reads the VALUES rows of one table in the INSERT, and returns whether another table follows. Returns `None` on
-    /// any error or unrecognized syntax, and the caller then falls back to the general parser.
-    pub(super) fn read_rows(&mut self, resolver: &dyn TableResolver) -> Option<bool> {
-        let target = self.reader.target(&self.head, resolver, &mut self.stage).ok()?;
-        self.reader.rows(&target, &mut self.stage).ok()?;
-        if self.reader.at_end() {
-            return Some(false);
+    /// Reads the remaining tables like [`Self::read_rows`], and returns all rows.
+    pub fn finish(mut self, resolver: &dyn TableResolver) -> Result<Option<Vec<InsertBatch>>> {
+        while !self.reader.at_end() {
+            if self.read_rows(resolver)?.is_none() {
+                return Ok(None);
+            }
         }
-        self.head = self.reader.head().ok()?;
-        Some(true)
-    }
-
-    /// Returns all rows that were read.
-    pub(super) fn finish(self) -> Vec<InsertBatch> {
-        self.stage.finish()
-    }
-}
-
-/// Reads the rows of an INSERT from its text, or returns `None` if the fast path does not recognize the statement.
-pub(super) fn read(
-    text: &str,
-    resolver: &dyn TableResolver,
-    reading: &LiteralContext,
-) -> Result<Option<Vec<InsertBatch>>> {
-    let mut stage = RowStage::new(*reading);
-    match InsertReader::new(text).statement(resolver, &mut stage) {
-        Ok(()) => Ok(Some(stage.finish()).filter(|batches| !batches.is_empty())),
-        Err(FastPathError::Unrecognized) => Ok(None),
-        Err(FastPathError::Failed(error)) => Err(error),
+        Ok(Some(self.stage.finish()))
     }
 }
 
@@ -351,6 +328,14 @@ impl<'a> InsertReader<'a> {
 
     // ---- The statement ----
 
+    fn append_remaining_tables(mut self, mut tables: Vec<TableName>) -> Option<Vec<TableName>> {
+        while !self.at_end() {
+            self.head().ok()?.append_tables(&mut tables);
+            self.skip_rows().ok()?;
+        }
+        Some(tables)
+    }
+
     /// Consumes `INSERT INTO`.
     fn expect_insert_into(&mut self) -> FastResult<()> {
         self.skip_blank()?;
@@ -384,16 +369,6 @@ impl<'a> InsertReader<'a> {
         } else {
             Err(FastPathError::Unrecognized)
         }
-    }
-
-    fn statement(&mut self, resolver: &dyn TableResolver, stage: &mut RowStage) -> FastResult<()> {
-        self.expect_insert_into()?;
-        while !self.at_end() {
-            let head = self.head()?;
-            let target = self.target(&head, resolver, stage)?;
-            self.rows(&target, stage)?;
-        }
-        Ok(())
     }
 
     fn rows(&mut self, target: &RowTarget, stage: &mut RowStage) -> FastResult<()> {

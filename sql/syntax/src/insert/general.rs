@@ -12,7 +12,7 @@ use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules};
 use crate::statement::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 
 /// Builds the rows of a parsed INSERT, calling `evaluate` for each value that is not a constant.
-pub(super) fn from_ast(
+pub fn from_ast(
     insert: &Insert,
     resolver: &dyn TableResolver,
     reading: &LiteralContext,
@@ -139,7 +139,7 @@ impl RowStager<'_, '_> {
 }
 
 /// Converts a constant to a one-row array of the column's type. Returns `None` if `expr` must be evaluated instead.
-pub(super) fn constant_array(
+pub fn constant_array(
     expr: &Expr,
     column: &Column,
     precision: Precision,

@@ -1,10 +1,7 @@
 //! Converts INSERT … VALUES, given as text or as an AST, into typed rows.
 //!
-//! The fast path has two steps: [`scan_tables`] lists the tables, which the session resolves, and [`read`] builds the
-//! rows. A statement that [`read`] does not recognize takes the general path, through [`crate::parser::parse_insert`]
-//! and [`from_ast`]. Both paths feed the same staging code, so they agree on rows, errors and error positions.
-//!
-//! [`FastInsertParser`] runs the fast path in a single pass. It handles only statements without errors.
+//! [`FastInsertParser`] reads the text in one pass. A statement that it does not recognize takes the general path, through
+//! [`crate::parser::parse_insert`] and [`from_ast`]. Both feed the same staging code, so they agree on rows and errors.
 
 mod constants;
 mod fast;
@@ -27,8 +24,10 @@ use model::{ColumnId, DataType, DatabaseId, Error, Precision, Result, TimeRange}
 use sqlparser::ast;
 
 use crate::literal::{ColumnBuilder, LiteralContext, LiteralRules};
-use crate::statement::{Insert, TableName};
+use crate::statement::TableName;
 pub use constants::{ConstantReader, is_literal};
+pub use fast::{FastInsertParser, is_insert, scan_tables};
+pub use general::{constant_array, from_ast};
 pub use losses::{InputLosses, differs_from_tag, ignored_tags_error};
 pub use tags::name_child_table;
 
@@ -90,102 +89,11 @@ pub enum CellValue {
 /// A callback that evaluates a non-literal expression for the given column or tag.
 pub type Evaluate<'a> = dyn FnMut(&ast::Expr, &Column) -> Result<CellValue> + 'a;
 
-/// A parser that reads an INSERT … VALUES in a single pass. It pauses before each table's rows, because only the
-/// session can look up tables.
-pub struct FastInsertParser<'a>(fast::FastInsertParser<'a>);
-
-impl<'a> FastInsertParser<'a> {
-    /// Starts reading `text`. Here and in the other methods, `None` means that the caller must fall back to the normal
-    /// parser. The statement may still be valid.
-    #[must_use]
-    pub fn begin(text: &'a str, reading: &LiteralContext) -> Option<Self> {
-        fast::FastInsertParser::begin(text, reading).map(Self)
-    }
-
-    /// Returns the tables that must be resolved before the next rows can be read.
-    #[must_use]
-    pub fn tables(&self) -> Vec<TableName> {
-        self.0.tables()
-    }
-
-    /// Scans ahead and returns the names of all tables in the unread part of the INSERT. `None` means that the caller
-    /// must fall back to the general parser.
-    #[must_use]
-    pub fn all_tables(&self) -> Option<Vec<TableName>> {
-        self.0.all_tables()
-    }
-
-    /// Reads the VALUES rows of one table in the INSERT, and returns whether another table follows. `None` means that
-    /// the caller must fall back to the general parser.
-    #[must_use]
-    pub fn read_rows(&mut self, resolver: &dyn TableResolver) -> Option<bool> {
-        self.0.read_rows(resolver)
-    }
-
-    /// Returns all rows. Call it after the last table's rows have been read.
-    #[must_use]
-    pub fn finish(self) -> Vec<InsertBatch> {
-        self.0.finish()
-    }
-}
-
-/// Returns whether `text` starts like an INSERT … VALUES that the fast path can handle.
-#[must_use]
-pub fn is_insert(text: &str) -> bool {
-    fast::is_insert(text)
-}
-
-/// Returns the tables that an INSERT … VALUES refers to, including super tables in USING. Returns `None` if the fast
-/// path cannot handle the statement.
-#[must_use]
-pub fn scan_tables(text: &str) -> Option<Vec<TableName>> {
-    fast::scan_tables(text)
-}
-
-/// Reads the rows of an INSERT … VALUES on the fast path. Returns `None` if the statement is not recognized and must
-/// take the general path.
-///
-/// # Errors
-///
-/// Fails for a row that PostgreSQL or TDengine would reject. The error has its position in `text`.
-pub fn read(text: &str, resolver: &dyn TableResolver, reading: &LiteralContext) -> Result<Option<Vec<InsertBatch>>> {
-    fast::read(text, resolver, reading)
-}
-
-/// Builds the rows of an INSERT that the general parser has read. All of its sources must be VALUES or DEFAULT VALUES.
-///
-/// # Errors
-///
-/// The same as for [`read`], and any error from `evaluate`.
-pub fn from_ast(
-    insert: &Insert,
-    resolver: &dyn TableResolver,
-    reading: &LiteralContext,
-    evaluate: &mut Evaluate<'_>,
-) -> Result<Vec<InsertBatch>> {
-    general::from_ast(insert, resolver, reading, evaluate)
-}
-
-/// Converts a constant expression to a one-row array of the column's type. Returns `None` if the expression must be
-/// evaluated instead.
-///
-/// # Errors
-///
-/// The same as for [`read`].
-pub fn constant_array(
-    expr: &ast::Expr,
-    column: &Column,
-    precision: Precision,
-    reading: &LiteralContext,
-) -> Result<Option<ArrayRef>> {
-    general::constant_array(expr, column, precision, reading)
-}
-
 /// Builds an array of the column's type from values that the session has evaluated.
 ///
 /// # Errors
 ///
-/// The same as for [`read`].
+/// For a value that does not fit the column.
 pub fn cells_to_array(
     cells: &[CellValue],
     column: &Column,

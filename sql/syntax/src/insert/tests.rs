@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::fixtures::{Tables, describe, print, reading};
 use super::template::{BoundValue, InsertBuffer, InsertTemplate};
-use super::{CellValue, FastInsertParser, TableResolver, from_ast, read, scan_tables};
+use super::{CellValue, FastInsertParser, TableResolver, from_ast, scan_tables};
 use crate::parser::parse_insert;
 use crate::statement::ParserOptions;
 
@@ -28,7 +28,7 @@ impl goldenscript::Runner for Script {
         let general = run_general(text, &self.0);
         let Some(tables) = scan_tables(text) else { return Ok(format!("general only\n{general}")) };
         let names: Vec<_> = tables.iter().map(|table| format!("{}@{}", table.name, table.position)).collect();
-        let fast = match read(text, &self.0, &reading()) {
+        let fast = match read(text, &self.0).transpose() {
             Ok(None) => return Ok(format!("not recognised\n{general}")),
             Ok(Some(batches)) => print(&batches),
             Err(error) => describe(&error),
@@ -57,39 +57,23 @@ fn run_general(text: &str, tables: &Tables) -> String {
     general.map_or_else(|error| describe(&error), |batches| print(&batches))
 }
 
-/// Returns the output of the single-pass parser, or `None` if it gives up.
-fn run_single_pass(text: &str, tables: &Tables) -> Option<String> {
-    let mut straight = FastInsertParser::begin(text, &reading())?;
-    if straight.read_rows(tables)? {
-        let all = straight.all_tables()?;
-        assert!(all.len() > straight.tables().len() || all == straight.tables());
-        while straight.read_rows(tables)? {}
-    }
-    Some(print(&straight.finish()))
-}
-
-/// Checks the fast path and the single-pass parser against the general path. Returns the output of the single-pass
-/// parser.
+/// Checks the fast path against the general path, and returns its rows.
 fn assert_paths_agree(text: &str, tables: &Tables) -> Option<String> {
     let general = run_general(text, tables);
-    let fast = scan_tables(text).map(|_| read(text, tables, &reading()));
-    match &fast {
-        Some(Ok(Some(batches))) => assert_eq!(print(batches), general, "{text}"),
-        // The general parser reads the whole statement before it checks values, so it may report a syntax error
-        // instead.
-        Some(Err(error)) => {
-            assert!(describe(error) == general || general.starts_with("Error: 42601"), "{text}\n{error}\n{general}");
+    match read(text, tables)? {
+        Ok(batches) => assert_eq!(print(&batches), general, "{text}"),
+        // The general parser reads the whole statement first, so it may report a syntax error instead.
+        Err(error) => {
+            assert!(describe(&error) == general || general.starts_with("Error: 42601"), "{text}\n{error}\n{general}");
+            return None;
         }
-        Some(Ok(None)) | None => {}
     }
-    let once = run_single_pass(text, tables);
-    match (&once, &fast) {
-        (Some(once), Some(Ok(Some(_)))) => assert_eq!(*once, general, "{text}"),
-        (Some(once), _) => panic!("{text}\none pass took what the fast way refuses: {once}"),
-        (None, Some(Ok(Some(_)))) => panic!("{text}\none pass gave up"),
-        (None, _) => {}
-    }
-    once
+    assert!(scan_tables(text).is_some(), "{text}");
+    Some(general)
+}
+
+fn read(text: &str, tables: &Tables) -> Option<model::Result<Vec<super::InsertBatch>>> {
+    FastInsertParser::begin(text, &reading())?.finish(tables).transpose()
 }
 
 const HEADS: &[&str] = &[

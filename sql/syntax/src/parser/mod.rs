@@ -55,7 +55,7 @@ pub fn trim_terminator(sql: &str) -> &str {
     text.strip_suffix(';').map_or(text, str::trim_end)
 }
 
-/// Parses one INSERT with the general parser. It is used for statements that [`crate::insert::read`] did not recognize.
+/// Parses one INSERT with the general parser. It is used for statements that the fast parser did not recognize.
 ///
 /// # Errors
 ///
