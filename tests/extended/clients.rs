@@ -7,8 +7,7 @@ use tests::{Options, Server, root};
 
 #[tokio::test]
 async fn typical_psycopg_usage_works() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     run(&server.connect("postgres").await, "CREATE DATABASE driven").await;
     let script = root().join("tests/extended/psycopg_client.py");
     let python = root().join("target/venv/bin/python3");

@@ -71,8 +71,7 @@ async fn parameters_and_copy_round_trip_as_in_postgres() {
 
 #[tokio::test]
 async fn notices_name_the_setting_where_it_would_matter() {
-    let data = tempfile::tempdir().expect("a directory");
-    let server = Server::start(data.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let mut client = RawClient::connect(server.port, "postgres");
     for (statement, has_notice) in [
         ("CREATE TABLE a (at timestamp, n int)", true),

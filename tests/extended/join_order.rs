@@ -76,8 +76,7 @@ fn load_tables(client: &mut RawClient) {
 
 #[tokio::test]
 async fn reordered_joins_match_postgres() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
+    let (server, postgres) = (Server::start_temporary(&Options::default()).await, Postgres::start().await);
     let mut clients = [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
     for (client, finish) in clients.iter_mut().zip(["FLUSH DATABASE postgres", "ANALYZE; SET jit = off"]) {
         load_tables(client);
@@ -97,8 +96,7 @@ async fn reordered_joins_match_postgres() {
 
 #[tokio::test]
 async fn small_tables_are_joined_first_and_no_cross_join_remains() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = &mut RawClient::connect(server.port, "postgres");
     load_tables(client);
     let query =

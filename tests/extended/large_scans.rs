@@ -31,8 +31,7 @@ fn query_rows(client: &mut RawClient, sql: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn parallel_scans_and_text_groups_match_postgres() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
+    let (server, postgres) = (Server::start_temporary(&Options::default()).await, Postgres::start().await);
     let [ours, theirs] = &mut [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
     run_all(ours, &format!("{LOAD}; FLUSH DATABASE postgres; {CHANGES}"));
     run_all(theirs, &format!("{LOAD}; {CHANGES}"));
@@ -60,8 +59,7 @@ async fn parallel_scans_and_text_groups_match_postgres() {
 
 #[tokio::test]
 async fn alternatives_on_one_column_narrow_the_scan() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
+    let (server, postgres) = (Server::start_temporary(&Options::default()).await, Postgres::start().await);
     let [ours, theirs] = &mut [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
     let load = "CREATE TABLE t (ts TIMESTAMP, id INT, name TEXT, price NUMERIC(9, 2));
         INSERT INTO t SELECT to_timestamp(2000000000 + i), i, 'n' || nullif(i % 50, 7), i / 4.0

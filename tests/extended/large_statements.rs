@@ -3,20 +3,16 @@
 
 use std::time::Duration;
 
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, sqlstate};
 use tokio_postgres::Client;
 
-async fn start_server() -> (tempfile::TempDir, Server, Client) {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+async fn start_server() -> (Server, Client) {
+    let server = Server::start_temporary(&Options::default()).await;
     let client = server.connect("postgres").await;
-    client
-        .batch_execute(
-            "CREATE TABLE t (id int PRIMARY KEY, v text, n int); INSERT INTO t VALUES (1, 'a', 2), (7, 'b', 3)",
-        )
-        .await
-        .expect("a table with rows");
-    (folder, server, client)
+    run(&client, "CREATE TABLE t (id int PRIMARY KEY, v text, n int); INSERT INTO t VALUES (1, 'a', 2), (7, 'b', 3)")
+        .await;
+    (server, client)
 }
 
 fn join_items(count: usize, between: &str, each: impl Fn(usize) -> String) -> String {
@@ -32,7 +28,7 @@ type StatementGenerator = fn(usize) -> String;
 
 #[tokio::test]
 async fn long_or_deep_statements_run_or_report_limit() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     let shapes: [(&str, StatementGenerator, usize, usize); 16] = [
         (
             "300",
@@ -104,7 +100,7 @@ fn slow_to_plan_query() -> String {
 
 #[tokio::test]
 async fn slow_planning_blocks_no_client_and_stops_in_time() {
-    let (_folder, server, client) = start_server().await;
+    let (server, client) = start_server().await;
     let planned = async |server: &Server| {
         let client = server.connect("postgres").await;
         client.batch_execute("SET statement_timeout = '2s'").await.expect("a setting");
@@ -127,7 +123,7 @@ async fn slow_planning_blocks_no_client_and_stops_in_time() {
 
 #[tokio::test]
 async fn one_message_can_hold_thousands_of_statements() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     let rows = client.simple_query(&"SELECT 1;".repeat(500)).await.expect("they run");
     assert_eq!(
         rows.iter().filter(|message| matches!(message, tokio_postgres::SimpleQueryMessage::Row(_))).count(),

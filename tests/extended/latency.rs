@@ -35,8 +35,7 @@ async fn measure_latency(client: &Client) -> Duration {
 
 #[tokio::test]
 async fn cpu_bound_joins_are_cancellable_and_starve_no_client() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let bystander = server.connect("postgres").await;
     let mut joins = Vec::new();
     for _ in 0..16 {
@@ -68,8 +67,7 @@ async fn cpu_bound_joins_are_cancellable_and_starve_no_client() {
 
 #[tokio::test]
 async fn stalled_clients_do_not_block_others() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let mut server = Server::start_temporary(&Options::default()).await;
     let port = server.port;
     // One client sends nothing, one stops in the middle of a message, and several never read their results.
     let silent = std::net::TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
@@ -101,8 +99,7 @@ async fn stalled_clients_do_not_block_others() {
 
 #[tokio::test]
 async fn cancel_timeout_and_sigterm_stop_a_statement_promptly() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let mut server = Server::start_temporary(&Options::default()).await;
     let (client, observer) = (server.connect("postgres").await, server.connect("postgres").await);
     let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let limit = Duration::from_secs(5);
@@ -125,8 +122,7 @@ async fn cancel_timeout_and_sigterm_stop_a_statement_promptly() {
 
 #[tokio::test]
 async fn oversized_message_is_refused_promptly() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let mut client = RawClient::connect(server.port, "postgres");
     let responses = within(Duration::from_secs(5), async { client.exchange(b"Q\x7f\xff\xff\xffSELECT") }).await;
     assert!(responses[0].contains("08P01") && responses[1] == "end", "{responses:?}");
@@ -155,8 +151,7 @@ async fn catalogs_do_not_wait_for_vgroups_without_a_leader() {
 
 #[tokio::test]
 async fn silent_clients_do_not_block_logins() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let address = ("127.0.0.1", server.port);
     // Open twice as many connections as the pre-authentication pool holds.
     let mut silent: Vec<TcpStream> = (0..512).map(|_| TcpStream::connect(address).expect("it listens")).collect();

@@ -175,8 +175,7 @@ async fn pgbench_balances_agree_after_the_leader_is_killed() {
 
 #[tokio::test]
 async fn a_stricter_isolation_level_raises_a_warning() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     for (sql, warns) in [
         ("BEGIN ISOLATION LEVEL SERIALIZABLE", true),
         ("SET default_transaction_isolation = 'repeatable read'", true),
@@ -201,8 +200,7 @@ async fn the_proxy_ends_a_session_whose_advisory_locks_are_lost() {
 
 #[tokio::test]
 async fn an_alert_names_the_holder_of_a_lock() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let (holder, waiter) = (server.connect("postgres").await, server.connect("postgres").await);
     let pid = column(&holder, "SELECT pg_backend_pid(), pg_advisory_lock(1)").await.remove(0);
     let watch = async {

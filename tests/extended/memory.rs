@@ -239,8 +239,7 @@ async fn aborted_copy_leaves_no_rows_or_files() {
 
 #[tokio::test]
 async fn writers_wait_for_memtables_and_lose_nothing() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("memory=128MiB")).await;
+    let server = Server::start_temporary(&Options::default().set("memory=128MiB")).await;
     create_schema(&server).await;
     let mut most = 0.0_f64;
     let mut writers = Vec::new();
@@ -269,8 +268,7 @@ async fn writers_wait_for_memtables_and_lose_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tags_beyond_the_budget_raise_an_alert() {
     const ALERTS: &str = "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'memory'";
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("memory=128MiB").set("series_bytes=4GiB")).await;
+    let server = Server::start_temporary(&Options::default().set("memory=128MiB").set("series_bytes=4GiB")).await;
     let client = create_schema(&server).await;
     client.batch_execute("CREATE STABLE wide (ts TIMESTAMP, v INT) TAGS (label VARCHAR(16000))").await.expect("made");
     assert_eq!(column(&client, ALERTS).await, ["0"]);

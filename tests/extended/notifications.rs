@@ -58,8 +58,7 @@ async fn commands_follow_transactions_as_in_postgres() {
 
 #[tokio::test]
 async fn listener_that_falls_behind_is_disconnected() {
-    let data = tempfile::tempdir().expect("a directory");
-    let server = Server::start(data.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let (mut listener, mut sender) = (listen(&server), RawClient::connect(server.port, "postgres"));
     assert!(sender.query(&FLOOD.replace("1000", "2000")).concat().contains("error 54000"));
     listener.query("BEGIN");

@@ -67,8 +67,7 @@ async fn ids_after_delete(client: &Client, table: &str) -> String {
 
 #[tokio::test]
 async fn parameter_types_are_inferred_from_casts() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     server.connect("postgres").await.batch_execute("CREATE DATABASE d KEEP 36500").await.expect("a database");
     let (ours, theirs) = (server.connect("d").await, postgres.connect().await);

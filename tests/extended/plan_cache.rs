@@ -367,15 +367,13 @@ fn replay_settings(fresh: &mut RawClient, until: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_plans_match_fresh_plans() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     tokio::task::spawn_blocking(move || compare_sessions(&server)).await.expect("it runs");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_plans_respect_retention() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE short KEEP 1d DURATION 1h").await.expect("a database");
     let client = server.connect("short").await;
@@ -392,8 +390,7 @@ async fn cached_plans_respect_retention() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_keep_their_positions() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = server.connect("postgres").await;
     client.batch_execute("CREATE STABLE m (ts TIMESTAMP, i INT) TAGS (site VARCHAR(10))").await.expect("a table");
     let texts = |time: &str| {
@@ -427,8 +424,7 @@ async fn errors_keep_their_positions() {
 /// EXECUTE.
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_statements_with_other_literals_hit_cache() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     tokio::task::spawn_blocking(move || {
         let mut raw = RawClient::connect(server.port, "postgres");
         raw.query("CREATE DATABASE again KEEP 36500 VGROUPS 2");

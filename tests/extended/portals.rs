@@ -61,8 +61,7 @@ async fn catalogs_list_the_statements_and_cursors_of_the_session() {
 }
 
 async fn compare_with_postgres(script: fn(u16) -> Vec<String>) {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     let (ours, theirs) = (server.port, postgres.port);
     let answers = tokio::task::spawn_blocking(move || [script(ours), script(theirs)]);
@@ -83,8 +82,7 @@ async fn error_fields(client: &Client, sql: &str) -> [Option<String>; 6] {
 
 #[tokio::test]
 async fn error_fields_name_the_object() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     let clients = [server.connect("postgres").await, postgres.connect().await];
     for client in &clients {

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use tests::fixtures::statements::run;
 use tests::postgres::{Postgres, find_program};
 use tests::{Options, Server, root};
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -89,16 +90,10 @@ async fn copy_file(client: &Client, sql: &str, file: &str) {
 async fn load_postgres(client: &Client) {
     let columns =
         "ts timestamptz, hufl float8, hull float8, mufl float8, mull float8, lufl float8, lull float8, ot float8";
-    client
-        .batch_execute(&format!("CREATE TABLE raw ({columns}); CREATE TABLE etth (name text, {columns})"))
-        .await
-        .expect("tables");
+    run(client, &format!("CREATE TABLE raw ({columns}); CREATE TABLE etth (name text, {columns})")).await;
     for (name, file) in [("etth1", "ETTh1.csv"), ("etth2", "ETTh2.csv")] {
         copy_file(client, "COPY raw FROM STDIN WITH (FORMAT csv, HEADER true)", file).await;
-        client
-            .batch_execute(&format!("INSERT INTO etth SELECT '{name}', * FROM raw; TRUNCATE raw"))
-            .await
-            .expect("rows");
+        run(client, &format!("INSERT INTO etth SELECT '{name}', * FROM raw; TRUNCATE raw")).await;
     }
 }
 
@@ -106,14 +101,13 @@ async fn load_marigraph(server: &Server) -> Client {
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE power KEEP 36500 DURATION 30").await.expect("a database");
     let client = server.connect("power").await;
-    client
-        .batch_execute(
-            "CREATE STABLE transformers (ts TIMESTAMP, hufl DOUBLE, hull DOUBLE, mufl DOUBLE, mull DOUBLE, lufl DOUBLE,
+    run(
+        &client,
+        "CREATE STABLE transformers (ts TIMESTAMP, hufl DOUBLE, hull DOUBLE, mufl DOUBLE, mull DOUBLE, lufl DOUBLE,
              lull DOUBLE, ot DOUBLE) TAGS (station VARCHAR(16));
              CREATE TABLE etth1 USING transformers TAGS ('north') etth2 USING transformers TAGS ('south')",
-        )
-        .await
-        .expect("tables");
+    )
+    .await;
     for (table, file) in [("etth1", "ETTh1.csv"), ("etth2", "ETTh2.csv")] {
         copy_file(&client, &format!("COPY {table} FROM STDIN WITH (FORMAT csv, HEADER true)"), file).await;
     }
@@ -178,8 +172,7 @@ fn psql(port: u16, user: &str, database: &str, text: &str) -> String {
 
 #[tokio::test]
 async fn psql_describe_output_matches_postgres() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     psql(server.port, "root", "postgres", "CREATE DATABASE shown");
     let plain = "CREATE TABLE people (id integer NOT NULL, name text, height double precision, paid numeric(10,2),

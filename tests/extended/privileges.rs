@@ -38,8 +38,7 @@ fn run_matrix(port: u16, script: &str) -> Vec<(&str, &str, Vec<String>)> {
 
 #[tokio::test]
 async fn enforced_privileges_match_postgres() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("privileges=enforced")).await;
+    let server = Server::start_temporary(&Options::default().set("privileges=enforced")).await;
     run_all(&mut RawClient::connect(server.port, "postgres"), "ALTER DATABASE postgres SET postgres_tables = on");
     let postgres = Postgres::start().await;
     let script =
@@ -67,8 +66,7 @@ async fn enforced_privileges_match_postgres() {
 
 #[tokio::test]
 async fn revoke_stops_prepared_statements_and_cached_plans() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("privileges=enforced")).await;
+    let server = Server::start_temporary(&Options::default().set("privileges=enforced")).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE USER bob; CREATE ROLE staff NOLOGIN");
     run_all(root, "CREATE TABLE t (v INT); CREATE TABLE m (ts TIMESTAMP, v INT); GRANT ALL ON t, m TO staff");
@@ -128,8 +126,7 @@ async fn grant_holds_at_once_on_another_dnode() {
 
 #[tokio::test]
 async fn user_without_grants_has_default_access() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     run_all(
         &mut RawClient::connect(server.port, "postgres"),
         "CREATE USER ann; CREATE DATABASE d; USE d; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT);
@@ -157,8 +154,7 @@ async fn user_without_grants_has_default_access() {
 
 #[tokio::test]
 async fn risky_and_ineffective_statements_warn() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT)");
     for (sql, message) in [

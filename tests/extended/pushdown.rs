@@ -2,6 +2,7 @@
 //! no pushdown, predicate pushdown, aggregate pushdown, join filter pushdown, block statistics, and the cache of newest
 //! values.
 
+use tests::fixtures::statements::run;
 use tests::{Options, Server};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -94,8 +95,7 @@ const JOINS: [&str; 18] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_strategies_return_same_results() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE ways KEEP 36500 VGROUPS 2 CACHEMODEL 'both'").await.expect("a database");
     let client = server.connect("ways").await;
@@ -106,10 +106,7 @@ async fn all_strategies_return_same_results() {
         compare_strategies(&client, what, step).await;
     }
     compare_strategies(&zone, "a zone with summer time", 0).await;
-    client
-        .batch_execute("BEGIN; INSERT INTO m1 (ts, i) VALUES ('2024-01-01 00:00:01', 7); DELETE FROM m2")
-        .await
-        .expect("held");
+    run(&client, "BEGIN; INSERT INTO m1 (ts, i) VALUES ('2024-01-01 00:00:01', 7); DELETE FROM m2").await;
     compare_strategies(&client, "rows that a transaction holds", 1).await;
     client.batch_execute("ROLLBACK").await.expect("rolled back");
 }

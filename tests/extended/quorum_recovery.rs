@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use tests::fixtures::cluster::wait_until_settled;
 use tests::fixtures::http::http_get;
 use tests::fixtures::site::Site;
+use tests::fixtures::statements::run;
 use tests::fixtures::statements::{run_each, wait_for_row};
 use tests::{Options, Server, column, ensure, eventually, free_port, wait_for};
 use tokio_postgres::NoTls;
@@ -116,10 +117,7 @@ async fn single_dnode_recovers_after_permanent_loss_of_majority() {
     let vgroups = column(&client, "SELECT vgroup_id FROM information_schema.ins_vgroups").await.join(", ");
     client.batch_execute(&format!("RESTORE VGROUP {vgroups} ACCEPT DATA LOSS")).await.expect("accepted");
     wait_for(&client, "SELECT count(*) FROM d.t", 3).await;
-    client
-        .batch_execute("DROP DNODE 1 FORCE; DROP DNODE 2 FORCE; INSERT INTO d.t VALUES (now, 4)")
-        .await
-        .expect("done");
+    run(&client, "DROP DNODE 1 FORCE; DROP DNODE 2 FORCE; INSERT INTO d.t VALUES (now, 4)").await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_dnodes", 1).await;
 }
 

@@ -203,8 +203,7 @@ async fn a_database_whose_vnodes_do_not_open_is_reported_as_created() {
 
 #[tokio::test]
 async fn open_file_limit_is_raised_at_startup() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.pid())).expect("the kernel tells");
     let line = limits.lines().find(|line| line.starts_with("Max open files")).expect("it has this limit");
     let words: Vec<&str> = line.split_whitespace().collect();

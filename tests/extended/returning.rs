@@ -162,8 +162,7 @@ async fn prepared_statements_match_postgres_on_every_execution() {
 #[tokio::test]
 async fn concurrent_deletes_return_each_row_once() {
     const JOBS: i32 = 40;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let fill = format!("CREATE TABLE jobs (id int); INSERT INTO jobs SELECT * FROM generate_series(1, {JOBS})");
     server.connect("postgres").await.batch_execute(&fill).await.expect("the table is filled");
     let workers = (0..4).map(async |_| {

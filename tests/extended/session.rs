@@ -33,8 +33,7 @@ fn read_scripts(name: &str) -> Vec<Script> {
 
 /// Sends the scripts to both servers and asserts that the responses are equal.
 async fn compare_with_postgres(scripts: Vec<Script>) {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     let done = tokio::task::spawn_blocking(move || {
         let mut wrong = Vec::new();

@@ -21,8 +21,7 @@ fn wait_for_response(client: &mut RawClient, sql: &str, wanted: &str) {
 
 #[tokio::test]
 async fn idle_clients_are_disconnected() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     let done = tokio::task::spawn_blocking(move || {
         for texts in [
@@ -52,8 +51,7 @@ async fn idle_clients_are_disconnected() {
 
 #[tokio::test]
 async fn session_cancels_and_terminates_another() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let done = tokio::task::spawn_blocking(move || {
         let mut one = RawClient::connect(server.port, "postgres");
         let mut other = RawClient::connect(server.port, "postgres");
@@ -90,8 +88,7 @@ async fn session_cancels_and_terminates_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_timeout_ends_statements_and_idle_transactions() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let mut raw = RawClient::connect(server.port, "postgres");
     raw.query("SET transaction_timeout = '1s'");
     assert!(raw.query("SELECT pg_sleep(600)").concat().contains("57014"));

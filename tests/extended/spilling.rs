@@ -76,10 +76,9 @@ async fn load_rows(server: &Server) -> Client {
 async fn queries_larger_than_memory_spill() {
     use ExpectedOutcome::{Either, Fails, Spills};
     const BUDGET: u64 = 384 << 20;
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let options =
         Options::default().set(&format!("memory={BUDGET}")).set(&format!("query_memory_bytes={QUERY_MEMORY_BYTES}"));
-    let mut server = Server::start(folder.path(), &options).await;
+    let mut server = Server::start_temporary(&options).await;
     let watch = MemorySampler::start(server.pid());
     let client = load_rows(&server).await;
     let order = expected_order();
@@ -175,8 +174,7 @@ async fn interrupted_spill_leaves_no_files() {
 async fn run_mixed_load(budget: u64) {
     const PARTS: u64 = 12;
     let part = 2_500;
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set(&format!("memory={budget}"))).await;
+    let server = Server::start_temporary(&Options::default().set(&format!("memory={budget}"))).await;
     let client = create_schema(&server).await;
     let first = 60_000;
     copy_in(&client, "s", 0..first).await.expect("COPY");
@@ -243,8 +241,7 @@ async fn process_memory_stays_bounded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_large_result_does_not_block_other_queries() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("memory=384MiB")).await;
+    let server = Server::start_temporary(&Options::default().set("memory=384MiB")).await;
     let client = load_rows(&server).await;
     client.batch_execute("BEGIN; DECLARE c CURSOR FOR SELECT v, pad FROM s ORDER BY pad").await.expect("a cursor");
     let order = expected_order();
@@ -264,8 +261,7 @@ async fn unread_large_result_does_not_block_other_queries() {
 
 #[tokio::test]
 async fn message_exceeding_memory_is_rejected_and_session_continues() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("memory=128MiB")).await;
+    let server = Server::start_temporary(&Options::default().set("memory=128MiB")).await;
     let client = server.connect("postgres").await;
     let watch = MemorySampler::start(server.pid());
     for _ in 0..3 {

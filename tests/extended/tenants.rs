@@ -13,15 +13,13 @@ use tests::{Options, Server, root};
 struct TenantServer {
     sessions: HashMap<String, RawClient>,
     server: Server,
-    _folder: tempfile::TempDir,
 }
 
 impl TenantServer {
     async fn start(scripts: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let server = Server::start(folder.path(), &Options::default()).await;
+        let server = Server::start_temporary(&Options::default()).await;
         RawClient::connect(server.port, "postgres").query("CREATE DATABASE d VGROUPS 2 CACHEMODEL 'both' KEEP 36500");
-        let mut started = Self { sessions: HashMap::new(), server, _folder: folder };
+        let mut started = Self { sessions: HashMap::new(), server };
         for script in scripts {
             started.run_script(script);
         }

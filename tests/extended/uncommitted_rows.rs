@@ -56,8 +56,7 @@ async fn fetch_rows(client: &Client) -> Vec<String> {
 
 #[tokio::test]
 async fn transaction_changes_own_inserts_and_no_others() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     let ours = SessionPair { own: server.connect("postgres").await, other: server.connect("postgres").await };
     let theirs = SessionPair { own: postgres.connect().await, other: postgres.connect().await };
@@ -107,8 +106,7 @@ async fn transaction_changes_own_inserts_and_no_others() {
 
 #[tokio::test]
 async fn implicit_transaction_changes_own_inserts() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = server.connect("postgres").await;
     client.batch_execute("CREATE TABLE t (a int, b text, c int)").await.expect("made");
     let message =

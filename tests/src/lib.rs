@@ -37,6 +37,8 @@ pub struct Server {
     pub data: PathBuf,
     /// The server's stderr output so far.
     log: std::sync::Arc<std::sync::Mutex<String>>,
+    /// The data directory, if it ends with the server.
+    folder: Option<tempfile::TempDir>,
 }
 
 /// The options for starting a server.
@@ -151,6 +153,14 @@ impl Server {
         server
     }
 
+    /// Starts a server on a directory that is deleted with it.
+    pub async fn start_temporary(options: &Options) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder can be made");
+        let mut server = Self::start(folder.path(), options).await;
+        server.folder = Some(folder);
+        server
+    }
+
     /// Starts a server on the directory `data` without waiting for it.
     ///
     /// # Panics
@@ -219,7 +229,7 @@ impl Server {
                 }
             });
         }
-        Self { child, port, http_port, data: data.to_owned(), log }
+        Self { child, port, http_port, data: data.to_owned(), log, folder: None }
     }
 
     /// Returns the server's stderr output so far.

@@ -1,12 +1,12 @@
 //! Tests access control: dropped users, other users' statements and passwords, and session reuse by a pool.
 
+use tests::fixtures::statements::run;
 use tests::raw::RawClient;
 use tests::{Options, Server, column, sqlstate};
 
 #[tokio::test]
 async fn users_are_isolated_from_each_other() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("log=debug")).await;
+    let server = Server::start_temporary(&Options::default().set("log=debug")).await;
     let root = server.connect("postgres").await;
     let port = server.port;
     let asked = move || {
@@ -53,15 +53,11 @@ async fn users_are_isolated_from_each_other() {
 
 #[tokio::test]
 async fn pooled_session_is_reset_for_next_client() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = server.connect("postgres").await;
     client.batch_execute("CREATE DATABASE other").await.expect("a database");
     for reset in ["DISCARD ALL", "RESET ALL"] {
-        client
-            .batch_execute("USE other; SET TimeZone = 'Asia/Tokyo'; SET double_quotes = 'string'")
-            .await
-            .expect("set");
+        run(&client, "USE other; SET TimeZone = 'Asia/Tokyo'; SET double_quotes = 'string'").await;
         assert_eq!(column(&client, "SELECT current_database()").await, ["other"]);
         client.batch_execute(reset).await.expect("reset");
         assert_eq!(column(&client, "SELECT current_database()").await, ["postgres"], "{reset}");

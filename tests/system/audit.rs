@@ -40,8 +40,7 @@ fn run_extended(client: &mut RawClient, sql: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn default_level_records_ddl_and_denials() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let mut server = Server::start_temporary(&Options::default()).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE TABLE t (v TEXT DEFAULT 'hunter2'); GRANT DELETE ON t TO ann");
     run_all(root, "INSERT INTO t VALUES ('a'); SELECT * FROM t; BEGIN; COMMIT; SET postgres_tables = on");
@@ -105,8 +104,7 @@ async fn higher_levels_add_writes_and_queries() {
 
 #[tokio::test]
 async fn repeated_logins_and_failures_are_summed() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let mut server = Server::start_temporary(&Options::default()).await;
     run_all(&mut RawClient::connect(server.port, "postgres"), "CREATE USER ann; CREATE USER bob PASSWORD 'correct'");
     for _ in 0..4 {
         RawClient::connect_as(server.port, "ann", "postgres").query("DROP USER bob");
@@ -179,8 +177,7 @@ async fn unwritable_log_raises_alert_and_refuses_required_statements() {
 
 #[tokio::test]
 async fn records_name_sources_and_what_cascade_drops() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     run_all(
         &mut RawClient::connect(server.port, "postgres"),
         "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (g INT); CREATE VIEW w AS SELECT * FROM m; \

@@ -7,8 +7,7 @@ use tests::{Options, Server, column};
 #[tokio::test]
 async fn listing_tables_survives_drop_of_another_database() {
     const DATABASES: usize = 6;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let (writer, reader) = (server.connect("postgres").await, server.connect("postgres").await);
     writer.batch_execute("CREATE TABLE kept (a int)").await.expect("the table is created");
     for number in 0..DATABASES {

@@ -3,26 +3,25 @@
 use std::process::Command;
 
 use futures::TryStreamExt;
+use tests::fixtures::statements::run;
 use tests::{Options, Server, root};
 
-async fn start_server() -> (tempfile::TempDir, Server) {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+async fn start_server() -> Server {
+    let server = Server::start_temporary(&Options::default()).await;
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE driven").await.expect("a database");
-    (folder, server)
+    server
 }
 
 #[tokio::test]
 async fn tokio_postgres_binds_and_reads_typed_values() {
-    let (_folder, server) = start_server().await;
+    let server = start_server().await;
     let mut client = server.connect("driven").await;
-    client
-        .batch_execute(
-            "CREATE TABLE t (ts TIMESTAMP, b BOOL, i INT, l BIGINT, f FLOAT, d DOUBLE, s VARCHAR(20), x VARBINARY(8))",
-        )
-        .await
-        .expect("a table");
+    run(
+        &client,
+        "CREATE TABLE t (ts TIMESTAMP, b BOOL, i INT, l BIGINT, f FLOAT, d DOUBLE, s VARCHAR(20), x VARBINARY(8))",
+    )
+    .await;
     let insert = client.prepare("INSERT INTO t VALUES ($1, $2, $3, $4, $5, $6, $7, $8)").await.expect("prepared");
     let when = std::time::UNIX_EPOCH + std::time::Duration::from_millis(1_735_689_600_123);
     let written = client
@@ -74,7 +73,7 @@ fn psql(server: &Server, database: &str, commands: &[&str]) -> String {
 
 #[tokio::test]
 async fn psql_describes_fetches_and_copies() {
-    let (_folder, server) = start_server().await;
+    let server = start_server().await;
     psql(&server, "driven", &["CREATE STABLE meters (ts TIMESTAMP, voltage INT) TAGS (place VARCHAR(16))"]);
     psql(
         &server,

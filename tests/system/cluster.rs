@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tests::fixtures::cluster::Cluster;
+use tests::fixtures::statements::run;
 use tests::{Options, column, eventually, free_port, sqlstate, wait_for, wait_until};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, NoTls};
@@ -164,10 +165,7 @@ async fn any_dnode_serves_any_statement() {
         client.batch_execute("ROLLBACK").await.expect("undone");
     }
     // Neither dnode allocates a number that the other has allocated, or that is already in the table.
-    other
-        .batch_execute("CREATE TABLE numbered (id SERIAL, v INT); INSERT INTO numbered VALUES (50, 0)")
-        .await
-        .expect("made");
+    run(&other, "CREATE TABLE numbered (id SERIAL, v INT); INSERT INTO numbered VALUES (50, 0)").await;
     for at in 0..50 {
         let client = if at % 2 == 0 { &one } else { &other };
         client.batch_execute(&format!("INSERT INTO numbered (v) VALUES ({at}), ({at})")).await.expect("numbered");

@@ -5,6 +5,7 @@
 //! A memtable of 1,000 rows makes all of these run constantly.
 
 use tests::fixtures::crash::{WRITERS, WriterProgress, assert_rows, create_database, run_writers, small_memtable};
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, wait_for};
 
 const POLICIES: [(&str, &str); 3] = [
@@ -50,10 +51,7 @@ async fn a_clean_stop_and_start_keeps_everything() {
     let mut server = Server::start(folder.path(), &Options::default()).await;
     create_database(&server, "WAL_LEVEL 1").await;
     let client = server.connect("crash").await;
-    client
-        .batch_execute("INSERT INTO a USING writers TAGS (7) VALUES (1700000000000, 1)(1700000000001, 2)")
-        .await
-        .expect("rows");
+    run(&client, "INSERT INTO a USING writers TAGS (7) VALUES (1700000000000, 1)(1700000000001, 2)").await;
     assert!(server.stop().await.success());
     let server = Server::start(folder.path(), &Options::default()).await;
     let client = server.connect("crash").await;
@@ -64,8 +62,7 @@ async fn a_clean_stop_and_start_keeps_everything() {
 /// next chunk, which was once misread as corruption.
 #[tokio::test]
 async fn blocks_with_incompressible_keys_are_readable() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE wide PRECISION 'ns' KEEP 36500 VGROUPS 1").await.expect("a database");
     let client = server.connect("wide").await;

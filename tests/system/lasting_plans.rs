@@ -22,8 +22,7 @@ fn answer(client: &mut RawClient, sql: &str) -> String {
 
 #[tokio::test]
 async fn plans_outlast_unrelated_changes() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = &mut RawClient::connect(server.port, "postgres");
     run_all(client, SETUP);
     run_all(client, "PREPARE recent (int) AS SELECT v FROM m WHERE site = $1 AND ts > now() - interval '1 hour'");
@@ -52,8 +51,7 @@ async fn plans_outlast_unrelated_changes() {
 
 #[tokio::test]
 async fn plans_follow_the_changes_that_concern_them() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = &mut RawClient::connect(server.port, "postgres");
     run_all(client, SETUP);
     run_all(
@@ -91,8 +89,7 @@ async fn plans_follow_the_changes_that_concern_them() {
 
 #[tokio::test]
 async fn prepared_insert_stores_the_time_of_each_transaction() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = &mut RawClient::connect(server.port, "postgres");
     run_all(client, "CREATE DATABASE d PRECISION 'us'");
     run_all(client, "CREATE TABLE d.e (ts TIMESTAMP, v INT, note TEXT)");

@@ -29,8 +29,7 @@ async fn the_sessions_of_a_disabled_user_end_on_every_dnode() {
 
 #[tokio::test]
 async fn changing_the_password_in_a_loop_does_not_undo_other_changes() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let root = server.connect("postgres").await;
     root.batch_execute("CREATE USER ann PASSWORD 'p'").await.expect("created");
     for _ in 0..10 {
@@ -54,8 +53,7 @@ async fn changing_the_password_in_a_loop_does_not_undo_other_changes() {
 
 #[tokio::test]
 async fn wrong_passwords_are_delayed_and_logged() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let mut server = Server::start_temporary(&Options::default()).await;
     server.connect("postgres").await.batch_execute("CREATE USER ann PASSWORD 'right'").await.expect("created");
     for user in ["ann", "nobody"] {
         let began = Instant::now();
@@ -73,8 +71,7 @@ async fn wrong_passwords_are_delayed_and_logged() {
 
 #[tokio::test]
 async fn a_superuser_logs_in_while_another_user_holds_every_session() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &Options::default().set("pg_connections_max=4")).await;
+    let server = Server::start_temporary(&Options::default().set("pg_connections_max=4")).await;
     let root = server.connect("postgres").await;
     root.batch_execute("CREATE USER ann").await.expect("created");
     wait_for(&root, "SELECT count(*) FROM pg_stat_activity", 1).await;
@@ -89,8 +86,7 @@ async fn a_superuser_logs_in_while_another_user_holds_every_session() {
 
 #[tokio::test]
 async fn ordinary_user_can_kill_only_own_statements() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let root = server.connect("postgres").await;
     root.batch_execute("CREATE USER ann; CREATE USER bob").await.expect("created");
     let session = async |user| log_in(&server, user, "").await.expect("logged in");

@@ -6,9 +6,8 @@ use tests::{Options, Server, column};
 
 const INSERT_ONE: &str = "INSERT INTO meters (tbname, ts, a) VALUES ($1, $2, $3)";
 
-async fn start_server() -> (tempfile::TempDir, Server) {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+async fn start_server() -> Server {
+    let server = Server::start_temporary(&Options::default()).await;
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE d KEEP 36500 VGROUPS 2").await.expect("a database");
     let client = server.connect("d").await;
@@ -16,7 +15,7 @@ async fn start_server() -> (tempfile::TempDir, Server) {
         CREATE TABLE d1 USING meters TAGS (1) d2 USING meters TAGS (2) d3 USING meters TAGS (3);
         CREATE TABLE n (ts TIMESTAMP, x DOUBLE)";
     client.batch_execute(tables).await.expect("tables");
-    (folder, server)
+    server
 }
 
 /// Builds the messages for one execution of the named statement.
@@ -35,7 +34,7 @@ const ROWS: &str = "SELECT concat_ws(' ', tbname, a, b) FROM meters ORDER BY tbn
 
 #[tokio::test]
 async fn a_pipeline_of_executions_is_one_transaction() {
-    let (_folder, server) = start_server().await;
+    let server = start_server().await;
     let client = server.connect("d").await;
     let port = server.port;
     let sent = tokio::task::spawn_blocking(move || {
@@ -84,7 +83,7 @@ async fn a_pipeline_of_executions_is_one_transaction() {
 
 #[tokio::test]
 async fn savepoints_separate_merged_executions() {
-    let (_folder, server) = start_server().await;
+    let server = start_server().await;
     let client = server.connect("d").await;
     let port = server.port;
     let sent = tokio::task::spawn_blocking(move || {
@@ -122,7 +121,7 @@ async fn savepoints_separate_merged_executions() {
 
 #[tokio::test]
 async fn parameters_accept_any_format_and_type() {
-    let (_folder, server) = start_server().await;
+    let server = start_server().await;
     let client = server.connect("d").await;
     let insert =
         client.prepare("INSERT INTO meters (tbname, ts, a, b) VALUES ($1, $2, $3, $4)").await.expect("prepares");
@@ -145,7 +144,7 @@ async fn parameters_accept_any_format_and_type() {
 
 #[tokio::test]
 async fn batch_with_tags_creates_missing_tables_and_reports_other_tags() {
-    let (_folder, server) = start_server().await;
+    let server = start_server().await;
     let (client, mut raw) = (server.connect("d").await, RawClient::connect(server.port, "d"));
     send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts, a) VALUES ($1, $2, $3, 1)", &[])]);
     let mut send = |rows: [[&str; 3]; 3]| send_pipeline(&mut raw, &rows.map(|row| bind_execute("tags", &row))).concat();
@@ -157,7 +156,7 @@ async fn batch_with_tags_creates_missing_tables_and_reports_other_tags() {
 
 #[tokio::test]
 async fn rejected_tags_fail_an_execution_instead_of_sync() {
-    let (_folder, server) = start_server().await;
+    let server = start_server().await;
     let mut raw = RawClient::connect(server.port, "d");
     tests::fixtures::statements::run_all(
         &mut raw,

@@ -52,9 +52,8 @@ fn a_port_in_use_is_a_clear_error() {
 
 #[tokio::test]
 async fn server_survives_broken_log_pipe() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let unheard = Options { broken_pipes: true, ..Options::default() }.set("log=debug");
-    let mut server = Server::start(folder.path(), &unheard).await;
+    let mut server = Server::start_temporary(&unheard).await;
     let client = server.connect("postgres").await;
     assert_eq!(sqlstate(&client, "SELECT nosuch").await, "42703");
     client.batch_execute("SELECT 1").await.expect("it goes on");
@@ -64,8 +63,7 @@ async fn server_survives_broken_log_pipe() {
 
 #[tokio::test]
 async fn every_metric_is_described() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = server.connect("postgres").await;
     client.batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT); INSERT INTO t VALUES (now, 1)").await.expect("a row");
     client.batch_execute("SELECT * FROM t; FLUSH DATABASE postgres").await.expect("flushed");
@@ -100,8 +98,7 @@ fn unknown_settings_are_reported_together() {
 
 #[tokio::test]
 async fn health_and_metrics_endpoints_respond() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let (status, health) = http_get(&server, "/health").expect("the server answers");
     assert_eq!(status, 200, "{health}");
     let (_, metrics) = http_get(&server, "/metrics").expect("the server answers");
@@ -113,8 +110,7 @@ async fn health_and_metrics_endpoints_respond() {
 
 #[tokio::test]
 async fn sigterm_cancels_statements_and_exits() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let mut server = Server::start(folder.path(), &Options::default()).await;
+    let mut server = Server::start_temporary(&Options::default()).await;
     let client = server.connect("postgres").await;
     let sql = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let long = tokio::spawn(async move { sqlstate(&client, sql).await });

@@ -5,8 +5,7 @@ use tests::{Options, Server, column, sqlstate};
 
 #[tokio::test]
 async fn a_session_has_a_role_only_while_its_user_is_a_member() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let root = server.connect("postgres").await;
     let setup = "CREATE ROLE team; CREATE USER ann IN ROLE team; ALTER USER ann SET role = root";
     root.batch_execute(setup).await.expect("created");

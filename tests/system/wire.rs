@@ -5,23 +5,22 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use futures::{SinkExt, StreamExt};
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, sqlstate, wait_for_statement, wait_timeout};
 use tokio_postgres::Client;
 
-async fn start_server() -> (tempfile::TempDir, Server, Client) {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+async fn start_server() -> (Server, Client) {
+    let server = Server::start_temporary(&Options::default()).await;
     let admin = server.connect("postgres").await;
     admin.batch_execute("CREATE DATABASE bad").await.expect("a database");
     let client = server.connect("bad").await;
-    client
-        .batch_execute(
-            "CREATE STABLE meters (ts TIMESTAMP, current FLOAT, voltage INT, note VARCHAR(8)) TAGS (place VARCHAR(16));
+    run(
+        &client,
+        "CREATE STABLE meters (ts TIMESTAMP, current FLOAT, voltage INT, note VARCHAR(8)) TAGS (place VARCHAR(16));
              CREATE TABLE d1 USING meters TAGS ('here')",
-        )
-        .await
-        .expect("tables");
-    (folder, server, client)
+    )
+    .await;
+    (server, client)
 }
 
 async fn rows(client: &Client) -> String {
@@ -30,7 +29,7 @@ async fn rows(client: &Client) -> String {
 
 #[tokio::test]
 async fn invalid_values_are_rejected_and_nothing_is_written() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     for (sql, state) in [
         ("INSERT INTO d1 VALUES (now(), 1.5, 'abc', 'x')", "22P02"),
         ("INSERT INTO d1 VALUES (now(), 1.5, 2147483648, 'x')", "22003"),
@@ -56,7 +55,7 @@ async fn invalid_values_are_rejected_and_nothing_is_written() {
 
 #[tokio::test]
 async fn error_reports_position() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     for (sql, position) in [("SELECT 1 FROM FROM d1", 15), ("INSERT INTO d1 VALUES (now(), 1.5, 'abc', 'x')", 36)] {
         let error = client.simple_query(sql).await.map(|_| ()).expect_err(sql);
         let db = error.as_db_error().expect("the server answers");
@@ -67,7 +66,7 @@ async fn error_reports_position() {
 
 #[tokio::test]
 async fn deep_nesting_is_rejected() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     for depth in [1_000, 100_000] {
         let sql = format!("SELECT {}1{}", "(".repeat(depth), ")".repeat(depth));
         assert_eq!(sqlstate(&client, &sql).await, "54001", "{depth}");
@@ -80,7 +79,7 @@ async fn deep_nesting_is_rejected() {
 
 #[tokio::test]
 async fn invalid_copy_line_writes_nothing_and_reports_line_number() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     let mut sink = Box::pin(client.copy_in("COPY d1 FROM STDIN WITH (FORMAT csv)").await.expect("COPY starts"));
     let data = "2025-01-01 00:00:00,1.5,1,a\n2025-01-01 00:00:01,1.5,1,b\n2025-01-01 00:00:02,1.5,oops,c\n";
     sink.send(bytes(data)).await.expect("data is taken");
@@ -99,7 +98,7 @@ fn bytes(text: &str) -> std::io::Cursor<Vec<u8>> {
 
 #[tokio::test]
 async fn copy_round_trips() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     let data = "2025-01-01 00:00:00+00,1.5,1,a\n2025-01-01 00:00:01+00,,2,\"b,c\"\n";
     let mut sink = Box::pin(client.copy_in("COPY d1 FROM STDIN WITH (FORMAT csv)").await.expect("COPY starts"));
     sink.send(bytes(data)).await.expect("data is taken");
@@ -112,7 +111,7 @@ async fn copy_round_trips() {
 
 #[tokio::test]
 async fn two_gigabyte_message_is_rejected_immediately() {
-    let (_folder, server, client) = start_server().await;
+    let (server, client) = start_server().await;
     let before = server.resident_bytes();
     let mut socket = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
     socket.set_read_timeout(Some(wait_timeout())).expect("a timeout can be set");
@@ -135,7 +134,7 @@ async fn two_gigabyte_message_is_rejected_immediately() {
 
 #[tokio::test]
 async fn rows_are_sent_before_next_statement_fails() {
-    let (_folder, _server, client) = start_server().await;
+    let (_server, client) = start_server().await;
     let mut seen = Vec::new();
     let mut stream = Box::pin(client.simple_query_raw("SELECT 1; SELECT nosuch; SELECT 3").await.expect("it starts"));
     let error = loop {
@@ -151,7 +150,7 @@ async fn rows_are_sent_before_next_statement_fails() {
 
 #[tokio::test]
 async fn cancel_and_statement_timeout_stop_the_work() {
-    let (_folder, server, client) = start_server().await;
+    let (server, client) = start_server().await;
     let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let token = client.cancel_token();
     let (state, cancelled) = tokio::join!(sqlstate(&client, long), async {
@@ -168,7 +167,7 @@ async fn cancel_and_statement_timeout_stop_the_work() {
 
 #[tokio::test]
 async fn transaction_writes_are_buffered_until_commit() {
-    let (_folder, server, client) = start_server().await;
+    let (server, client) = start_server().await;
     let other = server.connect("bad").await;
     client.batch_execute("BEGIN; INSERT INTO d1 VALUES ('2025-01-01', 1, 1, 'x')").await.expect("held");
     assert_eq!(rows(&client).await, "1", "a transaction sees its own rows");

@@ -70,8 +70,7 @@ async fn execute_on(clients: &[&Client], sql: &str) {
 
 #[tokio::test]
 async fn all_query_variants_match_postgres() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("query_partitions=2")).await;
+    let server = Server::start_temporary(&Options::default().set("query_partitions=2")).await;
     let postgres = Postgres::start().await;
     let tables = format!(
         "SET timezone = 'UTC'; SET jit = off; CREATE TABLE r (ts TIMESTAMPTZ, {COLUMNS}, dev INT, site TEXT, tbname TEXT); {DEVICES};
@@ -120,8 +119,7 @@ async fn all_query_variants_match_postgres() {
 
 #[tokio::test]
 async fn cached_plans_see_new_rows_tables_and_parameters() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = create_database(&server, "d", "VGROUPS 2").await;
     let plain = with_setup(server.connect("d").await, "SET optimizer = off").await;
     let queries = include_str!("latest_queries.txt").lines().filter_map(|line| line.strip_prefix("+ "));
@@ -154,8 +152,7 @@ async fn cached_plans_see_new_rows_tables_and_parameters() {
 
 #[tokio::test]
 async fn a_device_that_reports_during_a_self_join_is_not_lost() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = with_setup(create_database(&server, "d", "VGROUPS 2").await, &insert_rows(0, "0, 1")).await;
     let (writer, is_done) = (server.connect("d").await, Cell::new(false));
     let write = async {
@@ -175,8 +172,7 @@ async fn a_device_that_reports_during_a_self_join_is_not_lost() {
 
 #[tokio::test]
 async fn time_predicates_avoid_full_scans() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default()).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let client = create_database(&server, "d", "VGROUPS 2").await;
     let plain = with_setup(server.connect("d").await, "SET optimizer = off").await;
     let conditions = [

@@ -275,8 +275,7 @@ async fn check_queries(options: &Options, seeds: Range<u64>, generate: fn(u64) -
 }
 
 async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), options).await;
+    let server = Server::start_temporary(options).await;
     load_databases(&server, dataset, None).await;
     check_server(&server, "optimizer = on", dataset, seeds, generate).await;
 }

@@ -37,11 +37,8 @@ fn run_statement(client: &mut RawClient, sql: &str, values: &[&str]) -> QueryRes
 
 #[tokio::test]
 async fn untyped_parameters() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (server, postgres) = (
-        Server::start(folder.path(), &with_partitions(2)).await,
-        start_postgres(super::list_ordinary_statements).await,
-    );
+    let (server, postgres) =
+        (Server::start_temporary(&with_partitions(2)).await, start_postgres(super::list_ordinary_statements).await);
     load_databases(&server, super::list_ordinary_statements, None).await;
     let mut clients = [RawClient::connect(server.port, "mixed"), RawClient::connect(postgres.port, "postgres")];
     for client in &mut clients {
