@@ -13,6 +13,7 @@ use crate::size::percent_of;
 /// The global allocator, jemalloc. Statements make many small allocations, and large batches are often freed on another
 /// thread. The alternative is glibc's allocator for RocksDB and mimalloc for the rest. Under this load, those two leave
 /// half of the memory that they hold unused.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -34,6 +35,7 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(200);
 /// The growth of memory use, in percent of the budget, that triggers a purge before [`PURGE_INTERVAL`] has passed.
 const GROWTH_PERCENT: u64 = 4;
 
+#[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "jemalloc is configured and called through its C interface")]
 mod jemalloc {
     use std::ffi::{CStr, c_char, c_int, c_void};
@@ -71,6 +73,18 @@ mod jemalloc {
         let failed = unsafe { mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
         debug_assert_eq!(failed, 0, "jemalloc rejected the purge command");
     }
+}
+
+/// Other systems keep their own allocator, which reports no statistics here and is never purged.
+#[cfg(not(target_os = "linux"))]
+mod jemalloc {
+    pub(super) fn refresh_statistics() {}
+
+    pub(super) fn read_statistic(_name: &std::ffi::CStr) -> u64 {
+        0
+    }
+
+    pub(super) fn purge() {}
 }
 
 /// Updates the metrics of live memory and allocations.

@@ -15,7 +15,7 @@ pub(crate) fn secure_data_dir(directory: &Path) -> io::Result<u32> {
     if let Some(parent) = directory.parent() {
         std::fs::create_dir_all(parent)?;
     }
-    rustix::process::umask(Mode::from_raw_mode(GROUP_AND_OTHER_BITS));
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     std::fs::create_dir_all(directory)?;
     let before = file_mode(directory)?;
     let (done, name) = (restrict_access(directory), directory.display());

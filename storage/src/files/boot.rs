@@ -241,9 +241,22 @@ impl Boot {
 ///
 /// [`Halt::Disk`] if the id cannot be read.
 pub fn machine_boot_id() -> Result<String, Halt> {
+    if cfg!(target_os = "macos") {
+        return boot_session_uuid().map_err(Halt::disk_at("read kern.bootsessionuuid"));
+    }
     let path = "/proc/sys/kernel/random/boot_id";
     let id = std::fs::read_to_string(path).map_err(Halt::disk_at(format!("read {path}")))?;
     Ok(id.trim().to_owned())
+}
+
+/// Returns the boot id of macOS, which has no `/proc`.
+fn boot_session_uuid() -> std::io::Result<String> {
+    let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "kern.bootsessionuuid"]).output()?;
+    let id = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    if !output.status.success() || id.is_empty() {
+        return Err(std::io::Error::other(format!("sysctl returned no boot id ({})", output.status)));
+    }
+    Ok(id)
 }
 
 #[cfg(test)]
