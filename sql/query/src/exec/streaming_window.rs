@@ -95,7 +95,7 @@ fn is_simple_shift(call: &WindowUDFExpr) -> bool {
     let is_small =
         |offset: &ScalarValue| matches!(offset.cast_to(&DataType::Int64), Ok(ScalarValue::Int64(Some(0..=OFFSET_MAX))));
     // DataFusion has no accessor for IGNORE NULLS.
-    !format!("{call:?}").contains("ignore_nulls: true")
+    format!("{call:?}").ends_with("ignore_nulls: false }")
         && match constants[..] {
             [None] => true,
             [None, Some(offset)] | [None, Some(offset), Some(_)] => is_small(offset),

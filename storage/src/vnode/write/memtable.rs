@@ -408,10 +408,7 @@ pub(crate) fn as_type(values: &ArrayRef, wanted: &arrow::datatypes::DataType) ->
         return widened;
     }
     let options = arrow::compute::CastOptions { safe: false, ..Default::default() };
-    arrow::compute::cast_with_options(values, wanted, &options).unwrap_or_else(|error| {
-        tracing::error!(%error, from = %values.data_type(), to = %wanted, "could not convert stored values to the new type of their column: reading them as NULL");
-        new_null_array(wanted, values.len())
-    })
+    arrow::compute::cast_with_options(values, wanted, &options).expect("stored values fit the type of their column")
 }
 
 /// Converts integers to a wider integer type without range checks. Returns `None` for any other pair of types.
