@@ -3,8 +3,10 @@
 CARGO ?= cargo
 BIN    = target/release/marigraph
 ARGS  ?=
-# Its `c++` shortens the first build.
+# Its `c++` shortens the first build. It needs bash 4 and GNU tools, which macOS lacks.
+ifeq ($(shell uname -s),Linux)
 export PATH := $(CURDIR)/scripts/path:$(PATH)
+endif
 
 # Every unoptimized target uses this one build. Clippy is its compiler, because `cargo clippy` would check all
 # dependencies and the project's crates a second time.
@@ -15,7 +17,7 @@ FEATURES  = --features marigraph/failpoints
 ALL_TARGETS = --workspace --lib --bins --test '*'
 
 # Many tests mostly wait, for an election or an object store.
-RUST_TEST_THREADS    ?= $(shell expr $$(nproc) + 1)
+RUST_TEST_THREADS    ?= $(shell expr $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)
 NEXTEST_TEST_THREADS ?= $(RUST_TEST_THREADS)
 export RUST_TEST_THREADS NEXTEST_TEST_THREADS
 

@@ -27,3 +27,18 @@ jobs:
         with:
           persist-credentials: false
       - run: make ${{ matrix.target }}
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 180
+    env:
+      CARGO_BUILD_JOBS: "2"
+      CARGO_INCREMENTAL: "0"
+      RUSTUP_TOOLCHAIN: 1.95.0
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
+      # Without --help, the demo would serve until it is stopped.
+      - run: make demo ARGS=--help
