@@ -11,7 +11,7 @@ x-dnode: &dnode
     secrets: { condition: service_completed_successfully }
 
 x-settings: &settings
-  ROOT_PASSWORD: ${ROOT_PASSWORD:?choose a password for root}
+  ROOT_PASSWORD: ${ROOT_PASSWORD:?set a password for root in containers/.env}
   PEERS: dnode1 dnode2 dnode3
   MARIGRAPH_MAY_FOUND: ${MARIGRAPH_MAY_FOUND:-1}
   MARIGRAPH_DEFAULTS: "2"
@@ -54,7 +54,7 @@ services:
     entrypoint: [psql, -X, "host=dnode1 port=5433 user=root", -f, /setup.sql]
     environment:
       PGPASSWORD: ${ROOT_PASSWORD}
-      GRAFANA_PASSWORD: ${GRAFANA_PASSWORD:?choose a password for Grafana}
+      GRAFANA_PASSWORD: ${GRAFANA_PASSWORD:?set a password for Grafana in containers/.env}
     volumes: ["./setup.sql:/setup.sql:ro"]
     healthcheck: { disable: true }
     depends_on:
