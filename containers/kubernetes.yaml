@@ -67,7 +67,12 @@ spec:
             - { name: MARIGRAPH_PG_TLS_CERT, value: /etc/marigraph/secrets/tls.crt }
             - { name: MARIGRAPH_PG_TLS_KEY, value: /etc/marigraph/secrets/tls.key }
           ports: [{ name: postgres, containerPort: 5433 }, { name: http, containerPort: 6041 }]
-          readinessProbe: { httpGet: { path: /health, port: http }, periodSeconds: 5, timeoutSeconds: 3 }
+          readinessProbe:
+            httpGet: { path: /health, port: http }
+            # The disruption budget ignores minReadySeconds, so this gives a dnode time to catch up during a drain.
+            initialDelaySeconds: 30
+            periodSeconds: 5
+            timeoutSeconds: 3
           livenessProbe: { httpGet: { path: /live, port: http }, timeoutSeconds: 5, failureThreshold: 6 }
           # The service needs a moment to stop sending new connections to a pod that is being deleted.
           lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
