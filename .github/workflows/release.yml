@@ -3,12 +3,15 @@ name: Release
 on:
   push:
     tags: ["v*"]
+  release:
+    types: [published]
 
 permissions:
   contents: read
 
 jobs:
   version:
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
@@ -21,7 +24,13 @@ jobs:
 
   packages:
     needs: version
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     container: rust:1.95.0-bookworm
     timeout-minutes: 180
     steps:
@@ -33,13 +42,19 @@ jobs:
       - run: make package
       - uses: actions/upload-artifact@v5
         with:
-          name: packages
+          name: packages-${{ matrix.arch }}
           path: target/packages/*
           if-no-files-found: error
 
   image:
     needs: version
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
@@ -51,10 +66,10 @@ jobs:
           version=${GITHUB_REF_NAME#v}
           docker build -f containers/Dockerfile -t "marigraph:$version" .
           docker run --rm --entrypoint marigraph "marigraph:$version" --version
-          docker save "marigraph:$version" | gzip >"marigraph-$version-image.tar.gz"
+          docker save "marigraph:$version" | gzip >"marigraph-$version-${{ matrix.arch }}-image.tar.gz"
       - uses: actions/upload-artifact@v5
         with:
-          name: image
+          name: image-${{ matrix.arch }}
           path: marigraph-*-image.tar.gz
           if-no-files-found: error
 
@@ -76,3 +91,34 @@ jobs:
           changelog=$GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Marigraph ${GITHUB_REF_NAME#v}" \
             --notes "The [changelog]($changelog) has the highlights and upgrade steps." marigraph* SHA256SUMS
+
+  # Pushes the images that were checked in the draft, without building them again.
+  publish:
+    if: github.event_name == 'release' && vars.IMAGE_REGISTRY != ''
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      REGISTRY: ${{ vars.IMAGE_REGISTRY }}
+    steps:
+      - name: Download the images of the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          gh release download "$GITHUB_REF_NAME" --pattern '*-image.tar.gz' --pattern SHA256SUMS
+          sha256sum --check --ignore-missing SHA256SUMS
+      - name: Log in to the registry
+        env:
+          REGISTRY_USER: ${{ vars.REGISTRY_USER }}
+          REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+        run: docker login --username "$REGISTRY_USER" --password-stdin "${REGISTRY%%/*}" <<<"$REGISTRY_PASSWORD"
+      - name: Push both architectures under one tag
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          image=$REGISTRY/marigraph:$version
+          for arch in amd64 arm64; do
+            docker load --input "marigraph-$version-$arch-image.tar.gz"
+            docker tag "marigraph:$version" "$image-$arch"
+            docker push "$image-$arch"
+          done
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
