@@ -137,15 +137,14 @@ chaos: setup          ## Simulates failures with new seeds for MINUTES (600); a 
 soak: profile         ## Runs three dnodes under an everyday load for MINUTES (30), checks their answers and reports what grows.
 	SOAK_MINUTES=$(or $(MINUTES),30) SERVER_BINARY=$(CURDIR)/$(BIN) $(CARGO_TEST) --workspace --test extended -- soak:: --nocapture
 
-faults:               ## Crashes, hangs and restarts three dnodes under load, and reports lost rows, the longest waits and unnecessary elections.
+faults:               ## Crashes, hangs and restarts three dnodes under load, and reports lost or duplicated rows, the longest waits and unnecessary elections.
 replicas:             ## Measures the cost of three replicas compared with one, and the cost of 200 idle vgroups.
 drill:                ## Runs a recovery drill of docs/recovery.md: NAME=backup, faults, time, drop, standby, active, remote, regions, stateless, kafka, rehearsal or all.
 
 faults replicas drill:
 	@scripts/setup test
 	@$(CARGO) build --release -p marigraph
-	@target/venv/bin/python3 scripts/$@ $(if $(filter drill,$@),$(NAME) $(ARGS))
-	@$(if $(filter faults,$@),target/venv/bin/python3 scripts/failover.py $(ARGS))
+	@target/venv/bin/python3 scripts/$(if $(filter faults,$@),failover.py $(ARGS),$@) $(if $(filter drill,$@),$(NAME) $(ARGS))
 
 package: setup        ## Builds a .deb, a Python wheel and a tar archive in target/packages.
 	$(CARGO) build --release -p marigraph

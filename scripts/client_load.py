@@ -15,6 +15,8 @@ TABLES = 12
 START_MS = int(time.time() * 1000)
 # A lost connection has no code. The others mean a shutdown, no leader, an unknown outcome, and a lost lock or scan.
 RETRYABLE = (None, "57P01", "57P03", "40003", "40001")
+# The arguments are a connection, the number of the client, and the number of its step.
+Step = Callable[[psycopg.Connection, int, int], None]
 
 
 def query(cluster: Cluster, dnode: int, sql: str) -> list[Any]:
@@ -57,22 +59,30 @@ class ClientLoad:
 
     def __init__(self, cluster: Cluster, pause: float = 0.02) -> None:
         self.cluster, self.pause = cluster, pause
-        self.steps = {"time-series write": self.write, "read": self.read, "plain-table write": self.update}
+        self.steps = self.client_steps()
         self.completed = {kind: [0] * DNODES for kind in self.steps}
         self.longest = dict.fromkeys(self.steps, 0.0)
         self.errors: collections.Counter[str] = collections.Counter()
         self.faults: list[str] = []
         self.round = 0
+        # The dnode that hangs in this round. Its own clients hang with it, so their waits and progress are ignored.
+        self.hanging: int | None = None
         self.stopping = threading.Event()
         clients = [(kind, client) for kind in self.steps for client in range(DNODES)]
         self.threads = [threading.Thread(target=self.run_client, args=client, daemon=True) for client in clients]
 
-    def __enter__(self) -> Self:
+    def client_steps(self) -> dict[str, Step]:
+        return {"time-series write": self.write, "read": self.read, "plain-table write": self.update}
+
+    def create_tables(self) -> None:
         with self.cluster.ready() as admin:
             admin.execute("CREATE DATABASE d REPLICA 3 VGROUPS 3")
             admin.execute("CREATE STABLE d.m (ts TIMESTAMP, v INT) TAGS (client INT)")
             admin.execute("CREATE TABLE d.p (id int PRIMARY KEY, v int)")
             admin.execute(f"INSERT INTO d.p SELECT g, 0 FROM generate_series(0, {DNODES - 1}) g")
+
+    def __enter__(self) -> Self:
+        self.create_tables()
         voters = "SELECT count(*) FROM information_schema.ins_vnodes WHERE status IN ('leader', 'follower')"
         wait_until("both databases are replicated", lambda: query(self.cluster, 0, voters) == [4 * DNODES])
         for thread in self.threads:
@@ -112,7 +122,8 @@ class ClientLoad:
                 with self.cluster.connect(dnode) as connection:
                     while own_round == self.round and not self.stopping.is_set():
                         self.steps[kind](connection, client, self.completed[kind][client] + 1)
-                        self.longest[kind] = max(self.longest[kind], time.monotonic() - since)
+                        if client != self.hanging:
+                            self.longest[kind] = max(self.longest[kind], time.monotonic() - since)
                         self.completed[kind][client] += 1
                         time.sleep(self.pause)
                         since = time.monotonic()
@@ -122,13 +133,17 @@ class ClientLoad:
                 if error.sqlstate not in RETRYABLE:
                     self.faults.append(f"{kind}: {error}")
                 dnode = (dnode + 1) % DNODES
+                if dnode == self.hanging:
+                    dnode = (dnode + 1) % DNODES
 
     def wait_for_progress(self) -> None:
-        goals = [(counts, at, count + 3) for counts in self.completed.values() for at, count in enumerate(counts)]
+        clients = [client for client in range(DNODES) if client != self.hanging]
+        goals = [(counts, at, counts[at] + 3) for counts in self.completed.values() for at in clients]
         wait_until("all clients make progress", lambda: self.faults or all(own[at] >= goal for own, at, goal in goals))
 
-    def start_round(self) -> None:
+    def start_round(self, hanging: int | None = None) -> None:
         """Sends the clients back to their own dnodes, and forgets their waits."""
+        self.hanging = hanging
         self.round += 1
         self.wait_for_progress()
         self.longest = dict.fromkeys(self.steps, 0.0)

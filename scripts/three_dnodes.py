@@ -1,4 +1,4 @@
-"""A cluster of three dnodes on this machine, for `scripts/faults`, `scripts/replicas` and `scripts/drill`. Needs `make` to have built the release."""
+"""A cluster of three dnodes on this machine, for `scripts/failover.py`, `scripts/replicas` and `scripts/drill`. Needs `make` to have built the release."""
 
 import contextlib
 import os
