@@ -17,7 +17,7 @@ use crate::peers::{Request, Response};
 pub(crate) struct SessionRegistry {
     /// The sessions of this process, if it serves any.
     local: OnceLock<Arc<dyn Connections>>,
-    /// What the background sessions of policies have done here.
+    /// The history of the policy jobs that ran on this dnode.
     pub(crate) policy_runs: Mutex<Vec<JobHistory>>,
     context: Arc<DnodeContext>,
 }

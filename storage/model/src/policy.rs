@@ -75,7 +75,7 @@ pub struct JobOptions {
 pub struct PolicyJob {
     /// The id that users see.
     pub id: i64,
-    /// What the job does.
+    /// The kind of policy that the job runs.
     pub kind: JobKind,
     /// Its range and interval.
     pub policy: Policy,
